@@ -122,7 +122,7 @@ class Agent:
             corrector.correct_(x, before, trained)
             del before, trained  # frees the copies before the next training
             planner.record_exchange(outcome.mean_stats)
-            metrics = self.evaluate(round_)
+            metrics = self.evaluate(round_, learned)
             self.rounds_done += 1
             self.save_if_due()
             self.report(round_, learned, outcome, metrics)
@@ -143,12 +143,12 @@ class Agent:
         """Take the local steps of a round; charge their time and energy to modelled clock and ledger."""
         calibrates = round_ < self.welcome.experiment.training.calibration_rounds
         calibration = self.trainer.calibrate(round_) if calibrates else None
-        # A device that was stopped for a while skips its local steps, or it would never catch up.
-        is_behind = self.aggregator.peers.inbox.is_behind(round_)
+        # A device that was stopped for a while skips its local steps, since its neighbours wait for it.
+        catches_up = self.aggregator.peers.inbox.can_catch_up(round_)
         num_local_steps, mean_local_steps = self.planner.num_local_steps, self.planner.mean_local_steps
         trained = (
             None
-            if is_behind
+            if catches_up
             else self.trainer.local_sgd(num_local_steps, mean_local_steps, bias=self.corrector.bias)
         )
         finite = self.model.is_finite
@@ -157,10 +157,10 @@ class Agent:
         self.radio.compute(trained, self.planner.cpu_hz(round_))
         return LocalUpdate(trained, calibration.calibration if calibration else None, finite)
 
-    def evaluate(self, round_: int) -> dict[str, float]:
+    def evaluate(self, round_: int, learned: "LocalUpdate") -> dict[str, float]:
         """Return the metrics of the task on the test set; none if the round is not evaluated."""
-        is_due = self.is_last(round_) or is_evaluated(self.welcome.experiment, round_)
-        metrics = self.trainer.evaluate() if is_due else {}
+        is_due = is_evaluated(self.welcome.experiment, round_) and learned.trained is not None
+        metrics = self.trainer.evaluate() if is_due or self.is_last(round_) else {}
         self.watch.skip()
         return metrics
 

@@ -5,7 +5,7 @@ from math import inf
 
 import numpy as np
 import pytest
-from test_inbox import EXPECTED, NEIGHBOURS, header
+from test_inbox import EXPECTED, NEIGHBOURS, behind, header
 
 from node.aggregation.gossip.async_inbox import AsyncInbox
 from node.transport.frame_filter import Frame, FrameStatus
@@ -260,3 +260,23 @@ def test_max_frames_to_come():
     assert inbox.max_frames_to_come == (farthest - 4) + 1  # the frame of round 3 is still to come
     inbox.begin(NUM_ROUNDS - 2)
     assert inbox.max_frames_to_come == (NUM_ROUNDS - 1 - 4) + 1
+
+
+def test_neighbour_is_awaited_while_it_catches_up():
+    inbox = async_inbox_at(10, keeps_time=False)
+    inbox.died(2, NEIGHBOURS[2])
+    inbox.settle(0.0, inf)
+    assert inbox.mark_silent() == [1]
+    for round_, one, awaited in ((11, frame(1, 1, 1.0), []), (12, behind(frame(1, 2, 2.0)), [1])):
+        feed(inbox, one)
+        inbox.begin(round_)
+        inbox.settle(0.0, inf)
+        assert inbox.waits_for == awaited
+
+
+def test_local_steps_are_skipped_only_if_that_helps():
+    inbox = async_inbox_at(ROUND)
+    inbox.feed(frame(1, ROUND + 9, 9.0))
+    assert not inbox.can_catch_up(ROUND)
+    inbox.feed(behind(frame(2, ROUND, 1.0)))
+    assert inbox.can_catch_up(ROUND)

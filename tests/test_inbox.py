@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from node.transport.inbox import ROUNDS_ALONE, SCHEDULED, Frame, FrameSpec, FrameStatus, PartFormat, SyncInbox
 from protocol.wire.codec import Layout, pack_selection
-from protocol.wire.frame import FLAG_FINAL, Header, Kind, codec_fields
+from protocol.wire.frame import FLAG_BEHIND, FLAG_FINAL, Header, Kind, codec_fields
 
 fixed = settings(derandomize=True, deadline=None)
 
@@ -356,6 +356,35 @@ def test_is_behind():
     assert not inbox.is_behind(ROUND + 1)
     assert inbox.died(1, NEIGHBOURS[1])
     assert not inbox.is_behind(ROUND)
+
+
+def behind(one):
+    """Return a frame as a sender that catches up sends it."""
+    return replace(one, header=replace(one.header, flags=one.header.flags | FLAG_BEHIND))
+
+
+def test_neighbour_is_awaited_while_it_catches_up():
+    inbox = inbox_at(20)
+    inbox.died(2, NEIGHBOURS[2])
+    heard = [
+        (frame(1, 3), []),  # it does not hear this device
+        (behind(frame(1, 4)), [1]),
+        (behind(frame(1, 5)), [1]),  # it takes longer than one deadline
+        (behind(frame(1, 5)), []),  # it does not advance
+    ]
+    for round_, (one, awaited) in enumerate(heard, start=21):
+        assert inbox.feed(one) is FrameStatus.STALE
+        inbox.mark_silent()
+        begin(inbox, round_)
+        assert inbox.waiting_for() == awaited
+
+
+def test_local_steps_are_skipped_only_if_that_helps():
+    inbox = inbox_at(ROUND)
+    inbox.feed(frame(1, ROUND + 9))
+    assert not inbox.can_catch_up(ROUND)  # it has to wait for device 2 anyway
+    inbox.feed(behind(frame(2)))
+    assert inbox.can_catch_up(ROUND)
 
 
 # Retransmissions

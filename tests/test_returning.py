@@ -18,6 +18,10 @@ SLOW = {"kind": "slow", "devices": [0], "round": 0, "rounds": 400, "wall_s": 0.0
 KILL = {"kind": "kill", "devices": [3], "round": 20}
 
 
+def overrides_of(settings):
+    return [f"{section}.{key}={value}" for section, keys in settings.items() for key, value in keys.items()]
+
+
 @pytest.mark.long
 def test_exact_diffusion_finds_minimum_after_return(hearsay, tmp_path):
     """Also after a partition and a pause: only one end of a link may then have mixed."""
@@ -47,10 +51,7 @@ def test_exact_diffusion_finds_minimum_after_return(hearsay, tmp_path):
 def test_killed_device_returns(hearsay, small, method):
     settings = METHODS.get(method, {"aggregation": {"kind": "none"}})
     small.write_text(small.read_text() + tomli_w.dumps({"fault": [SLOW, KILL]}))
-    overrides = [
-        f"{section}.{key}={value}" for section, keys in settings.items() for key, value in keys.items()
-    ]
-    run = hearsay(small, "rounds=120", "runtime.checkpoint_every=5", *overrides)
+    run = hearsay(small, "rounds=120", "runtime.checkpoint_every=5", *overrides_of(settings))
     code, stdout, stderr = run.finish()
     assert code == 0, stderr
     assert [event["device"] for event in run.events("returned")] == [3]
@@ -97,3 +98,23 @@ def test_silent_device_returns(hearsay, node, small):
     assert [device.wait(20) for device in devices] == [0] * 4
     last = [report for report in run.events("report") if report["round"] == 499]
     assert not any(link["missing"] for report in last for link in report["links"].values())
+
+
+@pytest.mark.parametrize(
+    "method",
+    [pytest.param(name, marks=() if name == "gossip" else pytest.mark.long) for name in METHODS],
+)
+def test_device_that_ran_ahead_waits(hearsay, small, method):
+    """Device 1 loses both neighbours and goes on alone; it is faster than the others, also afterwards."""
+    faults = [
+        SLOW | {"devices": [1], "wall_s": 0.02},
+        SLOW | {"devices": [4], "wall_s": 0.04},
+        KILL | {"devices": [0, 2], "round": 5},
+    ]
+    small.write_text(small.read_text() + tomli_w.dumps({"fault": faults}))
+    run = hearsay(small, "devices=6", "rounds=200", "graph.kind=ring", *overrides_of(METHODS[method]))
+    code, _, stderr = run.finish()
+    assert code == 0, stderr
+    last = [report for report in run.events("report") if report["round"] == 199]
+    assert [report["local_steps"] for report in last] == [1] * 6
+    assert not any(link["missing"] in ("dead", "wall") for one in last for link in one["links"].values())

@@ -16,6 +16,7 @@ from protocol.errors import FrameError
 from protocol.experiment.radio import Modulation
 from protocol.wire.codec import Layout, parse_selection
 from protocol.wire.frame import (
+    FLAG_BEHIND,
     FLAG_FINAL,
     FLAG_LEAVES,
     FLAG_VOID,
@@ -32,7 +33,7 @@ Position: TypeAlias = tuple[int, int]
 """Progress of a device: its round, and the gossip step in it; SCHEDULED before the first gossip step."""
 
 SCHEDULED = -1
-_FLAGS = FLAG_FINAL | FLAG_LEAVES | FLAG_VOID
+_FLAGS = FLAG_FINAL | FLAG_LEAVES | FLAG_VOID | FLAG_BEHIND
 
 
 class FrameStatus(StrEnum):

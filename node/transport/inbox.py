@@ -8,7 +8,7 @@ holds:
 
 - The neighbour is known to be dead.
 - It has moved on to a later part or round. Its frames arrive in order, so the missing ones were lost.
-- It was silent until a deadline once, and has not caught up since.
+- It was silent until a deadline once, and has neither caught up since nor begun to.
 """
 
 from collections import Counter
@@ -18,6 +18,7 @@ from math import inf
 from typing import Protocol, TypeAlias
 
 from node.transport.frame_filter import SCHEDULED, Frame, FrameSpec, FrameStatus, PartFormat, Position
+from node.transport.sender_state import SenderState
 from protocol.wire.frame import FLAG_LEAVES, Kind
 
 Awaited: TypeAlias = tuple[int, Kind, int]
@@ -59,6 +60,9 @@ class Inbox(Protocol):
     def is_behind(self, round_: int) -> bool:
         """Say whether a living neighbour is further ahead than is possible without faults."""
 
+    def can_catch_up(self, round_: int) -> bool:
+        """Say whether this device is behind, and would be faster without its local steps."""
+
     def mark_silent(self) -> list[int]:
         """Mark the neighbours with missing frames as silent, and return them.
 
@@ -67,10 +71,7 @@ class Inbox(Protocol):
 
 
 @dataclass
-class _Sender:
-    incarnation: int
-    dead: bool = False
-    silent: bool = False
+class _Sender(SenderState):
     position: Position = (-1, SCHEDULED)
     """Its latest position, by its frames."""
     last_round: float = inf
@@ -117,6 +118,8 @@ class SyncInbox:
     def begin(self, round_: int, gossip_step: int = 0) -> None:
         """Enter a gossip step of a round, or its schedule; drop earlier frames. Nothing is awaited yet."""
         if round_ > self.round:
+            for sender in self._senders.values():
+                sender.begin_round()
             self._wait_anew_if_all_are_silent()
         self._position = (round_, gossip_step)
         if gossip_step == SCHEDULED:
@@ -224,6 +227,11 @@ class SyncInbox:
         """Say whether a living neighbour has sent a frame of a later round; without faults it cannot."""
         return any(sender.position[0] > round_ and not sender.dead for sender in self._senders.values())
 
+    def can_catch_up(self, round_: int) -> bool:
+        """Say whether this device is behind, and would be faster without its local steps."""
+        others = (sender for sender in self._senders.values() if sender.position[0] <= round_)
+        return self.is_behind(round_) and not any(sender.sets_pace for sender in others)
+
     def mark_silent(self) -> list[int]:
         """Mark the neighbours with missing frames as silent, and return them.
 
@@ -272,6 +280,8 @@ class SyncInbox:
         if header.kind is Kind.ROUND_PASSED:
             return FrameStatus.TAKEN
         position = expected.position(header)
+        if position > sender.position:
+            sender.advance(header)
         if position < self._position:
             sender.position = max(sender.position, position)
             # It is at most one round behind: if this device waits once, both are in step again.

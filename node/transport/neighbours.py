@@ -22,9 +22,11 @@ from protocol.experiment.radio import Modulation
 from protocol.host.running_clock import RunningClock
 from protocol.wire.codec import Layout
 from protocol.wire.frame import (
+    FLAG_BEHIND,
     FLAG_FINAL,
     FLAG_LEAVES,
     FLAG_VOID,
+    MIXED_KINDS,
     MODULATION_NUMBER,
     Header,
     Kind,
@@ -133,6 +135,8 @@ class Peers(Generic[InboxT_co]):
 
     def _header(self, kind: Kind, outgoing: SendBuffer, stamp: Stamp, round_: int) -> Header:
         codec, flags, num_values, packet_bytes = self._codec_fields
+        if kind in MIXED_KINDS and self.inbox.is_behind(round_):
+            flags |= FLAG_BEHIND
         return Header(
             kind=kind,
             run=self._run,

@@ -33,9 +33,10 @@ FLAG_FINAL = 2
 """Of an ACK: the receiver wants no more retransmissions."""
 FLAG_LEAVES = 4
 """This is the sender's last round: its budgets do not pay for another exchange."""
-
 FLAG_VOID = 8
 """Of parameters and ACKs: nothing was transmitted, since the sender has no time left; without a payload."""
+FLAG_BEHIND = 16
+"""Of parameters and amplitudes: the sender knows that a neighbour is rounds ahead of it, and catches up."""
 
 
 class Kind(IntEnum):
@@ -60,6 +61,10 @@ class Kind(IntEnum):
     MODEL = 7
     """All parameters of the sender at the start of this round, float32, for a device that returns. It is no
     radio transmission."""
+
+
+MIXED_KINDS = (Kind.PARAMETERS, Kind.AMPLITUDES)
+"""Frames whose content the receiver mixes into its parameters."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from protocol.host.keys import Key
 from protocol.radio.modulation import ROBUST
 from protocol.radio.packet_errors import PacketErrorTable
 
-PROTOCOL_VERSION = 15
+PROTOCOL_VERSION = 16
 SKETCH_SIZE = 256
 """Length of the sketch of a gradient."""
 CONSENSUS_SAMPLE = 4096

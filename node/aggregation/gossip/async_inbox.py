@@ -24,14 +24,12 @@ from typing import Literal
 
 from node.host.checkpoint import State
 from node.transport.frame_filter import Frame, FrameSpec, FrameStatus
+from node.transport.sender_state import SenderState
 from protocol.wire.frame import FLAG_LEAVES, Header, Kind
 
 
 @dataclass
-class _Sender:
-    incarnation: int
-    dead: bool = False
-    silent: bool = False
+class _Sender(SenderState):
     left_air_s: float = inf
     """Modelled time at which its next frame would have arrived at the earliest, once it has left [s]."""
     round: int = -1
@@ -102,6 +100,8 @@ class AsyncInbox:
     def begin(self, round_: int) -> None:
         """Start a round."""
         self._round = round_
+        for sender in self._senders.values():
+            sender.begin_round()
 
     def feed(self, frame: Frame) -> FrameStatus:
         """Accept a frame, or drop and count it."""
@@ -190,6 +190,12 @@ class AsyncInbox:
         most = round_ + self._staleness_rounds
         return any(sender.round > most and not sender.dead for sender in self._senders.values())
 
+    def can_catch_up(self, round_: int) -> bool:
+        """Say whether this device is behind, and would be faster without its local steps."""
+        most = round_ + self._staleness_rounds
+        others = (sender for sender in self._senders.values() if sender.round <= most)
+        return self.is_behind(round_) and not any(s.sets_pace and self._may_send(s) for s in others)
+
     def mark_silent(self) -> list[int]:
         """Give up the neighbours still awaited; each costs one deadline, once, until it sends again."""
         for device in self.waits_for:
@@ -224,6 +230,7 @@ class AsyncInbox:
         if header.round <= sender.round:
             return FrameStatus.DUPLICATE if header.round == sender.round else FrameStatus.STALE
         sender.round = header.round
+        sender.advance(header)
         next_air_s = self._arrival_air_s(header) + self._shortest_s  # frames of one sender do not overlap
         sender.not_before_air_s = max(sender.not_before_air_s, next_air_s)
         if header.round >= self._oldest - 1:  # it has caught up, so it is awaited again

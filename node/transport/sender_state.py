@@ -1,0 +1,38 @@
+"""What every inbox knows of a neighbour: whether it lives, is silent, or catches up after a fault."""
+
+from dataclasses import dataclass
+
+from protocol.wire.frame import FLAG_BEHIND, MIXED_KINDS, Header
+
+
+@dataclass
+class SenderState:
+    """State of one process of a neighbour."""
+
+    incarnation: int
+    dead: bool = False
+    silent: bool = False
+    """Whether it has missed a deadline, and is not awaited at present."""
+    is_behind: bool = False
+    """Whether it catches up with one of its neighbours, by its newest parameters."""
+    _has_advanced: bool = False
+    """Whether such a frame came in this round."""
+
+    def advance(self, header: Header) -> None:
+        """Note a frame that is newer than all others of this neighbour, even if it is dropped."""
+        if header.kind in MIXED_KINDS:
+            self.is_behind, self._has_advanced = bool(header.flags & FLAG_BEHIND), True
+
+    def begin_round(self) -> None:
+        """Await a neighbour that catches up: it may be no faster than this device, and would stay behind.
+
+        A neighbour that receives nothing does not know that it is behind, and so delays no other device.
+        """
+        if self.is_behind and self._has_advanced:
+            self.silent = False
+        self._has_advanced = False
+
+    @property
+    def sets_pace(self) -> bool:
+        """Whether this device has to wait for the neighbour's local steps, unless that is ahead."""
+        return not (self.dead or self.silent or self.is_behind)
