@@ -26,6 +26,7 @@ from preloaded import Commands
 from safetensors.numpy import load_file
 
 from coordinator.planning.plan import make_plan
+from coordinator.results.event_log import has_log, read_lines
 from protocol.experiment.toml_file import load
 from protocol.wire.messages import Description
 
@@ -179,8 +180,7 @@ class WholeRun:
 
 def events(out, kind):
     """Return the events of one kind in a run's folder."""
-    log = out / "events.jsonl"
-    lines = log.read_text().split("\n")[:-1] if log.exists() else []
+    lines = read_lines(out) if has_log(out) else []
     return [event for event in map(json.loads, lines) if event["kind"] == kind]
 
 

@@ -10,6 +10,7 @@ from coordinator.results.events import Died
 from coordinator.sweep.curves import Curve, Curves, read_curves
 from coordinator.sweep.curves_figure import caption, draw
 from protocol.errors import BadInput
+from protocol.experiment.experiment import Log
 
 
 @pytest.fixture
@@ -20,7 +21,7 @@ def write(tmp_path):
         folder = tmp_path / f"run-{len(list(tmp_path.iterdir()))}"
         folder.mkdir()
         (folder / "experiment.toml").write_text(settings)
-        with EventLog.create(folder) as log:
+        with EventLog.create(folder, Log()) as log:
             for event in (STARTED.model_copy(update=changes), *events, ENDED):
                 log.append(event)
         return folder

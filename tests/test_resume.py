@@ -99,6 +99,20 @@ def test_killed_at_every_tenth_round(hearsay, small):
     assert all(np.array_equal(resumed[name], values) for name, values in x.items())
 
 
+def test_thinned_run_is_resumed(hearsay, shell, small, whole_run):
+    settings = (*COMMON, "rounds=300")
+    run = hearsay(small, *settings, "log.roll_bytes=300000", "log.keep_every=25")
+    run.wait_until(lambda: run.events("thinned"))
+    end_session(run.process)
+    code, stdout, stderr = shell("resume", run.out, "--no-figure", "--json")
+    assert code == 0, stderr
+    assert run.events("resumed")
+    assert len(run.events("report")) < 4 * 300
+    found, expected = json.loads(stdout), whole_run(*settings).summary
+    for key in ("rounds", "loss_mean", "consensus_distance", "packets_sent", "joules", "air_s"):
+        assert found[key] == pytest.approx(expected[key], rel=1e-12), key
+
+
 def newest_round(out):
     return max((event["round"] for event in events(out, "report")), default=-1)
 

@@ -27,7 +27,7 @@ class CorrectionBalance:
 
     def receive(self, report: Report) -> bool:
         """Return whether corrections must begin anew: all devices are in step again after they were not."""
-        if any(link.missing == "wall" for link in report.links.values()):
+        if report.is_out_of_step:
             self.disturb([report.device])
         else:
             self._out_of_step.discard(report.device)

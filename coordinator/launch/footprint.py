@@ -45,6 +45,8 @@ DEVICE_THREADS = 6
 """Threads of a device's process with one torch thread: its main thread and those of ZeroMQ."""
 REPORT_BYTES, LINK_REPORT_BYTES = 700, 300
 """Bytes of a device's line in `events.jsonl`: without neighbours, and for each neighbour."""
+LOG_COMPRESSION = 5
+"""Factor by which closed parts of the log shrink, at least."""
 FOLDER_BYTES = MIB
 """Bytes of all other files in a run folder: pictures, summary, experiment."""
 FLOAT32_BYTES = 4
@@ -201,4 +203,5 @@ def _mapped_bytes(experiment: Experiment, survey: Survey | None) -> int:
 def _disk_bytes(experiment: Experiment, survey: Survey, links: int) -> int:
     parameters = experiment.devices * FLOAT32_BYTES * survey.num_parameters
     reports = experiment.rounds * (experiment.devices * REPORT_BYTES + links * LINK_REPORT_BYTES)
-    return FOLDER_BYTES + parameters + reports
+    plain = min(reports, 2 * experiment.log.roll_bytes)  # the newest part, and one that is being compressed
+    return FOLDER_BYTES + parameters + plain + (reports - plain) // LOG_COMPRESSION

@@ -26,10 +26,11 @@ class Joules:
         return fsum((self.compute, self.tx, self.rx, self.idle))
 
 
-def joules_of(report: Report) -> float:
-    """Return the energy that one device used in one round."""
-    links = [joules for heard in report.links.values() for joules in (heard.tx_j, heard.rx_j)]
-    return fsum((report.cost.compute_j, report.cost.idle_j, *links))
+def joules_of(rounds: Report | DeviceTotals) -> float:
+    """Return the energy that one device used in one round, or in several."""
+    cost = rounds.cost if isinstance(rounds, Report) else rounds
+    links = [joules for link in rounds.links.values() for joules in (link.tx_j, link.rx_j)]
+    return fsum((cost.compute_j, cost.idle_j, *links))
 
 
 def by_device(devices: Sequence[DeviceTotals]) -> list[Joules]:

@@ -1,17 +1,25 @@
-"""The event log of a run, `events.jsonl`: written and read line by line, since long runs have gigabytes."""
+"""The event log of a run, `events.jsonl`: written and read line by line, since long runs have gigabytes.
+
+A full file becomes a closed part (log_parts.py). Readers get all parts and the file as one log.
+"""
 
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from errno import ENOSPC
 from pathlib import Path
+from typing import BinaryIO
 
 from pydantic import ValidationError
 
 from coordinator.results.events import EVENT, Event
+from coordinator.results.log_parts import PARTS, count_parts, part_file, read_part, write_part
+from coordinator.results.log_thinning import thin
 from protocol.errors import BadInput
-from protocol.host.files import atomic_file, lock
+from protocol.experiment.experiment import Log
+from protocol.host.files import atomic_file, flush, lock
 from protocol.wire.messages import Message
 
 EVENTS = "events.jsonl"
@@ -29,8 +37,14 @@ class EventLog:
     While the disk is full, lines wait in memory, in order.
     """
 
-    def __init__(self, path: Path, descriptor: int) -> None:
+    def __init__(self, path: Path, descriptor: int, settings: Log) -> None:
         self.path = path
+        self.settled_rounds = 0
+        """Rounds that no resume does again; only these may be thinned."""
+        self._settings = settings
+        self._size_bytes = 0
+        """Bytes written since the log was rolled, or since that failed."""
+        self._compressor = ThreadPoolExecutor(1, thread_name_prefix="log")
         self._descriptor = descriptor
         self._waiting = bytearray()
         self._num_lost = 0
@@ -43,19 +57,32 @@ class EventLog:
 
     @classmethod
     @contextmanager
-    def create(cls, folder: Path) -> "Iterator[EventLog]":
+    def create(cls, folder: Path, settings: Log) -> "Iterator[EventLog]":
         """Create the log in the folder of a run, or continue it; raises OSError, also if another one does."""
         path = folder / EVENTS
-        log = cls(path, os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o666))
+        log = cls(path, _open_to_append(path), settings)
         try:
             lock(log._descriptor, wait=False)
-            _drop_incomplete_line(log._descriptor)
+            log._recover()
             yield log
         except BaseException:  # without a summary, its space is free for the log
             log.write_rest()
             raise
         finally:
+            log._compressor.shutdown()
             os.close(log._descriptor)
+
+    def _recover(self) -> None:
+        """Clear up after a killed coordinator: its last line, drafts, and parts that it did not compress."""
+        folder, size = self.path.parent, os.fstat(self._descriptor).st_size
+        while size and os.pread(self._descriptor, 1, size - 1) != b"\n":
+            size -= 1
+        os.ftruncate(self._descriptor, size)
+        self._size_bytes = size
+        for draft in (*folder.glob(f".{EVENTS}.*"), *folder.glob(f"{PARTS}/.*.jsonl.gz.*")):
+            draft.unlink(missing_ok=True)
+        for part in folder.glob(f"{PARTS}/*.jsonl"):
+            self._compressor.submit(self._compress, part, 0)
 
     def reserve(self, parameters_bytes: int) -> None:
         """Leave disk space free for the parameters of all devices, too."""
@@ -73,12 +100,45 @@ class EventLog:
             while self._waiting:
                 written = os.write(self._descriptor, self._waiting[: self._free_bytes()])
                 self._granted_bytes -= written
+                self._size_bytes += written
                 del self._waiting[:written]
         except OSError as error:
             fault = error.strerror or str(error)
         if fault and not self._fault:
             sys.stderr.write(f"hearsay: {self.path}: {fault}; events wait in memory until there is space\n")
         self._fault = fault
+        if not fault and self._size_bytes >= self._settings.roll_bytes:
+            self._size_bytes = 0
+            try:
+                self._roll()
+            except OSError as error:
+                sys.stderr.write(f"hearsay: {self.path}: cannot be rolled ({error.strerror}); it grows on\n")
+
+    def _roll(self) -> None:
+        """Turn the file into the next closed part, and begin a new one; raises OSError."""
+        part = part_file(self.path.parent, count_parts(self.path.parent) + 1)
+        part.parent.mkdir(exist_ok=True)
+        os.fsync(self._descriptor)  # checkpoints are of use only with the log up to their round
+        with ExitStack() as undo:
+            with atomic_file(self.path) as draft:
+                new = _open_to_append(draft)
+                undo.callback(os.close, new)
+                lock(new, wait=False)
+                self.path.rename(part)
+                undo.callback(part.rename, self.path)
+            undo.pop_all()
+        closed, self._descriptor = self._descriptor, new
+        os.close(closed)
+        self._compressor.submit(self._compress, part, self.settled_rounds)
+        flush(part.parent)
+        flush(self.path.parent)
+
+    def _compress(self, part: Path, settled_rounds: int) -> None:
+        lines, keep_every = read_part(part), self._settings.keep_every
+        try:
+            write_part(part, thin(lines, keep_every, settled_rounds) if keep_every > 1 else lines)
+        except (OSError, BadInput, ValidationError) as error:
+            sys.stderr.write(f"hearsay: {part}: stays uncompressed ({str(error).splitlines()[0]})\n")
 
     @property
     def is_waiting(self) -> bool:
@@ -110,12 +170,13 @@ class EventLog:
         return self._granted_bytes
 
 
-def _drop_incomplete_line(log: int) -> None:
-    """Remove what a killed coordinator has written of its last line."""
-    size = os.fstat(log).st_size
-    while size and os.pread(log, 1, size - 1) != b"\n":
-        size -= 1
-    os.ftruncate(log, size)
+def _open_to_append(file: Path) -> int:
+    return os.open(file, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o666)
+
+
+def has_log(folder: Path) -> bool:
+    """Say whether a folder has an event log."""
+    return (folder / EVENTS).is_file() or count_parts(folder) > 0
 
 
 def is_written(folder: Path) -> bool:
@@ -132,8 +193,20 @@ def is_written(folder: Path) -> bool:
 
 def drop_events(folder: Path, is_kept: Callable[[Event], bool]) -> None:
     """Remove events from the log of a run that is not under way; raises BadInput or OSError."""
-    with atomic_file(folder / EVENTS, flushed=True) as draft, draft.open("wb") as kept:
-        kept.writelines(line for line, event in _parse(folder) if is_kept(event))
+
+    def kept(lines: Iterable[bytes]) -> Iterator[bytes]:
+        return (line for line, event in _parse(lines, folder) if is_kept(event))
+
+    with (
+        _open_newest(folder) as log,
+        atomic_file(folder / EVENTS, flushed=True) as draft,
+        draft.open("wb") as new,
+    ):
+        new.writelines(kept(_whole_lines(log) if log else ()))
+    for number in range(count_parts(folder), 0, -1):  # from the end, so that an interruption leaves no gap
+        part = part_file(folder, number)
+        if not all(is_kept(event) for _, event in _parse(read_part(part), folder)):
+            write_part(part, kept(read_part(part)))
 
 
 def read_events(folder: Path) -> Iterable[Event]:
@@ -149,12 +222,12 @@ class _Events(Iterable[Event]):
         self._folder = folder
 
     def __iter__(self) -> Iterator[Event]:
-        return (event for _, event in _parse(self._folder))
+        return (event for _, event in _parse(read_lines(self._folder), self._folder))
 
 
-def _parse(folder: Path) -> Iterator[tuple[bytes, Event]]:
+def _parse(lines: Iterable[bytes], folder: Path) -> Iterator[tuple[bytes, Event]]:
     """Yield each line of a log with its event."""
-    for number, line in enumerate(read_lines(folder), start=1):
+    for number, line in enumerate(lines, start=1):
         try:
             yield line, EVENT.validate_json(line)
         except ValidationError as error:
@@ -168,16 +241,40 @@ def read_lines(folder: Path, wait: Callable[[], bool] = lambda: False) -> Iterat
 
     wait: waits for more lines, and returns whether the run still goes on.
     """
+    num_read = 0
+    while True:
+        with _open_newest(folder) as log:
+            # If no part has come since the last look, the open file is the one that follows those read.
+            if (num_closed := count_parts(folder)) > num_read:
+                for number in range(num_read + 1, num_closed + 1):
+                    yield from read_part(part_file(folder, number))
+                num_read = num_closed
+            elif log is None:
+                if not wait():
+                    return
+            else:
+                while num_closed == num_read:
+                    goes_on, num_closed = wait(), count_parts(folder)
+                    yield from _whole_lines(log)
+                    if not goes_on and num_closed == num_read:
+                        return
+                num_read += 1
+
+
+def _open_newest(folder: Path) -> AbstractContextManager[BinaryIO | None]:
+    """Open `events.jsonl`; None while the log rolls, or if its coordinator died then. Raises BadInput."""
     try:
-        log = (folder / EVENTS).open("rb")
+        return (folder / EVENTS).open("rb")
     except OSError as error:
+        if isinstance(error, FileNotFoundError) and count_parts(folder):
+            return nullcontext()
         raise BadInput(f"{folder}: not the folder of a run ({error.strerror})") from error
-    with log:
-        line, goes_on = b"", True
-        while goes_on:
-            goes_on = wait()
-            for part in log:
-                line += part
-                if line.endswith(b"\n"):
-                    yield line
-                    line = b""
+
+
+def _whole_lines(log: BinaryIO) -> Iterator[bytes]:
+    """Yield the next lines of a file; an incomplete one is left for the next call."""
+    for line in log:
+        if not line.endswith(b"\n"):
+            log.seek(-len(line), os.SEEK_CUR)
+            return
+        yield line

@@ -7,6 +7,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import Field, NonNegativeInt, TypeAdapter
 
+from coordinator.results.totals import DeviceTotals
 from protocol.wire.messages import Message, Report, Score
 
 
@@ -100,6 +101,14 @@ class Consensus(Message):
     """Number of devices in the estimate."""
 
 
+class Thinned(Message):
+    """Totals of consecutive reports of a device, which were removed from the log (`log.keep_every`)."""
+
+    kind: Literal["thinned"] = "thinned"
+    device: NonNegativeInt
+    totals: DeviceTotals
+
+
 class Died(Message):
     """A device was lost before it was done."""
 
@@ -147,7 +156,7 @@ class Ended(Message):
 
 
 Event: TypeAlias = Annotated[
-    Started | Scheduled | Resumed | Report | Consensus | Died | Returned | Left | Ended,
+    Started | Scheduled | Resumed | Report | Consensus | Thinned | Died | Returned | Left | Ended,
     Field(discriminator="kind"),
 ]
 EVENT: TypeAdapter[Event] = TypeAdapter(Event)

@@ -10,7 +10,7 @@ from math import fsum, nan
 import pandas as pd
 
 from coordinator.results.energy_totals import by_device, joules_of
-from coordinator.results.events import Consensus
+from coordinator.results.events import Consensus, Thinned
 from coordinator.results.history import History
 from coordinator.results.totals import LinkTotals
 from protocol.wire.messages import Report
@@ -48,6 +48,9 @@ def rounds(run: History) -> pd.DataFrame:
     for event in run.events:
         if isinstance(event, Consensus):
             distances[event.round] = event.distance
+        if isinstance(event, Thinned):
+            joules[event.device] += joules_of(event.totals)
+            wall_s[event.device] += event.totals.wall_s
         if isinstance(event, Report):
             joules[event.device] += joules_of(event)
             wall_s[event.device] += event.wall_s

@@ -13,6 +13,7 @@ from coordinator.results.events import (
     Returned,
     Scheduled,
     Started,
+    Thinned,
 )
 from coordinator.results.thinning import Sample, ThinnedSeries
 from coordinator.results.totals import DeviceTotals, LinkTotals
@@ -62,6 +63,8 @@ class History:
         match event:
             case Report():
                 self._add_report(event)
+            case Thinned():
+                self.devices[event.device].extend(event.totals)
             case Consensus():
                 self.consensus.add(0, event.round, event.distance)
                 self.num_measured = event.round + 1

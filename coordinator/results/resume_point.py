@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from coordinator.results.energy_totals import joules_of
-from coordinator.results.events import Consensus, Died, Event, Left, Resumed, Returned, Scheduled
+from coordinator.results.events import Consensus, Died, Event, Left, Resumed, Returned, Scheduled, Thinned
 from protocol.experiment.experiment import Experiment
 from protocol.host.run_files import checkpoint_file, find_checkpoints
 from protocol.wire.messages import Report, Resume
@@ -36,7 +36,7 @@ class ResumePoint:
         match event:
             case Report() | Consensus() | Scheduled():
                 return event.round < self.rounds
-            case Died() | Returned() | Resumed():
+            case Died() | Returned() | Resumed() | Thinned():
                 return self.rounds > 0
             case Left():  # a device that had left says so again
                 return False
@@ -78,8 +78,10 @@ class _Logged:
                 self.left[event.device] = event.rounds
             case Report():
                 self.reported[event.device] = event.round + 1
-                if any(link.missing == "wall" for link in event.links.values()):
-                    self.was_out_of_step = True
+                self.was_out_of_step |= event.is_out_of_step
+            case Thinned():  # its sums cannot be divided
+                self.reported[event.device] = event.totals.last_round + 1
+                self.measured = {rounds for rounds in self.measured if rounds > event.totals.last_round}
             case Consensus():
                 self.measured.add(event.round + 1)
 
@@ -119,6 +121,9 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
             spent_j[event.device] += joules_of(event)
             wall_s[event.device] += event.wall_s
             air_s = max(air_s, event.cost.air_s)
+        elif isinstance(event, Thinned):
+            spent_j[event.device] += joules_of(event.totals)
+            wall_s[event.device] += event.totals.wall_s
         elif isinstance(event, Scheduled) and event.round < rounds:
             scheduled = event
     # A death resets corrections, on distant devices up to so many rounds before those next to it.

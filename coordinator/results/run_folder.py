@@ -13,7 +13,7 @@ from time import monotonic, sleep
 
 from pydantic import ValidationError
 
-from coordinator.results.event_log import EVENTS, EventLog, drop_events, is_written, read_events
+from coordinator.results.event_log import EventLog, drop_events, has_log, is_written, read_events
 from coordinator.results.events import Ended, Event, Started
 from coordinator.results.history import History
 from coordinator.results.resume_point import ResumePoint, find_resume_point
@@ -91,7 +91,7 @@ class RunFolder:
                     write_whole(path / EXPERIMENT, dump(with_files(experiment, copies), comments=comments))
                     copied = with_files(experiment, {key: str(path / copies[key]) for key in copies})
                     log.enter_context(shared_lock(path / EXPERIMENT))
-                    folder = cls(path, run_id, log.enter_context(EventLog.create(path)), copied)
+                    folder = cls(path, run_id, log.enter_context(EventLog.create(path, copied.log)), copied)
                 except OSError as error:
                     raise BadInput(f"--out {path}: cannot be written ({error.strerror})") from error
                 except RunError as error:
@@ -122,7 +122,7 @@ class RunFolder:
                     for rounds in saved:
                         if rounds > point.rounds:  # of rounds that are done again
                             checkpoint_file(path, device, rounds).unlink()
-                with EventLog.create(path) as log:
+                with EventLog.create(path, experiment.log) as log:
                     folder = cls(path, run_id, log, experiment)
                     folder.resumes_at = point
                     yield folder
@@ -138,7 +138,7 @@ class RunFolder:
         experiment = load(path / EXPERIMENT)
         try:
             (path / LOGS).mkdir(exist_ok=True)
-            with shared_lock(path / EXPERIMENT), EventLog.create(path) as log:
+            with shared_lock(path / EXPERIMENT), EventLog.create(path, experiment.log) as log:
                 folder = cls(path, find_run_id(path), log, experiment)
                 folder.is_taken_over = True
                 scheduled = folder.history.scheduled if experiment.aggregation.is_scheduled else []
@@ -164,6 +164,7 @@ class RunFolder:
             found = find_checkpoints(self.path)
             common = set.intersection(*(set(found.get(device, ())) for device in reported))
             newest = max((rounds for rounds in common if rounds <= min(reported.values())), default=0)
+            self.log.settled_rounds = max(self.log.settled_rounds, newest)
             for device, saved in found.items():
                 for old in saved[:-1]:  # a lost device returns with its newest one
                     if old < newest:
@@ -181,6 +182,8 @@ class RunFolder:
     def record(self, event: Event, line: bytes | None = None) -> None:
         """Add an event to the history and to the log; line: the JSON of a report, as its device sent it."""
         self.history.add(event)
+        if not self.experiment.runtime.checkpoint_every:
+            self.log.settled_rounds = self.history.num_measured
         self.log.append(line or event)
 
     def _tidy(self) -> None:
@@ -262,7 +265,7 @@ def refuse_another(path: Path, experiment: Experiment) -> None:
 
 def has_run(path: Path) -> bool:
     """Say whether a run has begun in a folder."""
-    return (path / EXPERIMENT).is_file() and (path / EVENTS).is_file()
+    return (path / EXPERIMENT).is_file() and has_log(path)
 
 
 def is_unfinished(path: Path) -> bool:

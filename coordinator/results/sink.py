@@ -15,8 +15,10 @@ from statistics import fmean
 from time import time
 from typing import Protocol, TypeAlias
 
+from coordinator.results.energy_totals import joules_of
 from coordinator.results.event_log import read_lines
-from coordinator.results.events import EVENT, Consensus, Event
+from coordinator.results.events import EVENT, Consensus, Event, Thinned
+from coordinator.results.totals import DeviceTotals
 from protocol.experiment.own_part import is_own, thaw
 from protocol.experiment.toml_file import load
 from protocol.host.own_code import call, change_folder, explain_own_error
@@ -51,16 +53,20 @@ def metrics_by_round(events: Iterable[Event]) -> Iterator[Metrics]:
     mixed. joules (of all devices) and air_s (of the slowest one) count from the start of the run.
     """
     reports: dict[int, list[Report]] = {}
+    thinned: list[DeviceTotals] = []
     joules = 0.0
     for event in events:
+        if isinstance(event, Thinned):
+            thinned.append(event.totals)
         if isinstance(event, Report):
             reports.setdefault(event.round, []).append(event)
         if not isinstance(event, Consensus) or event.round not in reports:
             continue
         done = reports.pop(event.round)
         links = [link for report in done for link in report.links.values()]
-        joules += sum(report.cost.compute_j + report.cost.idle_j for report in done)
-        joules += sum(link.tx_j + link.rx_j for link in links)
+        joules += sum(map(joules_of, done))
+        joules += sum(joules_of(totals) for totals in thinned if totals.last_round < event.round)
+        thinned = [totals for totals in thinned if totals.last_round >= event.round]
         losses = [report.loss for report in done if report.loss is not None]
         names = sorted({name for report in done for name in report.metrics})
         sent = sum(link.packets_sent for link in links)

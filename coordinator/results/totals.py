@@ -5,11 +5,9 @@ They take the same memory for any number of rounds.
 
 from collections import Counter
 from dataclasses import dataclass, field
+from operator import add
 
-import numpy as np
-import numpy.typing as npt
-
-from protocol.wire.messages import LinkReport, Report, Stages
+from protocol.wire.messages import LinkReport, Report, RoundCost, Stages
 
 
 @dataclass
@@ -36,19 +34,30 @@ class LinkTotals:
 
     def add(self, link: LinkReport) -> None:
         """Add the traffic of a round."""
+        self._add_traffic(link)
+        self.packets_lost_dead += link.packets_lost if link.missing == "dead" else 0
+        self.missing[link.missing] += 1
+        self.stale_rounds += 0 if link.missing else link.stale_rounds
+        self.is_silent &= link.missing == "wall" and not link.attempts
+
+    def extend(self, later: "LinkTotals") -> None:
+        """Add the totals of later rounds."""
+        self._add_traffic(later)
+        self.packets_lost_dead += later.packets_lost_dead
+        self.missing += later.missing
+        self.stale_rounds += later.stale_rounds
+        self.is_silent &= later.is_silent
+
+    def _add_traffic(self, link: "LinkReport | LinkTotals") -> None:
         self.packets_sent += link.packets_sent
         self.packets_resent += link.packets_resent
         self.packets_corrupted += link.packets_corrupted
         self.packets_lost += link.packets_lost
-        self.packets_lost_dead += link.packets_lost if link.missing == "dead" else 0
         self.packets_not_finite += link.packets_not_finite
         self.bit_errors += link.bit_errors
         self.tx_air_s += link.tx_air_s
         self.tx_j += link.tx_j
         self.rx_j += link.rx_j
-        self.missing[link.missing] += 1
-        self.stale_rounds += 0 if link.missing else link.stale_rounds
-        self.is_silent &= link.missing == "wall" and not link.attempts
 
 
 @dataclass
@@ -74,29 +83,44 @@ class DeviceTotals:
     compute_j: float = 0.0
     idle_j: float = 0.0
     wall_s: float = 0.0
-    stages_wall_s: npt.NDArray[np.float64] = field(default_factory=lambda: np.zeros(len(Stages.model_fields)))
-    """Shape (stages,)."""
+    stages_wall_s: tuple[float, ...] = (0.0,) * len(Stages.model_fields)
     links: dict[int, LinkTotals] = field(default_factory=dict)
     """Neighbour -> traffic with it."""
 
     def add(self, report: Report) -> None:
         """Add the report of a round."""
+        self._add_common(report, report.cost)
         self.num_rounds += 1
         self.last_round = max(self.last_round, report.round)
-        self.local_steps += report.local_steps
-        self.bytes_sent += report.bytes_sent
         self.frames_dropped += sum(report.dropped.values())
-        self.deadlines_missed += report.deadlines_missed
         if report.diverged and self.diverged is None:
             self.diverged = report.round
-        self.loss = self.loss if report.loss is None else report.loss
-        self.metrics |= report.metrics
-        self.air_s = max(self.air_s, report.cost.air_s)
-        self.compute_air_s += report.cost.compute_air_s
-        self.slot_wait_air_s += report.cost.slot_wait_air_s
-        self.compute_j += report.cost.compute_j
-        self.idle_j += report.cost.idle_j
-        self.wall_s += report.wall_s
-        self.stages_wall_s += [seconds for _, seconds in report.stages_wall_s]
+        self.stages_wall_s = tuple(map(add, self.stages_wall_s, (s for _, s in report.stages_wall_s)))
         for neighbour, link in report.links.items():
             self.links.setdefault(neighbour, LinkTotals()).add(link)
+
+    def extend(self, later: "DeviceTotals") -> None:
+        """Add the totals of later rounds."""
+        self._add_common(later, later)
+        self.num_rounds += later.num_rounds
+        self.last_round = max(self.last_round, later.last_round)
+        self.frames_dropped += later.frames_dropped
+        if self.diverged is None:
+            self.diverged = later.diverged
+        self.stages_wall_s = tuple(map(add, self.stages_wall_s, later.stages_wall_s))
+        for neighbour, link in later.links.items():
+            self.links.setdefault(neighbour, LinkTotals()).extend(link)
+
+    def _add_common(self, rounds: "Report | DeviceTotals", cost: "RoundCost | DeviceTotals") -> None:
+        """Add the fields that reports and totals have in common."""
+        self.local_steps += rounds.local_steps
+        self.bytes_sent += rounds.bytes_sent
+        self.deadlines_missed += rounds.deadlines_missed
+        self.loss = self.loss if rounds.loss is None else rounds.loss
+        self.metrics |= rounds.metrics
+        self.wall_s += rounds.wall_s
+        self.air_s = max(self.air_s, cost.air_s)
+        self.compute_air_s += cost.compute_air_s
+        self.slot_wait_air_s += cost.slot_wait_air_s
+        self.compute_j += cost.compute_j
+        self.idle_j += cost.idle_j

@@ -170,8 +170,13 @@ class Runtime(Section):
 
 
 class Log(Section):
-    """Receivers of the metrics, besides the files of the run folder."""
+    """The event log, and other receivers of the metrics."""
 
+    roll_bytes: Annotated[int, Field(ge=4096, le=2**40)] = 2**26
+    """Size at which `events.jsonl` is closed, compressed and begun anew."""
+    keep_every: Annotated[int, Field(ge=1, le=10_000_000)] = 1
+    """Closed parts of the log keep one of so many rounds. Loss, metrics and consensus distance of the others
+    are lost; their energy, time and packets remain as sums."""
     sinks: tuple[
         Annotated[Annotated[Literal["tensorboard", "wandb", "trackio"], BUILT_IN] | OwnPart, BY_COLON], ...
     ] = ()

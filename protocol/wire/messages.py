@@ -377,6 +377,11 @@ class Report(Message):
     """Host seconds of a round trip to each neighbour on another host, as the kernel measures it."""
 
     @property
+    def is_out_of_step(self) -> bool:
+        """Whether the host did not deliver a frame of a living neighbour."""
+        return any(link.missing == "wall" for link in self.links.values())
+
+    @property
     def diverged(self) -> bool:
         """Whether training diverged: a parameter or a loss is not finite."""
         losses = (self.loss, self.metrics.get("test_loss"))

@@ -73,7 +73,7 @@ def link_losses(run: History) -> list[LinkLoss]:
 
 def mean_stages_wall_s(run: History) -> Floats:
     """Return the mean host seconds of each stage, shape (stages, devices); 0 for devices without a round."""
-    return np.array([device.stages_wall_s / max(device.num_rounds, 1) for device in run.devices]).T
+    return np.array([np.divide(one.stages_wall_s, max(one.num_rounds, 1)) for one in run.devices]).T
 
 
 def consensus(run: History) -> Curve:

@@ -1,0 +1,34 @@
+"""Thins a closed part of the event log (`log.keep_every`): single rounds are lost, their sums are not."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+
+from coordinator.results.events import EVENT, Consensus, Thinned
+from coordinator.results.totals import DeviceTotals
+from protocol.wire.messages import Report
+
+
+def thin(lines: Iterable[bytes], keep_every: int, settled_rounds: int) -> Iterator[bytes]:
+    """Yield lines of a log, with one `Thinned` in place of each device's reports between two kept rounds.
+
+    settled_rounds: rounds that no resume does again. The last of these and all later ones are kept.
+    """
+    removed = defaultdict[int, DeviceTotals](DeviceTotals)
+
+    def is_kept(round_: int) -> bool:
+        return round_ + 1 >= settled_rounds or (round_ + 1) % keep_every == 0
+
+    def totals_of(device: int) -> bytes:
+        return Thinned(device=device, totals=removed.pop(device)).model_dump_json().encode() + b"\n"
+
+    for line in lines:
+        match event := EVENT.validate_json(line):
+            case Consensus() if not is_kept(event.round):
+                continue
+            case Report() if not (is_kept(event.round) or event.is_out_of_step or event.calibration):
+                removed[event.device].add(event)
+                continue
+            case Report() if event.device in removed:
+                yield totals_of(event.device)
+        yield line
+    yield from map(totals_of, sorted(removed))
