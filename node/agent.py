@@ -102,7 +102,7 @@ class Agent:
             round_ = self.rounds_done
             self.watch.restart()
             self.control.check()
-            self.meet_faults(round_)
+            faults = self.meet_faults(round_)
             aggregator.peers.send_parameters(x, round_, self.radio.air_s)
             if aggregator.peers.begin_epoch():
                 corrector.begin_anew()
@@ -125,19 +125,21 @@ class Agent:
             metrics = self.evaluate(round_, learned)
             self.rounds_done += 1
             self.save_if_due()
-            self.report(round_, learned, outcome, metrics)
+            self.report(round_, learned, outcome, metrics, faults)
         aggregator.peers.send_parameters(x, self.rounds_done, self.radio.air_s)
         if planner.leave_reason and experiment.runtime.checkpoint_every:
             self.save()  # the others continue without this device, also after an interruption
         aggregator.end(self.rounds_done, leaves=bool(planner.leave_reason))
 
-    def meet_faults(self, round_: int) -> None:
-        """Carry out the faults that are planned for the start of a round."""
-        faults, is_repeated = self.welcome.experiment.fault, round_ < self.faults_from
-        end_s = monotonic() + strike(faults, self.welcome.device, round_, is_repeated=is_repeated)
+    def meet_faults(self, round_: int) -> tuple[int, ...]:
+        """Carry out the faults that are planned for the start of a round; return their indices."""
+        planned = enumerate(self.welcome.experiment.fault)
+        due = {k: one for k, one in planned if one.holds(round_) and self.welcome.device in one.devices}
+        end_s = monotonic() + strike(due.values(), is_repeated=round_ < self.faults_from)
         while (left_s := end_s - monotonic()) > 0:
             self.control.wait(min(left_s, SLICE_WALL_S))
             self.aggregator.peers.handle_control(self.control)
+        return tuple(k for k, fault in due.items() if fault.kind != "kill")
 
     def train(self, round_: int) -> "LocalUpdate":
         """Take the local steps of a round; charge their time and energy to modelled clock and ledger."""
@@ -208,7 +210,7 @@ class Agent:
             self.model.x.copy_(torch.from_numpy(frame.payload.view("<f4").copy()))
             self.radio.catch_up(frame.header.air_s, start.spent_j)
             self.rounds_done = max(start.rounds, frame.header.round)
-            self.faults_from = self.rounds_done + 1
+            self.faults_from = min(start.faults_from, self.rounds_done + 1)
         if start.anew:
             self.aggregator.peers.inbox.join(self.rounds_done)
 
@@ -227,7 +229,12 @@ class Agent:
         }
 
     def report(
-        self, round_: int, learned: "LocalUpdate", outcome: Outcome, metrics: dict[str, float]
+        self,
+        round_: int,
+        learned: "LocalUpdate",
+        outcome: Outcome,
+        metrics: dict[str, float],
+        faults: tuple[int, ...],
     ) -> None:
         """Send the results of a round to the coordinator."""
         peers, trained = self.aggregator.peers, learned.trained
@@ -251,6 +258,7 @@ class Agent:
             deadlines_missed=outcome.deadlines_missed,
             wall_s=self.watch.wall_s,
             stages_wall_s=self.watch.stages(),
+            faults=faults,
         )
         self.control.report(report, self.model.x[self.sample].cpu().numpy().tobytes())
 

@@ -58,7 +58,11 @@ def test_planned_faults_happen(hearsay, small):
     assert "device 2: header checksum is wrong" in refused
     assert {sender for sender, receiver in missing(run, 15) if receiver == 3} == {2}
     [died] = run.events("died")
-    assert (died["device"], died["reason"]) == (0, "killed by SIGKILL")
+    assert (died["device"], died["reason"], died["fault"]) == (0, "killed by SIGKILL", 3)
+    met = {
+        one["round"]: one["faults"] for one in run.events("report") if one["device"] == 2 and one["faults"]
+    }
+    assert met == {10: [1], 15: [2]}
     assert died["rounds"] <= 20
     assert run.events("ended")[0]["rounds"] == [died["rounds"], 30, 30, 30]
 

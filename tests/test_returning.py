@@ -50,7 +50,8 @@ def test_exact_diffusion_finds_minimum_after_return(hearsay, tmp_path):
 )
 def test_killed_device_returns(hearsay, small, method):
     settings = METHODS.get(method, {"aggregation": {"kind": "none"}})
-    small.write_text(small.read_text() + tomli_w.dumps({"fault": [SLOW, KILL]}))
+    while_dead = SLOW | {"devices": [3], "round": 21, "rounds": 1}
+    small.write_text(small.read_text() + tomli_w.dumps({"fault": [SLOW, KILL, while_dead]}))
     run = hearsay(small, "rounds=120", "runtime.checkpoint_every=5", *overrides_of(settings))
     code, stdout, stderr = run.finish()
     assert code == 0, stderr
@@ -60,6 +61,7 @@ def test_killed_device_returns(hearsay, small, method):
     rounds = [report["round"] for report in reports]
     assert rounds == sorted(set(rounds))
     assert rounds[-1] == 119
+    assert json.loads(stdout)["faults_met"] == [1, 1, int(21 in rounds)]
     last = reports[-1]["links"].values()
     assert not any(link["missing"] in ("dead", "wall") for link in last)
 

@@ -17,6 +17,7 @@ from coordinator.control.member import Member, OutgoingMessage
 from coordinator.control.restarts import Restarts
 from coordinator.control.roster import Phase, Roster
 from coordinator.results.events import Died, Edge, Ended, Event, Left, Resumed, Returned, Started
+from coordinator.results.resume_point import find_planned_kill
 from coordinator.results.round_log import RoundLog
 from coordinator.results.run_folder import RunFolder
 from protocol.errors import BadInput, DevicesLost, FrameError, Interrupted, RunError
@@ -381,7 +382,10 @@ class Server:
             device, wall_s = member.device, monotonic() - self._started_s
             if member.lost:
                 self._files.drop_draft(device)
-                self._note(Died(device=device, rounds=member.rounds, reason=member.lost, wall_s=wall_s))
+                rounds, reason = member.rounds, member.lost
+                hangs = reason == self._roster.silence and self._watched  # its end would have been seen
+                kill = None if hangs else find_planned_kill(self._roster.experiment, device, rounds)
+                self._note(Died(device=device, rounds=rounds, reason=reason, wall_s=wall_s, fault=kill))
                 self._forget(device)
             else:
                 self._note(

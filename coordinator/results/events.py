@@ -119,6 +119,8 @@ class Died(Message):
     reason: str
     wall_s: float
     """Host seconds since the start."""
+    fault: NonNegativeInt | None = None
+    """Index of the planned `kill` that was due; the device itself cannot report that."""
 
 
 class Returned(Message):

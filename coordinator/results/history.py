@@ -74,6 +74,8 @@ class History:
                             del rounds[earlier]
             case Died():
                 self.died.append(event)
+                if event.fault is not None:
+                    self.devices[event.device].faults.add(event.fault)
             case Resumed():
                 self.incarnations.clear()
                 self.pids = list(event.pids)

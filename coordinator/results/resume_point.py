@@ -153,7 +153,15 @@ def after_faults(experiment: Experiment, device: int, reported: int, *, died: bo
 
     reported: rounds that it has reported. died: whether it has died since, perhaps as planned.
     """
-    if not died:
-        return reported
-    kills = [one.round for one in experiment.fault if one.kind == "kill" and device in one.devices]
-    return min((kill + 1 for kill in kills if 0 <= kill - reported < MAX_UNREPORTED), default=reported)
+    kill = find_planned_kill(experiment, device, reported) if died else None
+    return reported if kill is None else experiment.fault[kill].round + 1
+
+
+def find_planned_kill(experiment: Experiment, device: int, reported: int) -> int | None:
+    """Return the index of the planned fault that explains a death after so many reported rounds, if any."""
+    kills = {
+        index: fault.round
+        for index, fault in enumerate(experiment.fault)
+        if fault.kind == "kill" and device in fault.devices and 0 <= fault.round - reported < MAX_UNREPORTED
+    }
+    return min(kills, key=kills.__getitem__, default=None)

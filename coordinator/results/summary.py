@@ -15,7 +15,6 @@ from coordinator.results.history import LOSS, History
 from coordinator.results.totals import LinkTotals
 from coordinator.results.validity import invalid_reasons
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.faults import Fault
 from protocol.wire.messages import Score
 
 
@@ -165,7 +164,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         devices_lost=tuple(sorted(e.device for e in run.died)),
         devices_left=tuple(sorted(e.device for e in run.left)),
         devices_diverged=dict(sorted(run.diverged.items())),
-        faults_met=tuple(_num_met(fault, run) for fault in experiment.fault),
+        faults_met=tuple(sum(k in one.faults for one in run.devices) for k in range(len(experiment.fault))),
         rounds=min((run.ended.rounds[device] for device in run.stayed), default=0),
         num_parameters=run.started.num_parameters,
         score=score,
@@ -195,12 +194,6 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         **_modelled(run, experiment).model_dump(),
         pids=run.started.pids,
     )
-
-
-def _num_met(fault: Fault, run: History) -> int:
-    """Return to how many devices a planned fault happened."""
-    killed = {event.device for event in run.died if fault.kind == "kill"}  # before it reported that round
-    return sum(d in killed or run.devices[d].last_round >= fault.round for d in fault.devices)
 
 
 def _modelled(run: History, experiment: Experiment) -> Modelled:

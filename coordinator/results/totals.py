@@ -70,6 +70,7 @@ class DeviceTotals:
     bytes_sent: int = 0
     frames_dropped: int = 0
     deadlines_missed: int = 0
+    faults: set[int] = field(default_factory=set)
     diverged: int | None = None
     """First round in which its parameters or losses were not finite."""
     loss: float | None = None
@@ -117,6 +118,7 @@ class DeviceTotals:
         self.bytes_sent += rounds.bytes_sent
         self.deadlines_missed += rounds.deadlines_missed
         self.loss = self.loss if rounds.loss is None else rounds.loss
+        self.faults.update(rounds.faults)
         self.metrics |= rounds.metrics
         self.wall_s += rounds.wall_s
         self.air_s = max(self.air_s, cost.air_s)

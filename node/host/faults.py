@@ -3,7 +3,7 @@
 import os
 import signal
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Iterable
 from math import modf
 
 from protocol.experiment.faults import Fault
@@ -17,15 +17,13 @@ kill -CONT "$0"
 """Another process must continue a stopped one. It looks each second whether that was killed meanwhile."""
 
 
-def strike(faults: Sequence[Fault], device: int, round_: int, *, is_repeated: bool) -> float:
-    """Kill or stop this process if that is planned for the start of a round; return its delay [s].
+def strike(faults: Iterable[Fault], *, is_repeated: bool) -> float:
+    """Kill or stop this process if one of the faults of a round says so; return the round's delay [s].
 
     is_repeated: whether the round had begun before the run was interrupted.
     """
     delay_s = 0.0
     for fault in faults:
-        if device not in fault.devices or not fault.holds(round_):
-            continue
         if fault.kind == "slow":
             delay_s += fault.wall_s
         elif fault.kind == "pause" and not is_repeated:

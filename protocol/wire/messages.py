@@ -375,6 +375,8 @@ class Report(Message):
     stages_wall_s: Stages
     round_trips_wall_s: dict[int, float] = {}
     """Host seconds of a round trip to each neighbour on another host, as the kernel measures it."""
+    faults: tuple[NonNegativeInt, ...] = ()
+    """Planned faults that this device carried out in this round, by their index in the experiment."""
 
     @property
     def is_out_of_step(self) -> bool:
