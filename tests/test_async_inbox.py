@@ -280,3 +280,10 @@ def test_local_steps_are_skipped_only_if_that_helps():
     assert not inbox.can_catch_up(ROUND)
     inbox.feed(behind(frame(2, ROUND, 1.0)))
     assert inbox.can_catch_up(ROUND)
+
+
+def test_clock_ignores_neighbour_too_far_ahead():
+    inbox = async_inbox_at(ROUND)
+    feed(inbox, *IN_TIME)
+    assert inbox.feed(frame(1, ROUND + 9, 50.0)) is FrameStatus.TOO_EARLY
+    assert inbox.settle(4.0, inf) == (4.0, True)

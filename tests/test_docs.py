@@ -27,7 +27,7 @@ from protocol.experiment.toml_file import load_stages, with_overrides
 from protocol.wire import messages
 from protocol.wire.codec import Chunk, Layout
 from protocol.wire.device_stats import STATS_BYTES, DeviceStats
-from protocol.wire.frame import FLAG_FINAL, FLAG_LEAVES, FLAG_VOID, VERSION, Kind, codec_fields
+from protocol.wire.frame import FLAG_BEHIND, FLAG_FINAL, FLAG_LEAVES, FLAG_VOID, VERSION, Kind, codec_fields
 from protocol.wire.messages import PROTOCOL_VERSION
 
 ROOT = Path(__file__).parents[1]
@@ -156,7 +156,13 @@ def test_wire_kinds_flags_and_versions():
     ]
     assert len(Kind) == 7
     checked = codec_fields(Layout("float32", 1, 512, checked=True))[1]
-    flags = {"checked": checked, "final": FLAG_FINAL, "leaves": FLAG_LEAVES, "void": FLAG_VOID}
+    flags = {
+        "checked": checked,
+        "final": FLAG_FINAL,
+        "leaves": FLAG_LEAVES,
+        "void": FLAG_VOID,
+        "behind": FLAG_BEHIND,
+    }
     bits = re.findall(r"^\| (\d) \| (\w+) \|", section(WIRE, "Flags"), re.MULTILINE)
     assert {name: 1 << int(bit) for bit, name in bits} == flags
     assert f"that of frames is {VERSION} " in WIRE

@@ -166,11 +166,13 @@ def test_damaged_part(tmp_path, is_deleted):
 
 
 def leaves(value):
-    """Return all keys and numbers of nested totals."""
+    """Return all numbers of nested totals."""
     if isinstance(value, dict):
-        value = sorted(value.items())
-    if isinstance(value, (list, tuple)):
+        value = [item for _, item in sorted(value.items())]
+    if isinstance(value, (list, tuple, set)):
         return [leaf for item in value for leaf in leaves(item)]
+    if value is None or isinstance(value, bool):
+        return [int(bool(value))]
     return leaves(vars(value)) if hasattr(value, "__dict__") else [value]
 
 

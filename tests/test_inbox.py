@@ -379,6 +379,16 @@ def test_neighbour_is_awaited_while_it_catches_up():
         assert inbox.waiting_for() == awaited
 
 
+def test_returned_neighbour_is_awaited_a_round_later():
+    """It has dropped the frame of this round, so no acknowledgement will come."""
+    inbox = inbox_at(ROUND)
+    inbox.returned(1, NEIGHBOURS[1])
+    assert inbox.feed(frame(1)) is FrameStatus.TAKEN
+    assert inbox.waiting_for() == [2]
+    begin(inbox, ROUND + 1)
+    assert inbox.waiting_for() == [1, 2]
+
+
 def test_local_steps_are_skipped_only_if_that_helps():
     inbox = inbox_at(ROUND)
     inbox.feed(frame(1, ROUND + 9))

@@ -117,6 +117,7 @@ def test_device_that_ran_ahead_waits(hearsay, small, method):
     run = hearsay(small, "devices=6", "rounds=200", "graph.kind=ring", *overrides_of(METHODS[method]))
     code, _, stderr = run.finish()
     assert code == 0, stderr
+    assert max(report["wall_s"] for report in run.events("report")) < 29, "a deadline has passed"
     last = [report for report in run.events("report") if report["round"] == 199]
     assert [report["local_steps"] for report in last] == [1] * 6
     assert not any(link["missing"] in ("dead", "wall") for one in last for link in one["links"].values())

@@ -49,7 +49,7 @@ class Inbox(Protocol):
         """Stop waiting for a neighbour; False if the incarnation that ended is not its current one."""
 
     def returned(self, device: int, incarnation: int) -> None:
-        """Accept frames of a dead neighbour's new process; it is awaited from its first frame on."""
+        """Accept frames of a dead neighbour's new process; it is awaited a round after its first one."""
 
     def join(self, round_: int) -> None:
         """Begin in the middle of a run."""
@@ -144,7 +144,7 @@ class SyncInbox:
         self._rounds_alone = self._rounds_alone + 1 if alone else 0
         if self._rounds_alone > ROUNDS_ALONE:
             for sender in living:
-                sender.silent = False
+                sender.await_again()
 
     def await_(self, devices: Iterable[int], kind: Kind, *, part: int = 0, attempt: int = 0) -> None:
         """Await one more frame of this round from some neighbours."""
@@ -164,7 +164,7 @@ class SyncInbox:
                 return verdict
             sender.frames[header.round, header.part, header.kind, header.attempt] = frame
             sender.position = max(sender.position, self._expected.position(header))
-            sender.silent = False
+            sender.await_again()
             if header.flags & FLAG_LEAVES:
                 sender.last_round = min(sender.last_round, header.round)
         else:
@@ -184,8 +184,8 @@ class SyncInbox:
         return True
 
     def returned(self, device: int, incarnation: int) -> None:
-        """Accept frames of a dead neighbour's new process; it is awaited from its first frame on."""
-        self._senders[device] = _Sender(incarnation, silent=True)
+        """Accept frames of a dead neighbour's new process; it is awaited a round after its first one."""
+        self._senders[device] = _Sender(incarnation, silent=True, has_returned=True)
 
     def join(self, round_: int) -> None:
         """Begin in the middle of a run."""
@@ -286,7 +286,7 @@ class SyncInbox:
             sender.position = max(sender.position, position)
             # It is at most one round behind: if this device waits once, both are in step again.
             if position >= (self.round - 1, SCHEDULED):
-                sender.silent = False
+                sender.await_again()
             return FrameStatus.STALE
         if header.round > self.round + self.ROUNDS_AHEAD:
             # The sender has finished this round.

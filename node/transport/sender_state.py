@@ -13,6 +13,8 @@ class SenderState:
     dead: bool = False
     silent: bool = False
     """Whether it has missed a deadline, and is not awaited at present."""
+    has_returned: bool = False
+    """Whether it has returned, and no round has begun since its first parameters came."""
     is_behind: bool = False
     """Whether it catches up with one of its neighbours, by its newest parameters."""
     _has_advanced: bool = False
@@ -23,13 +25,21 @@ class SenderState:
         if header.kind in MIXED_KINDS:
             self.is_behind, self._has_advanced = bool(header.flags & FLAG_BEHIND), True
 
+    def await_again(self) -> None:
+        """Await the neighbour again, unless it has just returned.
+
+        Frames of this round may then be lost in either direction, and both devices would wait for each other.
+        """
+        if not self.has_returned:
+            self.silent = False
+
     def begin_round(self) -> None:
-        """Await a neighbour that catches up: it may be no faster than this device, and would stay behind.
+        """Await a neighbour that has returned, or that catches up: it may be no faster than this device.
 
         A neighbour that receives nothing does not know that it is behind, and so delays no other device.
         """
-        if self.is_behind and self._has_advanced:
-            self.silent = False
+        if self._has_advanced and (self.is_behind or self.has_returned):
+            self.silent = self.has_returned = False
         self._has_advanced = False
 
     @property

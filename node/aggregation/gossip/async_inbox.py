@@ -125,9 +125,12 @@ class AsyncInbox:
             if sender.taken >= oldest:
                 continue
             fresh = next((frame for frame in sender.frames if frame.header.round >= oldest), None)
+            if not fresh and sender.round >= oldest:
+                # It is far ahead, and may wait for this device: their clocks would drive each other up.
+                continue
             reached_air_s = self._arrival_air_s(fresh.header) if fresh else sender.not_before_air_s
             end_air_s = max(end_air_s, reached_air_s)
-            if not fresh and sender.round < oldest and self._may_send(sender):
+            if not fresh and self._may_send(sender):
                 lacking.append(device)
         if end_air_s >= until_air_s:
             end_air_s, lacking = until_air_s, []
@@ -171,9 +174,11 @@ class AsyncInbox:
         return True
 
     def returned(self, device: int, incarnation: int) -> None:
-        """Accept frames of a dead neighbour's new process; it is awaited from its first frame on."""
+        """Accept frames of a dead neighbour's new process; it is awaited a round after its first one."""
         before = self._oldest - 1
-        self._senders[device] = _Sender(incarnation, silent=True, round=before, taken=before)
+        self._senders[device] = _Sender(
+            incarnation, silent=True, has_returned=True, round=before, taken=before
+        )
 
     def join(self, round_: int) -> None:
         """Begin in the middle of a run."""
@@ -234,7 +239,7 @@ class AsyncInbox:
         next_air_s = self._arrival_air_s(header) + self._shortest_s  # frames of one sender do not overlap
         sender.not_before_air_s = max(sender.not_before_air_s, next_air_s)
         if header.round >= self._oldest - 1:  # it has caught up, so it is awaited again
-            sender.silent = False
+            sender.await_again()
         if header.round > self._round + self._staleness_rounds + 1:
             return FrameStatus.TOO_EARLY
         sender.frames.append(frame)
