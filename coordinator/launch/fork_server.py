@@ -22,7 +22,14 @@ from types import ModuleType
 from protocol.errors import RunError
 from protocol.experiment.experiment import Experiment
 
-PRELOAD = ["torch", "torch._dynamo", "node.process", __name__, "coordinator.launch.quick_exit"]
+PRELOAD = [
+    "coordinator.launch.quick_start",
+    "torch",
+    "torch._dynamo",
+    "node.process",
+    __name__,
+    "coordinator.launch.quick_exit",
+]
 process_lock = threading.Lock()
 """Held to start a process or to read an exit code. multiprocessing polls all processes when it starts one,
 those of other threads, too, and an exit code can be read only once."""

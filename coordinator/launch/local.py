@@ -7,6 +7,7 @@ import os
 import signal
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from math import log
 from multiprocessing.connection import wait
 from pathlib import Path
 from time import monotonic
@@ -17,16 +18,22 @@ from protocol.host.running_clock import MAX_GAP_S, RunningClock
 
 END_WALL_S = 5.0
 """How long processes have to end by themselves before they are killed."""
+MAX_WEIGHT = 16
+"""Processor time that all devices get on a busy host, in shares of the coordinator. A report costs the
+coordinator up to a twentieth of what the round costs its device."""
+WEIGHT_PER_NICENESS = 1.25
+"""Factor between the shares of two processes whose niceness differs by 1 (sched(7))."""
 
 
 class LocalProcesses:
     """The device processes of one run on this host."""
 
-    def __init__(self, url: str, key: str, logs: str) -> None:
+    def __init__(self, url: str, key: str, logs: str, niceness: int) -> None:
         self.logs = logs
         """Folder of the processes' log files."""
         self._url = url
         self._key = key
+        self._niceness = niceness
         self._processes: dict[ForkedProcess | OrphanedProcess, Sequence[int]] = {}
         """Processes that run, with the numbers of their devices."""
         self._ended: list[int] = []
@@ -41,7 +48,8 @@ class LocalProcesses:
 
         key: content of a key file; empty: connections have no keys.
         """
-        processes = cls(url, key, str(logs))
+        groups = list(groups)
+        processes = cls(url, key, str(logs), niceness_of(len(groups)))
         try:
             for devices in groups:
                 processes.start(devices)
@@ -54,7 +62,7 @@ class LocalProcesses:
     def start(self, devices: Sequence[int]) -> None:
         """Start a process for these devices."""
         number = devices[0] if len(devices) == 1 else None
-        self._processes[fork(run_node, self._url, self._key, self.logs, number)] = devices
+        self._processes[fork(run_node, self._url, self._key, self.logs, number, self._niceness)] = devices
 
     def had_started(self, pid: int) -> bool:
         """Say whether a dead coordinator had started this process on this host."""
@@ -109,11 +117,17 @@ class LocalProcesses:
             process.join()
 
 
-def run_node(url: str, key: str, logs: str, device: int | None) -> None:
+def niceness_of(num_processes: int) -> int:
+    """Return how far to lower the priority of devices, so that the coordinator keeps up with them."""
+    return round(log(max(num_processes / MAX_WEIGHT, 1), WEIGHT_PER_NICENESS))
+
+
+def run_node(url: str, key: str, logs: str, device: int | None, niceness: int) -> None:
     """Turn this new process into `python -m node --coordinator URL`; its output goes to `<pid>.log`.
 
     key: content of a key file, empty without keys. device: the number to ask for; None: any.
     """
+    os.nice(niceness)
     for number in (signal.SIGINT, signal.SIGHUP):  # from a terminal; the coordinator stops the devices
         signal.signal(number, signal.SIG_IGN)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGTERM})  # blocked by the fork server only

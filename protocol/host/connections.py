@@ -36,6 +36,9 @@ PEER_HANDSHAKE_WALL_S = 0.005
 """Additional time for each peer, since all may connect at once, and a handshake takes a millisecond."""
 CHECK_WALL_S = 0.1
 """Time between two looks at the connections, at least."""
+KEYED_CHECK_WALL_S = 0.5
+"""The same with keys: only admitted peers can send, at the speed of decryption. The looks of hundreds of
+devices on one host add up."""
 MAX_CHECK_SHARE = 0.01
 """Share of the processor time that these looks take: thousands of connections take long."""
 MAX_CHECK_WALL_S = 2.0
@@ -153,11 +156,12 @@ class _Guard:
     def run(self) -> None:
         """Guard the socket until it is no longer monitored."""
         poller, next_check_s = zmq.Poller(), 0.0
+        least_s = KEYED_CHECK_WALL_S if self._keys else CHECK_WALL_S
         poller.register(self._monitor, zmq.POLLIN)
         poller.register(self._questions, zmq.POLLIN)
         with self._monitor, self._questions:
             while True:
-                ready = dict(poller.poll(round(1000 * CHECK_WALL_S)))
+                ready = dict(poller.poll(round(1000 * least_s)))
                 if self._keys and self._questions in ready:
                     self._answer(self._keys)
                 if self._monitor in ready:
@@ -175,7 +179,7 @@ class _Guard:
                         if not self._check(descriptor, connection):
                             del self._connections[descriptor]
                     pause_s = (thread_time() - begun_s) / MAX_CHECK_SHARE
-                    next_check_s = monotonic() + min(max(CHECK_WALL_S, pause_s), MAX_CHECK_WALL_S)
+                    next_check_s = monotonic() + min(max(least_s, pause_s), MAX_CHECK_WALL_S)
             if self._keys:
                 self._questions.unbind(_ZAP)  # closing it would free the address only later
         if self._refused:
