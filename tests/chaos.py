@@ -2,7 +2,7 @@
 
 Each seed has a plan: devices that are killed, stopped, slow, mute or cut off, and in most runs a
 SIGKILL of the coordinator, or of everything, after which `hearsay resume` continues. Every run has to end
-by itself, with the parameters of all living devices, every round in its log, and nothing left on the host.
+by itself, with the parameters of all living devices, every frame in its log, and nothing left on the host.
 """
 
 import argparse
@@ -11,14 +11,17 @@ import os
 import subprocess
 import sys
 import tempfile
-from contextlib import suppress
 from dataclasses import dataclass
+from itertools import product
 from pathlib import Path
 from time import monotonic
 
 import numpy as np
+import pytest
 import tomli_w
 from conftest import SMALL, end_session, events, session, wait_until
+
+from coordinator.results.event_log import read_lines
 
 ROUNDS = 40
 HANG_WALL_S = 300
@@ -73,7 +76,7 @@ class Plan:
     def experiment(self):
         """Return the experiment as TOML."""
         runtime = {"liveness_wall_s": 2, "checkpoint_every": 5}
-        table = {"runtime": runtime, "fault": self.faults}
+        table = {"runtime": runtime, "log": {"roll_bytes": 100_000}, "fault": self.faults}
         method = {section: dict(settings) for section, settings in METHODS[self.method].items()}
         method.setdefault("radio", {})["tx_power_dbm"] = 0
         text = SMALL.replace("[radio]\ntx_power_dbm = 0\n", "")
@@ -113,7 +116,7 @@ def run_plan(seed, folder):
                 process = command("resume", out, "--no-figure")
         _, stderr = process.communicate(timeout=HANG_WALL_S)
         wait_until(lambda: not session(process) and not session(first))  # all processes end by themselves
-    except subprocess.TimeoutExpired:
+    except (subprocess.TimeoutExpired, pytest.fail.Exception):
         return plan, f"hangs after {monotonic() - begun:.0f} s"
     finally:
         end_session(process)
@@ -126,9 +129,7 @@ def run_plan(seed, folder):
 
 
 def _has_reached(out, round_):
-    with suppress(ValueError):  # the last line may be incomplete
-        return any(event["round"] >= round_ for event in events(out, "report"))
-    return False
+    return any(event["round"] >= round_ for event in events(out, "report"))
 
 
 def _complaint(process, stderr, out):
@@ -137,7 +138,7 @@ def _complaint(process, stderr, out):
         return f"exit code {process.returncode}: {stderr.strip().splitlines()[-1:]}"
     summary = json.loads((out / "summary.json").read_text())
     lost = set()
-    for line in (out / "events.jsonl").read_text().splitlines():
+    for line in read_lines(out):
         match json.loads(line):
             case {"kind": "died", "device": device}:
                 lost.add(device)
@@ -156,7 +157,32 @@ def _complaint(process, stderr, out):
         return f"reports of {gaps} end early"
     if twice := [device for device, rounds in reported.items() if len(set(rounds)) < len(rounds)]:
         return f"rounds of {twice} count twice"
-    return ""
+    unharmed = living - {event["device"] for event in events(out, "died")}
+    if gaps := [device for device in unharmed if len(reported[device]) < ROUNDS]:
+        return f"rounds of {gaps} are missing"
+    return next(_unaccounted_frames(out, is_synchronous=summary["stale_rounds_mean"] is None), "")
+
+
+def _unaccounted_frames(out, *, is_synchronous):
+    """Yield the frames of which the logs of sender and receiver disagree.
+
+    A frame that was sent has arrived, or the receiver says why not. A frame that has arrived was sent.
+    """
+    reports = {(report["device"], report["round"]): report for report in events(out, "report")}
+    edges = [edge["devices"] for edge in events(out, "started")[0]["edges"]]
+    for (sender, receiver), round_ in product([*edges, *(edge[::-1] for edge in edges)], range(ROUNDS)):
+        if (sender, round_) not in reports or (receiver, round_) not in reports:  # one of them was dead
+            continue
+        sent = reports[sender, round_]["links"].get(str(receiver), {}).get("packets_sent")
+        link = reports[receiver, round_]["links"].get(str(sender))
+        frame = f"frame of round {round_} from {sender} to {receiver}"
+        if link is None:  # along a tree, a device listens to some neighbours only
+            if reports[receiver, round_]["averaged"] is None:
+                yield f"{frame}: not in the receiver's report"
+        elif is_synchronous and sent and not (link["attempts"] or link["missing"]):
+            yield f"{frame}: neither received nor missing"
+        elif is_synchronous and link["attempts"] and not sent:
+            yield f"{frame}: received, but not sent"
 
 
 def main():
@@ -164,7 +190,7 @@ def main():
     parser.add_argument("--plans", type=int, default=200, help="number of plans")
     parser.add_argument("--first", type=int, default=1, help="seed of the first plan")
     chosen = parser.parse_args()
-    failed = []
+    failed = {}
     for seed in range(chosen.first, chosen.first + chosen.plans):
         begun = monotonic()
         with tempfile.TemporaryDirectory(prefix=f"chaos-{seed}-") as folder:
@@ -176,8 +202,12 @@ def main():
             f"{complaint or 'complete'}  ({faults}; {killed})\n"
         )
         sys.stdout.flush()
-        failed += [seed] if complaint else []
-    sys.stdout.write(f"{chosen.plans} plans, {len(failed)} failed {failed or ''}\n")
+        failed |= {seed: complaint} if complaint else {}
+    hangs, litter = (sum(one.startswith(word) for one in failed.values()) for word in ("hangs", "left"))
+    sys.stdout.write(
+        f"{chosen.plans} plans: {hangs} hangs, {len(failed) - hangs - litter} lost results, "
+        f"{litter} with files left behind {list(failed) or ''}\n"
+    )
     return bool(failed)
 
 
