@@ -18,6 +18,8 @@ demo: $(VENV)/node.installed
 	$(BIN)/hearsay run experiments/quickstart.toml
 
 # One worker more than cores: tests that start processes often wait.
+# Bytecode is kept even with PYTHONDONTWRITEBYTECODE, or each of some thousand processes would compile it.
+unexport PYTHONDONTWRITEBYTECODE
 test: $(VENV)/dev.installed
 	$(BIN)/pytest -m "not long" --numprocesses $$(($$(nproc) + 1)) --dist worksteal
 
@@ -53,6 +55,7 @@ bench: $(VENV)/dev.installed
 	$(BIN)/python -m benchmarks.planning
 	$(BIN)/python -m benchmarks.language
 	$(BIN)/python -m benchmarks.coordinator
+	$(BIN)/python -m benchmarks.devices
 
 $(VENV)/bin/pip:
 	$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("Hearsay needs Python 3.11 or newer, this is " + sys.version)'

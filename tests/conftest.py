@@ -1,5 +1,6 @@
 """Fixtures that run real `hearsay` processes and read their logs."""
 
+import gc
 import json
 import os
 import re
@@ -70,6 +71,16 @@ ACK_AIR_S = HEADER_AIR_S + NUM_PACKETS / 1e6
 SUPERFRAME_AIR_S = 4 * FRAME_AIR_S + 4 * 2 * ACK_AIR_S
 # A batch of 32 samples, 2 million cycles each, at 1 GHz.
 COMPUTE_AIR_S = 32 * 2e6 / 1e9
+
+
+def pytest_collection():
+    gc.disable()
+
+
+def pytest_collection_finish():
+    """Spare the garbage collector the modules and tests, which stay to the end."""
+    gc.freeze()
+    gc.enable()
 
 
 class Run:
@@ -181,7 +192,8 @@ class WholeRun:
 def events(out, kind):
     """Return the events of one kind in a run's folder."""
     lines = read_lines(out) if has_log(out) else []
-    return [event for event in map(json.loads, lines) if event["kind"] == kind]
+    likely = (line for line in lines if f'"{kind}"'.encode() in line)  # tests poll this, and parsing is slow
+    return [event for event in map(json.loads, likely) if event["kind"] == kind]
 
 
 def parameters(out):

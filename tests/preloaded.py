@@ -147,6 +147,9 @@ def fork_server(path, arguments, descriptors, *, usual=multiprocessing.util.spaw
 def main():
     """Load everything, and turn each fork into a command."""
     sys.path[0] = str(Path(__file__).parents[1])
+    import coordinator.launch.quick_start  # noqa: F401  # first, as in the fork server
+
+    # isort: split
     import torch._dynamo  # noqa: F401
 
     import node.process  # noqa: F401
