@@ -56,6 +56,7 @@ bench: $(VENV)/dev.installed
 	$(BIN)/python -m benchmarks.language
 	$(BIN)/python -m benchmarks.coordinator
 	$(BIN)/python -m benchmarks.devices
+	$(BIN)/python -m benchmarks.strangers
 
 $(VENV)/bin/pip:
 	$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("Hearsay needs Python 3.11 or newer, this is " + sys.version)'

@@ -66,10 +66,10 @@ def resume_ratio(devices: int) -> float:
     """Kill all processes of a run; return the time to resume it, over the time that its start took."""
     with tempfile.TemporaryDirectory() as folder:
         out = Path(folder) / "run"
-        with _run("run", _write_experiment(folder, devices), "--out", out) as run:
+        with running("run", write_experiment(folder, devices), "--out", out) as run:
             start_s = _time_until(out, "started", run)
-            _pids_after_round(out, 20, run)
-        with _run("resume", out) as run:
+            pids_after_round(out, 20, run)
+        with running("resume", out) as run:
             return _time_until(out, "resumed", run) / start_s
 
 
@@ -77,19 +77,20 @@ def own_memory_mb() -> float:
     """Return the largest unshared memory (USS) among 8 devices that train [MB]."""
     with tempfile.TemporaryDirectory() as folder:
         out = Path(folder) / "run"
-        with _run("run", _write_experiment(folder, 8), "--out", out) as run:
-            pids = _pids_after_round(out, 50, run)
+        with running("run", write_experiment(folder, 8), "--out", out) as run:
+            pids = pids_after_round(out, 50, run)
             return max(psutil.Process(pid).memory_full_info().uss for pid in pids) / 1e6
 
 
-def _write_experiment(folder: str, devices: int) -> Path:
+def write_experiment(folder: str, devices: int) -> Path:
+    """Write an experiment that does not end by itself."""
     file = Path(folder) / "benchmark.toml"
     file.write_text(EXPERIMENT.format(devices=devices, hidden=HIDDEN["100k"]), encoding="utf-8")
     return file
 
 
 @contextmanager
-def _run(*arguments: str | Path) -> "Iterator[subprocess.Popen[bytes]]":
+def running(*arguments: str | Path) -> "Iterator[subprocess.Popen[bytes]]":
     """Run a command of hearsay, and kill it with all its devices at the end."""
     command = [sys.executable, "-m", "coordinator", *map(str, arguments), "--json"]
     run = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
@@ -104,14 +105,15 @@ def _run(*arguments: str | Path) -> "Iterator[subprocess.Popen[bytes]]":
 
 
 def _time_until(out: Path, kind: str, run: "subprocess.Popen[bytes]") -> float:
-    """Wait for an event of a kind; return how long that took since the last call of `_run` [s]."""
+    """Wait for an event of a kind; return how long that took since the last call of `running` [s]."""
     begun_s = psutil.Process(run.pid).create_time()
     while all(event["kind"] != kind for event in _events(out, run)):
         pass
     return time() - begun_s
 
 
-def _pids_after_round(out: Path, round_: int, run: "subprocess.Popen[bytes]") -> list[int]:
+def pids_after_round(out: Path, round_: int, run: "subprocess.Popen[bytes]") -> list[int]:
+    """Wait for a report of a round; return the process ids of the devices."""
     while True:
         events = _events(out, run)
         if any(event["kind"] == "report" and event["round"] >= round_ for event in events):
