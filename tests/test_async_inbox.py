@@ -287,3 +287,20 @@ def test_clock_ignores_neighbour_too_far_ahead():
     feed(inbox, *IN_TIME)
     assert inbox.feed(frame(1, ROUND + 9, 50.0)) is FrameStatus.TOO_EARLY
     assert inbox.settle(4.0, inf) == (4.0, True)
+
+
+def test_neighbour_that_returns_behind_is_awaited():
+    inbox = async_inbox_at(15, keeps_time=False)
+    inbox.died(2, NEIGHBOURS[2])
+    inbox.returned(1, NEIGHBOURS[1])
+    assert inbox.feed(behind(frame(1, 2, 2.0))) is FrameStatus.STALE
+    inbox.begin(16)
+    inbox.settle(0.0, inf)
+    assert inbox.waits_for == [1]
+
+
+def test_old_frames_do_not_accumulate():
+    inbox = async_inbox_at(19, keeps_time=False)
+    for round_ in range(18):
+        inbox.feed(behind(frame(1, round_, 2.0)))
+    assert rounds_of(inbox.take(1)) == [*range(2 * STALENESS_ROUNDS + 2), 17]

@@ -140,6 +140,15 @@ def test_death_while_log_rolls(tmp_path):
     assert files(tmp_path) == ["events.jsonl", *(f"events/00000{k}.jsonl.gz" for k in (1, 2, 3))]
 
 
+def test_rolling_log_stays_locked(tmp_path):
+    with EventLog.create(tmp_path, ROLLING) as log:
+        (tmp_path / "events").mkdir()
+        log.path.rename(tmp_path / "events/000001.jsonl")
+        assert is_written(tmp_path)
+        with pytest.raises(BlockingIOError):
+            write_log(tmp_path, [])
+
+
 def test_log_that_cannot_roll_grows(tmp_path, capsys):
     (tmp_path / "events").touch()
     write_log(tmp_path, range(NUM_EVENTS))
@@ -179,13 +188,18 @@ def leaves(value):
 @pytest.mark.processes
 def test_thinned_log_has_the_same_totals(whole_run):
     """Sums differ only by the order of additions."""
-    lines = list(read_lines(whole_run("rounds=30", "radio.arq=selective_repeat").out))
-    kept = [*thin(lines[:70], 10, 28), *thin(lines[70:], 10, 28)]
+    lines = list(
+        read_lines(whole_run("rounds=30", "radio.arq=selective_repeat", "training.evaluate_every=5").out)
+    )
+    lines[1] = lines[1].replace(b'"missing":""', b'"missing":"wall"')  # a report that is kept alone
+    kept = [*thin(lambda: lines[:3], 10, 28), *thin(lambda: lines[3:], 10, 28)]
     thinned, whole = (history([EVENT.validate_json(line) for line in log]) for log in (kept, lines))
-    kept_rounds = [9, 19, 27, 28, 29]
+    kept_rounds = [9, 19, 24, 27, 28, 29]
     assert leaves(thinned.devices) == pytest.approx(leaves(whole.devices), rel=1e-12)
     table = frames.rounds(whole)
     expected = table[table["round"].isin(kept_rounds)].to_numpy()
-    assert frames.rounds(thinned).to_numpy() == pytest.approx(expected, rel=1e-12, nan_ok=True)
+    assert frames.rounds(thinned).query("round > 0").to_numpy() == pytest.approx(
+        expected, rel=1e-12, nan_ok=True
+    )
     metrics = [one for one in metrics_by_round(whole.events) if one["round"] in kept_rounds]
     assert leaves(list(metrics_by_round(thinned.events))) == pytest.approx(leaves(metrics), rel=1e-12)

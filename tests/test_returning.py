@@ -106,12 +106,13 @@ def test_silent_device_returns(hearsay, node, small):
     "method",
     [pytest.param(name, marks=() if name == "gossip" else pytest.mark.long) for name in METHODS],
 )
-def test_device_that_ran_ahead_waits(hearsay, small, method):
-    """Device 1 loses both neighbours and goes on alone; it is faster than the others, also afterwards."""
+@pytest.mark.parametrize("fast", [4, pytest.param(1, marks=pytest.mark.long)])
+def test_device_that_ran_ahead_waits(hearsay, small, method, fast):
+    """A fast device loses both neighbours and goes on alone. Device 1 gives them its round; 4 does not."""
     faults = [
-        SLOW | {"devices": [1], "wall_s": 0.02},
-        SLOW | {"devices": [4], "wall_s": 0.04},
-        KILL | {"devices": [0, 2], "round": 5},
+        SLOW | {"devices": [fast], "wall_s": 0.02},
+        SLOW | {"devices": [5 - fast], "wall_s": 0.04},
+        KILL | {"devices": [fast - 1, fast + 1], "round": 5},
     ]
     small.write_text(small.read_text() + tomli_w.dumps({"fault": faults}))
     run = hearsay(small, "devices=6", "rounds=200", "graph.kind=ring", *overrides_of(METHODS[method]))

@@ -49,7 +49,7 @@ from protocol.wire.messages import (
 )
 
 TOO_LATE = "returned when no neighbour was left from which it could take parameters"
-
+RESTARTED = "its process was restarted"
 LEFT_AFTER = "left after"
 """Begin of the reason for which a device counts as lost that someone has terminated."""
 
@@ -360,7 +360,7 @@ class Roster:
             member.incarnation += 1
         elif len(self.members) == self.experiment.devices:
             if member is not None:
-                messages += self.lose(member.device, "its process was restarted")
+                messages += self.lose(member.device, RESTARTED)
             member = self._find_lost(hello, member, now_s)
             if member is None:
                 reason = f"run {self.run_id} already has its {self.experiment.devices} devices"

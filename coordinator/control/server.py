@@ -3,6 +3,7 @@
 No parameters pass through it.
 """
 
+import signal
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -15,13 +16,14 @@ from coordinator.control.file_server import FileServer
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.member import Member, OutgoingMessage
 from coordinator.control.restarts import Restarts
-from coordinator.control.roster import Phase, Roster
+from coordinator.control.roster import RESTARTED, Phase, Roster
 from coordinator.results.events import Died, Edge, Ended, Event, Left, Resumed, Returned, Started
 from coordinator.results.resume_point import find_planned_kill
 from coordinator.results.round_log import RoundLog
 from coordinator.results.run_folder import RunFolder
 from protocol.errors import BadInput, DevicesLost, FrameError, Interrupted, RunError
 from protocol.host.connections import Keys, count_message, new_key_pair, protected
+from protocol.host.exit_codes import UNKNOWN_EXIT, how_it_ended
 from protocol.host.keys import JoinKey, KeyPair
 from protocol.host.running_clock import RunningClock
 from protocol.host.unsent import take_unsent
@@ -54,6 +56,8 @@ MAX_MESSAGE_BYTES = 64 * 2**10
 """Limit for messages of devices, links in reports apart: faults in a message take 1,000 times its memory."""
 MAX_LINK_BYTES = 2**10
 """Limit for each link in a report."""
+KILLED = (how_it_ended(-signal.SIGKILL), how_it_ended(UNKNOWN_EXIT), RESTARTED)
+"""Reasons of a death that a planned kill can have."""
 STOP_AGAIN_WALL_S = 1.0
 LOGGED_WALL_S = 1.0
 """Time between two messages that say which reports are logged."""
@@ -383,8 +387,9 @@ class Server:
             if member.lost:
                 self._files.drop_draft(device)
                 rounds, reason = member.rounds, member.lost
-                hangs = reason == self._roster.silence and self._watched  # its end would have been seen
-                kill = None if hangs else find_planned_kill(self._roster.experiment, device, rounds)
+                is_unseen = reason == self._roster.silence and not self._watched  # it ran elsewhere
+                may_be_kill = is_unseen or reason in KILLED
+                kill = find_planned_kill(self._roster.experiment, device, rounds) if may_be_kill else None
                 self._note(Died(device=device, rounds=rounds, reason=reason, wall_s=wall_s, fault=kill))
                 self._forget(device)
             else:

@@ -21,6 +21,7 @@ from types import ModuleType
 
 from protocol.errors import RunError
 from protocol.experiment.experiment import Experiment
+from protocol.host.exit_codes import UNKNOWN_EXIT
 
 PRELOAD = [
     "coordinator.launch.quick_start",
@@ -33,8 +34,6 @@ PRELOAD = [
 process_lock = threading.Lock()
 """Held to start a process or to read an exit code. multiprocessing polls all processes when it starts one,
 those of other threads, too, and an exit code can be read only once."""
-UNKNOWN_EXIT = 255
-"""Exit code that multiprocessing returns if the server died before the process."""
 
 
 def warm_up(*experiments: Experiment) -> None:

@@ -12,7 +12,8 @@ from multiprocessing.connection import wait
 from pathlib import Path
 from time import monotonic
 
-from coordinator.launch.fork_server import UNKNOWN_EXIT, ForkedProcess, OrphanedProcess, become_node, fork
+from coordinator.launch.fork_server import ForkedProcess, OrphanedProcess, become_node, fork
+from protocol.host.exit_codes import UNKNOWN_EXIT, how_it_ended
 from protocol.host.run_files import remove_drafts
 from protocol.host.running_clock import MAX_GAP_S, RunningClock
 
@@ -28,12 +29,12 @@ WEIGHT_PER_NICENESS = 1.25
 class LocalProcesses:
     """The device processes of one run on this host."""
 
-    def __init__(self, url: str, key: str, logs: str, niceness: int) -> None:
+    def __init__(self, url: str, key: str, logs: str, num_processes: int) -> None:
         self.logs = logs
         """Folder of the processes' log files."""
         self._url = url
         self._key = key
-        self._niceness = niceness
+        self._num_processes = num_processes
         self._processes: dict[ForkedProcess | OrphanedProcess, Sequence[int]] = {}
         """Processes that run, with the numbers of their devices."""
         self._ended: list[int] = []
@@ -49,7 +50,7 @@ class LocalProcesses:
         key: content of a key file; empty: connections have no keys.
         """
         groups = list(groups)
-        processes = cls(url, key, str(logs), niceness_of(len(groups)))
+        processes = cls(url, key, str(logs), len(groups))
         try:
             for devices in groups:
                 processes.start(devices)
@@ -62,7 +63,8 @@ class LocalProcesses:
     def start(self, devices: Sequence[int]) -> None:
         """Start a process for these devices."""
         number = devices[0] if len(devices) == 1 else None
-        self._processes[fork(run_node, self._url, self._key, self.logs, number, self._niceness)] = devices
+        niceness = niceness_of(max(self._num_processes, len(self._processes)))  # with adopted ones
+        self._processes[fork(run_node, self._url, self._key, self.logs, number, niceness)] = devices
 
     def had_started(self, pid: int) -> bool:
         """Say whether a dead coordinator had started this process on this host."""
@@ -144,10 +146,3 @@ def run_node(url: str, key: str, logs: str, device: int | None, niceness: int) -
     file = os.memfd_create("key")  # unlike a file on disk, it cannot outlive a coordinator that is killed
     os.write(file, key.encode())
     become_node("--coordinator", url, "--key", f"/proc/self/fd/{file}", *chosen)
-
-
-def how_it_ended(exit_code: int) -> str:
-    """Describe an exit code; a negative one is the number of a signal."""
-    if exit_code == UNKNOWN_EXIT:
-        return "exit code unknown, since the fork server was killed"
-    return f"killed by {signal.Signals(-exit_code).name}" if exit_code < 0 else f"exit code {exit_code}"

@@ -6,6 +6,14 @@ object, and so copy memory that all devices share.
 
 import gc
 import os
+from functools import cache
+
+
+@cache  # once: devices inherit the hook, and their own garbage must be collected
+def _freeze() -> None:
+    gc.freeze()
+    gc.enable()
+
 
 gc.disable()
-os.register_at_fork(before=gc.freeze, after_in_parent=gc.enable, after_in_child=gc.enable)
+os.register_at_fork(before=_freeze)

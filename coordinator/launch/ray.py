@@ -24,13 +24,14 @@ from coordinator.launch.launcher import (
     require_own_files,
     require_zmq,
 )
-from coordinator.launch.local import END_WALL_S, how_it_ended
+from coordinator.launch.local import END_WALL_S
 from coordinator.launch.ray_worker import DATA, PARTS, run_device
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.own_options import device_parts
 from protocol.experiment.toml_file import files_read
 from protocol.host.addresses import tcp_url
+from protocol.host.exit_codes import how_it_ended
 from protocol.host.keys import JoinKey
 
 if TYPE_CHECKING:

@@ -8,7 +8,8 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
-from errno import ENOSPC
+from errno import EAGAIN, ENOSPC
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO
 
@@ -63,6 +64,8 @@ class EventLog:
         log = cls(path, _open_to_append(path), settings)
         try:
             lock(log._descriptor, wait=False)
+            if _is_rolling(folder) or not os.path.samestat(path.stat(), os.fstat(log._descriptor)):
+                raise BlockingIOError(EAGAIN, os.strerror(EAGAIN))
             log._recover()
             yield log
         except BaseException:  # without a summary, its space is free for the log
@@ -134,9 +137,9 @@ class EventLog:
         flush(self.path.parent)
 
     def _compress(self, part: Path, settled_rounds: int) -> None:
-        lines, keep_every = read_part(part), self._settings.keep_every
+        read, keep_every = partial(read_part, part), self._settings.keep_every
         try:
-            write_part(part, thin(lines, keep_every, settled_rounds) if keep_every > 1 else lines)
+            write_part(part, thin(read, keep_every, settled_rounds) if keep_every > 1 else read())
         except (OSError, BadInput, ValidationError) as error:
             sys.stderr.write(f"hearsay: {part}: stays uncompressed ({str(error).splitlines()[0]})\n")
 
@@ -181,12 +184,21 @@ def has_log(folder: Path) -> bool:
 
 def is_written(folder: Path) -> bool:
     """Say whether a coordinator writes the log at present."""
+    return _is_locked(folder / EVENTS) or _is_rolling(folder) or _is_locked(folder / EVENTS)
+
+
+def _is_rolling(folder: Path) -> bool:
+    """Say whether a coordinator has renamed the log; it holds that lock until the new file is in place."""
+    return _is_locked(part_file(folder, count_parts(folder)))
+
+
+def _is_locked(file: Path) -> bool:
     try:
-        with (folder / EVENTS).open("r+b") as log:
+        with file.open("r+b") as log:
             lock(log.fileno(), wait=False)
     except BlockingIOError:
         return True
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         pass
     return False
 

@@ -1,27 +1,30 @@
 """Thins a closed part of the event log (`log.keep_every`): single rounds are lost, their sums are not."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from coordinator.results.events import EVENT, Consensus, Thinned
 from coordinator.results.totals import DeviceTotals
 from protocol.wire.messages import Report
 
 
-def thin(lines: Iterable[bytes], keep_every: int, settled_rounds: int) -> Iterator[bytes]:
+def thin(read: Callable[[], Iterable[bytes]], keep_every: int, settled_rounds: int) -> Iterator[bytes]:
     """Yield lines of a log, with one `Thinned` in place of each device's reports between two kept rounds.
 
-    settled_rounds: rounds that no resume does again. The last of these and all later ones are kept.
+    read: returns the lines. settled_rounds: rounds that no resume does again. The last of these, the last
+    evaluated one and all later ones are kept, since the run may end with them.
     """
+    reports = (event for event in map(EVENT.validate_json, read()) if isinstance(event, Report))
+    evaluated = max((one.round for one in reports if one.metrics and one.round < settled_rounds), default=-1)
     removed = defaultdict[int, DeviceTotals](DeviceTotals)
 
     def is_kept(round_: int) -> bool:
-        return round_ + 1 >= settled_rounds or (round_ + 1) % keep_every == 0
+        return round_ + 1 >= settled_rounds or round_ == evaluated or (round_ + 1) % keep_every == 0
 
     def totals_of(device: int) -> bytes:
         return Thinned(device=device, totals=removed.pop(device)).model_dump_json().encode() + b"\n"
 
-    for line in lines:
+    for line in read():
         match event := EVENT.validate_json(line):
             case Consensus() if not is_kept(event.round):
                 continue

@@ -65,6 +65,8 @@ def metrics_by_round(events: Iterable[Event]) -> Iterator[Metrics]:
         done = reports.pop(event.round)
         links = [link for report in done for link in report.links.values()]
         joules += sum(map(joules_of, done))
+        for earlier in [round_ for round_ in reports if round_ < event.round]:  # thinned, or reported late
+            joules += sum(map(joules_of, reports.pop(earlier)))
         joules += sum(joules_of(totals) for totals in thinned if totals.last_round < event.round)
         thinned = [totals for totals in thinned if totals.last_round >= event.round]
         losses = [report.loss for report in done if report.loss is not None]

@@ -175,16 +175,13 @@ class AsyncInbox:
 
     def returned(self, device: int, incarnation: int) -> None:
         """Accept frames of a dead neighbour's new process; it is awaited a round after its first one."""
-        before = self._oldest - 1
-        self._senders[device] = _Sender(
-            incarnation, silent=True, has_returned=True, round=before, taken=before
-        )
+        self._senders[device] = _Sender(incarnation, silent=True, has_returned=True, taken=self._oldest - 1)
 
     def join(self, round_: int) -> None:
         """Begin in the middle of a run."""
         self._round = round_
         for sender in self._senders.values():
-            sender.round = sender.taken = self._oldest - 1
+            sender.taken = self._oldest - 1
 
     def is_dead(self, device: int) -> bool:
         """Return whether a neighbour is dead, or had left before this device's last round ended."""
@@ -242,5 +239,8 @@ class AsyncInbox:
             sender.await_again()
         if header.round > self._round + self._staleness_rounds + 1:
             return FrameStatus.TOO_EARLY
+        is_full = len(sender.frames) >= 2 * self._staleness_rounds + 2
+        if header.round <= sender.taken or (is_full and header.round < self._oldest):  # it catches up
+            return FrameStatus.STALE
         sender.frames.append(frame)
         return FrameStatus.TAKEN
