@@ -14,7 +14,13 @@ from coordinator.control.interrupt import Interrupt
 from coordinator.control.roster import Roster
 from coordinator.control.server import Server, View, control_socket
 from coordinator.launch.launcher import Launcher, LocalLauncher, Prepared
-from coordinator.launch.takeover import CoordinatorState, TakeoverLauncher, some_devices_live, state_file
+from coordinator.launch.takeover import (
+    CoordinatorState,
+    TakeoverLauncher,
+    remove_fork_socket,
+    some_devices_live,
+    state_file,
+)
 from coordinator.network.network import Network, lay_out
 from coordinator.results.interim_report import interim_reports
 from coordinator.results.late_reports import add_late_reports
@@ -115,6 +121,7 @@ def run(
             return _run(experiment, joined, watch, interrupt, launcher, draws=draws, takeover=takeover)
         add_late_reports(out)
     if has_finished(out):
+        remove_fork_socket(find_run_id(out))
         state_file(find_run_id(out)).unlink(missing_ok=True)  # of a coordinator that was killed
         return read_outcome(out)
     return _run(experiment, RunFolder.resume(out), watch, interrupt, launcher, draws=draws)

@@ -123,8 +123,6 @@ def run_plan(seed, folder):
         end_session(first)
     left = {*temporary.iterdir(), *out.rglob(".*"), *out.glob("checkpoints"), *folder.glob("hearsay/*")}
     left -= {*temporary.glob("torchinductor_*")}  # a cache that torch keeps for all processes of a user
-    if plan.victim == "everything":  # nobody was left to remove it
-        left -= {*temporary.glob("pymp-*")}
     return plan, _complaint(process, stderr, out) or (f"left behind: {left}" if left else "")
 
 

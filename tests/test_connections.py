@@ -8,7 +8,7 @@ from time import monotonic
 import pytest
 import zmq
 
-from protocol.host.connections import CHECK_WALL_S, count_message, protected
+from protocol.host.connections import CHECK_WALL_S, protected, receive_parts
 
 TIMEOUT_S = 20.0
 GREETING = b"\xff" + bytes(8) + b"\x7f\x03\x00" + b"NULL".ljust(20, b"\0") + bytes(32)
@@ -51,9 +51,7 @@ def neighbour(router, stack):
 
 def receive(router):
     assert router.poll(1000 * TIMEOUT_S)
-    frames = router.recv_multipart(copy=False)
-    count_message(frames[-1])
-    return [frame.bytes for frame in frames]
+    return [router.recv(), *(part.bytes for part in receive_parts(router, 2))]
 
 
 def send_endless_message(peer):
@@ -93,3 +91,9 @@ def test_many_messages_keep_connection(router, neighbour):
 def test_idle_connection_ends(stranger):
     """Without a handshake; the other end sends its greeting, then closes the connection."""
     assert has_ended(stranger)
+
+
+def test_surplus_parts_are_dropped(router, neighbour):
+    neighbour.send_multipart([b"a", b"b", *[b""] * 1000])
+    neighbour.send(b"next")
+    assert [receive(router)[1:] for _ in range(2)] == [[b"a", b"b"], [b"next"]]

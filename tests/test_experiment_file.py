@@ -288,7 +288,7 @@ def test_not_toml(write, text):
     assert "experiment.toml: not TOML: " in fault(write(text))
 
 
-@pytest.mark.parametrize("part", ["a.", '"a b" . '])
+@pytest.mark.parametrize("part", ["a.", '"a b" . ', r'"\"".', r"'\'."])
 def test_key_of_many_parts(write, part):
     """Parsed by tomllib, such a key would take 24 GB."""
     assert "not TOML: line 2 has a key of more than 50 parts" in fault(write("\n" + part * 100_000 + "a = 1"))

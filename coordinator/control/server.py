@@ -22,7 +22,7 @@ from coordinator.results.resume_point import find_planned_kill
 from coordinator.results.round_log import RoundLog
 from coordinator.results.run_folder import RunFolder
 from protocol.errors import BadInput, DevicesLost, FrameError, Interrupted, RunError
-from protocol.host.connections import Keys, count_message, new_key_pair, protected
+from protocol.host.connections import Keys, new_key_pair, protected, receive_parts
 from protocol.host.exit_codes import UNKNOWN_EXIT, how_it_ended
 from protocol.host.keys import JoinKey, KeyPair
 from protocol.host.running_clock import RunningClock
@@ -50,6 +50,10 @@ MAX_PART_BYTES = 16 * 2**20
 """A message with a larger part ends its connection."""
 MAX_UNREAD_BYTES = 256 * 2**20
 """What a device may send before it is read: all reports that it keeps if the coordinator is slow."""
+MAX_DEVICE_PARTS = 2**19
+"""Parts that are read of a device's message: two for each report that it may have kept."""
+MAX_OTHER_PARTS = 3
+"""Parts that are read of other messages; valid ones have up to two."""
 MAX_HELLO_BYTES = 4096
 """Limit for messages of processes that have not joined."""
 MAX_MESSAGE_BYTES = 64 * 2**10
@@ -215,11 +219,11 @@ class Server:
         end_s = monotonic() + POLL_WALL_S
         while monotonic() < end_s:  # so that deadlines are checked however many messages arrive
             try:
-                frames = self._socket.recv_multipart(zmq.NOBLOCK, copy=False)
+                peer = self._socket.recv(zmq.NOBLOCK)
             except zmq.Again:
                 return True
-            count_message(frames[-1])
-            peer, *parts = (frame.bytes for frame in frames)
+            max_parts = MAX_OTHER_PARTS if self._roster.member(peer) is None else MAX_DEVICE_PARTS
+            parts = [frame.bytes for frame in receive_parts(self._socket, max_parts)]
             if interrupt.count:  # a signal to the process group stops devices, too: Done is then no loss
                 self._roster.stopped = True
             self._receive(peer, parts)

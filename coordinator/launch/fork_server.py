@@ -17,6 +17,7 @@ from contextlib import suppress
 from multiprocessing import forkserver, parent_process, resource_tracker
 from multiprocessing.connection import wait
 from multiprocessing.context import ForkServerProcess
+from pathlib import Path
 from types import ModuleType
 
 from protocol.errors import RunError
@@ -63,6 +64,19 @@ def raise_descriptor_limit() -> int:
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     return hard
+
+
+def server_socket() -> str:
+    """Return the path of the server's socket, in a temporary folder of its own; empty without a server."""
+    return str(vars(forkserver._forkserver)["_forkserver_address"] or "")
+
+
+def remove_socket(path: str) -> None:
+    """Remove the socket of a server with its folder, if they are still there."""
+    with suppress(OSError):
+        if Path(path).is_socket():
+            Path(path).unlink()
+            Path(path).parent.rmdir()
 
 
 class OrphanedProcess:

@@ -6,17 +6,13 @@ server's socket is removed here, since a command that was killed cannot do it.
 
 import atexit
 import os
-from contextlib import suppress
-from multiprocessing import forkserver
-from pathlib import Path
+
+from coordinator.launch.fork_server import remove_socket, server_socket
 
 
 def _exit(server_pid: int) -> None:
     if os.getpid() == server_pid:  # not a forked device
-        socket = Path(vars(forkserver._forkserver)["_forkserver_address"])
-        with suppress(OSError):
-            socket.unlink()
-            socket.parent.rmdir()
+        remove_socket(server_socket())
         os._exit(0)
 
 

@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import ClassVar
 
 import zmq
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.server import admit_devices
-from coordinator.launch.fork_server import choose_imports
+from coordinator.launch.fork_server import choose_imports, remove_socket, server_socket
 from coordinator.launch.launcher import SEEN, Prepared
 from coordinator.launch.local import LocalProcesses
 from coordinator.results.run_folder import find_run_id, has_living_devices
@@ -42,12 +42,15 @@ class CoordinatorState(BaseModel):
     join_key: JoinKey | None
     packet_errors: tuple[PacketErrorTable, ...]
     gpus: tuple[GpuAssignment, ...]
+    fork_socket: str = Field(default_factory=server_socket)
+    """Socket of the fork server, which stays behind if all processes are killed at once."""
 
     @contextmanager
     def kept(self, run_id: str) -> Iterator[None]:
         """Keep the state on the disk until the run ends."""
         with ExitStack() as stack:
             try:
+                remove_fork_socket(run_id)
                 state_file(run_id).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
                 stack.enter_context(key_file(self, state_file(run_id)))
             except (OSError, BadInput) as error:
@@ -59,6 +62,12 @@ def state_file(run_id: str) -> Path:
     """Return the file with the state of a run's coordinator."""
     home = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
     return Path(home) / "hearsay" / f"{run_id}.json"
+
+
+def remove_fork_socket(run_id: str) -> None:
+    """Remove the socket that the fork server of a killed coordinator has left."""
+    if dead := TakeoverLauncher.of(run_id):
+        remove_socket(dead.state.fork_socket)
 
 
 def some_devices_live(path: Path) -> bool:

@@ -15,9 +15,6 @@ from node.transport.transport import PeerLost
 from protocol.host.running_clock import RunningClock
 from protocol.wire.messages import Gains, Schedule
 
-MAX_WAITING_FRAMES = 256
-"""Frames that a device reads before an exchange although it may not need them; later ones wait."""
-
 
 class Exchange(Protocol):
     """An exchange of frames with neighbours; it lasts until no more frames are awaited."""
@@ -81,9 +78,7 @@ class ExchangeLoop:
         clock = RunningClock(monotonic)
         next_look, deadline = SLICE_WALL_S, self._liveness_wall_s
         # A neighbour that was silent may be back: its frames count although they are not awaited.
-        for _ in range(MAX_WAITING_FRAMES):
-            if not peers.receive(0):
-                break
+        peers.drain()
         while not exchange.advance(watch):
             received = peers.receive(min(deadline - clock(), SLICE_WALL_S))
             watch.lap("wait")

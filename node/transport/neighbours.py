@@ -1,7 +1,7 @@
 """Sends frames to the neighbours of one device, and passes the frames that it receives to its inbox."""
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from time import monotonic
 from typing import Generic, TypeVar
@@ -15,7 +15,7 @@ from node.transport.control import SLICE_WALL_S, Control
 from node.transport.frame_filter import Frame, FrameStatus, signed_frame
 from node.transport.inbox import Inbox
 from node.transport.payloads import BufferPool, SendBuffer
-from node.transport.transport import Transport
+from node.transport.transport import Delivery, Transport
 from protocol.arrays import Bytes
 from protocol.errors import FrameError, RunError
 from protocol.experiment.radio import Modulation
@@ -40,8 +40,8 @@ InboxT_co = TypeVar("InboxT_co", bound=Inbox, covariant=True)
 
 MAX_REASONS = 64
 """Reasons for refused frames that are counted in a round; strangers could invent any number of them."""
-MAX_REFUSED_FRAMES = 256
-"""Refused frames after which a device looks at its deadlines again."""
+MAX_BATCH_FRAMES = 256
+"""Frames after which a device looks at its deadlines again."""
 NOTHING = SendBuffer(np.empty(0, dtype=np.uint8))
 
 
@@ -213,21 +213,39 @@ class Peers(Generic[InboxT_co]):
         After each call, the caller looks whether its round is complete. That takes several times as long as
         refusing a frame, so strangers could slow it down.
         """
-        num_frames = 0
-        while num_frames < MAX_REFUSED_FRAMES:
-            delivery = self._transport.receive(0 if num_frames else timeout_s)
+        has_received = False
+        for is_accepted in self._feed_inbox(timeout_s):
+            if is_accepted:
+                return True
+            has_received = True
+        return has_received
+
+    def drain(self) -> None:
+        """Pass frames that have already come to the inbox, although they may not be awaited."""
+        for _ in self._feed_inbox(0.0):
+            pass
+
+    def _feed_inbox(self, timeout_s: float) -> Iterator[bool]:
+        """Wait for one frame, then read a bounded batch; yield for each whether the inbox accepts it."""
+        end_s = monotonic() + max(timeout_s, SLICE_WALL_S)
+        for number in range(MAX_BATCH_FRAMES):
+            delivery = self._transport.receive(0 if number else timeout_s)
             if delivery is None:
-                break
-            num_frames += 1
-            try:
-                frame = signed_frame(delivery)
-            except FrameError as error:
-                self._count_misnamed(delivery.peer, error)
-                continue
-            if self.inbox.feed(frame) in (FrameStatus.TAKEN, FrameStatus.EARLY):
-                self._newest_epoch = max(self._newest_epoch, frame.header.correction_epoch)
-                break
-        return num_frames > 0
+                return
+            yield self._accepts(delivery)
+            if monotonic() > end_s:
+                return
+
+    def _accepts(self, delivery: Delivery) -> bool:
+        try:
+            frame = signed_frame(delivery)
+        except FrameError as error:
+            self._count_misnamed(delivery.peer, error)
+            return False
+        if self.inbox.feed(frame) not in (FrameStatus.TAKEN, FrameStatus.EARLY):
+            return False
+        self._newest_epoch = max(self._newest_epoch, frame.header.correction_epoch)
+        return True
 
     def _count_misnamed(self, peer: str, error: FrameError) -> None:
         reason = f"device {peer}: {error}"

@@ -29,7 +29,7 @@ from node.transport.shared_memory import MIN_BYTES, OpenedBuffers, SharedBuffer
 from node.transport.transport import Delivery
 from protocol.experiment.experiment import MAX_DEVICES
 from protocol.host.addresses import is_local, tcp_url
-from protocol.host.connections import CONNECT_TIMEOUT_MS, Keys, count_message, protected, use_key
+from protocol.host.connections import CONNECT_TIMEOUT_MS, Keys, protected, receive_parts, use_key
 from protocol.wire.frame import HEADER_BYTES
 from protocol.wire.messages import Neighbour, Start
 
@@ -38,6 +38,8 @@ Socket: TypeAlias = "zmq.Socket[bytes]"
 
 MIN_QUEUED_FRAMES = 4
 """Frames of two rounds in flight: parameters and an acknowledgement in each."""
+MAX_PARTS = 3
+"""Parts of a frame: header, reference to shared memory, payload."""
 OVERSIZE_FACTOR = 4
 """Frames up to this many times the right size are received and counted; larger ones close the connection."""
 CURVE_BYTES = 1024
@@ -203,8 +205,7 @@ class ZmqTransport:
         events = dict(self._poller.poll(ceil(max(0.0, timeout_s) * 1000)))
         if self._router not in events:
             return None
-        parts = self._router.recv_multipart(copy=False)
-        count_message(parts[-1])
+        parts = [self._router.recv(copy=False), *receive_parts(self._router, MAX_PARTS + 1)]
         # Only keys prove who a peer is: the name before a message is what the peer calls itself.
         peer = str(parts[-1].get("User-Id")) if self._keys else parts[0].bytes.decode(errors="replace")
         if neighbour := self._unconnected.pop(peer, None):

@@ -32,8 +32,8 @@ FILE_KEYS = ("folder", "data.file", "model.start_from", "task.teacher", "graph.f
 """Keys whose values are names of files."""
 MAX_KEY_PARTS = 50
 """Nested sections of a key; the memory that tomllib needs grows with the square of their number."""
-_KEY_PART = r"""(?:[\w-]++|"[^"\n]*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+"""
-_LONG_KEY = re.compile(rf"(?<![\w-])(?:{_KEY_PART}){{{MAX_KEY_PARTS}}}")
+_KEY_PART = r"""(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+"""
+_LONG_KEY = re.compile(rf"(?<![\w\\-])(?:{_KEY_PART}){{{MAX_KEY_PARTS}}}")
 _ON_EVERY_HOST = ("data.file", "model.start_from", "task.teacher")
 """Files that a run folder keeps no copy of."""
 

@@ -117,10 +117,17 @@ def borrowed(descriptor: int) -> Iterator[socket.socket]:
         stream.detach()
 
 
-def count_message(part: zmq.Frame) -> None:
-    """Count a whole message that was read; part: any of its parts."""
+def receive_parts(router: Socket, max_parts: int) -> list[zmq.Frame]:
+    """Return the parts of a message whose sender was just read, without copies; further ones are dropped."""
+    parts = [router.recv(copy=False)]
+    while parts[-1].more and len(parts) < max_parts:
+        parts.append(router.recv(copy=False))
+    has_more = parts[-1].more
+    while has_more:
+        has_more = router.recv(copy=False).more
     with suppress(zmq.ZMQError):  # from a thread of this process, without a connection
-        _num_messages[int(part.get(zmq.SRCFD))] += 1
+        _num_messages[int(parts[-1].get(zmq.SRCFD))] += 1
+    return parts
 
 
 @dataclass
