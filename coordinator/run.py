@@ -192,6 +192,8 @@ def _serve(
     with (
         zmq.Context() as context,
         control_socket(context, launcher.bind, keys, num_devices=folder.experiment.devices) as (socket, url),
+        watch() as view,
+        launcher.launch(folder.experiment, url, join_key, folder.logs) as processes,
         CoordinatorState(
             url=url,
             own_key=keys.own if keys else None,
@@ -199,8 +201,6 @@ def _serve(
             packet_errors=prepared.packet_errors,
             gpus=prepared.gpus,
         ).kept(folder.run_id),
-        watch() as view,
-        launcher.launch(folder.experiment, url, join_key, folder.logs) as processes,
     ):
         roster = Roster(
             folder.experiment,

@@ -1,6 +1,7 @@
 """`python -P -m node --coordinator URL` runs one device; the other options prepare or inspect a run."""
 
 import argparse
+import gc
 import os
 import signal
 import sys
@@ -118,8 +119,6 @@ def main(arguments: list[str] | None = None) -> int:
                 packet_error_tables(load(args.packet_errors))
             )
             return _print(tables.decode())
-        from node.process import serve
-
         if args.device is not None and args.device < 0:
             raise BadInput(f"--device {args.device}: not a device number; use 0 or more")
         replaces_key = args.secret is not None or args.insecure  # also if the variable names a key file
@@ -128,6 +127,11 @@ def main(arguments: list[str] | None = None) -> int:
                 f"--coordinator {args.coordinator}: needs the key file that `hearsay run --listen` names; "
                 f"use --key FILE or {KEY_VARIABLE}=FILE, or --insecure if the run has no keys"
             )
+        gc.disable()  # collections would take a third of the time that torch needs to load
+        from node.process import serve
+
+        gc.freeze()
+        gc.enable()
         return serve(
             args.coordinator,
             args.connect_wall_s,

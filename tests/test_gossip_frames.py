@@ -20,6 +20,7 @@ from devices import (
 from ether import PATIENCE_S, Script
 from oracle import Oracle
 
+from node.transport.neighbours import MAX_BATCH_FRAMES
 from node.transport.transport import Delivery
 from protocol.experiment.radio import Radio
 from protocol.link.channel import frame_layout
@@ -93,6 +94,14 @@ def test_invalid_frames_are_received_at_once():
     peers.inbox.begin(5)
     assert peers.receive(0)
     assert peers.inbox.get(1, Kind.PARAMETERS) is not None
+
+
+def test_junk_is_read_in_bounded_batches():
+    script = Script(*[next(iter(BAD.values()))] * 1000)
+    peers = Device(experiment_of(IDEAL, devices=3), complete(3), 0, script).peers
+    peers.inbox.begin(5)
+    peers.drain()
+    assert 0 < sum(peers.dropped().values()) <= MAX_BATCH_FRAMES
 
 
 def test_invalid_message_over_sockets():

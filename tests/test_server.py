@@ -112,11 +112,13 @@ class Batch:
     def __init__(self, interrupt):
         self.interrupt, self.left = interrupt, [b"first", b"second"]
 
-    def recv_multipart(self, _flags, *, copy):
+    def recv(self, _flags=0, *, copy=True):
+        if not copy:  # the message after its sender
+            return zmq.Frame()
         if not self.left:
             raise zmq.Again
         self.interrupt.count = int(len(self.left) == 1)
-        return [zmq.Frame(self.left.pop(0)), zmq.Frame()]
+        return self.left.pop(0)
 
 
 def test_signal_precedes_later_messages(tmp_path, monkeypatch):

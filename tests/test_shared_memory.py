@@ -87,6 +87,7 @@ def test_buffer_is_reused_only_when_released(three):
     [outgoing] = pool.take(1)
     for receiver in (1, 2):
         deliver(three[0], three[receiver], receiver, outgoing)
+    wait_until(lambda: outgoing.free)  # ZeroMQ releases the first frames in a thread of its own
     held = [deliver(three[0], three[receiver], receiver, outgoing) for receiver in (1, 2)]
     values = held[1][8:16].view(np.float32)  # a view keeps the whole payload
     held.clear()
@@ -101,6 +102,7 @@ def test_buffer_is_reused_only_when_released(three):
 def test_forgetting_a_receiver_releases_its_payloads(three):
     outgoing = filled(three[0])
     deliver(three[0], three[1], 1, outgoing)
+    wait_until(lambda: outgoing.free)
     held = deliver(three[0], three[1], 1, outgoing)
     assert not outgoing.free
     three[0].forget(1)

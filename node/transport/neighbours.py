@@ -15,7 +15,7 @@ from node.transport.control import SLICE_WALL_S, Control
 from node.transport.frame_filter import Frame, FrameStatus, signed_frame
 from node.transport.inbox import Inbox
 from node.transport.payloads import BufferPool, SendBuffer
-from node.transport.transport import Delivery, Transport
+from node.transport.transport import Transport
 from protocol.arrays import Bytes
 from protocol.errors import FrameError, RunError
 from protocol.experiment.radio import Modulation
@@ -232,20 +232,18 @@ class Peers(Generic[InboxT_co]):
             delivery = self._transport.receive(0 if number else timeout_s)
             if delivery is None:
                 return
-            yield self._accepts(delivery)
+            try:
+                frame = signed_frame(delivery)
+            except FrameError as error:
+                self._count_misnamed(delivery.peer, error)
+                yield False
+            else:
+                is_accepted = self.inbox.feed(frame) in (FrameStatus.TAKEN, FrameStatus.EARLY)
+                if is_accepted:
+                    self._newest_epoch = max(self._newest_epoch, frame.header.correction_epoch)
+                yield is_accepted
             if monotonic() > end_s:
                 return
-
-    def _accepts(self, delivery: Delivery) -> bool:
-        try:
-            frame = signed_frame(delivery)
-        except FrameError as error:
-            self._count_misnamed(delivery.peer, error)
-            return False
-        if self.inbox.feed(frame) not in (FrameStatus.TAKEN, FrameStatus.EARLY):
-            return False
-        self._newest_epoch = max(self._newest_epoch, frame.header.correction_epoch)
-        return True
 
     def _count_misnamed(self, peer: str, error: FrameError) -> None:
         reason = f"device {peer}: {error}"
@@ -266,6 +264,7 @@ class Peers(Generic[InboxT_co]):
     def receive_parameters(self, control: Control) -> Frame:
         """Wait for the parameters of a neighbour, and drop frames that come earlier.
 
+        Other neighbours are awaited only once they were heard: their frames of this round may be gone.
         The coordinator ends the wait if no neighbour is left: raises Leave as `handle_control`. Without a
         coordinator, raises RunError after the time for a silent device.
         """
@@ -280,6 +279,9 @@ class Peers(Generic[InboxT_co]):
             except FrameError:
                 continue
             if frame is not None and frame.header.kind is Kind.MODEL and frame.header.run == self._run:
+                for device, neighbour in self.neighbours.items():
+                    if device != frame.header.sender and not self.inbox.is_dead(device):
+                        self.inbox.returned(device, neighbour.incarnation)
                 return frame
 
     def settle(self) -> None:

@@ -14,7 +14,7 @@ class SenderState:
     silent: bool = False
     """Whether it has missed a deadline, and is not awaited at present."""
     has_returned: bool = False
-    """Whether it has returned, and no round has begun since its first parameters came."""
+    """Whether it or this device has returned, and no round has begun since its first parameters came."""
     is_behind: bool = False
     """Whether it catches up with one of its neighbours, by its newest parameters."""
     _has_advanced: bool = False
