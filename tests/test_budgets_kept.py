@@ -137,6 +137,7 @@ def test_gossip_keeps_budgets(chosen, shares, deadline_frequency):
 
 @thorough
 @given(chosen=SCHEDULED, shares=some_budget, deadline_frequency=st.booleans())
+@pytest.mark.long
 def test_trees_and_rings_keep_budgets(chosen, shares, deadline_frequency):
     experiment = limited(chosen, *shares, deadline_frequency=deadline_frequency)
     for it in run_twice(experiment):
@@ -149,6 +150,7 @@ def sent(it, device):
     return [h for h in headers if not h.flags & FLAG_VOID], [h for h in headers if h.flags & FLAG_VOID]
 
 
+@pytest.mark.long
 def test_no_transmission_after_time_budget():
     """Device 3 computes ten times as long as the others, whose budgets end while they wait for it."""
     num_void = 0

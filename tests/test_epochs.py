@@ -95,6 +95,7 @@ def test_stalled_device_joins_next_tree(hearsay, small):
     assert all(averaged(run, device)[again] for device in range(4))
 
 
+@pytest.mark.long
 def test_interrupt_while_waiting_for_schedule(hearsay, small):
     """Device 1 is stopped; the others wait for its channel gains, longer than the test may take."""
     run = hearsay(small, *TREE, LONG, "aggregation.epoch_rounds=1", "runtime.liveness_wall_s=100")

@@ -198,6 +198,7 @@ def finish(): calls.close()
 
 
 @pytest.mark.processes
+@pytest.mark.long
 def test_examples_with_all_sinks(study, tmp_path):
     """Graph, path loss, fading and sink of examples/lab; W&B is a module with its interface."""
     (tmp_path / "packages").mkdir()

@@ -44,6 +44,7 @@ except hearsay.BadInput as error:
 
 
 @pytest.mark.processes
+@pytest.mark.long
 def test_notebook(small):
     book = nbformat.v4.new_notebook(cells=[nbformat.v4.new_code_cell(source) for source in CELLS])
     NotebookClient(book, timeout=100, resources={"metadata": {"path": small.parent}}).execute()

@@ -236,6 +236,7 @@ def test_killed_sweep_is_resumed(shell, start, small):
     )
 
 
+@pytest.mark.long
 def test_interrupted_sweep_is_resumed(shell, start, small):
     axes = ("rounds=4,300", "seed=1:2")
     sweep = start(*axes, "--jobs", "2")
