@@ -210,14 +210,14 @@ def printed(summary):
     return [" ".join(line.replace("│", " ").split()) for line in console.file.getvalue().splitlines()]
 
 
-def links(*missing, attempts=0, events=()):
+def links(*missing, attempts=0, events=(), fault=()):
     """Summarise rounds of devices 0 and 1; missing: reason for missing frames in each round."""
     rounds = [
         report(d, r, links={1 - d: heard(0, why, attempts=attempts)})
         for r, why in enumerate(missing)
         for d in (0, 1)
     ]
-    return summary_of(*events, *rounds, rounds=len(missing))
+    return summary_of(*events, *rounds, rounds=len(missing), fault=fault)
 
 
 def test_silent_link_invalidates_run():
@@ -226,6 +226,12 @@ def test_silent_link_invalidates_run():
     assert summary.invalid_reason.startswith(
         "no frame arrived in any round from device 0 to 1 (tcp://b:2), from device 1 to 0 (tcp://a:1): "
     )
+
+
+def test_planned_fault_explains_silent_link():
+    reason = links("wall", "wall", fault=({"kind": "mute", "devices": (0,), "round": 0},)).invalid_reason
+    assert "from device 0 to 1" not in reason
+    assert "from device 1 to 0" in reason
 
 
 def test_device_that_returned_may_be_out_of_step():

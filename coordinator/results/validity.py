@@ -16,7 +16,11 @@ MAX_NAMED = 2
 
 def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
     """Return one sentence for each reason; empty for a valid run."""
-    reasons = (_missed_deadlines(run, experiment), _silent_links(run), _divergence(run, experiment))
+    reasons = (
+        _missed_deadlines(run, experiment),
+        _silent_links(run, experiment),
+        _divergence(run, experiment),
+    )
     return [reason for reason in reasons if reason]
 
 
@@ -34,16 +38,19 @@ def _missed_deadlines(run: History, experiment: Experiment) -> str:
     )
 
 
-def _silent_links(run: History) -> str:
+def _silent_links(run: History, experiment: Experiment) -> str:
     """Check each direction of links between devices that never died: the host must have delivered a frame.
 
-    A device that returned may be out of step with a neighbour to the end of a short run.
+    A device that returned may be out of step with a neighbour to the end of a short run. A planned fault
+    may hit all rounds in which a link is used: beside a tree, that is only while the tree is broken.
     """
     lost = {event.device for event in run.died} | run.incarnations.keys()
     silent = sorted(
         (sender, receiver)
         for (receiver, sender), link in run.links.items()
-        if link.is_silent and lost.isdisjoint((receiver, sender))
+        if link.is_silent
+        and lost.isdisjoint((receiver, sender))
+        and not any(fault.hits(sender, receiver) for fault in experiment.fault)
     )
     if not silent:
         return ""
