@@ -17,9 +17,10 @@ PIP := $(BIN)/pip install --constraint constraints.txt
 demo: $(VENV)/node.installed
 	$(BIN)/hearsay run experiments/quickstart.toml
 
-# One worker more than cores: tests that start processes often wait.
-# Bytecode is kept even with PYTHONDONTWRITEBYTECODE, or each of some thousand processes would compile it.
+# Bytecode is kept even with PYTHONDONTWRITEBYTECODE, or each new process would compile it.
 unexport PYTHONDONTWRITEBYTECODE
+
+# One worker more than cores: tests that start processes often wait.
 test: $(VENV)/dev.installed
 	$(BIN)/pytest -m "not long" --numprocesses $$(($$(nproc) + 1)) --dist worksteal
 

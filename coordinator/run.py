@@ -13,6 +13,7 @@ import zmq
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.roster import Roster
 from coordinator.control.server import Server, View, control_socket
+from coordinator.launch.fork_server import server_socket
 from coordinator.launch.launcher import Launcher, LocalLauncher, Prepared
 from coordinator.launch.takeover import (
     CoordinatorState,
@@ -200,6 +201,7 @@ def _serve(
             join_key=join_key,
             packet_errors=prepared.packet_errors,
             gpus=prepared.gpus,
+            fork_socket=server_socket(),  # known only after the launch
         ).kept(folder.run_id),
     ):
         roster = Roster(

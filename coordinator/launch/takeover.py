@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import ClassVar
 
 import zmq
-from pydantic import BaseModel, ConfigDict, Field, ValidationError
+from pydantic import BaseModel, ConfigDict, ValidationError
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.server import admit_devices
-from coordinator.launch.fork_server import choose_imports, remove_socket, server_socket
+from coordinator.launch.fork_server import choose_imports, remove_socket
 from coordinator.launch.launcher import SEEN, Prepared
 from coordinator.launch.local import LocalProcesses
 from coordinator.results.run_folder import find_run_id, has_living_devices
@@ -42,7 +42,7 @@ class CoordinatorState(BaseModel):
     join_key: JoinKey | None
     packet_errors: tuple[PacketErrorTable, ...]
     gpus: tuple[GpuAssignment, ...]
-    fork_socket: str = Field(default_factory=server_socket)
+    fork_socket: str = ""
     """Socket of the fork server, which stays behind if all processes are killed at once."""
 
     @contextmanager

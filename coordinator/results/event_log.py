@@ -184,6 +184,7 @@ def has_log(folder: Path) -> bool:
 
 def is_written(folder: Path) -> bool:
     """Say whether a coordinator writes the log at present."""
+    # The file is tried twice, since a roll may end between the first two looks.
     return _is_locked(folder / EVENTS) or _is_rolling(folder) or _is_locked(folder / EVENTS)
 
 
