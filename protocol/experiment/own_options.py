@@ -9,7 +9,7 @@ from protocol.experiment.explain import fields_in
 from protocol.experiment.inactive import conditions, value_of
 from protocol.experiment.own_part import OWN, PART_KEYS, PARTS, Options, is_own, thaw
 from protocol.experiment.reserved_keys import is_reserved
-from protocol.host.own_code import read_parameters, short
+from protocol.host.own_code import read_keywords, read_parameters, short
 
 Value: TypeAlias = "str | int | float | bool | list[str | int | float | bool] | Table"
 Table: TypeAlias = dict[str, Value]
@@ -61,7 +61,7 @@ def gather_options(table: Table, written: Sequence[str] | None = None, folder: P
     """
     for name, section, own in _with_own_parts(table):
         parts = named_parts(table)[name].values()
-        taken = {one for part in parts for one in read_parameters(part, folder) or ()}
+        taken = {one for part in parts for one in read_keywords(part, folder)}
         moved = {
             key: section.pop(key)
             for key in list(section)

@@ -9,7 +9,7 @@ import os
 import sys
 import traceback
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import cache, partial
 from hashlib import blake2b
@@ -170,12 +170,7 @@ def read_parameters(name: str, folder: Path) -> set[str] | None:
 
     name, folder: as of `find_own`. None if they cannot be read there, as for a class without `__init__`.
     """
-    try:
-        found = find_own(name, folder, "")
-        file, function = file_of(found) or _installed_file(found), name.rpartition(":")[2]
-        body = ast.parse(file.read_bytes()).body
-    except (BadInput, OSError, SyntaxError, ValueError):
-        return None
+    function, body = name.rpartition(":")[2], next(_sources(name, folder), ast.Module([], [])).body
     for one in body:
         if isinstance(one, ast.ClassDef) and one.name == function:
             body, function = one.body, "__init__"
@@ -183,6 +178,32 @@ def read_parameters(name: str, folder: Path) -> set[str] | None:
         if isinstance(one, ast.FunctionDef) and one.name == function and not one.args.kwarg:
             return {parameter.arg for parameter in (*one.args.args, *one.args.kwonlyargs)}
     return None
+
+
+def read_keywords(name: str, folder: Path) -> set[str]:
+    """Return the keywords that an own part may read: its parameters, if `read_parameters` finds them.
+
+    Else it takes `**kwargs`, inherits them or is defined elsewhere. Then they are all parameters, fields and
+    strings in its file, and in the user's files that this imports.
+    """
+    if (parameters := read_parameters(name, folder)) is not None:
+        return parameters
+    found = set[str]()
+    for node in (node for source in _sources(name, folder) for node in ast.walk(source)):
+        match node:
+            case ast.arg(arg=word) | ast.AnnAssign(target=ast.Name(id=word)) | ast.Constant(value=str(word)):
+                found.add(word)
+    return found
+
+
+def _sources(name: str, folder: Path) -> Iterator[ast.Module]:
+    """Yield the parsed file of an own part, then the user's files that it imports, as far as they parse."""
+    with suppress(BadInput, OSError, SyntaxError, ValueError):
+        found = find_own(name, folder, "")
+        file = file_of(found)
+        yield ast.parse((file or _installed_file(found)).read_bytes())
+        for other in imported_files(file).values() if file else ():
+            yield ast.parse(other.read_bytes())
 
 
 def load(key: str, name: str) -> Callable[..., object]:
