@@ -8,7 +8,8 @@ removes the error that uneven data leave. It keeps a bias c that is added to eve
 eta is the learning rate, tau the number of local steps since the last exchange, m the momentum. The biases of
 all devices sum to zero if every link changes both ends alike, so the mean gradient is unchanged, and a
 device's own gradient plus its bias can vanish at the common minimum. With local epochs, tau differs by
-device; then biases and gradients are weighted by tau, as the gradients are without a correction.
+device; then biases and gradients are weighted by tau, as the gradients are without a correction, unless all
+devices divide by the same scale. That is the largest one, so that no device's step exceeds beta.
 
 Source: Yuan et al., "Exact diffusion for distributed optimization and learning", IEEE Trans. Signal Process.
 67(3), 2019.
@@ -25,6 +26,7 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.learning import Training
 from protocol.experiment.own_part import is_own, thaw
+from protocol.experiment.sized import sizes_of
 from protocol.host.own_code import call, short
 
 
@@ -178,7 +180,10 @@ def create_corrector(
     devices drift apart; without them in the scale, exact diffusion diverges. num_samples: of this device.
     """
     training, kind = experiment.training, experiment.correction
-    settings, scale = experiment.aggregation, steps_scale(training, num_samples, interval_rounds)
+    settings = experiment.aggregation
+    if settings.correction_scale == "common":
+        num_samples = max(sizes_of(experiment), default=num_samples)
+    scale = steps_scale(training, num_samples, interval_rounds)
     if kind == "none":
         return Corrector(lambda: None, scale)
     if kind == "quasi_global":

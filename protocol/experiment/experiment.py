@@ -110,6 +110,9 @@ class Aggregation(Section):
         NUMBER_OR_WORD,
     ] = "auto"
     """With `exact_diffusion`: its step size beta. `auto`: 0.5, or less if graph or momentum need it."""
+    correction_scale: Literal["own", "common"] = "own"
+    """With `exact_diffusion` and local epochs. `own`: a device counts in proportion to its local steps, as
+    without a correction. `common`: by `training.device_weights` alone."""
     quasi_global_momentum: Annotated[float, Field(gt=0, lt=1)] = 0.9
     """With `quasi_global`: its momentum beta; steps become 1 / (1 - beta) times as long."""
     outer_momentum: Annotated[float, Field(ge=0, lt=1)] = 0.5

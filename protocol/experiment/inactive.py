@@ -118,6 +118,10 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     **dict.fromkeys(("aggregation.gossip_steps", "graph.kind", "graph.weights"), _NO_SERVER),
     "aggregation.chunks": {"aggregation.kind": ("tree", "auto")},
     "aggregation.correction_step": {"aggregation.correction": ("exact_diffusion",)},
+    "aggregation.correction_scale": (
+        {"aggregation.correction": ("exact_diffusion",)},
+        {"training.local_epochs": Not(0)},
+    ),
     "aggregation.quasi_global_momentum": {"aggregation.correction": ("quasi_global",)},
     **{
         f"aggregation.outer_{key}": {"aggregation.correction": ("outer",)}

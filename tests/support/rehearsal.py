@@ -207,6 +207,8 @@ def rehearse(experiment, *, seed=0, lets_through=None):
             yield ports[int(name)]
 
         patch.setattr("node.assembly.ZmqTransport.open", opened)
+        # Own parts stay in their files: there is no run folder with copies.
+        patch.setattr("node.assembly.with_own_parts_from_disk", lambda welcome, _: welcome)
 
         def program(device):
             welcome = desk.letters[device].popleft()

@@ -5,6 +5,8 @@ import pytest
 
 from coordinator.planning.plan import make_plan
 from hearsay import testing
+from node.learning.data.arrays import ArrayReader
+from node.learning.data.kinds import built_in
 from protocol.errors import BadInput
 from protocol.experiment.toml_file import load
 from tests.support import ROOT
@@ -27,12 +29,6 @@ def problem(num_values=8):
 
 
 A, B = problem()
-
-
-@pytest.fixture(autouse=True)
-def own_parts_stay(monkeypatch):
-    """Keep own parts in their files: a rehearsal has no run folder with copies."""
-    monkeypatch.setattr("node.assembly.with_own_parts_from_disk", lambda welcome, _: welcome)
 
 
 def final(*settings, file=QUADRATIC):
@@ -127,6 +123,21 @@ def test_plain_gossip_rests_beside_the_minimum():
 )
 def test_finds_the_minimum(settings):
     assert distance(final(FIVE_STEPS, *settings)) < 1e-4
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("scale", "weights"), [("common", 1), ("own", np.arange(1, 9)[:, None])])
+def test_unequal_steps_pull_exact_diffusion_unless_its_scale_is_common(monkeypatch, scale, weights):
+    """Device i has its loss i + 1 times, and so takes i + 1 steps in an epoch."""
+    rows = np.repeat(range(8), range(1, 9))
+    losses = ArrayReader(np.float32(A[rows]), np.float32(B[rows]))
+    monkeypatch.setattr(built_in, "_quadratic", lambda _: built_in.Found(losses, losses, groups=rows))
+    epochs = ("data.num_samples=36", "training.local_epochs=1", "training.batch_size=1")
+    x = final(
+        "rounds=150" if scale == "common" else "rounds=110", *epochs, f"aggregation.correction_scale={scale}"
+    )
+    assert distance(x, weights) < 1e-4
+    assert scale == "common" or 0.42 < distance(x) < 0.44
 
 
 @pytest.mark.long
