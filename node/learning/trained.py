@@ -54,7 +54,10 @@ def build_model(experiment: Experiment, schema: Schema, device: int = 0) -> Flat
     """
     model = build_untrained(experiment, schema, device)
     if earlier := experiment.model.start_from:
-        load_model_(model, parameters_file("model.start_from", earlier, device))
+        file, of_server = parameters_file("model.start_from", earlier, device), _global_model(Path(earlier))
+        load_model_(model, file)
+        if of_server and of_server != file:  # of its own file, the device keeps the personal parts
+            average_(model.module, {of_server: 1})
     return model
 
 
@@ -137,15 +140,18 @@ def parameters_file(key: str, place_name: str, device: int) -> Path:
     files = sorted(place.glob("device-*.safetensors"), key=lambda file: int(file.stem.partition("-")[2]))
     if not files:
         raise BadInput(f"{key} = {place_name}: has no device-*.safetensors; name a finished run")
-    of_server = place / run_files.parameters_file(SERVER)
-    return of_server if of_server in files and _has_global_model(place) else files[device % len(files)]
+    of_server = _global_model(place)
+    if of_server and not stored_settings(place).get("model", {}).get("local"):
+        return of_server
+    return files[device % len(files)]
 
 
-def _has_global_model(folder: Path) -> bool:
-    """Say whether a run had a server and no personal parts; its clients then hold only older models."""
+def _global_model(place: Path) -> Path | None:
+    """Return the file of the server, if a run had one; its clients then hold only older shared parts."""
+    folder = last_stage(place)
     try:
-        settings = stored_settings(folder)
+        settings = stored_settings(folder) if folder.is_dir() else {}
     except (OSError, ValueError):  # a folder with nothing but parameters
-        return False
-    has_server = settings.get("aggregation", {}).get("kind") == "server"
-    return has_server and not settings.get("model", {}).get("local")
+        return None
+    file = folder / run_files.parameters_file(SERVER)
+    return file if settings.get("aggregation", {}).get("kind") == "server" and file.is_file() else None

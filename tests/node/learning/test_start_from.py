@@ -5,7 +5,10 @@ import json
 import numpy as np
 import pytest
 
-from node.learning.trained import parameters_file
+from node.learning.model.model_file import save_model
+from node.learning.trained import build_model, parameters_file, schema_of_run
+from protocol.experiment.toml_file import dump
+from tests.support.rehearsal import experiment_of
 from tests.support.runs import parameters
 
 AS_IT_IS = ("training.local_steps=0", "aggregation.kind=none", "rounds=1")
@@ -81,3 +84,18 @@ def test_all_continue_from_the_global_model(tmp_path, settings, taken):
     if settings:
         (tmp_path / "experiment.toml").write_text(settings)
     assert parameters_file("model.start_from", str(tmp_path), 1).name == f"device-{taken}.safetensors"
+
+
+def test_personal_parts_go_on_beside_the_global_model(tmp_path):
+    experiment = experiment_of(aggregation={"kind": "server"}, model={"local": ["*.bias"]})
+    (tmp_path / "experiment.toml").write_text(dump(experiment))
+    schema = schema_of_run(experiment, tmp_path)
+    for device in range(2):
+        model = build_model(experiment, schema)
+        for parameter in model.module.parameters():
+            parameter.data.fill_(device)
+        save_model(model, tmp_path / f"device-{device}.safetensors", {})
+    module = build_model(experiment_of(model={"start_from": str(tmp_path)}), schema, device=1).module
+    assert {name: set(one.flatten().tolist()) for name, one in module.named_parameters()} == {
+        name: {float(name.endswith("bias"))} for name, _ in module.named_parameters()
+    }
