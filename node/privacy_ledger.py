@@ -28,11 +28,14 @@ class PrivacyLedger:
         """
         # Read each time: a process that was taken for dead may have added steps since this one began.
         with self._files.reading(self._name) as file:
-            self._taken = max(self._taken, read_privacy_spent(file, self._name).steps)
+            before = read_privacy_spent(file, self._name)
+        self._taken = max(self._taken, before.steps)
         granted = self._accountant.allowed_steps(wanted, taken=self._taken)
-        if granted:
+        ended = round_ if granted < wanted and before.ended_in_round is None else before.ended_in_round
+        if granted or ended != before.ended_in_round:
             self._taken += granted
-            self._record(PrivacySpent(steps=self._taken, epsilon=self._accountant.epsilon(self._taken)))
+            epsilon = self._accountant.epsilon(self._taken)
+            self._record(PrivacySpent(steps=self._taken, epsilon=epsilon, ended_in_round=ended))
         self._steps.begin_round(round_)
         return granted
 

@@ -14,7 +14,7 @@ from coordinator.results.energy_totals import by_device, by_link
 from coordinator.results.history import LOSS, History
 from coordinator.results.log.totals import LinkTotals
 from coordinator.results.means import mean_over_devices
-from coordinator.results.validity import invalid_reasons, late_warnings
+from coordinator.results.validity import invalid_reasons, late_warnings, spent_budgets
 from protocol.experiment.experiment import Experiment
 from protocol.host.run_files import privacy_file
 from protocol.stored.privacy_spent import read_privacy_spent
@@ -177,7 +177,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         how=run.ended.how,
         valid=not reasons,
         invalid_reason="; ".join(reasons),
-        warnings=(*run.started.warnings, *late_warnings(run, experiment)),
+        warnings=(*run.started.warnings, *late_warnings(run, experiment), *spent_budgets(spent, experiment)),
         transport=experiment.transport.kind,
         devices=experiment.devices,
         devices_lost=tuple(sorted(e.device for e in run.died)),

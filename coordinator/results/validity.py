@@ -3,11 +3,12 @@
 Each kind of reason has one function, and `invalid_reasons` lists all of them.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from coordinator.results.history import History
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.learning import EQUAL_REWARDS
+from protocol.stored.privacy_spent import PrivacySpent
 
 MAX_MISSED = 0.01
 """Share of deadlines that a valid run with a paced clock may miss."""
@@ -33,6 +34,17 @@ def late_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
     return (
         "all completions of each prompt had the same reward, so GRPO had nothing to learn from; begin with "
         "task.kind = solutions, or let task.reward pay for parts of an answer",
+    )
+
+
+def spent_budgets(spent: Sequence[PrivacySpent], experiment: Experiment) -> tuple[str, ...]:
+    """Return a warning if the privacy budget ended the training of any device before the last round."""
+    rounds = [one.ended_in_round + 1 for one in spent if one.ended_in_round is not None]
+    if not rounds:
+        return ()
+    return (
+        f"privacy.max_epsilon = {experiment.privacy.max_epsilon:g} ended the training of {len(rounds)} of "
+        f"{len(spent)} devices, the first in round {min(rounds)} of {experiment.rounds}",
     )
 
 

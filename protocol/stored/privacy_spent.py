@@ -14,6 +14,8 @@ class PrivacySpent(BaseModel):
 
     steps: NonNegativeInt
     epsilon: NonNegativeFloat
+    ended_in_round: NonNegativeInt | None = None
+    """First round, counted from 0, in which the budget refused a step."""
 
 
 def read_privacy_spent(file: Path, name: str = "") -> PrivacySpent:

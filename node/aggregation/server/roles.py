@@ -83,6 +83,8 @@ class Role(ABC):
         if self._trains:
             update = x - self._before
             x.copy_(self._before)
+            # A private step has noise, so this client has taken none: its budget is spent.
+            contributes = contributes and not (self._experiment.privacy.is_on and not update.any())
             if self._scaffold is not None and contributes:
                 self._scaffold.learn_(update)
         self._loop.pace()

@@ -14,6 +14,7 @@ from torch import nn
 from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector
 
+from coordinator.results.validity import spent_budgets
 from node.describe import describe
 from node.learning.data.source import InMemory
 from node.learning.model.flat_model import flatten
@@ -34,6 +35,7 @@ from protocol.experiment.resolve import parse
 from protocol.host.run_files import privacy_file
 from protocol.radio.hardware import fleet
 from protocol.stored.privacy_spent import read_privacy_spent
+from protocol.wire.frame import FLAG_VOID, Kind
 from tests.support.data import share_of
 from tests.support.rehearsal import experiment_of, rehearse
 
@@ -157,11 +159,13 @@ def test_budget_holds_across_processes(tmp_path):
         Accountant(Privacy(**ON), 0.1),
         (ledger_in(tmp_path, max_epsilon=4) for _ in "ab"),
     )
-    granted = [ledger.spend(0, 5) for ledger in (old, new, old, new, old)]
+    granted = [ledger.spend(k, 5) for k, ledger in enumerate((old, new, old, new, old))]
     spent = read_privacy_spent(tmp_path / privacy_file(3))
     assert granted[0] == 5
     assert granted[-1] == 0
     assert spent.steps == sum(granted)
+    [warning] = spent_budgets([spent, read_privacy_spent(tmp_path / "none")], experiment_of())
+    assert f"1 of 2 devices, the first in round {1 + [n < 5 for n in granted].index(True)} of 6" in warning
     assert spent.epsilon == accountant.epsilon(spent.steps) <= 4 < accountant.epsilon(spent.steps + 1)
 
 
@@ -186,6 +190,16 @@ def test_rounds_within_a_budget():
             assert report.cost.compute_j == pytest.approx(
                 report.local_steps * fleet(experiment)[device].local_step_j
             )
+
+
+def test_client_without_budget_sends_no_update():
+    """Its zeros would shorten the step of the server."""
+    privacy = ON | {"max_epsilon": 2.8}
+    experiment = experiment_of(training={"batch_size": 4}, privacy=privacy, aggregation={"kind": "server"})
+    run = rehearse(experiment)
+    idle = [report.local_steps == 0 for report in run.reports[1]]
+    assert 0 < sum(idle) < len(idle)
+    assert [bool(h.flags & FLAG_VOID) for _, h, _ in run.said[1] if h.kind is Kind.PARAMETERS] == idle
 
 
 class Centred(nn.Module):
