@@ -10,7 +10,7 @@ from coordinator.sweep.grid import SweepGrid
 from coordinator.sweep.progress import SweepView
 from coordinator.sweep.record import SweepRecord, make_record
 from coordinator.sweep.runner import Point, Result, run_all
-from coordinator.sweep.target import ToTarget, costs_to
+from coordinator.sweep.target import ToTarget, check_target, costs_to
 from protocol.errors import BadInput, RunError
 from protocol.host.extras import require_torch
 
@@ -40,6 +40,7 @@ def sweep(
 
     Every finished point is saved at once. After an interrupt the result has the points finished so far.
     """
+    check_target(target, (point.experiment for point in grid.points))
     require_torch()
     with SweepFolder.open(out, grid) as folder:
         names = [folder.of(point) for point in grid.points]

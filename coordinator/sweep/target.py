@@ -1,5 +1,6 @@
 """What a run has cost until its score first reached a target: `hearsay sweep --target`."""
 
+from collections.abc import Iterable
 from math import fsum, isfinite
 from pathlib import Path
 from typing import NamedTuple
@@ -9,6 +10,7 @@ from coordinator.results.history import history
 from coordinator.results.log.event_log import read_events
 from coordinator.results.log.events import Thinned
 from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
 from protocol.wire.messages import Report
 
 
@@ -30,6 +32,12 @@ def parse_target(text: str | None) -> float | None:
     if target is not None and not isfinite(target):
         raise BadInput(f"--target {text}: expected a score, such as 0.9 for an accuracy of 90 %")
     return target
+
+
+def check_target(target: float | None, experiments: Iterable[Experiment]) -> None:
+    """Raise BadInput for a target that no accuracy can reach."""
+    if target is not None and target > 1 and all(one.task.kind == "classification" for one in experiments):
+        raise BadInput(f"--target {target:g}: an accuracy is at most 1; write 0.9 for 90 %")
 
 
 def costs_to(target: float, folder: Path) -> ToTarget | None:

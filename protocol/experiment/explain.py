@@ -87,7 +87,8 @@ def _one_line(fault: ErrorDetails) -> str:
     if fault["type"] == "no_boolean":
         return f"{given}: {fault['msg']}"
     if fault["type"] == "literal_error":
-        return f"{given}: expected {fault['ctx']['expected']}"
+        elsewhere = "; named methods are set by `method`, outside of any section"
+        return f"{given}: expected {fault['ctx']['expected']}" + elsewhere * (where == "aggregation.method")
     if fault["type"].startswith(("greater", "less", "finite")) and (limits := _limits(loc)):
         return f"{given}: must be {limits} {unit}".rstrip()
     return f"{given}: {fault['msg'][:1].lower()}{fault['msg'][1:]}" + (f" [{unit}]" if unit else "")

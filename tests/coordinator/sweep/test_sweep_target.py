@@ -3,8 +3,9 @@
 import pytest
 
 from coordinator.results.log.thinning import thin
-from coordinator.sweep.target import costs_to, parse_target
+from coordinator.sweep.target import check_target, costs_to, parse_target
 from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
 from protocol.wire.messages import Score, pack
 from tests.support.builders import make_cost, make_report
 from tests.support.logs import STARTED
@@ -55,3 +56,9 @@ def test_error_as_score_without_modelled_time(tmp_path):
 def test_target_is_a_number(text):
     with pytest.raises(BadInput, match="--target"):
         parse_target(text)
+
+
+def test_accuracy_in_percent_is_refused():
+    with pytest.raises(BadInput, match=r"--target 90: .* 0\.9"):
+        check_target(90, [Experiment()])
+    check_target(1, [Experiment()])

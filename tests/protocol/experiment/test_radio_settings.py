@@ -126,7 +126,11 @@ BAD_VALUES = {
             "'vote'",
             "expected 'weighted_mean', 'trimmed_mean', 'median', 'krum', 'clipping' or 'nearest_neighbours'",
         ),
-        "method": ("'vote'", "expected 'mixing', 'gradient_tracking' or 'push_sum'"),
+        "method": (
+            "'vote'",
+            "expected 'mixing', 'gradient_tracking' or 'push_sum'; named methods are set by `method`, "
+            "outside of any section",
+        ),
         "tolerated": ("-1", "must be >= 0 and < 16384"),
         "correction": (
             "'exact'",
