@@ -42,6 +42,8 @@ class Purpose(IntEnum):
     ATTACK = 24
     PARTICIPATION = 30
     PRIVACY = 40
+    NEIGHBOURS = 61
+    SLEEP = 62
 
 
 def stream(

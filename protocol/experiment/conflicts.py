@@ -7,6 +7,7 @@ from math import isfinite
 from typing import TYPE_CHECKING
 
 from protocol.experiment.attacks import check_attacks
+from protocol.experiment.changing import check_changing_graph
 from protocol.experiment.compression import check_mixing_step
 from protocol.experiment.own_part import is_own
 from protocol.experiment.per_device import PerDevice
@@ -25,6 +26,7 @@ MAX_PAIRED_DEVICES = 4096
 def find_conflicts(experiment: Experiment) -> Iterator[str]:
     """Yield an error message for each valid value that other settings rule out."""
     yield from _check_graph(experiment)
+    yield from check_changing_graph(experiment)
     if experiment.devices > MAX_PAIRED_DEVICES:
         yield from _check_pairs(experiment)
     yield from _check_model(experiment)
@@ -84,8 +86,10 @@ def _check_pairs(experiment: Experiment) -> Iterator[str]:
     radio = experiment.radio
     if experiment.aggregation.is_scheduled:
         yield f"aggregation.kind = {experiment.aggregation.kind}: {most}; use gossip"
-    if experiment.graph.kind in ("expander", "complete"):
+    if experiment.graph.kind in ("expander", "complete") or experiment.graph.has_edges_by_round:
         yield f"graph.kind = {experiment.graph.kind}: {most}; use watts_strogatz"
+    elif experiment.links_change:
+        yield f"graph.sleep_share = {experiment.graph.sleep_share:g}: {most}; leave it out"
     if radio.kind == "analog":
         yield f"radio.kind = analog: {most}; use digital"
     elif radio.kind == "digital" and radio.snr == "geometry" and radio.interference != "none":
@@ -253,7 +257,8 @@ def _check_table(experiment: Experiment) -> Iterator[str]:
 
 
 def _check_radio(experiment: Experiment) -> Iterator[str]:
-    if experiment.mobility.kind != "none" and experiment.radio.snr != "geometry":
+    moves_links = experiment.graph.kind == "in_range" or experiment.graph.changes
+    if experiment.mobility.kind != "none" and experiment.radio.snr != "geometry" and not moves_links:
         yield (
             f"mobility.kind = {experiment.mobility.kind}: needs SNRs from positions, and radio.snr = "
             f"{experiment.radio.snr}; set radio.snr = geometry"

@@ -12,10 +12,11 @@ from pydantic import Field, Tag
 
 from protocol.experiment.attacks import Attack
 from protocol.experiment.budget import Budget
+from protocol.experiment.changing import CHANGING_KINDS, DIRECTED_KINDS, ChangingKind
 from protocol.experiment.conflicts import find_conflicts
 from protocol.experiment.faults import Fault
 from protocol.experiment.learning import Data, Model, TaskSection, Training
-from protocol.experiment.own_part import BUILT_IN, BY_COLON, Options, OwnPart
+from protocol.experiment.own_part import BUILT_IN, BY_COLON, Options, OwnPart, is_own
 from protocol.experiment.privacy import Privacy
 from protocol.experiment.radio import Device, Mobility, Radio
 from protocol.experiment.resources import Resources
@@ -141,8 +142,9 @@ class Aggregation(Section):
 class Graph(Section):
     """Communication graph, and positions of the devices."""
 
-    kind: Annotated[Annotated[GraphKind, BUILT_IN] | OwnPart, BY_COLON] = "ring"
-    """Type of graph, or a function of your own."""
+    kind: Annotated[Annotated[Literal[GraphKind, ChangingKind], BUILT_IN] | OwnPart, BY_COLON] = "ring"
+    """Type of graph, or a function of your own. `in_range`, `random_pairs`, `exponential` and
+    `random_neighbours` have other links in each round (see docs/topology.md)."""
     area_m: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 100.0
     """Side of the square in which devices are placed at random."""
     radius_m: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 60.0
@@ -158,8 +160,30 @@ class Graph(Section):
     """With `edges`: text file with one edge per line, as two device numbers in either order."""
     weights: Literal["metropolis", "max_degree", "uniform"] = "metropolis"
     """Rule for the weights of the mixing matrix; `uniform` needs a regular graph."""
+    range_m: Annotated[float, Field(gt=0, le=1e9)] = 40.0
+    """With `in_range`: largest distance between the neighbours of a round."""
+    fanout: Annotated[int, Field(ge=1)] = 2
+    """With `random_neighbours`: devices to which each device sends in a round."""
+    changes: bool = False
+    """Whether an own function gives the edges of each round, instead of those of the whole run."""
+    directed: bool = False
+    """With `changes`: whether an edge (a, b) carries parameters only from a to b."""
+    sleep_share: Annotated[float, Field(ge=0, lt=1)] = 0.0
+    """Probability that a device sleeps in a round: it then neither trains nor has links."""
+    sleep_rounds: Annotated[int, Field(ge=1, le=10_000_000)] = 1
+    """Rounds after which it is drawn again which devices sleep."""
     options: Options = ()
     """Options of an own graph; a file has them beside `kind`."""
+
+    @property
+    def has_edges_by_round(self) -> bool:
+        """Whether each round has edges of its own, also without sleep."""
+        return self.kind in CHANGING_KINDS or (self.changes and is_own(self.kind))
+
+    @property
+    def is_directed(self) -> bool:
+        """Whether links may go one way."""
+        return self.kind in DIRECTED_KINDS or (self.directed and self.changes and is_own(self.kind))
 
     def torus_rows(self, num_devices: int) -> int:
         """Return the rows of a torus: `rows`, or for 0 the largest divisor up to sqrt(num_devices)."""
@@ -290,6 +314,12 @@ class Experiment(Section):
     def pretrained_classifier(self) -> Model | None:
         """The model, if it is a pretrained one whose images or tokens the data have to provide."""
         return self.model if self.model.is_pretrained and not self.has_language_model else None
+
+    @property
+    def links_change(self) -> bool:
+        """Whether neighbours depend on the round; protocol/topology/ then has them."""
+        changes = self.graph.has_edges_by_round or self.graph.sleep_share > 0
+        return changes and self.aggregation.kind not in ("server", "none")
 
     @property
     def has_plain_messages(self) -> bool:

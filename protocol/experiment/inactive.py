@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 from pydantic import BaseModel
 
+from protocol.experiment.changing import DIRECTED_KINDS
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.learning import IN_FILES
 from protocol.experiment.own_part import OWN, PART_KEYS, PARTS, is_own
@@ -48,6 +49,7 @@ _FADES_CHANGE: Condition = {"radio.doppler_hz": Not(0.0)}
 _BURSTS: Condition = {"radio.burst_packets": Not(0.0)}
 _MODELLED: Condition = {"runtime.clock": Not("wall")}
 _CHOSEN_BY_ENERGY: Condition = {"aggregation.kind": ("auto",)}
+_SLEEPS: Condition = {"graph.sleep_share": Not(0.0)}
 _PACED: Condition = {"runtime.clock": ("paced",)}
 
 NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
@@ -115,7 +117,11 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "aggregation.tolerated": {"aggregation.rule": ROBUST_RULES},
     "aggregation.epoch_rounds": {"aggregation.kind": ("tree", "ring", "auto")},
     "aggregation.participation": {"aggregation.kind": ("server",)},
-    **dict.fromkeys(("aggregation.gossip_steps", "graph.kind", "graph.weights"), _NO_SERVER),
+    **dict.fromkeys(("aggregation.gossip_steps", "graph.kind", "graph.sleep_share"), _NO_SERVER),
+    "graph.weights": (
+        _NO_SERVER,
+        *({"graph.kind": Not(kind)} for kind in ("random_pairs", *DIRECTED_KINDS)),
+    ),
     "aggregation.chunks": {"aggregation.kind": ("tree", "auto")},
     "aggregation.correction_step": {"aggregation.correction": ("exact_diffusion",)},
     "aggregation.correction_scale": (
@@ -129,10 +135,15 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     },
     "aggregation.step_exponent": {"aggregation.step_decay_rounds": Not(inf)},
     "graph": _EXCHANGES,
-    "graph.area_m": {"graph.kind": ("geometric", OWN), **_PLACED},
+    "graph.area_m": {"graph.kind": ("geometric", "in_range", OWN), **_PLACED},
     "graph.radius_m": {"graph.kind": ("geometric",)},
     "graph.probability": {"graph.kind": ("erdos_renyi", "watts_strogatz")},
     "graph.degree": {"graph.kind": ("watts_strogatz", "expander")},
+    "graph.range_m": {"graph.kind": ("in_range",)},
+    "graph.fanout": {"graph.kind": ("random_neighbours",)},
+    "graph.changes": {"graph.kind": (OWN,)},
+    "graph.directed": {"graph.changes": (True,)},
+    "graph.sleep_rounds": _SLEEPS,
     "graph.rows": {"graph.kind": ("torus",)},
     "graph.file": {"graph.kind": ("edges",)},
     "radio.kind": _EXCHANGES,
@@ -181,7 +192,7 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "radio.analog": {"radio.kind": ("analog",)},
     "radio.analog.gain_threshold": _FADES,
     "radio.analog.refresh_rounds": {"radio.analog.payload": ("differences",)},
-    "mobility.kind": _ON_AIR,
+    "mobility.kind": {**_ON_AIR, "graph.kind": ("in_range", OWN)},
     "mobility": {"mobility.kind": ("random_waypoint",)},
     "device.frequency": _MODELLED,
     "device.cpu_min_hz": {"device.frequency": ("deadline",)},
@@ -191,6 +202,7 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "device.compute": _MODELLED,
     "device.rx_power_w": (_ON_AIR, {**_MODELLED, "aggregation.kind": ("tree", "ring", "auto")}),
     "device.idle_power_w": {**_MODELLED, **_CHOSEN_BY_ENERGY},
+    "device.sleep_power_w": (_SLEEPS, _MODELLED),
     "theory": _ADAPTIVE,
     "transport.shared_memory": ({"transport.kind": ("zmq",)}, _EXCHANGES),
     "transport.queue_bytes": ({"transport.kind": ("zmq", "memory")}, _EXCHANGES),
@@ -262,7 +274,7 @@ def implied_by(key: str) -> dict[str, str | int]:
         for one in needs
         if len(one) == 1 and key not in one
         for other, wanted in one.items()
-        if isinstance(wanted, tuple) and len(wanted) == 1 and other not in NOT_IMPLIED
+        if isinstance(wanted, tuple) and len(wanted) == 1 and wanted != (OWN,) and other not in NOT_IMPLIED
     }
 
 

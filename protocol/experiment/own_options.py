@@ -15,7 +15,7 @@ Value: TypeAlias = "str | int | float | bool | list[str | int | float | bool] | 
 Table: TypeAlias = dict[str, Value]
 
 COORDINATOR_ONLY = ("graph", "log")
-"""Sections whose own parts no device loads."""
+"""Sections whose own parts no device loads, unless a graph changes."""
 
 
 def own_parts(experiment: Experiment) -> dict[str, str]:
@@ -36,7 +36,8 @@ def own_parts(experiment: Experiment) -> dict[str, str]:
 def device_parts(experiment: Experiment) -> dict[str, str]:
     """Return the own parts that devices load."""
     own = own_parts(experiment)
-    return {key: name for key, name in own.items() if key.partition(".")[0] not in COORDINATOR_ONLY}
+    unloaded = set(COORDINATOR_ONLY) - ({"graph"} if experiment.graph.changes else set())
+    return {key: name for key, name in own.items() if key.partition(".")[0] not in unloaded}
 
 
 def by_section(own: Mapping[str, str]) -> dict[str, dict[str, str]]:

@@ -221,7 +221,7 @@ class Radio(Section):
 
 
 class Mobility(Section):
-    """Movement of the devices; the graph is fixed, the SNR of its links changes."""
+    """Movement of the devices; it changes the SNR of links, and with `graph.kind = "in_range"` the links."""
 
     kind: Literal["none", "random_waypoint"] = "none"
     """Devices stand still, or walk from one random point of the area to the next."""
@@ -268,6 +268,8 @@ class Device(Section):
     """Power drawn while receiving, in addition to `idle_power_w`."""
     idle_power_w: Annotated[float, Field(ge=0, le=1000)] = 0.01
     """Power drawn all the time; computing, sending and receiving are added to it."""
+    sleep_power_w: Annotated[float, Field(ge=0, le=1000)] = 0.0
+    """With `graph.sleep_share`: power drawn instead of `idle_power_w` in rounds that a device sleeps."""
 
     def _conflicts(self) -> Iterator[str]:
         if self.frequency == "fixed":

@@ -12,6 +12,7 @@ from math import inf
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple
 
+from protocol.experiment.changing import has_link_memories
 from protocol.experiment.own_part import OWN, is_own
 from protocol.experiment.robust_rules import ROBUST_RULES
 
@@ -39,6 +40,10 @@ class Trait(Enum):
     NO_LAG = "messages that do not lag behind the parameters"
     MIXING = "messages that are the parameters"
     ALL_STAY = "devices that stay to the end"
+    FIXED_LINKS = "the same links in every round"
+    TWO_WAY = "links that go both ways"
+    OWN_FRAMES = "a frame for each of its changing neighbours"
+    ALL_AWAKE = "devices that never sleep"
 
 
 class Part(NamedTuple):
@@ -143,6 +148,46 @@ PARTS: tuple[Part, ...] = (
     Part("aggregation.round_deadline_air_s", _has_deadline, needs=(T.EQUALS,)),
     Part("training.calibration_rounds", lambda e: e.training.calibration_rounds > 0, needs=(T.EQUALS,)),
     Part("training.momentum", lambda e: e.training.momentum > 0, breaks=(T.PLAIN_SGD,), instead="0"),
+    # Changing graphs
+    Part(
+        "graph.kind",
+        lambda e: e.links_change and e.graph.has_edges_by_round,
+        breaks=(T.FIXED_LINKS,),
+        instead="one whose links stay",
+    ),
+    Part(
+        "graph.kind",
+        lambda e: e.links_change and e.graph.is_directed,
+        breaks=(T.TWO_WAY, T.KEEPS_MEAN),
+        instead="random_pairs",
+    ),
+    Part(
+        "graph.sleep_share",
+        lambda e: e.links_change and e.graph.sleep_share > 0,
+        breaks=(T.FIXED_LINKS, T.ALL_AWAKE),
+    ),
+    Part("aggregation.kind", ("tree", "ring", "auto"), needs=(T.FIXED_LINKS,), instead="gossip"),
+    Part(
+        "aggregation.staleness_rounds",
+        lambda e: e.aggregation.staleness_rounds > 0,
+        needs=(T.FIXED_LINKS,),
+        instead="0",
+    ),
+    Part("training.calibration_rounds", lambda e: e.training.calibration_rounds > 0, needs=(T.ALL_AWAKE,)),
+    Part("codec.kind", lambda e: e.codec.has_memory, needs=(T.TWO_WAY,), instead="float32"),
+    Part(
+        "codec.kind",
+        lambda e: has_link_memories(e) and e.graph.kind != "random_pairs",
+        needs=(T.OWN_FRAMES,),
+        instead="float32",
+    ),
+    Part(
+        "radio.cast",
+        lambda e: _is_digital(e) and e.radio.cast == "broadcast",
+        breaks=(T.OWN_FRAMES,),
+        instead="unicast",
+    ),
+    Part("radio.kind", ("analog",), needs=(T.TWO_WAY,), instead="digital"),
     # Methods
     Part("aggregation.method", ("mixing",)),
     Part(
@@ -230,7 +275,7 @@ PARTS: tuple[Part, ...] = (
     Part(
         "radio.analog.payload",
         lambda e: e.radio.kind == "analog" and e.radio.analog.payload == "differences",
-        needs=(T.WHOLE_MODEL,),
+        needs=(T.WHOLE_MODEL, T.FIXED_LINKS),
         instead="models",
     ),
     Part(

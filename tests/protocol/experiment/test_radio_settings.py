@@ -112,6 +112,7 @@ BAD_VALUES = {
         "compute": ("'guessed'", "expected 'modelled' or 'measured'"),
         "rx_power_w": ("-1", "must be >= 0 and <= 1000 W"),
         "idle_power_w": ("1001", "must be >= 0 and <= 1000 W"),
+        "sleep_power_w": ("1001", "must be >= 0 and <= 1000 W"),
     },
     "aggregation": {
         "kind": ("'star'", "expected 'gossip', 'tree', 'ring', 'auto', 'server' or 'none'"),

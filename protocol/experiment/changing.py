@@ -1,0 +1,32 @@
+"""Kinds of graphs whose links change from round to round, and the settings that they rule out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Literal, get_args
+
+if TYPE_CHECKING:  # an Experiment checks itself with this module when it is built
+    from protocol.experiment.experiment import Experiment
+
+ChangingKind = Literal["in_range", "random_pairs", "exponential", "random_neighbours"]
+CHANGING_KINDS: tuple[str, ...] = get_args(ChangingKind)
+DIRECTED_KINDS = ("exponential", "random_neighbours")
+
+
+def check_changing_graph(experiment: Experiment) -> Iterator[str]:
+    """Yield an error message for each value that a changing graph rules out."""
+    graph = experiment.graph
+    if not experiment.links_change:
+        return
+    if graph.kind == "random_neighbours" and graph.fanout >= experiment.devices:
+        yield f"graph.fanout = {graph.fanout}: must be below the {experiment.devices} devices"
+    if graph.weights == "uniform":
+        yield (
+            "graph.weights = uniform: needs a regular graph, and the degrees of this one change; use "
+            "metropolis or max_degree"
+        )
+
+
+def has_link_memories(experiment: Experiment) -> bool:
+    """Say whether a codec keeps a memory for each link, since no set of neighbours hears all frames."""
+    return experiment.codec.has_memory and experiment.links_change and experiment.graph.has_edges_by_round

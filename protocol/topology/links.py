@@ -1,0 +1,77 @@
+"""The links of one round, and the row of one device in them."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from typing import TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+
+Ints: TypeAlias = npt.NDArray[np.intp]
+Floats: TypeAlias = npt.NDArray[np.float64]
+Bools: TypeAlias = npt.NDArray[np.bool_]
+
+
+@dataclass(frozen=True)
+class Row:
+    """What one device does in one round; devices are in ascending order."""
+
+    weights: Mapping[int, float]
+    """The devices that it hears, each with its weight here."""
+    shares: Mapping[int, float]
+    """The devices to which it sends, each with the weight that this device has there."""
+    is_awake: bool = True
+
+    @cached_property
+    def partners(self) -> tuple[int, ...]:
+        """The devices with which it has a link, in either direction."""
+        return tuple(sorted({*self.weights, *self.shares}))
+
+
+@dataclass(frozen=True, eq=False)
+class Links:
+    """The rows of all devices in one round.
+
+    Arrays have the shape (num_links,), sorted by sender and then by receiver. A link that goes both ways
+    stands in them twice.
+    """
+
+    senders: Ints
+    receivers: Ints
+    weights: Floats
+    """Weight of the sender at the receiver."""
+    awake: Bools
+    """Shape (num_devices,). A device that sleeps has no links."""
+
+    def row(self, device: int) -> Row:
+        """Return the row of a device."""
+        heard, sent = self.receivers == device, self.senders == device
+        return Row(
+            dict(zip(self.senders[heard].tolist(), self.weights[heard].tolist(), strict=True)),
+            dict(zip(self.receivers[sent].tolist(), self.weights[sent].tolist(), strict=True)),
+            bool(self.awake[device]),
+        )
+
+    @cached_property
+    def pairs(self) -> Ints:
+        """The pairs a < b with a link in either direction, sorted; shape (num_pairs, 2)."""
+        return distinct_pairs(np.stack((self.senders, self.receivers), axis=1), len(self.awake))
+
+    @cached_property
+    def degrees(self) -> Ints:
+        """Number of partners of each device, shape (num_devices,)."""
+        return np.bincount(self.pairs.ravel(), minlength=len(self.awake))
+
+    def pull(self, x: Floats) -> Floats:
+        """Return sum over j of w_ij (x_j - x_i) for each device i; x has the shape (num_devices, k)."""
+        pulled = np.zeros_like(x)
+        np.add.at(pulled, self.receivers, self.weights[:, None] * (x[self.senders] - x[self.receivers]))
+        return pulled
+
+
+def distinct_pairs(ends: Ints, num_devices: int) -> Ints:
+    """Return each pair of ends once, as a < b and sorted; both arrays have two columns."""
+    return np.stack(
+        np.divmod(np.unique(ends.min(axis=1) * num_devices + ends.max(axis=1)), num_devices), axis=1
+    )

@@ -1,0 +1,31 @@
+"""Where all devices are in a round."""
+
+import numpy as np
+
+from protocol.experiment.experiment import Experiment
+from protocol.radio.mobility import Walk
+from protocol.random_streams import Purpose, stream
+from protocol.topology.links import Floats
+
+
+def first_places_m(area_m: float, num_devices: int, seed: int) -> Floats:
+    """Return the positions at the start, uniform in a square [m]; shape (num_devices, 2)."""
+    return stream(seed, Purpose.POSITIONS).uniform(0, area_m, (num_devices, 2))
+
+
+class Places:
+    """The positions of all devices. It calls no code of users; ascending rounds are the fastest."""
+
+    def __init__(self, experiment: Experiment) -> None:
+        area_m, seed, mobility = experiment.graph.area_m, experiment.seed, experiment.mobility
+        self._round, self._places_m = 0, first_places_m(area_m, experiment.devices, seed)
+        self._walks = [
+            Walk(mobility, area_m, (x_m, y_m), seed=seed, device=device)
+            for device, (x_m, y_m) in enumerate(self._places_m.tolist() if mobility.kind != "none" else ())
+        ]
+
+    def at(self, round_: int) -> Floats:
+        """Return the positions in a round [m], shape (num_devices, 2); they must not be written."""
+        if self._walks and round_ != self._round:
+            self._round, self._places_m = round_, np.array([walk.place_m(round_) for walk in self._walks])
+        return self._places_m

@@ -1,0 +1,127 @@
+"""The kinds of changing graphs: which devices are joined in a round, before sleep and weights."""
+
+from abc import ABC, abstractmethod
+from typing import NamedTuple
+
+import numpy as np
+
+from protocol.random_streams import Purpose, stream
+from protocol.topology.links import Floats, Ints, distinct_pairs
+from protocol.topology.places import Places
+
+
+class Edges(NamedTuple):
+    """The edges of a round, each once."""
+
+    ends: Ints
+    """Shape (num_edges, 2); in a directed graph the sender stands first."""
+    weights: Floats | None = None
+    """None: they follow from the degrees."""
+
+
+class Source(ABC):
+    """A kind of graph."""
+
+    is_endless = True
+    """Whether it also has edges for rounds after the last one of the run."""
+
+    def __init__(self, num_devices: int) -> None:
+        self.num_devices = num_devices
+
+    @abstractmethod
+    def edges(self, round_: int) -> Edges:
+        """Return the edges of a round."""
+
+    def possible(self) -> Ints:
+        """Return all pairs a < b that any round may join, sorted; shape (num_pairs, 2)."""
+        return np.stack(np.triu_indices(self.num_devices, 1), axis=1)
+
+
+class Fixed(Source):
+    """The same edges in every round."""
+
+    def __init__(self, num_devices: int, ends: Ints) -> None:
+        super().__init__(num_devices)
+        self._ends = distinct_pairs(ends, num_devices)
+
+    def edges(self, round_: int) -> Edges:
+        """Return all edges."""
+        return Edges(self._ends)
+
+    def possible(self) -> Ints:
+        """Return all edges."""
+        return self._ends
+
+
+class InRange(Source):
+    """Devices that are at most range_m apart."""
+
+    def __init__(self, num_devices: int, places: Places, range_m: float) -> None:
+        super().__init__(num_devices)
+        self._places, self._range_m = places, range_m
+        self._a, self._b = np.triu_indices(num_devices, 1)
+
+    def edges(self, round_: int) -> Edges:
+        """Return the pairs in range."""
+        x_m, y_m = self._places.at(round_).T
+        a, b = self._a, self._b
+        near = np.flatnonzero((x_m[a] - x_m[b]) ** 2 + (y_m[a] - y_m[b]) ** 2 <= self._range_m**2)
+        return Edges(np.stack((a[near], b[near]), axis=1))
+
+
+class RandomPairs(Source):
+    """A new matching in every round; of an odd number of devices, one stays alone."""
+
+    def __init__(self, num_devices: int, seed: int) -> None:
+        super().__init__(num_devices)
+        self._seed = seed
+
+    def edges(self, round_: int) -> Edges:
+        """Return the pairs."""
+        order = stream(self._seed, Purpose.NEIGHBOURS, round_=round_).permutation(self.num_devices)
+        return Edges(order[: self.num_devices // 2 * 2].reshape(-1, 2))
+
+
+class Exponential(Source):
+    """One-peer exponential graph: in round t, device i hears device i + 2^(t mod ceil(log2 n)).
+
+    Source: Ying et al., "Exponential graph is provably efficient for decentralized deep training", NeurIPS
+    2021.
+    """
+
+    def __init__(self, num_devices: int) -> None:
+        super().__init__(num_devices)
+        self._period = (num_devices - 1).bit_length()
+
+    def edges(self, round_: int) -> Edges:
+        """Return the sender of each device."""
+        receivers = np.arange(self.num_devices if self._period else 0)
+        hop = 2 ** (round_ % max(self._period, 1))
+        return Edges(np.stack(((receivers + hop) % self.num_devices, receivers), axis=1))
+
+    def possible(self) -> Ints:
+        """Return the pairs of one period."""
+        ends = np.concatenate([self.edges(round_).ends for round_ in range(max(self._period, 1))])
+        return distinct_pairs(ends, self.num_devices)
+
+
+class RandomNeighbours(Source):
+    """Each device sends to `fanout` others, drawn anew in every round.
+
+    Source: de Vos et al., "Epidemic learning: boosting decentralized learning with randomized communication",
+    NeurIPS 2023 (EL-Local).
+    """
+
+    def __init__(self, num_devices: int, seed: int, fanout: int) -> None:
+        super().__init__(num_devices)
+        self._seed, self._fanout = seed, fanout
+
+    def edges(self, round_: int) -> Edges:
+        """Return the receivers of each device, by Floyd's algorithm for a sample without replacement."""
+        n, rng = self.num_devices, stream(self._seed, Purpose.NEIGHBOURS, round_=round_)
+        hops = np.zeros((n, self._fanout), dtype=np.intp)
+        for column, most in enumerate(range(n - self._fanout, n)):
+            drawn = rng.integers(1, most + 1, n)
+            hops[:, column] = np.where((hops == drawn[:, None]).any(axis=1), most, drawn)
+        senders = np.repeat(np.arange(n), self._fanout)
+        return Edges(np.stack((senders, (senders + hops.ravel()) % n), axis=1))

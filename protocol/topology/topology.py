@@ -1,0 +1,84 @@
+"""The links of every round of an experiment: edges of its kind, without sleeping devices, with weights."""
+
+from collections.abc import Iterable
+
+import numpy as np
+
+from protocol.experiment.experiment import Experiment
+from protocol.random_streams import Purpose, stream
+from protocol.topology.links import Bools, Floats, Ints, Links
+from protocol.topology.own import OwnSource
+from protocol.topology.places import Places
+from protocol.topology.sources import Exponential, Fixed, InRange, RandomNeighbours, RandomPairs, Source
+
+
+class Topology:
+    """The same on every device and on the coordinator. Ascending rounds are the fastest."""
+
+    def __init__(self, experiment: Experiment, fixed: Iterable[tuple[int, int]] = ()) -> None:
+        """Take as fixed the edges of a graph that changes only by sleep; the coordinator builds it."""
+        self._experiment = experiment
+        self.places = Places(experiment)
+        self.source = _source(experiment, self.places, fixed)
+        self._newest: tuple[int, Links] | None = None
+
+    def at(self, round_: int) -> Links:
+        """Return the rows of all devices in a round; raises BadInput for a bad result of an own function."""
+        if self._newest is None or self._newest[0] != round_:
+            self._newest = round_, self._links(round_)
+        return self._newest[1]
+
+    def _links(self, round_: int) -> Links:
+        (ends, given), awake = self.source.edges(round_), awake_in(self._experiment, round_)
+        kept = awake[ends].all(axis=1)
+        senders, receivers = ends[kept].T
+        weights = self._weights(senders, receivers) if given is None else given[kept]
+        if not self._experiment.graph.is_directed:
+            senders, receivers = np.concatenate((senders, receivers)), np.concatenate((receivers, senders))
+            weights = np.concatenate((weights, weights))
+        order = np.argsort(senders * len(awake) + receivers)
+        return Links(senders[order], receivers[order], weights[order], awake)
+
+    def _weights(self, a: Ints, b: Ints) -> Floats:
+        """Return the weight of each edge; the rules of fixed graphs hold for the degrees of the round.
+
+        In a directed graph a receiver takes the mean of itself and all that it hears. With push-sum a sender
+        splits what it has equally between itself and its receivers instead.
+        """
+        experiment = self._experiment
+        sent, heard = (np.bincount(ends, minlength=experiment.devices) for ends in (a, b))
+        if experiment.graph.is_directed:
+            degrees = sent[a] if experiment.aggregation.method == "push_sum" else heard[b]
+        elif experiment.graph.weights == "metropolis":
+            degrees = np.maximum((sent + heard)[a], (sent + heard)[b])
+        else:
+            degrees = np.full(len(a), (sent + heard).max())
+        weights: Floats = 1 / (1.0 + degrees)
+        return weights
+
+
+def awake_in(experiment: Experiment, round_: int) -> Bools:
+    """Return which devices are awake in a round, shape (num_devices,)."""
+    graph, num_devices = experiment.graph, experiment.devices
+    if not (graph.sleep_share and experiment.links_change):
+        return np.ones(num_devices, dtype=np.bool_)
+    rng = stream(experiment.seed, Purpose.SLEEP, round_=round_ // graph.sleep_rounds)
+    return rng.random(num_devices) >= graph.sleep_share
+
+
+def _source(experiment: Experiment, places: Places, fixed: Iterable[tuple[int, int]]) -> Source:
+    graph, n, seed = experiment.graph, experiment.devices, experiment.seed
+    match graph.kind:
+        case "in_range":
+            near = InRange(n, places, graph.range_m)
+            return near if experiment.mobility.kind != "none" else Fixed(n, near.edges(0).ends)
+        case "random_pairs":
+            return RandomPairs(n, seed)
+        case "exponential":
+            return Exponential(n)
+        case "random_neighbours":
+            return RandomNeighbours(n, seed, graph.fanout)
+        case _ if graph.has_edges_by_round:
+            return OwnSource(experiment, places)
+        case _:
+            return Fixed(n, np.array(list(fixed), dtype=np.intp).reshape(-1, 2))
