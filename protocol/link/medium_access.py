@@ -1,4 +1,4 @@
-"""Medium access: when each device may send, and how long its transmissions take.
+"""Medium access: when each device may send.
 
 With `tdma` modelled time is divided into superframes of equal length, the same for all devices. A superframe
 has one data slot per colour of the graph, then one acknowledgement slot per colour. Devices of one colour are
@@ -8,8 +8,6 @@ is long enough for the slowest rate that the links may choose. Each further atte
 superframe later.
 
 With `parallel` every link has its own band, and a device sends as soon as it is ready.
-
-Side information (headers, bitmaps, norms) is sent with BPSK and assumed to be error-free.
 """
 
 from dataclasses import dataclass, replace
@@ -18,14 +16,13 @@ from math import ceil, floor, inf
 
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation, Radio
+from protocol.link.airtime import Airtime
 from protocol.link.server_turns import ServerTurns
 from protocol.radio.hardware import Hardware
-from protocol.radio.modulation import BITS_PER_SYMBOL, ROBUST, bit_rate_bps, permitted
+from protocol.radio.modulation import ROBUST, permitted
 from protocol.wire.codec import Layout
 from protocol.wire.device_stats import STATS_BITS
-from protocol.wire.frame import HEADER_BYTES
 
-HEADER_BITS = 8 * HEADER_BYTES
 NORM_BITS = 32
 """Side information of analog frames: the energy of each fading block, as float32."""
 COUNT_BITS = 16
@@ -35,7 +32,7 @@ _ROUNDING = 1e-9
 
 
 @dataclass(frozen=True)
-class Access:
+class Access(Airtime):
     """Slot timing of one run; each device derives it from the experiment, colours and largest degree."""
 
     radio: Radio
@@ -108,25 +105,9 @@ class Access:
         period_s = self.superframe_s
         return (floor(end_air_s / period_s) + 1) * period_s if self.num_slots else end_air_s + self.ack_turn_s
 
-    def side_airtime_s(self, bits: int) -> float:
-        """Return the airtime of side information, header included."""
-        return (HEADER_BITS + bits) / (self.bandwidth_hz * BITS_PER_SYMBOL[ROBUST])
-
     def ack_airtime_s(self, bits: int) -> float:
         """Return the airtime of an ACK with this number of bits."""
         return self.parallel_acks * self.side_airtime_s(bits)
-
-    def packets_airtime_s(self, bits: float, modulation: Modulation) -> float:
-        """Return the airtime of packets with this number of information bits."""
-        return bits / bit_rate_bps(self.radio, modulation, self.bandwidth_hz)
-
-    def frame_airtime_s(self, layout: Layout, modulation: Modulation, *, side_bits: int = 0) -> float:
-        """Return the airtime of a frame: header, side information and packets."""
-        return self.packets_airtime_s(layout.num_bits, modulation) + self.side_airtime_s(side_bits)
-
-    def symbols_airtime_s(self, num_values: float) -> float:
-        """Return the airtime of analog amplitudes; a complex symbol carries two of them."""
-        return num_values / (2 * self.bandwidth_hz)
 
     def max_energy_j(self, hardware: Hardware, *, sends: int, to: int, receives: int) -> float:
         """Return the largest energy of an exchange [J], without idling.

@@ -19,7 +19,8 @@ from coordinator.schedule.pricing.segmentation import Segmentation
 from coordinator.schedule.routes.costs import Floats, Ints
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation, Radio
-from protocol.link.medium_access import HEADER_BITS, Access
+from protocol.link.airtime import HEADER_BITS
+from protocol.link.medium_access import Access
 from protocol.radio.hardware import fleet
 from protocol.radio.modulation import BITS_PER_SYMBOL, ROBUST, bit_rate_bps, permitted
 from protocol.radio.packet_errors import PacketErrorTable

@@ -16,7 +16,8 @@ import numpy as np
 from coordinator.schedule.routes.costs import Floats
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation, Radio
-from protocol.link.medium_access import COUNT_BITS, HEADER_BITS
+from protocol.link.airtime import HEADER_BITS
+from protocol.link.medium_access import COUNT_BITS
 from protocol.radio.modulation import BITS_PER_SYMBOL, ROBUST, bit_rate_bps, permitted
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.radio.rate import choose_modulations, packet_losses
