@@ -53,6 +53,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - python.md
   - Radio and learning:
       - radio.md
+      - access.md
       - methods.md
       - aggregation.md
       - compression.md

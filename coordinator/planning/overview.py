@@ -27,6 +27,11 @@ def plan_tables(plan: Plan) -> list[RenderableType]:
         ("airtime per frame (s)", f"{plan.airtime_per_frame_s:.4g}"),
         ("slots (colours of the graph)", _slots(plan)),
         ("superframe (air s)", f"{plan.superframe_s:.4g}"),
+        *(
+            [("wait for the duty cycle (air s)", f"{plan.duty_wait_air_s:.4g}")]
+            if plan.duty_wait_air_s
+            else []
+        ),
         ("round, mean (air s)", f"{plan.run.air_s / plan.rounds:.4g}"),
         (
             "graph",

@@ -29,8 +29,9 @@ from protocol.experiment.robust_rules import ROBUST_RULES
 from protocol.experiment.sized import with_sizes
 from protocol.former_fields import former_name
 from protocol.host.own_code import short
-from protocol.link.channel import frame_layout, planned_compute_s, planned_round_s
-from protocol.link.medium_access import Access
+from protocol.link.channel import frame_layout, planned_round_s
+from protocol.link.medium_access import Access, duty_wait_s
+from protocol.link.rhythm import planned_compute_s
 from protocol.radio.hardware import fleet
 from protocol.wire.messages import Description
 
@@ -87,6 +88,8 @@ class Plan(BaseModel):
     """Number of slots without interference."""
     superframe_s: float
     """0 if devices do not wait for slots."""
+    duty_wait_air_s: float = 0.0
+    """Silence after each superframe that `radio.duty_cycle` forces."""
     round_air_s: float
     """Modelled seconds of a round that needs every attempt, on the slowest device."""
     num_train: int
@@ -174,6 +177,7 @@ def make_plan(experiment: Experiment, *, source: str = "[theory] of the experime
         num_slots=access.num_slots if links else 0,
         num_graph_colours=1 if has_server else max(distance_two_colouring(network.graph)) + 1,
         superframe_s=access.superframe_s if links else 0.0,
+        duty_wait_air_s=duty_wait_s(experiment, access, network.max_degree) if links else 0.0,
         round_air_s=planned_round_s(experiment, access) if links else planned_compute_s(experiment),
         num_train=described.num_train,
         num_test=described.num_test,

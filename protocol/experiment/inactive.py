@@ -181,6 +181,13 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "radio.bad_packets": _PACKETS,
     "radio.max_abs_value": {"radio.bad_packets": ("accept",)},
     "radio.symmetric": ({"radio.kind": ("digital",)}, _NO_SERVER),
+    "radio.grid": (
+        {"radio.access": ("tdma",)},
+        {"aggregation.staleness_rounds": (0,)},
+        {"training.local_steps": Not("adaptive"), "training.local_epochs": Not(0)},
+        {"device.frequency": ("fixed",)},
+        {"device.compute": ("modelled",)},
+    ),
     "radio.shared_bandwidth": {"radio.access": ("parallel",)},
     "radio.interference": (
         _PLACED,

@@ -135,6 +135,11 @@ class Radio(Section):
 
     access: Literal["tdma", "parallel"] = "tdma"
     """TDMA slots by graph colouring, or orthogonal links that transmit at the same time."""
+    grid: Literal["continuous", "fitted"] = "continuous"
+    """With `tdma`. `continuous`: superframes follow each other at once, so devices that have computed wait
+    for the next one. `fitted`: superframes leave room for computing."""
+    duty_cycle: Annotated[float, Field(ge=1e-6, le=1)] = 1.0
+    """Largest share of the time in which a device may send."""
     shared_bandwidth: bool = False
     """With `parallel`: whether simultaneous transmissions divide `bandwidth_hz`, or each link has all of
     it."""
@@ -208,6 +213,11 @@ class Radio(Section):
             )
         if self.kind == "analog" and self.access == "parallel" and self.shared_bandwidth:
             yield ("radio.shared_bandwidth = true: an analog receiver needs the whole band; set it to false")
+        if self.duty_cycle < 1 and self.access == "parallel":
+            yield (
+                f"radio.duty_cycle = {self.duty_cycle:g}: limits one band, and with radio.access = "
+                f"parallel each link has its own; set radio.access = tdma, or radio.duty_cycle = 1"
+            )
         if DOPPLER_MAX_HZ < self.doppler_hz < inf:
             yield (
                 f"radio.doppler_hz = {self.doppler_hz:g}: must be at most {DOPPLER_MAX_HZ:g} Hz, or inf for "

@@ -14,9 +14,10 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import MAX_ATTEMPTS, Modulation, Radio
 from protocol.link.bit_errors import Reception, apply_errors, receive
 from protocol.link.medium_access import Access
+from protocol.link.rhythm import planned_compute_s
 from protocol.radio.bursts import burst_mask
 from protocol.radio.fading import BlockFading, ClarkeFading, Ints
-from protocol.radio.hardware import fleet, hardware
+from protocol.radio.hardware import hardware
 from protocol.radio.link_budget import mean_snr_db, packet_loss_probability, shadowing_db
 from protocol.radio.mobility import Point, Walk
 from protocol.radio.modulation import ROBUST, coded_bit_error_probability
@@ -166,17 +167,15 @@ def _offset_s(transmission: TransmissionKey, access: Access) -> float:
 
 def planned_round_s(experiment: Experiment, access: Access) -> float:
     """Return the modelled seconds of a round that needs all attempts: computing, then superframes."""
-    return planned_compute_s(experiment) + exchanges_s(experiment, access)
+    round_s = planned_compute_s(experiment) + exchanges_s(experiment, access)
+    if experiment.radio.duty_cycle == 1 or not access.num_slots:
+        return round_s
+    return max(round_s, exchanges_s(experiment, access) * access.rhythm.period_s / access.superframe_s)
 
 
 def exchanges_s(experiment: Experiment, access: Access) -> float:
     """Return the modelled seconds of all exchanges of a round that needs all attempts."""
     return experiment.aggregation.gossip_steps * experiment.radio.attempts * access.attempt_s
-
-
-def planned_compute_s(experiment: Experiment) -> float:
-    """Return the modelled seconds of one round's planned local training on the slowest device."""
-    return max(own.compute_air_s(own.local_step_cycles * own.local_steps) for own in fleet(experiment))
 
 
 def apply_channel(

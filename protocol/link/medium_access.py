@@ -5,18 +5,19 @@ has one data slot per colour of the graph, then one acknowledgement slot per col
 at least three hops apart, so a device never receives from two neighbours at once, and never sends while a
 neighbour sends. A slot has one or more turns of one transmission each, as many as any device may need. A turn
 is long enough for the slowest rate that the links may choose. Each further attempt of a packet is sent one
-superframe later.
+superframe later. protocol/link/rhythm.py says when superframes begin.
 
 With `parallel` every link has its own band, and a device sends as soon as it is ready.
 """
 
 from dataclasses import dataclass, replace
 from functools import cached_property
-from math import ceil, floor, inf
+from math import floor, inf
 
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation, Radio
 from protocol.link.airtime import Airtime
+from protocol.link.rhythm import Computing, Rhythm, fitted, fitted_to_any, has_room
 from protocol.link.server_turns import ServerTurns
 from protocol.radio.hardware import Hardware
 from protocol.radio.modulation import ROBUST, permitted
@@ -27,8 +28,6 @@ NORM_BITS = 32
 """Side information of analog frames: the energy of each fading block, as float32."""
 COUNT_BITS = 16
 """Side information of partial means: number of devices in the mean of each packet."""
-_ROUNDING = 1e-9
-"""Tolerance as a share of a superframe: a moment this close to the start of a slot counts as that start."""
 
 
 @dataclass(frozen=True)
@@ -50,6 +49,13 @@ class Access(Airtime):
     """With adaptive rates: slowest modulation that a frame may use; turns are long enough for it."""
     parallel_acks: int = 1
     """Number of ACKs of one transmission that share its band."""
+    pauses: Rhythm | None = None
+    """When superframes begin, if not back to back from second 0 on."""
+
+    @cached_property
+    def rhythm(self) -> Rhythm:
+        """When superframes begin; only with slots."""
+        return self.pauses or Rhythm(self.superframe_s)
 
     @cached_property
     def modulations(self) -> tuple[Modulation, ...]:
@@ -68,7 +74,7 @@ class Access(Airtime):
 
     @cached_property
     def attempt_s(self) -> float:
-        """Time from one attempt to the next."""
+        """Time from one attempt to the next, without pauses; fades follow this planned time."""
         return self.superframe_s if self.num_slots else self.data_turn_s + self.ack_turn_s
 
     def data_offset_s(self, slot: int, turn: int) -> float:
@@ -91,8 +97,7 @@ class Access(Airtime):
         """Return the last start of a turn of a data slot at or before at_most_air_s."""
         if not self.num_slots:
             return at_most_air_s
-        offset_s, period_s = self.data_offset_s(slot, turn), self.superframe_s
-        return offset_s + floor((at_most_air_s - offset_s) / period_s + _ROUNDING) * period_s
+        return self.rhythm.last_s(at_most_air_s, self.data_offset_s(slot, turn))
 
     def ack_start_s(self, ready_air_s: float, slot: int, turn: int) -> float:
         """Return the first start of a turn of an acknowledgement slot at or after ready_air_s."""
@@ -102,8 +107,11 @@ class Access(Airtime):
         """Return the time by which all ACKs of a transmission that ends at end_air_s have arrived."""
         if not self.ack_turns:
             return end_air_s
-        period_s = self.superframe_s
-        return (floor(end_air_s / period_s) + 1) * period_s if self.num_slots else end_air_s + self.ack_turn_s
+        if not self.num_slots:
+            return end_air_s + self.ack_turn_s
+        if self.pauses is None:
+            return (floor(end_air_s / self.superframe_s) + 1) * self.superframe_s
+        return self.pauses.next_s(end_air_s, self.superframe_s)
 
     def ack_airtime_s(self, bits: int) -> float:
         """Return the airtime of an ACK with this number of bits."""
@@ -121,10 +129,7 @@ class Access(Airtime):
         return hardware.tx_power_w * sending_s + hardware.rx_power_w * receiving_s
 
     def _next(self, ready_air_s: float, offset_s: float) -> float:
-        if not self.num_slots:
-            return ready_air_s
-        period_s = self.superframe_s
-        return offset_s + max(0, ceil((ready_air_s - offset_s) / period_s - _ROUNDING)) * period_s
+        return self.rhythm.next_s(ready_air_s, offset_s) if self.num_slots else ready_air_s
 
 
 @dataclass(frozen=True)
@@ -148,6 +153,53 @@ def plan_access(
     num_colours, max_degree: those of the graph.
     slowest: with adaptive rates, the slowest modulation that its links may choose.
     """
+    access = plan_turns(experiment, layout, num_colours=num_colours, max_degree=max_degree, slowest=slowest)
+    if not (access.num_slots and has_room(experiment)):
+        return _within_duty_cycle(access, least_period_s(experiment, access, max_degree))
+    aggregation, attempts = experiment.aggregation, experiment.radio.attempts
+    num_frames, most_attempts = aggregation.gossip_steps, attempts
+    if aggregation.kind == "server":  # the downlink follows the last attempt of an uplink at once
+        num_frames, most_attempts = 2 if experiment.correction == "scaffold" else 1, 2 * attempts - 1
+    lengths_s = access.superframe_s, least_period_s(experiment, access, max_degree)
+    work = Computing.of(experiment, layout, max_degree)
+    if attempts > 1:
+        pauses = fitted_to_any(*lengths_s, work, most_superframes=num_frames * most_attempts)
+    else:
+        pauses = fitted(*lengths_s, work, num_superframes=num_frames)
+    return replace(access, pauses=pauses)
+
+
+def least_period_s(experiment: Experiment, access: Access, max_degree: int) -> float:
+    """Return the shortest time between superframes in which the busiest device keeps the duty cycle."""
+    if experiment.radio.duty_cycle == 1:
+        return 0.0
+    sent = Turns(access.data_turns, access.ack_turns)
+    if experiment.aggregation.kind == "server":
+        server = ServerTurns.of(experiment)
+        sent = Turns(server.num_data - server.num_clients, min(server.num_clients, access.ack_turns))
+    elif experiment.radio.kind == "analog":  # it sends in the slot of each neighbour
+        sent = Turns(max_degree, 0)
+    return _on_air_s(access, sent) / experiment.radio.duty_cycle
+
+
+def duty_wait_s(experiment: Experiment, access: Access, max_degree: int) -> float:
+    """Return the silence that the duty cycle forces after each superframe."""
+    return max(least_period_s(experiment, access, max_degree) - access.superframe_s, 0.0)
+
+
+def _on_air_s(access: Access, sent: Turns) -> float:
+    return sent.data * access.data_turn_s + sent.ack * access.ack_turn_s
+
+
+def _within_duty_cycle(access: Access, least_s: float) -> Access:
+    waits = access.num_slots and least_s > access.superframe_s
+    return replace(access, pauses=Rhythm(least_s)) if waits else access
+
+
+def plan_turns(
+    experiment: Experiment, layout: Layout, *, num_colours: int, max_degree: int, slowest: Modulation
+) -> Access:
+    """Plan a superframe as `plan_access` does, but no pauses."""
     radio = experiment.radio
     if radio.kind == "ideal":
         return Access(radio, 0, inf, 1, 0.0, 0, 0.0, 0.0)
@@ -201,7 +253,7 @@ def plan_scheduled_access(
     """Plan the slot timing of a tree or a ring for frames of at most this layout.
 
     Such frames carry side information and go to some of the neighbours only. They are acknowledged only if
-    packets are retransmitted.
+    packets are retransmitted. A round takes many short superframes, so none makes room for computing.
 
     links: slot timing of gossip, whose slots and bands are reused.
     slowest: with adaptive rates, the slowest modulation that the links of the tree or ring may choose.
@@ -212,7 +264,7 @@ def plan_scheduled_access(
     modulation, has_acks = permitted(radio, slowest)[0], radio.attempts > 1
     scalar_bits = STATS_BITS if experiment.training.is_adaptive else 0
     side_bits = scalar_bits + COUNT_BITS * layout.num_packets
-    return replace(
+    access = replace(
         links,
         data_turns=turns.data,
         data_turn_s=links.frame_airtime_s(layout, modulation, side_bits=side_bits),
@@ -220,7 +272,12 @@ def plan_scheduled_access(
         ack_turn_s=links.ack_airtime_s(layout.num_packets) if has_acks else 0.0,
         packet_s=links.packets_airtime_s(float(layout.packet_bits[0]), modulation),
         slowest=slowest,
+        pauses=None,
     )
+    if radio.duty_cycle == 1:
+        return access
+    busiest_s = _on_air_s(access, Turns(access.data_turns, access.ack_turns))
+    return _within_duty_cycle(access, busiest_s / radio.duty_cycle)
 
 
 def shares_band(radio: Radio) -> bool:

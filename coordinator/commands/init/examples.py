@@ -20,11 +20,13 @@ def examples() -> dict[str, Path]:
 
 def read_example(name: str) -> tuple[str, dict[str, bytes]]:
     """Return the text of an example, and the files beside it that it reads; raises BadInput."""
-    from protocol.experiment.toml_file import files_read, load, load_stages  # not for --help
+    from coordinator.commands.init.grid import with_fitted_grid  # not for --help
+    from protocol.experiment.toml_file import files_read, load, load_stages
 
     file = examples().get(name.removesuffix(".toml").replace("_", "-"))
     if file is None:
         raise BadInput(f"--example {name}: there is none; {nearest(name, examples())}")
     experiments = load_stages(file).values() or [load(file)]
     needed = [one for experiment in experiments for one in files_read(experiment).values() if one.is_file()]
-    return file.read_text(encoding="utf-8"), {one.name: one.read_bytes() for one in needed}
+    text = with_fitted_grid(file.read_text(encoding="utf-8"), experiments)
+    return text, {one.name: one.read_bytes() for one in needed}

@@ -42,7 +42,7 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
         "task": {"kind": "classification"},
         "training": {"learning_rate": 0.1},
         "graph": {"kind": "ring"},
-        "radio": {"kind": "digital"},
+        "radio": {"kind": "digital", "grid": "fitted"},
         "device": {"cycles_per_sample": "auto"},
     }
     try:

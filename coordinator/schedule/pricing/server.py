@@ -113,7 +113,7 @@ class _Replay:
         )
         frame_s, again_s, repeats = frame_s[links], again_s[links], attempts[0] - 1
         if access.num_slots:
-            arrivals_s = starts_s + repeats * access.superframe_s + np.where(repeats, again_s, frame_s)
+            arrivals_s = starts_s + repeats * access.rhythm.period_s + np.where(repeats, again_s, frame_s)
         else:
             arrivals_s = starts_s + frame_s + repeats * (access.ack_turn_s + again_s)
         if not access.ack_turns:

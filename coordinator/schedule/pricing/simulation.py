@@ -27,6 +27,7 @@ from coordinator.schedule.routes.tree import Tree
 from protocol.experiment.experiment import Experiment
 from protocol.link.coding_cost import coding_cycles
 from protocol.link.medium_access import Turns
+from protocol.link.rhythm import has_room
 from protocol.radio.hardware import fleet
 from protocol.wire.codec import Layout
 
@@ -173,9 +174,9 @@ class AggregationSimulation:
         if self.experiment.codec.has_memory:
             degrees, layout = self.whole.grid.network.graph.degree, self.whole.grid.layout
             cycles = [coding_cycles(self.experiment, layout, degrees[k]) for k in range(len(devices))]
-            busy_s += (
-                self.experiment.aggregation.gossip_steps * np.array(cycles) / [d.cpu_hz for d in devices]
-            )
+            # A fitted grid has a pause for the compression of each further gossip step.
+            num_steps = 1 if has_room(self.experiment) else self.experiment.aggregation.gossip_steps
+            busy_s += num_steps * np.array(cycles) / [d.cpu_hz for d in devices]
         moments = replay_rounds(self.experiment, ends, busy_s)
         last_ready_s, last_end_s = (m[..., members].max(axis=2) for m in (moments.ready_s, moments.end_s))
         idle_w = np.array([own.idle_power_w for own in devices])

@@ -17,9 +17,6 @@ from coordinator.schedule.routes.costs import Ends, Floats, Ints
 from coordinator.schedule.routes.tree import Tree
 from protocol.link.medium_access import Access
 
-_ROUNDING = 1e-9
-"""Share of a superframe, as in protocol/link/medium_access.py."""
-
 
 class _Latest:
     """The latest of several times on each device."""
@@ -53,7 +50,7 @@ class _Clock:
         frame_s, most = on_air.frame_s[:, None], np.maximum.reduceat(on_air.attempts, hops.starts, axis=2)
         free_s, again_s = frame_s + access.ack_turn_s, on_air.retransmission_s[:, None] + access.ack_turn_s
         if access.num_slots:
-            free_s = again_s = np.full_like(frame_s, access.superframe_s)
+            free_s = again_s = np.full_like(frame_s, access.rhythm.period_s)
         self._passes_s: Floats = frame_s[..., links] + (on_air.attempts - 1) * again_s[..., links]
         """Time from the start of a frame until a receiver has it, shape (num_draws, num_frames,
         num_links)."""
@@ -239,8 +236,4 @@ def _levels(tree: Tree, hops: Hops) -> list[_Level]:
 
 def _start_s(access: Access, ready_s: Floats, offsets_s: Floats) -> Floats:
     """Return the first start of turns, at offsets within a superframe, that is not before ready_s."""
-    if not access.num_slots:
-        return ready_s
-    waits = np.ceil((ready_s - offsets_s) / access.superframe_s - _ROUNDING)
-    starts_s: Floats = offsets_s + np.maximum(waits, 0.0) * access.superframe_s
-    return starts_s
+    return access.rhythm.each_next_s(ready_s, offsets_s) if access.num_slots else ready_s

@@ -12,6 +12,7 @@ from typer.testing import CliRunner
 from coordinator.cli import app
 from coordinator.commands.init.examples import examples
 from node.describe import describe
+from protocol.experiment.inactive import inactive
 from protocol.experiment.toml_file import files_read, load, load_stages
 
 
@@ -29,7 +30,10 @@ def test_example_is_whole(name, tmp_path):
     file = tmp_path / "experiment.toml"
     assert "# Number of devices." in file.read_text()
     written = experiments(file)
-    assert tomllib.loads(file.read_text()) == tomllib.loads(examples()[name].read_text())
+    table, example = (tomllib.loads(one.read_text()) for one in (file, examples()[name]))
+    if not any(inactive(one, "radio.grid") for one in written):
+        example.setdefault("radio", {})["grid"] = "fitted"
+    assert table == example
     assert set(tmp_path.iterdir()) == {file, *files_read(written[0]).values()}
 
 
@@ -42,6 +46,7 @@ def test_default(tmp_path, monkeypatch):
         "rotated",
         "exact_diffusion",
     )
+    assert written.radio.grid == "fitted"
 
 
 @pytest.mark.parametrize("name", ["experiment.toml", "har.py"])
@@ -103,7 +108,7 @@ def test_each_site_gets_a_device(tmp_path, monkeypatch):
         load_wine(as_frame=True).frame[site::5].to_csv(tmp_path / f"site-{site}.csv", index=False)
     assert init(tmp_path, "--data", tmp_path / "site-{device}.csv", "--label", "target").exit_code == 0
     written = load(tmp_path / "experiment.toml")
-    assert (written.devices, written.codec.kind) == (5, "rotated")
+    assert (written.devices, written.codec.kind, written.radio.grid) == (5, "rotated", "fitted")
 
 
 @pytest.mark.parametrize("setting", ["method=fedavg", "radio.kind=analog", "radio.symmetric=false"])

@@ -13,8 +13,9 @@ from protocol.experiment.learning import Training
 from protocol.experiment.per_device import Uniform
 from protocol.experiment.radio import Device, Radio
 from protocol.experiment.toml_file import dump, load, schema
-from protocol.link.channel import frame_layout, planned_compute_s, planned_round_s
+from protocol.link.channel import frame_layout, planned_round_s
 from protocol.link.medium_access import plan_access
+from protocol.link.rhythm import planned_compute_s
 from protocol.radio.hardware import Drawn, fleet, hardware
 from protocol.random_streams import Purpose, stream
 from protocol.wire.messages import Welcome, from_coordinator, pack

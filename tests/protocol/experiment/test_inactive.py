@@ -111,6 +111,7 @@ OTHER = {
     "radio.max_abs_value": 0.01,
     "radio.symmetric": False,
     "radio.access": "parallel",
+    "radio.grid": "fitted",
     "radio.shared_bandwidth": True,
     "radio.interference": "none",
     "radio.interference_margin_db": 100.0,

@@ -82,6 +82,8 @@ BAD_VALUES = {
         "max_abs_value": ("inf", "must be finite and > 0"),
         "symmetric": ("'maybe'", NO_BOOLEAN),
         "access": ("'csma'", "expected 'tdma' or 'parallel'"),
+        "grid": ("'tight'", "expected 'continuous' or 'fitted'"),
+        "duty_cycle": ("0", "must be >= 1e-06 and <= 1"),
         "shared_bandwidth": ("7", NO_BOOLEAN),
         "interference": ("'ignore'", "expected 'avoid', 'add' or 'none'"),
         "interference_margin_db": ("-1", "must be >= 0 and <= 100 dB"),
@@ -647,7 +649,9 @@ OTHERS = Experiment(
     budget=Budget(run_seconds=100),
     runtime=Runtime(torch_threads=2, checkpoint_every=7),
 )
-TRACKING = Experiment(aggregation=Aggregation(method="gradient_tracking"))
+TRACKING = Experiment(
+    aggregation=Aggregation(method="gradient_tracking"), radio=Radio(grid="fitted", duty_cycle=0.1)
+)
 
 
 def changed(experiment):
