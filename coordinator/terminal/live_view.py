@@ -1,6 +1,5 @@
 """The live view of a run: a table of devices in a terminal or a notebook, plain lines elsewhere."""
 
-from dataclasses import dataclass, field
 from time import monotonic
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
@@ -12,13 +11,12 @@ from rich.table import Table
 from rich.text import Text
 
 from coordinator.results.data_lines import data_lines
-from coordinator.results.log.events import Consensus, Died, Ended, Event, Left, Resumed, Returned, Started
-from coordinator.results.means import mean_over_devices
+from coordinator.results.log.events import Ended, Event, Started
+from coordinator.results.run_state import RunState
 from coordinator.terminal.console import nonblocking_console
 from protocol.experiment.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.host.output import is_blocked
-from protocol.wire.messages import Report
 
 if TYPE_CHECKING:
     from IPython.display import DisplayHandle
@@ -29,19 +27,6 @@ PLAIN_WALL_S = 2.0
 MAX_ROWS = 32
 
 
-@dataclass
-class _Row:
-    round: int = 0
-    loss: float | None = None
-    metrics: dict[str, float] = field(default_factory=dict)
-    packets_sent: int = 0
-    packets_lost: int = 0
-    received: int = 0
-    neighbours: int = 0
-    diverged: str = ""
-    state: str = ""
-
-
 class LiveView:
     """Shows the progress of a run while its devices learn."""
 
@@ -49,11 +34,8 @@ class LiveView:
         self._console = console = nonblocking_console(console)
         self._experiment = experiment
         self._title = title
-        self._rows = [_Row() for _ in range(experiment.devices)]
         self._attackers = attackers(experiment)
-        self._distance: float | None = None
-        self._score = "accuracy"
-        self._num_test: tuple[int, ...] = ()
+        self._state = RunState(experiment.devices, self._attackers)
         self._drawn_s = monotonic()
         self._line_before = ""
         self._pause_s = REFRESH_WALL_S if console.is_terminal else PLAIN_WALL_S
@@ -94,29 +76,17 @@ class LiveView:
 
     def show(self, event: Event) -> None:
         """Update the view with an event of the run."""
+        incident = self._state.apply(event)
+        has_table = self._console.is_terminal or self._cell
+        if incident and (incident.device is None or not has_table):
+            self._print(incident.text)
         match event:
             case Started():
-                self._phase, self._score = self._title, event.score.name
-                self._num_test = event.num_test
+                self._phase = self._title
                 for line in data_lines(event.data_notes, event.warnings):
                     self._print(line)
                 for attack in self._experiment.attack:
                     self._print(f"attackers {list(attack.devices)}: {attack.kind}; means leave them out")
-            case Resumed():
-                self._print(f"continuing after round {event.round}")
-                for row in self._rows:
-                    row.round = event.round
-            case Report():
-                self._report(event)
-            case Consensus():
-                self._distance = event.distance
-            case Died():
-                self._end(event.device, f"lost: {event.reason}")
-            case Returned():
-                self._rows[event.device].state = ""
-                self._say(event.device, "returned")
-            case Left():
-                self._end(event.device, f"left: {event.reason}")
             case Ended():
                 self._phase = event.how if event.how == "stopped" else self._title
 
@@ -125,31 +95,9 @@ class LiveView:
         if monotonic() - self._drawn_s >= self._pause_s:
             self._draw()
 
-    def _end(self, device: int, state: str) -> None:
-        self._rows[device].state = state
-        self._say(device, state)
-
-    def _say(self, device: int, what: str) -> None:
-        """Print a line about a device, unless the table shows it."""
-        if not self._console.is_terminal and not self._cell:
-            self._print(f"device {device} {what}")
-
-    def _report(self, report: Report) -> None:
-        row = self._rows[report.device]
-        row.round = report.round + 1
-        row.loss = report.loss
-        row.metrics = report.metrics or row.metrics
-        row.packets_sent += sum(h.packets_sent for h in report.links.values())
-        row.packets_lost += sum(h.packets_lost for h in report.links.values())
-        row.neighbours = len(report.links)
-        row.received = sum(not h.missing for h in report.links.values())
-        if report.diverged and not row.diverged:
-            row.diverged = f"diverged in round {row.round}"
-            self._say(report.device, row.diverged)
-
     def _draw(self) -> None:
         self._drawn_s = monotonic()
-        completed = min((row.round for row in self._rows if not row.state), default=0)
+        completed = self._state.rounds
         self._progress.update(self._task, completed=completed, description=self._phase)
         if self._console.is_terminal:
             self._live.update(Group(self._progress, self._table()), refresh=True)
@@ -167,46 +115,38 @@ class LiveView:
             self._console.print(line, highlight=False, soft_wrap=True, markup=False, emoji=False)
 
     def _line(self, completed: int) -> str:
-        sent, lost = sum(r.packets_sent for r in self._rows), sum(r.packets_lost for r in self._rows)
+        rows = self._state.devices
+        sent, lost = sum(row.packets_sent for row in rows), sum(row.packets_lost for row in rows)
         share = f", packets lost {lost / sent:.1%}" if sent else ""
         return f"{self._phase}: round {completed} of {self._experiment.rounds}{self._means()}{share}"
 
     def _means(self) -> str:
         """Return the means over honest devices of the score and the task's other metrics, except its loss."""
-        measured = {
-            k: row.metrics
-            for k, row in enumerate(self._rows)
-            if self._score in row.metrics and not row.state and k not in self._attackers
-        }
-        if not measured:
-            return ""
-        others = [name for name in measured[min(measured)] if name not in (self._score, "test_loss")]
-        means = {
-            name: mean_over_devices(
-                {k: one[name] for k, one in measured.items() if name in one}, self._num_test
-            )
-            for name in (self._score, *others)
-        }
-        return "".join(f", {name} {mean:.3f}" for name, mean in means.items())
+        score, means = self._state.score.name, self._state.means()
+        shown = [name for name in means if name == score or name != "test_loss"]
+        return "".join(f", {name} {means[name]:.3f}" for name in shown)
 
     def _table(self) -> Table:
-        distance = "" if self._distance is None else f"consensus distance {self._distance:.3g}"
+        rows, score = self._state.devices, self._state.score.name
+        distance = "" if self._state.distance is None else f"consensus distance {self._state.distance:.3g}"
         caption = f"{distance}{self._means()}".removeprefix(", ")
         table = Table(box=None, caption=caption, caption_justify="left")
-        for name in ("device", "round", "loss", self._score, "packets lost", "links"):
+        for name in ("device", "round", "loss", score, "packets lost", "links"):
             table.add_column(name, justify="right")
         table.add_column("")
-        for device, row in enumerate(self._rows[:MAX_ROWS]):
+        for device, row in enumerate(rows[:MAX_ROWS]):
             attack = f"attacks: {self._attackers[device].kind}" if device in self._attackers else ""
+            absence = "" if row.presence == "alive" else f"{row.presence}: {row.reason}"
+            diverged = "" if row.diverged is None else f"diverged in round {row.diverged}"
             table.add_row(
                 str(device),
                 str(row.round),
                 "" if row.loss is None else f"{row.loss:.3f}",
-                f"{row.metrics[self._score]:.3f}" if self._score in row.metrics else "",
+                f"{row.metrics[score]:.3f}" if score in row.metrics else "",
                 f"{row.packets_lost} ({row.packets_lost / row.packets_sent:.1%})" if row.packets_sent else "",
                 f"{row.received} of {row.neighbours}" if row.round else "",
-                Text(", ".join(filter(None, (attack, row.state or row.diverged)))),
+                Text(", ".join(filter(None, (attack, absence or diverged)))),
             )
-        if len(self._rows) > MAX_ROWS:
-            table.add_row("…", "", "", "", "", "", f"and {len(self._rows) - MAX_ROWS} more")
+        if len(rows) > MAX_ROWS:
+            table.add_row("…", "", "", "", "", "", f"and {len(rows) - MAX_ROWS} more")
         return table
