@@ -21,6 +21,7 @@ from coordinator.commands.report import report
 from coordinator.commands.reproduce import reproduce
 from coordinator.commands.run import resume, run, stop
 from coordinator.commands.schema import schema
+from coordinator.commands.serve import serve
 from coordinator.commands.sweep import sweep
 
 app = typer.Typer(
@@ -35,6 +36,7 @@ app.command()(run)
 app.command()(resume)
 app.command()(stop)
 app.command()(report)
+app.command()(serve)
 app.command()(plan)
 app.command()(doctor)
 app.command()(sweep)

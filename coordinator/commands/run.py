@@ -1,5 +1,7 @@
 """`hearsay run`, `resume` and `stop`: run an experiment, with a process for each device."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
@@ -8,6 +10,7 @@ import typer
 
 from coordinator.commands.exits import EXIT_SIGNAL, report_errors
 from coordinator.commands.options import AsJson, Figure, File, Overrides
+from coordinator.commands.serve import Port
 from protocol.errors import BadInput, RunError
 from protocol.host.run_files import CHECKPOINTS
 
@@ -16,6 +19,8 @@ if TYPE_CHECKING:
 
     from coordinator.control.interrupt import Interrupt
     from coordinator.results.summary import Summary
+
+Live = Annotated[bool, typer.Option("--live", help="Show the run as a page in the browser while it goes on.")]
 
 
 def run(
@@ -86,6 +91,8 @@ def run(
     ] = False,
     figure: Figure = True,
     as_json: AsJson = False,
+    live: Live = False,
+    port: Port = None,
 ) -> None:
     """Run an experiment, with a process for each device."""
     from coordinator.control.interrupt import Interrupt
@@ -135,7 +142,7 @@ def run(
             )
         if resumes and out is None:
             raise BadInput("--resume: needs --out DIR, the folder of the run")
-        with Interrupt.caught() as interrupt:
+        with Interrupt.caught() as interrupt, _page(out or Path("runs"), console, live=live, port=port):
             if as_many_as:
                 number = count_addresses(as_many_as, experiment.runtime.join_wall_s, interrupt)
                 experiment = load(file, [*(overrides or ()), f"devices={number}"])
@@ -170,6 +177,8 @@ def resume(
     ] = None,
     figure: Figure = True,
     as_json: AsJson = False,
+    live: Live = False,
+    port: Port = None,
 ) -> None:
     """Continue an interrupted run: with its devices if they live, else from what all have saved.
 
@@ -183,7 +192,8 @@ def resume(
     with report_errors(result_on_stdout=as_json), Interrupt.caught() as interrupt:
         if rounds is None and has_run(folder) and not is_unfinished(folder):
             raise BadInput(f"{folder}: this run is finished; give it more rounds with --rounds N")
-        summary = _continue(folder, console, interrupt, figure=figure, rounds=rounds)
+        with _page(folder, console, live=live, port=port):
+            summary = _continue(folder, console, interrupt, figure=figure, rounds=rounds)
     print_outcome(console, interrupt, summary, folder, as_json=as_json)
 
 
@@ -213,6 +223,21 @@ def stop(
             if as_json:
                 typer.echo(summary.model_dump_json())
             print_summary(summary, console)
+
+
+@contextmanager
+def _page(folder: Path, console: "Console", *, live: bool, port: int | None) -> Iterator[None]:
+    """Serve the page of the runs in a folder meanwhile, if it is wanted; raises BadInput."""
+    if not live:
+        if port is not None:
+            raise BadInput(f"--port {port}: has no effect without --live")
+        yield
+        return
+    from coordinator.page.live import live_page
+
+    with live_page(folder, port) as line:
+        console.print(line, soft_wrap=True, markup=False, highlight=False)
+        yield
 
 
 def _continue(

@@ -1,0 +1,303 @@
+"""The JSON that the page gets of a run, from the server or embedded in one file.
+
+Rounds count from 1. A number that is unknown or not finite is null.
+"""
+
+from contextlib import closing, suppress
+from dataclasses import asdict
+from math import inf
+from pathlib import Path
+from weakref import WeakKeyDictionary
+
+import numpy as np
+from pydantic import ValidationError
+from pydantic_core import to_json
+
+from coordinator.page.catalogue import Catalogue
+from coordinator.page.follower import Follower
+from coordinator.page.positions import Positions
+from coordinator.page.run_files import read_sample, read_stored_summary
+from coordinator.page.run_record import RunRecord
+from coordinator.page.slowest import Slowest, find_slowest
+from coordinator.page.stage_times import STAGES, TIMES
+from coordinator.page.timeline import Span, ratio
+from coordinator.results.energy_totals import by_device
+from coordinator.results.history import LOSS
+from coordinator.results.run_state import DeviceState, Presence
+from coordinator.results.summary import Summary, summarise
+from coordinator.results.thinning import Curve, Floats
+from protocol.errors import BadInput
+from protocol.stored.format1 import Object
+from protocol.wire.messages import Score
+
+MAX_FRAME_NUMBERS = 400_000
+"""Most numbers of all frames that the page gets at once: some 2 MB."""
+MIN_FRAME_NUMBERS = 4000
+"""The share of each run in a file with very many."""
+_NOT_SHOWN = {"run_dir", "pids", "compare", "joules_per_link"}
+_LINK_COLUMNS = ("a", "b", "loss", "missing", "packets", "snr_db", "planned_loss")
+
+
+def encode(document: object) -> bytes:
+    """Return a document as JSON on one line, which may also stand in a script element."""
+    return to_json(document, inf_nan_mode="null").replace(b"<", rb"\u003c")
+
+
+def embedded(folder: Path) -> bytes:
+    """Return all that the page shows of the runs in a folder; raises BadInput if there is none."""
+    catalogue = Catalogue(folder)
+    catalogue.require_runs(folder)
+    max_numbers = max(MAX_FRAME_NUMBERS // len(catalogue.folders), MIN_FRAME_NUMBERS)
+    runs, frames = {}, {}
+    for id_, place in catalogue.folders.items():
+        with closing(Follower(place, catalogue.root)) as follower:
+            while follower.advance(inf):
+                pass
+            runs[id_], frames[id_] = run_document(id_, follower), frames_document(follower, max_numbers)
+    return encode({"index": catalogue.index(), "runs": runs, "frames": frames})
+
+
+def run_document(id_: str, follower: Follower) -> Object:
+    """Return all about a run but its earlier frames."""
+    experiment, record = follower.experiment, follower.record
+    faults = [follower.fault] if follower.fault else []
+    document: Object = {
+        "id": id_,
+        "version": follower.version,
+        "name": experiment.name if experiment else "",
+        "run_id": "",
+        "status": follower.status if follower.is_readable else "failed",
+        "reading": follower.reading,
+        "rounds": 0,
+        "rounds_planned": experiment.rounds if experiment else None,
+        "score": Score(),
+        "valid": None,
+        "invalid_reason": "",
+        "warnings": faults,
+        "notes": [],
+        "sample": None,
+        "summary": None,
+        "curves": {},
+        "stages": STAGES,
+        "devices": [],
+        "slowest": Slowest(None, "No device has done a round yet."),
+        "links": {name: [] for name in _LINK_COLUMNS},
+        "incidents": [],
+        "bounds_m": [0, 0, 0, 0],
+        "moves": False,
+        "frame": None,
+    }
+    if experiment is None or record is None or not follower.is_readable:
+        return document
+    started = record.history.started
+    if record not in _POSITIONS:
+        _POSITIONS[record] = Positions(experiment, started.positions_m)
+    positions = _POSITIONS[record]
+    document |= {
+        "run_id": started.run_id,
+        "rounds": record.rounds,
+        "score": record.score,
+        "notes": started.data_notes,
+        "sample": read_sample(follower.folder),
+        "curves": _curves(record),
+        "devices": _devices(record),
+        "slowest": _slowest(record),
+        "links": _links(record),
+        "incidents": list(record.incidents),
+        "bounds_m": positions.bounds_m,
+        "moves": positions.moves,
+        "frame": _frames(record, positions, max_numbers=0)[-1],
+    }
+    try:
+        summary = _summary(follower, record)
+    except (BadInput, OSError, ArithmeticError, ValueError) as error:  # damaged files, or sums of infinities
+        return document | {"warnings": [*started.warnings, *faults, f"no summary: {error}"]}
+    return document | {
+        "valid": summary.valid,
+        "invalid_reason": summary.invalid_reason,
+        "warnings": [*summary.warnings, *faults],
+        "summary": summary.model_dump(exclude=_NOT_SHOWN),
+    }
+
+
+_POSITIONS: WeakKeyDictionary[RunRecord, Positions] = WeakKeyDictionary()
+"""Walks go on from the newest frame of each run."""
+
+
+def frames_document(follower: Follower, max_numbers: int = MAX_FRAME_NUMBERS) -> list[Object]:
+    """Return the frames of a run's slider, the oldest first."""
+    experiment, record = follower.experiment, follower.record
+    if experiment is None or record is None or not follower.is_readable:
+        return []
+    return _frames(record, Positions(experiment, record.history.started.positions_m), max_numbers)
+
+
+def _summary(follower: Follower, record: RunRecord) -> Summary:
+    """Return the summary so far. The stored one of a run that is over also knows the final parameters."""
+    assert follower.experiment is not None
+    history = record.history
+    so_far = summarise(history, follower.experiment, [], follower.folder)
+    so_far = so_far.model_copy(update={"consensus_distance": record.distance})
+    if follower.status not in ("finished", "stopped", "failed"):
+        return so_far
+    stored = read_stored_summary(follower.folder) | {"compare": {}}
+    is_current = follower.reading is not None or stored.get("wall_s") == history.ended.wall_s
+    if is_current and stored.get("how") == follower.status:
+        with suppress(ValidationError):
+            return Summary.model_validate(so_far.model_dump() | stored)
+    return so_far
+
+
+def _num_shown(record: RunRecord) -> int:
+    """Return the number of rounds in curves and frames: while a run goes on, those that all have done."""
+    history = record.history
+    return history.num_rounds if history.has_ended else history.num_measured
+
+
+def _curves(record: RunRecord) -> Object:
+    history = record.history
+    honest, num_rounds = history.honest(range(history.num_devices)), _num_shown(record)
+    curves = {"consensus": history.consensus.over([0])} | {
+        name if name == LOSS else f"metrics/{name}": series.over(honest, num_rounds)
+        for name, series in history.curves.items()
+        if honest
+    }
+    return {name: _curve(curve, record) for name, curve in curves.items() if len(curve.rounds)}
+
+
+def _curve(curve: Curve, record: RunRecord) -> Object:
+    costs, is_modelled = record.timeline.costs(curve.rounds), record.history.started.clock != "wall"
+    return {
+        "mean": _listed(curve.mean, 6),
+        "low": _listed(curve.low, 6),
+        "high": _listed(curve.high, 6),
+        "round": curve.rounds.round(2).tolist(),
+        "wall_s": _listed(costs["wall_s"], 6),
+        "air_s": _listed(costs["air_s"], 6) if is_modelled else None,
+        "bytes": costs["bytes"].round().tolist(),
+        "joules": _listed(costs["joules"], 6) if is_modelled else None,
+        "block": curve.block,
+    }
+
+
+def _devices(record: RunRecord) -> list[Object]:
+    started, totals, times = record.history.started, record.history.devices, record.timeline.times
+    figures = {"mean": times.means(), **times.quantiles()}
+    wall_s = _rounded(np.stack(list(figures.values()), axis=2), 4).tolist()
+    return [
+        {
+            "device": number,
+            "state": device.presence,
+            "reason": device.reason,
+            "attack": started.attackers.get(number, ""),
+            "diverged": device.diverged,
+            "returns": device.returns,
+            "round": total.last_round + 1,
+            "loss": total.loss,
+            "score": total.metrics.get(record.score.name),
+            "num_samples": started.num_samples[number],
+            "bytes_sent": total.bytes_sent,
+            "packets_sent": sum(link.packets_sent for link in total.links.values()),
+            "packets_lost": sum(link.packets_lost for link in total.links.values()),
+            "joules": None if started.clock == "wall" else {"total": joules.total, **asdict(joules)},
+            "wall_s": {
+                name: dict(zip(figures, values, strict=True))
+                for name, values in zip(TIMES, wall_s[number], strict=True)
+            },
+        }
+        for number, (device, total, joules) in enumerate(
+            zip(record.devices, totals, by_device(totals), strict=True)
+        )
+    ]
+
+
+def _slowest(record: RunRecord) -> Slowest:
+    times = record.timeline.times
+    means = dict(zip(TIMES, times.means().T, strict=True))
+    computed = np.array([(one.compute_air_s, one.num_rounds) for one in record.history.devices])
+    return find_slowest(means["round"], means["wait"], ratio(*computed.T), int(times.num_rounds.max()))
+
+
+def _links(record: RunRecord) -> Object:
+    """Return the links of the whole run, the worst first."""
+    planned = {(min(edge.devices), max(edge.devices)): edge for edge in record.history.started.edges}
+    sums = {pair: [0, 0, 0, 0] for pair in planned}
+    for (device, other), link in record.history.links.items():
+        row = sums.setdefault((min(device, other), max(device, other)), [0, 0, 0, 0])
+        frames = link.missing.total() - link.missing["dead"]  # a death is not the fault of a link
+        for k, value in enumerate((link.packets_sent, link.packets_lost, frames, frames - link.missing[""])):
+            row[k] += value
+    sent, lost, all_frames, missed = np.array(list(sums.values()), dtype=float).reshape(-1, 4).T
+    loss, missing = np.minimum(ratio(lost, sent), 1), ratio(missed, all_frames)
+    order = np.argsort(-np.nan_to_num(np.fmax(loss, missing)), kind="stable")
+    ends = np.array(list(sums), dtype=np.int64).reshape(-1, 2)[order]
+    edges = [planned.get(pair) for pair in sums]
+    snr_db = np.array([min(edge.mean_snr_db) if edge else np.nan for edge in edges])
+    planned_loss = np.array([sum(edge.packet_loss) / 2 if edge else np.nan for edge in edges])
+    return {
+        "a": ends[:, 0].tolist(),
+        "b": ends[:, 1].tolist(),
+        "loss": _listed(loss[order], 4),
+        "missing": _listed(missing[order], 4),
+        "packets": sent[order].astype(np.int64).tolist(),
+        "snr_db": _listed(snr_db[order], 4),
+        "planned_loss": _listed(planned_loss[order], 4),
+    }
+
+
+def _frames(record: RunRecord, positions: Positions, max_numbers: int) -> list[Object]:
+    """Return frames with about so many numbers; the last one has the devices' present states."""
+    num_rounds, timeline = _num_shown(record), record.timeline
+    frames = []
+    for span in timeline.spans(num_rounds, max_numbers) or [_before_the_first_round(record)]:
+        last = min(span.first + timeline.span_rounds, num_rounds)
+        x_m, y_m = positions.at(max(last - 1, 0)).T
+        devices = zip(record.devices, span.has_reported, strict=True)
+        frames.append(
+            {
+                "first": min(span.first + 1, last),
+                "round": last,
+                "x_m": _listed(x_m, 5),
+                "y_m": _listed(y_m, 5),
+                "state": ["alive" if has_reported else _absence(one, last) for one, has_reported in devices],
+                "loss": _listed(span.loss, 4),
+                "score": _listed(span.score, 4),
+                "wall_s": dict(zip(STAGES, _rounded(span.stages_wall_s.T, 3).tolist(), strict=True)),
+                "links": {
+                    "a": span.pairs[:, 0].tolist(),
+                    "b": span.pairs[:, 1].tolist(),
+                    "loss": _listed(span.packet_loss, 3),
+                    "missing": _listed(span.missing, 3),
+                },
+            }
+        )
+    frames[-1]["state"] = [device.presence for device in record.devices]
+    return frames
+
+
+def _before_the_first_round(record: RunRecord) -> Span:
+    """Return a span with the planned links, and no value."""
+    pairs = np.array([sorted(edge.devices) for edge in record.history.started.edges], dtype=np.int64)
+    of_devices, of_links = np.full(len(record.devices), np.nan), np.full(len(pairs), np.nan)
+    stages = np.full((len(of_devices), len(STAGES)), np.nan)
+    present = [True] * len(of_devices)
+    return Span(0, present, of_devices, of_devices, stages, pairs.reshape(-1, 2), of_links, of_links)
+
+
+def _absence(device: DeviceState, round_: int) -> Presence:
+    """Return the state of a device in a round that it has not reported."""
+    if device.presence != "alive" and device.round < round_:
+        return device.presence
+    return "lost" if device.returns else "alive"
+
+
+def _listed(values: Floats, digits: int) -> list[float]:
+    listed: list[float] = _rounded(values, digits).tolist()
+    return listed
+
+
+@np.errstate(divide="ignore", invalid="ignore", over="ignore")
+def _rounded(values: Floats, digits: int) -> Floats:
+    """Return values with so many significant digits, so that their text is short."""
+    scale = 10 ** np.clip(digits - np.ceil(np.log10(np.abs(values))), 0, 22)
+    return np.where(np.isfinite(values), np.round(values * scale) / scale, np.nan)

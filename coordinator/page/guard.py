@@ -1,0 +1,69 @@
+"""Decides who may see the page, and tells browsers what it may do."""
+
+from secrets import compare_digest
+
+from starlette.datastructures import MutableHeaders
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, RedirectResponse, Response
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from coordinator.page.address import LOOPBACK, Address
+
+POLICY = (
+    "default-src 'none'; script-src 'self'; connect-src 'self'; img-src 'self' data:; "
+    "style-src 'self' 'unsafe-inline'; "  # the chart library makes its own styles
+    "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+)
+HEADERS = {
+    "Content-Security-Policy": POLICY,
+    "Cross-Origin-Resource-Policy": "same-origin",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+    "Cache-Control": "private, no-cache",
+}
+
+
+class Guard:
+    """Admits requests with the token, or without one those that name this machine's loopback as their host.
+
+    Another site could otherwise point its own name at the loopback address, and read the page.
+    """
+
+    def __init__(self, app: ASGIApp, address: Address) -> None:
+        self._app = app
+        self._token = address.token
+        self._hosts = {LOOPBACK, "localhost", "[::1]", address.host.lower()}
+        self._cookie = f"hearsay-{address.port}"  # browsers share cookies among the ports of a host
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer a request, or pass it on."""
+
+        async def send_with_headers(message: Message) -> None:
+            if message["type"] == "http.response.start":
+                MutableHeaders(scope=message).update(HEADERS)
+            await send(message)
+
+        answer = self._own_answer(Request(scope)) or self._app
+        await answer(scope, receive, send_with_headers)
+
+    def _own_answer(self, request: Request) -> Response | None:
+        if not self._token:
+            host = request.headers.get("host", "").lower()
+            name, _, port = host.rpartition(":")  # any port will do: a tunnel has its own
+            if (name if port.isdecimal() else host) in self._hosts:
+                return None
+            return PlainTextResponse(f"Open this page as {LOOPBACK} or localhost.\n", 403)
+        if self._is_token(request.query_params.get("token", "")):
+            if request.scope["path"] != "/":
+                return None
+            onward = RedirectResponse("./", 303)  # takes the token out of the address bar
+            onward.set_cookie(self._cookie, self._token, httponly=True)
+            return onward
+        if self._is_token(request.cookies.get(self._cookie, "")):
+            return None
+        return PlainTextResponse(
+            "Open the whole address that `hearsay serve` printed, with its token.\n", 403
+        )
+
+    def _is_token(self, text: str) -> bool:
+        return compare_digest(text.encode(errors="replace"), self._token.encode())

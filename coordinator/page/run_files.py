@@ -1,0 +1,102 @@
+"""Looks at the files of a run without reading its whole log, and keeps readers inside the served folder."""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from time import time
+from typing import Literal, TypeAlias
+
+from coordinator.results.log.event_log import EVENTS
+from coordinator.results.log.events import Ended
+from coordinator.results.log.parts import PARTS, count_parts
+from coordinator.results.run_folder import SUMMARY
+from protocol.errors import BadInput
+from protocol.host.run_files import EXPERIMENT, PRIVACY, SAMPLE
+from protocol.stored import format1
+from protocol.stored.format1 import Object
+from protocol.stored.reading import read_object
+from protocol.stored.version import FORMAT_FILE
+
+Status: TypeAlias = Literal["starting", "running", "silent", "finished", "stopped", "failed"]
+
+SILENT_WALL_S = 30.0
+"""A log without an end that has not grown for so long may have lost its coordinator."""
+END_BYTES = 2**16
+"""Room for the last line of a log that has ended."""
+MAX_SAMPLE_BYTES = 2**16
+_READ = (EXPERIMENT, EVENTS, FORMAT_FILE, SUMMARY, SAMPLE, PRIVACY, ".jsonl", ".jsonl.gz")
+"""Ends of the names of all files that are read."""
+
+
+def check_inside(folder: Path, root: Path) -> None:
+    """Raise BadInput if reading a run would leave root, or wait for a pipe; raises OSError if it is gone."""
+    for place in (folder, folder / PARTS):
+        if place != folder and not place.exists():
+            return
+        if not Path(os.path.realpath(place)).is_relative_to(root):
+            raise BadInput(f"{place.name}: leads out of the served folder; serve one that contains it")
+        with os.scandir(place) as entries:
+            for entry in entries:
+                if not entry.name.endswith(_READ):
+                    continue
+                if entry.is_symlink() and not Path(os.path.realpath(entry)).is_relative_to(root):
+                    raise BadInput(
+                        f"{entry.name}: leads out of the served folder; serve one that contains it"
+                    )
+                if not entry.is_file():
+                    raise BadInput(f"{entry.name}: is not an ordinary file")
+
+
+def read_status(folder: Path, silent_wall_s: float = SILENT_WALL_S) -> Status:
+    """Return how a run stands, by the end of its log; raises OSError."""
+    try:
+        with (folder / EVENTS).open("rb") as log:
+            file = os.fstat(log.fileno())
+            end = os.pread(log.fileno(), END_BYTES, max(file.st_size - END_BYTES, 0))
+    except FileNotFoundError:  # it rolls
+        file, end = folder.stat(), b""
+    last = end.rstrip(b"\n").rpartition(b"\n")[2]
+    if b'"ended"' in last:
+        with suppress(ValueError):
+            return Ended.model_validate_json(last).how
+    has_begun = bool(end) or count_parts(folder) > 0
+    if has_begun and not end and read_stored_summary(folder).get("how") == "finished":
+        return "finished"  # the log rolled after its last event
+    if not has_begun:
+        return "starting"
+    return "silent" if time() - file.st_mtime > silent_wall_s else "running"
+
+
+def read_stored_summary(folder: Path) -> Object:
+    """Return the content of `summary.json` with today's names; empty if it is missing or damaged."""
+    try:
+        stored = read_object(folder / SUMMARY)
+    except (OSError, ValueError):
+        return {}
+    return format1.summary(stored) if format1.is_summary(stored) else stored
+
+
+def read_sample(folder: Path) -> str | None:
+    """Return the beginning of what the model of a run wrote; None if there is nothing."""
+    try:
+        with (folder / SAMPLE).open("rb") as file:
+            return file.read(MAX_SAMPLE_BYTES).decode(errors="replace")
+    except OSError:
+        return None
+
+
+def changed_ns(folder: Path, *names: str) -> tuple[int, ...]:
+    """Return when each of some files was last changed; 0 for one that is missing."""
+
+    def of(name: str) -> int:
+        try:
+            return (folder / name).stat().st_mtime_ns
+        except OSError:
+            return 0
+
+    return tuple(map(of, names))
+
+
+def as_text(name: object) -> str:
+    """Return a name or a message without the bytes of file names that are not UTF-8."""
+    return str(name).encode(errors="backslashreplace").decode()

@@ -1,0 +1,35 @@
+"""The state of a run together with its past, which the page shows and the terminal does not."""
+
+from collections import deque
+
+from coordinator.page.timeline import Timeline
+from coordinator.results.history import History
+from coordinator.results.log.events import Event, Started, Thinned
+from coordinator.results.run_state import Incident, RunState
+from protocol.wire.messages import Report
+
+MAX_INCIDENTS = 200
+
+
+class RunRecord(RunState):
+    """A run since its start, in memory that does not grow with its rounds."""
+
+    def __init__(self, started: Started) -> None:
+        super().__init__(len(started.pids), started.attackers)
+        self.history = History(())
+        """The totals from which summaries are made, so that the page has the same numbers."""
+        self.timeline = Timeline(len(started.pids), started.score.name)
+        self.incidents: deque[Incident] = deque(maxlen=MAX_INCIDENTS)
+        self.apply(started)
+
+    def apply(self, event: Event) -> Incident | None:
+        """Advance by an event; raises IndexError if it names a device that the run does not have."""
+        incident = super().apply(event)
+        self.history.add(event)
+        if isinstance(event, Report):
+            self.timeline.add(event, self.history.devices[event.device].wall_s)
+        elif isinstance(event, Thinned):
+            self.timeline.add_thinned(event.totals, self.history.devices[event.device].wall_s)
+        if incident:
+            self.incidents.append(incident)
+        return incident

@@ -1,0 +1,114 @@
+"""The HTTP server of the page: its routes, and how it ends."""
+
+import asyncio
+import os
+import signal
+import socket
+from contextlib import closing, suppress
+from time import sleep
+
+import uvicorn
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import FileResponse, PlainTextResponse, Response, StreamingResponse
+from starlette.routing import Mount, Route
+from starlette.staticfiles import StaticFiles
+from starlette.types import ASGIApp
+
+from coordinator.page.address import Address
+from coordinator.page.assets import CHART_LIBRARY, STATIC, chart_library
+from coordinator.page.catalogue import Catalogue
+from coordinator.page.feed import MAX_RUNS, Feed
+from coordinator.page.guard import Guard
+from protocol.host.threads import start_thread
+
+LINGER_WALL_S = 2.0
+"""How long open pages have to fetch the end of a run, before an attached server ends."""
+CLOSING_WALL_S = 2
+"""How long the end waits for a browser that does not read."""
+
+
+def make_app(feed: Feed, address: Address) -> ASGIApp:
+    """Return the routes, none of which changes anything. A run is named by its id, and never by a path."""
+
+    async def page(_: Request) -> Response:
+        return FileResponse(STATIC / "index.html")
+
+    async def library(_: Request) -> Response:
+        file = chart_library()
+        packed = {"Content-Encoding": "gzip"} if file.suffix == ".gz" else {}
+        return FileResponse(file, media_type="text/javascript", headers=packed)
+
+    async def runs(_: Request) -> Response:
+        return _json(feed.index(at_once=True))
+
+    async def run(request: Request) -> Response:
+        return _json(await feed.run(request.query_params.get("run", "")))
+
+    async def frames(request: Request) -> Response:
+        return _json(await feed.frames(request.query_params.get("run", "")))
+
+    async def events(request: Request) -> Response:
+        ids = list(dict.fromkeys(request.query_params.getlist("run")))
+        if len(ids) > MAX_RUNS:
+            return PlainTextResponse(f"A page follows at most {MAX_RUNS} runs.\n", 400)
+        return StreamingResponse(feed.events(ids), media_type="text/event-stream")
+
+    routes = [
+        Route("/", page),
+        Route("/api/runs", runs),
+        Route("/api/run", run),
+        Route("/api/frames", frames),
+        Route("/api/events", events),
+        Route(f"/static/{CHART_LIBRARY}", library),
+        Mount("/static", StaticFiles(directory=STATIC, check_dir=False)),
+    ]
+    return Guard(Starlette(routes=routes), address)
+
+
+def _json(text: bytes | None) -> Response:
+    if text is None:
+        return PlainTextResponse("There is no such run; api/runs lists them.\n", 404)
+    return Response(text, media_type="application/json")
+
+
+class _Server(uvicorn.Server):
+    """Tells open pages of its end, for whose streams it would wait otherwise."""
+
+    def __init__(self, feed: Feed, address: Address) -> None:
+        self._feed = feed
+        config = uvicorn.Config(
+            make_app(feed, address),
+            http="h11",
+            ws="none",
+            lifespan="off",
+            log_level="error",
+            access_log=False,
+            proxy_headers=False,
+            server_header=False,
+            timeout_graceful_shutdown=CLOSING_WALL_S,
+        )
+        super().__init__(config)
+
+    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
+        self._feed.is_ending = True
+        await super().shutdown(sockets)
+
+    def end_with_input(self) -> None:
+        with suppress(OSError):
+            while os.read(0, 4096):
+                pass
+        if self._feed.num_pages:
+            sleep(LINGER_WALL_S)
+        self.should_exit = True
+
+
+def serve(catalogue: Catalogue, address: Address, *, attached: bool) -> None:
+    """Serve the page until SIGINT or SIGTERM; attached: or until standard input ends."""
+    with closing(Feed(catalogue)) as feed:
+        server = _Server(feed, address)
+        for number in (signal.SIGINT, signal.SIGTERM):  # uvicorn raises them again once it has ended
+            signal.signal(number, lambda *_: setattr(server, "should_exit", True))
+        if attached:
+            start_thread("input", server.end_with_input)
+        asyncio.run(server.serve([address.listener]))

@@ -1,0 +1,60 @@
+"""Host seconds that each device spends in the stages of a round: means and quantiles over all rounds."""
+
+import numpy as np
+
+from coordinator.page.blocks import Integers
+from coordinator.results.thinning import Floats
+from protocol.wire.messages import Stages
+
+STAGES = ("train", "send", "wait", "mix", "checkpoint")
+TIMES = (*STAGES, "round")
+QUANTILES = {"p50": 0.5, "p95": 0.95, "p99": 0.99}
+SHORTEST_WALL_S = 1e-6
+"""Shorter times count as 0."""
+BINS_PER_OCTAVE = 16
+"""The middle of a bin is within 2.2 % of all its times."""
+NUM_BINS = 37 * BINS_PER_OCTAVE
+"""The last one begins at 1.5 days."""
+
+
+def grouped(stages: Stages) -> tuple[float, float, float, float, float]:
+    """Return the host seconds of a round in the order of STAGES."""
+    mix = stages.air + stages.decode + stages.mix
+    return stages.train, stages.encode + stages.send, stages.wait + stages.pace, mix, stages.checkpoint
+
+
+class StageTimes:
+    """A histogram with logarithmic bins for each device and each of TIMES."""
+
+    def __init__(self, num_devices: int) -> None:
+        self._counts = np.zeros((num_devices, len(TIMES), NUM_BINS), dtype=np.uint32)
+        self._sums = np.zeros((num_devices, len(TIMES)))
+        self._used = slice(0, 1)
+        """Bins up to the last one that has a time."""
+        self.num_rounds: Integers = np.zeros(num_devices, dtype=np.int64)
+
+    def add(self, devices: Integers, stages_wall_s: Floats) -> None:
+        """Add rounds; shapes (k,) and (k, len(STAGES))."""
+        times = np.nan_to_num(np.column_stack([stages_wall_s, stages_wall_s.sum(axis=1)]), posinf=0, neginf=0)
+        octaves = np.log2(np.maximum(times / SHORTEST_WALL_S, 1))
+        bins = np.minimum(np.ceil(octaves * BINS_PER_OCTAVE), NUM_BINS - 1).astype(np.int64)
+        self._used = slice(0, max(self._used.stop, bins.max(initial=0) + 1))
+        places = (devices[:, None] * len(TIMES) + np.arange(len(TIMES))) * NUM_BINS + bins
+        np.add.at(self._counts.reshape(-1), places.reshape(-1), np.uint32(1))
+        np.add.at(self._sums, devices, times)
+        np.add.at(self.num_rounds, devices, 1)
+
+    def means(self) -> Floats:
+        """Return the mean of a round, shape (devices, len(TIMES)); NaN for a device without a round."""
+        return self._sums / np.where(self.num_rounds, self.num_rounds, np.nan)[:, None]
+
+    def quantiles(self) -> dict[str, Floats]:
+        """Return for each of QUANTILES the shortest time that so many rounds did not exceed, likewise."""
+        below = self._counts[:, :, self._used].cumsum(axis=2, dtype=np.uint32)
+        found = {}
+        for name, share in QUANTILES.items():
+            rank = np.ceil(share * self.num_rounds).astype(np.uint32)
+            bins = (below >= rank[:, None, None]).argmax(axis=2)
+            wall_s = np.where(bins, SHORTEST_WALL_S * 2 ** ((bins - 0.5) / BINS_PER_OCTAVE), 0)
+            found[name] = np.where(self.num_rounds[:, None], wall_s, np.nan)
+        return found

@@ -1,0 +1,179 @@
+"""What devices and links did over the rounds, and what was spent until each, in bounded memory.
+
+Reports wait as rows of numbers and are added in batches: numpy takes longer for a call than for a row.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from math import nan
+
+import numpy as np
+
+from coordinator.page.blocks import Blocks, Integers
+from coordinator.page.stage_times import STAGES, StageTimes, grouped
+from coordinator.results.energy_totals import joules_of
+from coordinator.results.log.totals import DeviceTotals
+from coordinator.results.thinning import Floats
+from protocol.wire.messages import Report
+
+MAX_SPANS = 1024
+MAX_VALUES = 2**22
+"""Most values of all spans; with many devices or links there are fewer spans."""
+MAX_COSTS = 4096
+"""Most rounds for which the costs so far are kept; those between them are interpolated."""
+MAX_WAITING = 2**16
+"""Most numbers that wait for their batch."""
+
+_OF_REPORT = 8 + len(STAGES)
+"""Numbers of a waiting report: round, device, loss, score, air_s, wall_s, bytes, joules, and the stages."""
+_OF_DEVICE = 5 + len(STAGES)
+"""Columns of a device: its reports, sum and number of losses, the same of scores, and the stages."""
+_OF_PAIR = 4
+"""Columns of a link: reports of it, frames missing, packets sent, packets lost."""
+
+
+@dataclass(frozen=True)
+class Span:
+    """Means over consecutive rounds; NaN where there is no value."""
+
+    first: int
+    """First round, counted from 0."""
+    has_reported: Sequence[bool]
+    """By device, like the next three."""
+    loss: Floats
+    score: Floats
+    """The last one so far."""
+    stages_wall_s: Floats
+    """Shape (devices, len(STAGES))."""
+    pairs: Integers
+    """Ends of the links in use, shape (links, 2)."""
+    packet_loss: Floats
+    missing: Floats
+    """Share of frames that did not come."""
+
+
+class Timeline:
+    """The rounds of a run; score: name of the metric that is kept for each device."""
+
+    def __init__(self, num_devices: int, score: str) -> None:
+        self._num_devices = num_devices
+        self._score = score
+        self._times = StageTimes(num_devices)
+        self._spans = Blocks(np.add, max_blocks=MAX_SPANS, max_values=MAX_VALUES)
+        self._spent = Blocks(np.add, max_blocks=MAX_COSTS, max_values=MAX_VALUES)
+        """Bytes and joules."""
+        self._reached = Blocks(np.fmax, max_blocks=MAX_COSTS, max_values=MAX_VALUES)
+        """Rounds, modelled and host seconds of the device that came furthest."""
+        self._spans.widen(num_devices * _OF_DEVICE)
+        self._spent.widen(2)
+        self._reached.widen(3)
+        self._pairs: dict[tuple[int, int], int] = {}
+        """Ends of a link, the smaller one first -> its number."""
+        self._reports: list[float] = []
+        self._links: list[float] = []
+
+    def add(self, report: Report, wall_s: float) -> None:
+        """Add a report; wall_s: host seconds of all rounds of its device so far."""
+        device, round_, cost, pairs = report.device, report.round, report.cost, self._pairs
+        joules = cost.compute_j + cost.idle_j
+        for other, link in report.links.items():
+            joules += link.tx_j + link.rx_j
+            if link.packets_sent or link.attempts or link.missing or link.tx_air_s or link.packets_lost:
+                pair = pairs.setdefault((device, other) if device < other else (other, device), len(pairs))
+                self._links += (round_, pair, 1, bool(link.missing), link.packets_sent, link.packets_lost)
+        loss, score = nan if report.loss is None else report.loss, report.metrics.get(self._score, nan)
+        self._reports += (round_, device, loss, score, cost.air_s, wall_s, report.bytes_sent, joules)
+        self._reports += grouped(report.stages_wall_s)
+        if len(self._reports) + len(self._links) > MAX_WAITING:
+            self._settle()
+
+    def add_thinned(self, totals: DeviceTotals, wall_s: float) -> None:
+        """Add the costs of rounds that the log has only as sums; wall_s: as in `add`."""
+        costs = [[totals.air_s, wall_s, totals.bytes_sent, joules_of(totals)]]
+        self._add_costs(np.array([totals.last_round]), np.array(costs))
+
+    @property
+    def times(self) -> StageTimes:
+        """Times of the stages in all rounds."""
+        self._settle()
+        return self._times
+
+    def costs(self, rounds: Floats) -> dict[str, Floats]:
+        """Return what was spent until the end of some rounds, counted from 1."""
+        self._settle()
+        known = self._reached.values[:, 0] > 0
+        ends, air_s, wall_s = np.maximum.accumulate(self._reached.values[known]).T
+        bytes_, joules = self._spent.values[known].cumsum(axis=0).T
+        spent = {"wall_s": wall_s, "air_s": air_s, "bytes": bytes_, "joules": joules}
+        return {name: np.interp(rounds, np.r_[0, ends], np.r_[0, values]) for name, values in spent.items()}
+
+    @property
+    def span_rounds(self) -> int:
+        """Rounds of a span."""
+        self._settle()
+        return self._spans.block
+
+    def spans(self, num_rounds: int, max_numbers: int) -> list[Span]:
+        """Return spans that begin within the first num_rounds, evenly spread, with about so many numbers.
+
+        The last one is always among them.
+        """
+        end = -(-num_rounds // self.span_rounds)
+        values, first_link = self._spans.values[:end], self._num_devices * _OF_DEVICE
+        rows = np.flatnonzero(values[:, :first_link:_OF_DEVICE].any(axis=1))
+        if not len(rows):
+            return []
+        each = first_link + _OF_PAIR * np.count_nonzero(values[rows[-1], first_link::_OF_PAIR])
+        wanted = min(len(rows), max(max_numbers // each, 1))
+        chosen = rows[np.linspace(len(rows) - 1, 0, wanted).round().astype(int)[::-1]]
+        pairs = np.array(list(self._pairs), dtype=np.int64).reshape(-1, 2)
+        evaluated = values[:, 4:first_link:_OF_DEVICE] > 0
+        newest = np.maximum.accumulate(evaluated * np.arange(len(values), dtype=np.int16)[:, None])
+        return [self._span(row, newest[row], pairs) for row in chosen.tolist()]
+
+    def _span(self, row: int, evaluated: Integers, pairs: Integers) -> Span:
+        """Return a span; evaluated: for each device the row of its last score."""
+        values, first_link = self._spans.values, self._num_devices * _OF_DEVICE
+        devices = values[row, :first_link].reshape(-1, _OF_DEVICE)
+        links = values[row, first_link:].reshape(-1, _OF_PAIR)
+        used, scores = links[:, 0] > 0, np.arange(3, first_link, _OF_DEVICE)
+        reports, missing, sent, lost = links[used].T
+        return Span(
+            first=row * self._spans.block,
+            has_reported=(devices[:, 0] > 0).tolist(),
+            loss=ratio(devices[:, 1], devices[:, 2]),
+            score=ratio(values[evaluated, scores], values[evaluated, scores + 1]),
+            stages_wall_s=ratio(devices[:, 5:], devices[:, :1]),
+            pairs=pairs[used],
+            packet_loss=np.minimum(ratio(lost, sent), 1),  # one end may not have reported yet
+            missing=missing / reports,
+        )
+
+    @np.errstate(over="ignore", invalid="ignore")  # the losses of a run that diverges
+    def _settle(self) -> None:
+        if not self._reports:
+            return
+        reports = np.array(self._reports, dtype=float).reshape(-1, _OF_REPORT)
+        links = np.array(self._links, dtype=float).reshape(-1, 2 + _OF_PAIR)
+        self._reports, self._links = [], []
+        rounds, devices = reports[:, :2].astype(np.int64).T
+        is_known, stages = np.isfinite(reports[:, 2:4]), reports[:, 8:]
+        known = np.where(is_known, reports[:, 2:4], 0)
+        columns = [np.ones(len(reports)), known[:, 0], is_known[:, 0], known[:, 1], is_known[:, 1], stages]
+        first_link = self._num_devices * _OF_DEVICE
+        self._spans.widen(first_link + len(self._pairs) * _OF_PAIR)
+        self._spans.add(rounds, devices * _OF_DEVICE, np.column_stack(columns))
+        link_rounds, pairs = links[:, :2].astype(np.int64).T
+        self._spans.add(link_rounds, first_link + pairs * _OF_PAIR, links[:, 2:])
+        self._times.add(devices, stages)
+        self._add_costs(rounds, reports[:, 4:8])
+
+    def _add_costs(self, rounds: Integers, costs: Floats) -> None:
+        """Add rows of air_s, wall_s, bytes and joules."""
+        self._reached.add(rounds, np.zeros_like(rounds), np.column_stack([rounds + 1, costs[:, :2]]))
+        self._spent.add(rounds, np.zeros_like(rounds), costs[:, 2:])
+
+
+def ratio(parts: Floats, wholes: Floats) -> Floats:
+    """Return parts / wholes, and NaN where the whole is 0."""
+    return parts / np.where(wholes, wholes, np.nan)
