@@ -1,6 +1,8 @@
 """Hand-written text files, in the encoding that their editor used."""
 
 import codecs
+import gzip
+import zlib
 from pathlib import Path
 
 from protocol.errors import BadInput
@@ -12,17 +14,23 @@ MARKS = {  # UTF-32 first, since its marks begin like those of UTF-16
     codecs.BOM_UTF16_BE: "utf-16",
     codecs.BOM_UTF8: "utf-8-sig",
 }
+_GZIP = b"\x1f\x8b"
 
 
 def read_text(file: Path, source: str) -> str:
     """Return the text of a file, decoded by its byte-order mark, else as UTF-8; lines end with a line feed.
 
-    Raises BadInput that begins with source; for a decoding error it names the line.
+    A file that gzip has packed is unpacked. Raises BadInput that begins with source;
+    for a decoding error it names the line.
     """
     try:
         data = file.read_bytes()
     except (OSError, ValueError) as error:  # ValueError: a path that no file can have
         raise BadInput(f"{source}: cannot be read ({getattr(error, 'strerror', None) or error})") from error
+    try:
+        data = gzip.decompress(data) if data.startswith(_GZIP) else data
+    except (OSError, EOFError, zlib.error) as error:
+        raise BadInput(f"{source}: is no whole gzip file ({error}); fetch or pack it again") from error
     encoding = next((encoding for mark, encoding in MARKS.items() if data.startswith(mark)), "utf-8")
     try:
         text = data.decode(encoding)
