@@ -54,6 +54,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
   - Radio and learning:
       - radio.md
       - access.md
+      - traces.md
       - methods.md
       - aggregation.md
       - compression.md

@@ -41,6 +41,7 @@ from coordinator.results.run_folder import (
 )
 from coordinator.results.sinks import check_sinks, open_sinks
 from coordinator.results.summary import Summary
+from coordinator.results.trace_record import keep_trace_record
 from protocol.errors import BadInput, DevicesLost, HearsayError, Interrupted, nearest
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.resolve import parse
@@ -199,6 +200,7 @@ def _run(
             open_sinks(folder),
             interim_reports(folder.path) if draws else nullcontext(),
         ):
+            keep_trace_record(folder.path, network.measured)
             try:
                 _serve(folder, network, prepared, watch, interrupt, takeover or launcher)
                 break

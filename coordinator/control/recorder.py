@@ -97,6 +97,7 @@ class Recorder:
             flops_per_sample=ready[0].flops_per_sample,
             positions_m=tuple(graph.nodes[m.device]["position_m"] for m in members),
             edges=tuple(edges),
+            has_measured_links=bool(self._roster.network.deliveries),
             startup_wall_s=monotonic() - self._launched_s,
         )
         point, data = self._folder.resumes_at, self._roster.data

@@ -87,6 +87,7 @@ class StartMessages:
                     slot=link.slot,
                     turn=link.turn,
                     position_m=link.position_m,
+                    delivery=self.network.deliveries.get((link.neighbour, member.device)),
                 )
             )
         return tuple(neighbours)

@@ -13,7 +13,7 @@ from protocol.errors import BadInput
 from protocol.host.text_file import read_text
 
 _QUOTED = r'"[^"]*"'
-_COMMENT = re.compile(rf"({_QUOTED})|#(?!N/A|(?:REF|DIV/0|VALUE|NUM|NULL)!|NAME\?).*")
+COMMENT = re.compile(rf"({_QUOTED})|#(?!N/A|(?:REF|DIV/0|VALUE|NUM|NULL)!|NAME\?).*")
 """Error values of spreadsheets, such as `#REF!`, are not comments."""
 _ATTRIBUTES = re.compile(r"[ \t,;]\{(?=[}'\"])")
 """Start of the dict with which networkx ends the line of an edge."""
@@ -59,7 +59,7 @@ def plain_numbers(file: Path, source: str) -> list[list[float | None]]:
     """Return the numbers in each line of a text, if any gap is one separator and no cell a label."""
     text = "" if _is_array(file) else read_text(file, source)
     spelling = str.maketrans({",": "." if ";" in text else " ", ";": " ", '"': "", "\N{MINUS SIGN}": "-"})
-    lines = (_COMMENT.sub("", line).split() for line in text.translate(spelling).split("\n"))
+    lines = (COMMENT.sub("", line).split() for line in text.translate(spelling).split("\n"))
     return [list(map(number, words)) for words in lines if words]
 
 
@@ -84,7 +84,7 @@ def _array_rows(file: Path, source: str) -> list[Row]:
 
 def _text_rows(file: Path, source: str) -> Iterator[Row]:
     texts = read_text(file, source).replace("\N{MINUS SIGN}", "-").split("\n")
-    parts = [_ATTRIBUTES.split(_COMMENT.sub(r"\1", text), maxsplit=1) for text in texts]
+    parts = [_ATTRIBUTES.split(COMMENT.sub(r"\1", text), maxsplit=1) for text in texts]
     # Only between regular tabs is a comma a decimal comma; elsewhere both separate cells.
     has_tabs = len({plain.count("\t") for plain, *_ in parts if plain.strip()}) == 1
     for line, (plain, *rest) in enumerate(parts, start=1):

@@ -3,7 +3,7 @@
 All functions are pure: a graph depends only on the experiment and its seed. Devices are the nodes 0 to n-1.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from decimal import ROUND_CEILING, Context
 from math import dist, sqrt
 from operator import index
@@ -17,6 +17,7 @@ from scipy.spatial.distance import pdist, squareform
 
 from coordinator.network.edge_list import check_devices, read_edges
 from coordinator.network.mixing_matrix import spectral_gap
+from coordinator.network.traces.measured import Measured, measured_of
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment, Graph
 from protocol.experiment.own_part import thaw
@@ -35,13 +36,13 @@ def graph_of(experiment: Experiment) -> DeviceGraph:
     settings, kind = experiment.graph, experiment.aggregation.kind
     if kind == "server":  # the devices stand where they would in any other graph
         settings = Graph(kind="star", area_m=settings.area_m)
-    graph = build(settings, experiment.devices, seed=experiment.seed)
+    graph = build(settings, experiment.devices, seed=experiment.seed, measured=measured_of(experiment))
     if kind == "none":
         graph.clear_edges()  # without an exchange, each device keeps its own parameters
     return graph
 
 
-def build(graph: Graph, num_devices: int, *, seed: int) -> DeviceGraph:
+def build(graph: Graph, num_devices: int, *, seed: int, measured: Measured | None = None) -> DeviceGraph:
     """Return the graph: nodes carry `position_m`, a pair (x, y), and edges carry `distance_m`.
 
     Positions are uniform in the square of side `area_m`, whatever the kind of graph. Only the edges of a
@@ -53,12 +54,13 @@ def build(graph: Graph, num_devices: int, *, seed: int) -> DeviceGraph:
     positions_m = stream(seed, Purpose.POSITIONS).uniform(0, graph.area_m, (num_devices, 2))
     for device, (x_m, y_m) in enumerate(positions_m.tolist()):
         network.add_node(device, position_m=(x_m, y_m))
-    pairs = {(min(edge), max(edge)) for edge in _edges(graph, network, seed)}
+    edges = measured.edges if measured else _edges(graph, network, seed)
+    pairs = {(min(edge), max(edge)) for edge in edges}
     # Sorted, so that no result depends on the order in which a generator found its edges.
     for a, b in sorted(pairs):
         if a != b:  # networkx joins a ring of one to itself
             network.add_edge(a, b, distance_m=dist(positions_m[a], positions_m[b]))
-    _check_connected(network, graph)
+    _check_connected(network, graph, measured.names if measured else ())
     return network
 
 
@@ -139,14 +141,14 @@ def _expander(num_devices: int, degree: int, seed: int) -> DeviceGraph:
     )
 
 
-def _check_connected(network: DeviceGraph, graph: Graph) -> None:
-    """Raise BadInput unless every device can be reached from every other."""
+def _check_connected(network: DeviceGraph, graph: Graph, names: Sequence[str]) -> None:
+    """Raise BadInput unless every device can be reached from every other; names: those in a trace."""
     # The largest component counts as the network; of equal ones, the one with the lowest device number.
     parts = sorted(nx.connected_components(network), key=lambda part: (-len(part), min(part)))
     if len(parts) == 1:
         return
     cut_off = sorted(set(network) - parts[0])
-    named = ", ".join(str(device) for device in cut_off[:_NUM_NAMED])
+    named = ", ".join(repr(names[device][:40]) if names else str(device) for device in cut_off[:_NUM_NAMED])
     more = f" and {len(cut_off) - _NUM_NAMED} more" if len(cut_off) > _NUM_NAMED else ""
     raise BadInput(
         f"graph.kind = {short(graph.kind)}: the graph has {len(parts)} components; cut off from the largest: "
@@ -172,6 +174,11 @@ def _what_would_connect(network: DeviceGraph, graph: Graph) -> str:
             )
         case "edges":
             return f"add edges to {graph.file} that join them"
+        case "trace":
+            return (
+                "neighbours must hear each other; leave these out of trace.devices, or take more "
+                "trace.channels or a lower trace.min_delivery"
+            )
         case _:
             return "return edges that join them"
 

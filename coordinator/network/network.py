@@ -1,7 +1,7 @@
 """The planned network: its graph, slots and mixing weights, and the quality of its links."""
 
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import NamedTuple
 
@@ -11,17 +11,19 @@ import numpy as np
 from coordinator.network.colouring import distance_two_colouring
 from coordinator.network.graphs import DeviceGraph, graph_of
 from coordinator.network.interference import Interference, slot_interference
-from coordinator.network.losses import GRID_DB, losses_on_grid
+from coordinator.network.losses import GRID_DB, losses_on_grid, snrs_of_losses_db
 from coordinator.network.mixing_matrix import Floats, SparseFloats, mixing_matrix
 from coordinator.network.outer_stability import check_outer_steps
 from coordinator.network.own_parts import own_parts_of
 from coordinator.network.snr_matrix import read_snr_matrix
 from coordinator.network.tolerance import check_tolerance
+from coordinator.network.traces.measured import Measured, measured_of
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation
 from protocol.link.channel import frame_layout
 from protocol.link.medium_access import link_bandwidth_hz, shares_band
+from protocol.radio.delivery import Delivery
 from protocol.radio.hardware import fleet
 from protocol.radio.link_budget import mean_packet_loss, mean_snr_db, shadowing_db
 from protocol.radio.modulation import BITS_PER_SYMBOL, ROBUST, permitted
@@ -49,6 +51,11 @@ class Network:
     graph: DeviceGraph
     weights: SparseFloats
     colours: tuple[int, ...]
+    measured: Measured | None = None
+    """What a trace says of the network."""
+    deliveries: Mapping[tuple[int, int], Delivery] = field(default_factory=dict)
+    """Sender and receiver -> measured delivery, if the radio replays it. The SNRs of links are then those at
+    which the radio, without fading, would lose as many full packets in the run."""
 
     @cached_property
     def num_slots(self) -> int:
@@ -110,7 +117,9 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
     check_outer_steps(weights, experiment.aggregation)
     radio = experiment.radio
     colours, noise_rise_db = _colour(experiment, graph)
-    network = Network(graph, weights, colours)
+    measured = measured_of(experiment)
+    deliveries = measured.deliveries if measured and radio.kind == "digital" and radio.snr == "trace" else {}
+    network = Network(graph, weights, colours, measured, deliveries)
     snrs_db = _mean_snrs_db(experiment, network)
     sinrs_db = snrs_db - noise_rise_db
     packet_bits = full_packet_bits(experiment)
@@ -120,11 +129,16 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
     _note(graph, "mean_snr_db", snrs_db.tolist())
     _note(graph, "mean_sinr_db", sinrs_db.tolist())
     _note(graph, "slowest", slowest.tolist())
-    losses = _packet_losses(experiment, sinrs_db, tables, slowest=network.slowest)
+    if deliveries:
+        losses = _measured_losses(network, experiment.rounds)
+    else:
+        losses = _packet_losses(experiment, sinrs_db, tables, slowest=network.slowest)
     _note(graph, "packet_loss", losses.tolist())
     both_ways = radio.kind == "digital" and (radio.symmetric or experiment.aggregation.kind == "server")
     carried = losses.max(axis=1) if both_ways else losses.min(axis=1)
     if len(carried) and carried.min() >= UNUSABLE_PACKET_LOSS and not _may_still_be_heard(experiment):
+        if deliveries:
+            raise BadInput("trace.links: no link delivers in these rounds; change trace.start_s or rounds")
         best_db = (sinrs_db.min(axis=1) if both_ways else sinrs_db.max(axis=1)).max()
         ratio = "SNR" if np.array_equal(sinrs_db, snrs_db) else "SINR"
         raise BadInput(
@@ -196,6 +210,10 @@ def _mean_snrs_db(experiment: Experiment, network: Network) -> Floats:
             matrix = read_snr_matrix(radio.snr_file, experiment.devices, list(graph.edges))
             for ends, (a, b) in zip(snrs_db, graph.edges, strict=True):
                 ends[:] = matrix[b, a], matrix[a, b]
+        case "trace" if network.deliveries:
+            snrs_db = snrs_of_losses_db(
+                radio, full_packet_bits(experiment), _measured_losses(network, experiment.rounds)
+            )
         case "geometry":
             devices = fleet(experiment)
             bandwidth_hz = link_bandwidth_hz(experiment, network.num_slots, network.max_degree)
@@ -213,6 +231,12 @@ def _mean_snrs_db(experiment: Experiment, network: Network) -> Floats:
                     for sender in (b, a)
                 ]
     return snrs_db
+
+
+def _measured_losses(network: Network, num_rounds: int) -> Floats:
+    """Return the mean loss in a run at both ends of every edge, shape (num_edges, 2)."""
+    ways = [way for a, b in network.graph.edges for way in ((b, a), (a, b))]
+    return 1 - np.array([network.deliveries[way].mean(num_rounds) for way in ways]).reshape(-1, 2)
 
 
 def _may_still_be_heard(experiment: Experiment) -> bool:

@@ -61,7 +61,8 @@ def plan_tables(plan: Plan) -> list[RenderableType]:
     placed = any(link.distance_m is not None for link in plan.links)
     interfered = any(link.mean_sinr_db != link.mean_snr_db for link in plan.links)
     distance = ["distance (m)"] if placed else []
-    ratios = [f"mean SNR (dB){at}", *([f"mean SINR (dB){at}"] if interfered else [])]
+    has_snr = plan.graph_kind != "trace"
+    ratios = [*([f"mean SNR (dB){at}"] if has_snr else []), *([f"mean SINR (dB){at}"] if interfered else [])]
     for name in ("link", *distance, "weight", *ratios, f"expected packet loss{at}"):
         links.add_column(name, justify="right")
     for link in plan.links[:MAX_LINKS]:
@@ -69,7 +70,7 @@ def plan_tables(plan: Plan) -> list[RenderableType]:
             f"{link.devices[0]} - {link.devices[1]}",
             *([_number(link.distance_m, ".1f")] if placed else []),
             f"{link.weight:.3f}",
-            _both_ends(link.mean_snr_db, ".1f"),
+            *([_both_ends(link.mean_snr_db, ".1f")] if has_snr else ()),
             *([_both_ends(link.mean_sinr_db, ".1f")] if interfered else ()),
             _both_ends(link.packet_loss, ".2%"),
         )

@@ -163,8 +163,13 @@ def make_plan(experiment: Experiment, *, source: str = "[theory] of the experime
     if links and epochs and compared:
         aggregation = plan_aggregation(experiment, network, epochs, compared)
         setting = Setting(experiment, network, epochs, compared, run, described)
-        # Consensus rate and bounds are those of the weighted mean among honest devices.
-        if experiment.aggregation.rule not in ROBUST_RULES and not experiment.attack:
+        # Consensus rate and bounds are those of the weighted mean among honest devices, and of losses
+        # that are independent from round to round.
+        if (
+            experiment.aggregation.rule not in ROBUST_RULES
+            and not experiment.attack
+            and not network.deliveries
+        ):
             theory = plan_theory(setting, tables, source=source)
     return Plan(
         name=experiment.name,

@@ -24,6 +24,7 @@ from protocol.experiment.inactive import flat
 from protocol.experiment.own_options import own_parts
 from protocol.experiment.stages import last_stage
 from protocol.experiment.toml_file import by_content, dump, files_copied, files_imported, is_same, with_files
+from protocol.experiment.trace import TRACE_KINDS
 from protocol.host.files import atomic_file, flush, lock, shared_lock
 from protocol.host.own_code import code_hash
 from protocol.host.run_files import CHECKPOINTS, EXPERIMENT, checkpoint_file, find_checkpoints, remove_drafts
@@ -40,7 +41,11 @@ LEAVING_WALL_S = 10.0
 """How long devices may take to write their parameters once they leave without a coordinator."""
 MAX_GRACE_WALL_S = 60.0
 LOOK_WALL_S = 0.1
-COPIES = {"graph.file": "edges.txt", "radio.snr_file": "snr.txt"}
+COPIES = {
+    "graph.file": "edges.txt",
+    "radio.snr_file": "snr.txt",
+    **dict.fromkeys(TRACE_KINDS, "measured.txt"),
+}
 """Copies of the files that an experiment reads, so that a run can be repeated from its folder alone."""
 
 
@@ -301,7 +306,15 @@ def refuse_full(path: Path) -> None:
 
 def refuse_another(path: Path, experiment: Experiment) -> None:
     """Raise BadInput if a folder has the run of another experiment."""
-    if not is_same(stored := stored_experiment(path), experiment):
+    stored = stored_experiment(path)
+    try:
+        has_same = is_same(stored, experiment)
+    except OSError as error:
+        raise BadInput(
+            f"{error.filename}: cannot be read ({error.strerror}), so it cannot be compared with the run in "
+            f"{path}; restore it"
+        ) from error
+    if not has_same:
         was, now = (flat(by_content(one)[0]) for one in (stored, experiment))
         key = next((key for key in now if was[key] != now[key]), "a file")
         raise BadInput(f"{path}: has the run of another experiment: {key} differs; name a new folder")
@@ -332,7 +345,7 @@ def _names_of_copies(files: Mapping[str, Path]) -> dict[str, str]:
     names: dict[str, str] = {}
     owners: dict[str, Path] = {}
     for key, file in files.items():
-        name, number = COPIES.get(key, file.name), 1
+        name, number = COPIES[key] + ".gz" * (file.suffix == ".gz") if key in COPIES else file.name, 1
         while owners.setdefault(name, file) != file:
             number += 1
             name = f"{file.stem}_{number}{file.suffix}"

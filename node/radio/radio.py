@@ -69,6 +69,7 @@ class RadioState:
                 pair=(device, n.device),
                 mean_snrs_db=(n.mean_snr_there_db, n.mean_snr_db),
                 places_m=(start.position_m, n.position_m),
+                delivery=n.delivery,
             )
             for n in start.neighbours
         }

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from protocol.experiment.radio import Modulation
 from protocol.link.bit_errors import Reception
-from protocol.link.channel import LinkChannel, TransmissionKey, apply_channel
+from protocol.link.channel import LinkChannel, TransmissionKey, apply_channel, replay_channel
 from protocol.link.medium_access import Access
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.codec import Layout
@@ -57,6 +57,8 @@ class Receptions:
         return drawn.receptions.pop(key)
 
     def _draw(self, key: TransmissionKey, layout: Layout, access: Access) -> Reception:
+        if (delivery := self._links[key.sender].delivery) is not None:
+            return replay_channel(layout, delivery, key, seed=self._seed, receiver=self._receiver)
         snr, table = self._links[key.sender].snr(key, layout, access), self._tables.get(key.modulation)
         return apply_channel(
             layout, access.radio, snr, key, seed=self._seed, receiver=self._receiver, table=table

@@ -12,6 +12,7 @@ from protocol.experiment.compression import check_mixing_step
 from protocol.experiment.own_part import is_own
 from protocol.experiment.per_device import PerDevice
 from protocol.experiment.privacy import check_privacy
+from protocol.experiment.trace import check_trace
 from protocol.experiment.traits import find_unmet_needs
 
 if TYPE_CHECKING:  # an Experiment checks itself with this module when it is built
@@ -39,6 +40,7 @@ def find_conflicts(experiment: Experiment) -> Iterator[str]:
         )
     yield from _check_list_lengths(experiment)
     yield from _check_radio(experiment)
+    yield from check_trace(experiment)
     yield from _check_clock(experiment)
     yield from _check_budget(experiment)
     yield from _check_adaptive_steps(experiment)

@@ -23,11 +23,21 @@ from protocol.experiment.resources import Resources
 from protocol.experiment.robust_rules import RobustRule
 from protocol.experiment.section import NUMBER_OR_WORD, Section
 from protocol.experiment.theory import Theory
+from protocol.experiment.trace import Trace
 from protocol.experiment.traits import EXACT_DIFFUSION, is_possible
 
 CodecKind = Literal["float32", "float16", "int8", "fp8", "rotated", "top_k", "random_k"]
 GraphKind = Literal[
-    "ring", "torus", "complete", "star", "erdos_renyi", "watts_strogatz", "geometric", "expander", "edges"
+    "ring",
+    "torus",
+    "complete",
+    "star",
+    "erdos_renyi",
+    "watts_strogatz",
+    "geometric",
+    "expander",
+    "edges",
+    "trace",
 ]
 
 MAX_DEVICES = 16_384
@@ -287,6 +297,7 @@ class Experiment(Section):
     graph: Graph = Graph()
     radio: Radio = Radio()
     mobility: Mobility = Mobility()
+    trace: Trace = Trace()
     device: Device = Device()
     budget: Budget = Budget()
     theory: Theory = Theory()

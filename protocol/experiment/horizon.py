@@ -20,5 +20,9 @@ def depends_on_rounds(experiment: Experiment) -> str:
         f"aggregation.staleness_rounds = {aggregation.staleness_rounds}": aggregation.staleness_rounds > 0,
         # Schedules are priced over an epoch, or over the run if that is shorter.
         f"aggregation.epoch_rounds = {aggregation.epoch_rounds}": is_short,
+        # Trees and rings are chosen for the mean delivery of the run.
+        f"aggregation.kind = {aggregation.kind} over trace.links": (
+            aggregation.is_scheduled and experiment.radio.snr == "trace"
+        ),
     }
     return next((setting for setting, is_so in settings.items() if is_so), "")

@@ -44,6 +44,8 @@ _NO_SERVER: Condition = {"aggregation.kind": Not("server")}
 _ON_AIR: Condition = {"radio.kind": Not("ideal")}
 _PACKETS: Condition = {"radio.kind": ("digital",), "radio.analog.refresh_rounds": Not(0)}
 _PLACED: Condition = {"radio.snr": ("geometry",)}
+_NOT_MEASURED: Condition = {"radio.snr": Not("trace")}
+_LINK_TRACE: Condition = {"graph.kind": ("trace",)}
 _FADES: Condition = {"radio.fading": Not("none")}
 _FADES_CHANGE: Condition = {"radio.doppler_hz": Not(0.0)}
 _BURSTS: Condition = {"radio.burst_packets": Not(0.0)}
@@ -159,6 +161,7 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "radio.reference_loss_db": {"radio.path_loss": ("log_distance",)},
     "radio.carrier_hz": {"radio.path_loss": ("free_space", OWN)},
     "radio.shadowing_std_db": _PLACED,
+    "radio.fading": _NOT_MEASURED,
     "radio.rician_k": {"radio.fading": ("rician",)},
     "radio.nakagami_m": {"radio.fading": ("nakagami",)},
     "radio.coherence_packets": (
@@ -168,17 +171,17 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "radio.coherence_rounds": (_FADES, _FADES_CHANGE),
     "radio.doppler_hz": _FADES,
     "radio.modulation": {"radio.rate": ("fixed",)},
-    "radio.rate": _PACKETS,
+    "radio.rate": (_PACKETS, _NOT_MEASURED),
     "radio.target_packet_loss": {"radio.rate": ("adaptive",)},
     "radio.code_rate": _PACKETS,
-    "radio.coding_gain_db": _PACKETS,
-    "radio.packet_errors": _PACKETS,
-    "radio.burst_packets": _PACKETS,
+    "radio.coding_gain_db": (_PACKETS, _NOT_MEASURED),
+    "radio.packet_errors": (_PACKETS, _NOT_MEASURED),
+    "radio.burst_packets": (_PACKETS, _NOT_MEASURED),
     "radio.burst_share": _BURSTS,
     "radio.burst_ber": _BURSTS,
     "radio.arq": _PACKETS,
     "radio.max_attempts": {"radio.arq": ("selective_repeat",)},
-    "radio.bad_packets": _PACKETS,
+    "radio.bad_packets": (_PACKETS, _NOT_MEASURED),
     "radio.max_abs_value": {"radio.bad_packets": ("accept",)},
     "radio.symmetric": ({"radio.kind": ("digital",)}, _NO_SERVER),
     "radio.grid": (
@@ -201,6 +204,8 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "radio.analog.refresh_rounds": {"radio.analog.payload": ("differences",)},
     "mobility.kind": {**_ON_AIR, "graph.kind": ("in_range", OWN)},
     "mobility": {"mobility.kind": ("random_waypoint",)},
+    "trace": _LINK_TRACE,
+    **{f"trace.{key}": _LINK_TRACE for key in ("links", "channels", "missing_rows", "min_delivery")},
     "device.frequency": _MODELLED,
     "device.cpu_min_hz": {"device.frequency": ("deadline",)},
     "device.cycles_per_sample": {"device.compute": ("modelled",), **_CHOSEN_BY_ENERGY},
@@ -230,6 +235,8 @@ NOT_IMPLIED = (
     "training.local_steps",
 )
 """Settings that change too much to follow from another one."""
+ALSO_IMPLIED: Mapping[str, dict[str, str | int]] = {"trace.links": {"radio.snr": "trace"}}
+"""Settings that follow from a key, although it has an effect without them, as with an ideal radio."""
 
 
 @dataclass(frozen=True)
@@ -276,7 +283,7 @@ def implied_by(key: str) -> dict[str, str | int]:
         return {}
     parts = key.split(".")
     needs = [one for length in range(len(parts), 0, -1) for one in conditions(".".join(parts[:length]))]
-    return {
+    return ALSO_IMPLIED.get(key, {}) | {
         other: wanted[0]
         for one in needs
         if len(one) == 1 and key not in one

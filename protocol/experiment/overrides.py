@@ -21,6 +21,7 @@ from protocol.experiment.methods import apply_method_, split_method
 from protocol.experiment.own_options import Table, Value, drop_options, gather_options, named_parts
 from protocol.experiment.own_part import PART_KEYS, is_own
 from protocol.experiment.resolve import resolve, resolve_leniently
+from protocol.experiment.trace import TRACE_KINDS
 from protocol.host.notes import note
 from protocol.host.own_code import find_own
 
@@ -32,6 +33,7 @@ FILE_KEYS = (
     "task.teacher",
     "graph.file",
     "radio.snr_file",
+    *TRACE_KINDS,
 )
 """Keys whose values are names of files."""
 MAX_KEY_PARTS = 50

@@ -66,8 +66,9 @@ class Radio(Section):
     rx_antenna_gain_dbi: Annotated[float, Field(ge=-30, le=60)] = 0.0
     """Gain of the receiver's antenna over an isotropic antenna."""
 
-    snr: Literal["geometry", "given", "matrix"] = "geometry"
-    """Source of a link's mean SNR: positions and path loss, `snr_db` for all links, or `snr_file`."""
+    snr: Literal["geometry", "given", "matrix", "trace"] = "geometry"
+    """Source of a link's mean SNR: positions and path loss, `snr_db` for all links, or `snr_file`.
+    `trace`: packets arrive as often as in `trace.links`, which includes all fading."""
     snr_db: Annotated[float, Field(ge=SNR_MIN_DB, le=SNR_MAX_DB)] = 20.0
     """With `snr = "given"`: Es/N0 of every link, averaged over fading."""
     snr_file: str = ""
@@ -159,6 +160,8 @@ class Radio(Section):
     @property
     def fade(self) -> Fading:
         """Small-scale fading with its shape parameter."""
+        if self.snr == "trace":
+            return Fading("none", 0.0, "")
         shapes = {"rician": self.rician_k, "nakagami": self.nakagami_m}
         options = json.dumps(thaw(self.options)) if is_own(self.fading) else ""
         return Fading(self.fading, shapes.get(self.fading, 0.0), options)

@@ -22,6 +22,7 @@ from protocol.experiment.own_options import (
 )
 from protocol.experiment.site_files import moved_name, of_device
 from protocol.experiment.stages import KEY, split_stage, stages_of, with_stage
+from protocol.experiment.trace import TRACE_KINDS, trace_files, trace_key
 from protocol.host.notes import note
 from protocol.host.own_code import file_of, find_own
 from protocol.host.own_imports import imported_files
@@ -100,6 +101,7 @@ def _files(experiment: Experiment) -> dict[str, str]:
         "task.teacher": experiment.task.teacher,
         "graph.file": experiment.graph.file,
         "radio.snr_file": experiment.radio.snr_file,
+        **trace_files(experiment),
     }
 
 
@@ -113,6 +115,7 @@ def files_read(experiment: Experiment) -> dict[str, Path]:
         "task.teacher": experiment.task.kind == "distillation",
         "graph.file": experiment.graph.kind == "edges",
         "radio.snr_file": experiment.radio.snr == "matrix",
+        **{key: key == trace_key(experiment) for key in TRACE_KINDS},
     }
     own = {key: file for key, name in own_parts(experiment).items() if (file := file_of(name))}
     return {key: Path(file) for key, file in _files(experiment).items() if reads[key]} | own

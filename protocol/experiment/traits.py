@@ -306,6 +306,7 @@ PARTS: tuple[Part, ...] = (
         breaks=(T.KEEPS_MEAN, T.INTACT),
         instead="erase",
     ),
+    Part("radio.snr", ("trace",), needs=(T.PACKETS,), instead="geometry"),
     # Local training
     Part("training.optimiser", ("sgd",)),
     Part("training.optimiser", ("adamw", OWN), breaks=(T.STEADY_SGD, T.PLAIN_SGD), instead="sgd"),

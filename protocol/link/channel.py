@@ -16,6 +16,7 @@ from protocol.link.bit_errors import Reception, apply_errors, receive
 from protocol.link.medium_access import Access
 from protocol.link.rhythm import planned_compute_s
 from protocol.radio.bursts import burst_mask
+from protocol.radio.delivery import Delivery
 from protocol.radio.fading import BlockFading, ClarkeFading, Ints
 from protocol.radio.hardware import hardware
 from protocol.radio.link_budget import mean_snr_db, packet_loss_probability, shadowing_db
@@ -78,7 +79,10 @@ class LinkChannel:
         pair: tuple[int, int],
         mean_snrs_db: tuple[float, float],
         places_m: tuple[Point, Point],
+        delivery: Delivery | None = None,
     ) -> None:
+        self.delivery = delivery
+        """Measured share of the second device's packets that reach the first; it replaces all models."""
         self._experiment = experiment
         self._access = access
         self._mean_snrs_db = dict(zip(pair, mean_snrs_db, strict=True))
@@ -208,6 +212,14 @@ def apply_channel(
     # Where decoding failed, at least one bit is wrong.
     counts = np.maximum(rng.binomial(layout.packet_bits, ber), bad)
     return apply_errors(layout, counts, rng, keep=keep)
+
+
+def replay_channel(
+    layout: Layout, delivery: Delivery, transmission: TransmissionKey, *, seed: int, receiver: int
+) -> Reception:
+    """Let each packet arrive with the measured ratio of its round; a trace does not tell of single bits."""
+    rng = _receiver_stream(Purpose.BIT_ERRORS, transmission, seed, receiver)
+    return Reception(rng.random(layout.num_packets) < delivery.ratio(transmission.round), 0)
 
 
 def _receiver_stream(

@@ -15,6 +15,7 @@ from protocol.errors import FrameError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation
 from protocol.host.keys import Key
+from protocol.radio.delivery import Delivery
 from protocol.radio.modulation import ROBUST
 from protocol.radio.packet_errors import PacketErrorTable
 
@@ -165,6 +166,8 @@ class Neighbour(Message):
     turn: NonNegativeInt
     """Index of this device among the neighbour's neighbours, in ascending order."""
     position_m: tuple[float, float]
+    delivery: Delivery | None = None
+    """With a link trace: share of the neighbour's packets that arrive at this device."""
 
 
 class TreePosition(Message):

@@ -25,6 +25,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.own_options import own_parts
 from protocol.experiment.site_files import is_per_device, moved_name
 from protocol.experiment.toml_file import dump, files_copied, files_imported, files_read, with_files
+from protocol.experiment.trace import TRACE_KINDS, trace_key
 from protocol.wire.messages import Survey
 
 PULL_WALL_S = 600
@@ -87,12 +88,14 @@ def render_kubernetes(experiment: Experiment, survey: Survey, cluster: Cluster, 
 
 
 def travelling_files(experiment: Experiment, *, has_claim: bool) -> dict[str, Path]:
-    """Return the files that travel with a run, by name; has_claim: those of data and models lie on a volume.
+    """Return the files that travel with a run, by name; has_claim: data, models and traces lie on a volume.
 
     Raises BadInput for files that a ConfigMap cannot hold.
     """
     found = {SETTINGS: Path()}
     for key, file in (files_copied if has_claim else files_read)(experiment).items():
+        if has_claim and key in TRACE_KINDS:
+            continue
         if is_per_device(file):
             raise BadInput(
                 f"{key} = {file}: files of single devices do not travel with a run; put them on a volume, "
@@ -110,7 +113,7 @@ def travelling_files(experiment: Experiment, *, has_claim: bool) -> dict[str, Pa
     if sum(file.stat().st_size for file in found.values()) > MAX_FILES_BYTES:
         raise BadInput(
             f"{', '.join(map(str, found.values()))}: more than {MAX_FILES_BYTES // 1000} kB together; put "
-            f"data and models on a volume, and name its claim with --data"
+            f"data, models and traces on a volume, and name its claim with --data"
         )
     return found
 
@@ -187,7 +190,9 @@ class _Objects:
                 "limits": {"cpu": "1", "memory": memory},
             },
         }
-        runs: Volume = {"persistentVolumeClaim": {"claimName": self._name}}
+        volumes: dict[str, Volume] = {"runs": {"persistentVolumeClaim": {"claimName": self._name}}}
+        if self._cluster.data_claim and trace_key(self._experiment):
+            volumes["data"] = self._data()
         return self._object(
             "batch/v1",
             "Job",
@@ -195,7 +200,7 @@ class _Objects:
                 "backoffLimit": COORDINATOR_RESTARTS,
                 "podFailurePolicy": _failures("coordinator", "FailJob"),
                 "template": self._pod(
-                    "coordinator", container, {"runs": runs}, hostname="coordinator", subdomain=self._name
+                    "coordinator", container, volumes, hostname="coordinator", subdomain=self._name
                 ),
             },
         )
@@ -217,9 +222,6 @@ class _Objects:
             "env": [{"name": "HEARSAY_DATA", "value": "/data"}],
             "resources": {"limits": size, "requests": size},
         }
-        claim = self._cluster.data_claim
-        volume: Yaml = {"claimName": claim, "readOnly": True}
-        data: Volume = {"persistentVolumeClaim": volume} if claim else {"emptyDir": {}}
         return self._object(
             "batch/v1",
             "Job",
@@ -230,9 +232,14 @@ class _Objects:
                 "parallelism": group.replicas,
                 "backoffLimitPerIndex": self._experiment.runtime.restarts,
                 "podFailurePolicy": _failures("node", "FailIndex"),
-                "template": self._pod("node", container, {"data": data}, shareProcessNamespace=True),
+                "template": self._pod("node", container, {"data": self._data()}, shareProcessNamespace=True),
             },
         )
+
+    def _data(self) -> Volume:
+        claim = self._cluster.data_claim
+        volume: Yaml = {"claimName": claim, "readOnly": True}
+        return {"persistentVolumeClaim": volume} if claim else {"emptyDir": {}}
 
     def _pod(self, name: str, container: dict[str, Yaml], volumes: dict[str, Volume], **fields: Yaml) -> Yaml:
         """Return a pod that the Pod Security Standard `restricted` admits; volume NAME is at /NAME."""

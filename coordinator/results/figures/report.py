@@ -323,6 +323,8 @@ def _draw_rounds(
 
 
 def _ratio(run: History) -> str:
+    if run.started.has_measured_links:
+        return "equivalent SNR"
     interfered = any(edge.mean_sinr_db != edge.mean_snr_db for edge in run.started.edges)
     return "mean SINR" if interfered else "mean SNR"
 

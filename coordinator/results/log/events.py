@@ -53,6 +53,8 @@ class Started(Message):
     """Modelled time: computed without waiting (virtual), waited for (paced) or not computed (wall)."""
     positions_m: tuple[tuple[float, float], ...]
     edges: tuple[Edge, ...]
+    has_measured_links: bool = False
+    """Whether losses are those of a trace; an SNR is then the one at which the radio would lose as much."""
     score: Score = Score()
     """The metric of the task in tables and curves."""
     flops_per_sample: float = 0.0

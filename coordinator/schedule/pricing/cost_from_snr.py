@@ -74,7 +74,14 @@ class CostInputs:
             return cost_model.simulation, cost_model.gossip(edges, gossip_steps=gossip_steps, cast=self.cast)
         frames = Frames.of(experiment, self.network, (self.layout,), scheduled=False)
         attempt_s = frames.grid.of_gossip.attempt_s
-        air = SimulatedLinks(experiment, self.tables, self.mean_snrs(), faded=True, attempt_s=attempt_s)
+        air = SimulatedLinks(
+            experiment,
+            self.tables,
+            self.mean_snrs(),
+            faded=True,
+            attempt_s=attempt_s,
+            deliveries=self.network.deliveries,
+        )
         simulation = AggregationSimulation(experiment, air, frames, frames, frames)
         return simulation, simulation.gossip(edges, gossip_steps=gossip_steps, cast=self.cast)
 
@@ -121,7 +128,10 @@ class CostFromSnr:
 
     def _air(self, experiment: Experiment, frames: Frames, snrs_db: Floats, *, faded: bool) -> SimulatedLinks:
         links, attempt_s = LinkSnrs.of(snrs_db), frames.grid.of_gossip.attempt_s
-        return SimulatedLinks(experiment, self.inputs.tables, links, faded=faded, attempt_s=attempt_s)
+        tables, deliveries = self.inputs.tables, self.inputs.network.deliveries
+        return SimulatedLinks(
+            experiment, tables, links, faded=faded, attempt_s=attempt_s, deliveries=deliveries
+        )
 
     def _digital(self, snrs_db: Floats, cut: Segmentation, *, faded: bool) -> LinkCosts:
         radio = self._radio

@@ -7,7 +7,7 @@ Derived for this project.
 The first axis of every array counts draws; each draw has its own fades and its own lost packets.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from math import ceil
@@ -21,6 +21,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation, Radio
 from protocol.link.airtime import HEADER_BITS
 from protocol.link.medium_access import Access
+from protocol.radio.delivery import Delivery
 from protocol.radio.hardware import fleet
 from protocol.radio.modulation import BITS_PER_SYMBOL, ROBUST, bit_rate_bps, permitted
 from protocol.radio.packet_errors import PacketErrorTable
@@ -124,11 +125,13 @@ class SimulatedLinks:
         *,
         faded: bool,
         attempt_s: float,
+        deliveries: Mapping[tuple[int, int], Delivery] | None = None,
     ) -> None:
         """Use the links as they are, or (faded) draw the fades of links with these mean SNRs.
 
         If fades end before the next attempt, a frame experiences many of them, and losses are averaged over
-        fades. attempt_s: time from one attempt to the next.
+        fades. attempt_s: time from one attempt to the next. deliveries: those of a trace, by sender and
+        receiver; they replace the SNRs, and the draws are rounds of the run.
         """
         radio, self._num_devices = experiment.radio, experiment.devices
         self._experiment, self._tables = experiment, tables
@@ -137,7 +140,14 @@ class SimulatedLinks:
         self._num_draws = min(max(ceil(_NUM_CELLS / self._num_devices**2), _FEWEST_DRAWS), _MOST_DRAWS)
         self._links = links.senders * self._num_devices + links.receivers
         self._snrs_db = links.snrs_db[None]
-        if faded and radio.kind != "ideal" and radio.fading != "none" and not self._averaged:
+        self._measured_losses = self._draw_rounds(links, deliveries) if deliveries else None
+        if (
+            faded
+            and not deliveries
+            and radio.kind != "ideal"
+            and radio.fading != "none"
+            and not self._averaged
+        ):
             self._snrs_db = links.snrs_db + self._draw_fades_db(links)
 
     def send(self, hops: Hops, cut: Segmentation, access: Access, num_frames: int) -> FrameTransmission:
@@ -188,12 +198,30 @@ class SimulatedLinks:
         radio, links = self._experiment.radio, hops.of_links
         losses, parts = _losses_on_grid(radio, cut, self._tables, averaged=self._averaged)
         used = np.searchsorted(self._links, hops.senders[links] * self._num_devices + hops.receivers)
+        if self._measured_losses is not None:
+            p = self._measured_losses[:, used]
+            return (
+                np.zeros((len(p), len(hops.senders)), np.intp),
+                p,
+                np.full_like(p, cut.num_packets / cut.num_frames),
+            )
         snrs_db = np.clip(self._snrs_db[:, used], _LOWEST_DB, _HIGHEST_DB)
         at = np.rint((snrs_db - _LOWEST_DB) / _STEP_DB).astype(np.intp)
         chosen = choose_modulations(radio, losses, slowest=slowest)[at]
         modulations = np.minimum.reduceat(chosen, hops.starts, axis=1)
         where = modulations[:, links], at
         return modulations, losses[where], parts[where]
+
+    def _draw_rounds(self, links: LinkSnrs, deliveries: Mapping[tuple[int, int], Delivery]) -> Floats:
+        """Return the losses in a round of each equal part of the run, shape (num_draws, num_links)."""
+        num_rounds = self._experiment.rounds
+        self._num_draws = num_draws = min(self._num_draws, num_rounds)
+        within = stream(self._experiment.seed, Purpose.PLANNING).random(num_draws)
+        rounds = np.arange(num_draws)
+        if num_draws < num_rounds:
+            rounds = ((rounds + within) * num_rounds / num_draws).astype(np.intp)
+        ways = [deliveries[way] for way in zip(links.senders.tolist(), links.receivers.tolist(), strict=True)]
+        return 1 - np.array([[way.ratio(round_) for way in ways] for round_ in rounds.tolist()])
 
     def _draw_fades_db(self, links: LinkSnrs) -> Floats:
         """Draw the fades of all links; each covers the whole distribution (Latin hypercube sampling).

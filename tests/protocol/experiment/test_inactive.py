@@ -187,12 +187,14 @@ BESIDE = {
 ANY_BUT = {
     "aggregation.kind": "gossip",
     "aggregation.step_decay_rounds": 2.0,
+    "graph.kind": "star",
     "radio.analog.refresh_rounds": 1,
     "radio.burst_packets": 3.0,
     "radio.doppler_hz": 0.3,
     "radio.fading": "rayleigh",
     "radio.kind": "digital",
     "radio.shared_bandwidth": True,
+    "radio.snr": "geometry",
     "runtime.clock": "virtual",
     "training.local_epochs": 1,
     "training.momentum": 0.5,
@@ -349,6 +351,7 @@ def test_needs_are_covered():
         r"(transport|runtime|resources|theory|data.label|data.test$)"
         r"|task.(max_tokens|chat_template|completions|mean_over|kl_penalty)$|model.(balance_loss|query_latent)$"
         r"|data.(categories|missing|match_case|header|columns|sheet|decimal|date_format|image_size|test_by)$"
+        r"|trace"  # tests/coordinator/network/traces has their files
         r"|data.text$|model.(name|revision|train|image_size|max_tokens|lora_.*)$"
         r"|.*(file|folder|compute|context|balance_step|teacher|reward|prompts|frequency|packet_errors|options|rule|turns)$"
     )

@@ -53,7 +53,7 @@ BAD_VALUES = {
         "noise_figure_db": ("-1", "must be >= 0 and <= 50 dB"),
         "tx_antenna_gain_dbi": ("-31", "must be >= -30 and <= 60 dBi"),
         "rx_antenna_gain_dbi": ("61", "must be >= -30 and <= 60 dBi"),
-        "snr": ("'measured'", "expected 'geometry', 'given' or 'matrix'"),
+        "snr": ("'measured'", "expected 'geometry', 'given', 'matrix' or 'trace'"),
         "snr_db": ("201", "must be >= -100 and <= 200 dB"),
         "snr_file": ("7", NO_STRING),
         "path_loss": ("'friis'", "expected 'log_distance', 'free_space' or '3gpp'"),

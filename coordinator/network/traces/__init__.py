@@ -1,0 +1,1 @@
+"""Measured networks: files of links, contacts and positions, and what they say of each round."""

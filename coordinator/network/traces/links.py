@@ -1,0 +1,104 @@
+"""Reads link traces in the format k7 (github.com/keomabrun/k7): delivery ratios of directed links."""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from math import fsum
+
+from coordinator.network.traces.names import Roll, read_names
+from coordinator.network.traces.table import TIME_NAMES, Format, Table, read_table
+from coordinator.network.traces.values import is_date, read_name, read_number, read_time_us
+from protocol.errors import BadInput
+
+K7 = Format(
+    {
+        "time": TIME_NAMES,
+        "src": "src source sender from tx",
+        "dst": "dst target destination receiver to rx",
+        "channel": "channel channels",
+        "pdr": "pdr prr delivery deliveryratio",
+    },
+    "2018-01-11T16:32:22,0,18,11,-69.9,1.0,100",
+    optional=("channel",),
+    needs_header=True,
+)
+_STOP = re.compile(r"stop_date\W+(\d{4}-\d\d-\d\d[T ][\d:.+-]+)")
+
+Heard = dict[str, float]
+"""Receiver -> delivery ratio."""
+
+
+@dataclass(frozen=True)
+class LinkTrace:
+    """All rows of a trace; times count from its first row."""
+
+    roll: Roll
+    rows: Mapping[tuple[str, str], list[tuple[int, Heard]]]
+    """Sender and channel -> times in ascending order, each with who heard how much."""
+    length_us: int
+    has_zeros: bool
+
+
+def read_links(text: str, source: str) -> LinkTrace:
+    """Read a trace; several rows of one time, link and channel count with their mean. Raises BadInput."""
+    table = _of_single_links(read_table(text, K7, source))
+    times_us, (roll, ends) = table.times_us(), read_names(table, "src", "dst")
+    ratios = table.column("pdr", partial(_read_ratio, separator=table.separator))
+    channels = table.column("channel", _read_channel) if "channel" in table.places else [""] * len(ratios)
+    begin_us = int(times_us.min())
+    found = defaultdict[tuple[str, str], list[tuple[int, str, float]]](list)
+    for time_us, src, dst, channel, ratio in zip(
+        (times_us - begin_us).tolist(), *ends, channels, ratios, strict=True
+    ):
+        found[src, channel].append((time_us, dst, ratio))
+    return LinkTrace(
+        roll,
+        {key: list(_by_time(rows)) for key, rows in sorted(found.items())},
+        max(int(times_us.max()), _stop_us(table) or begin_us) - begin_us,
+        has_zeros=0 in ratios,
+    )
+
+
+def _of_single_links(table: Table) -> Table:
+    """Leave out the rows without sender or receiver, in which k7 has means of many links."""
+    src, dst = table.places["src"], table.places["dst"]
+    rows = [row for row in table.rows if row.cells[src] and row.cells[dst]]
+    if not rows:
+        raise BadInput(f"{table.source}: has no row with both src and dst; name a trace of single links")
+    return replace(table, rows=rows)
+
+
+def _by_time(rows: list[tuple[int, str, float]]) -> Iterator[tuple[int, Heard]]:
+    found = defaultdict[int, dict[str, list[float]]](dict)
+    for time_us, dst, ratio in sorted(rows):
+        found[time_us].setdefault(dst, []).append(ratio)
+    for time_us, heard in found.items():
+        yield time_us, {dst: fsum(ratios) / len(ratios) for dst, ratios in heard.items()}
+
+
+def _stop_us(table: Table) -> int | None:
+    """Return the `stop_date` in the line of JSON, whose quotes a spreadsheet may have changed."""
+    stop = _STOP.search(" ".join(cell for row in table.titles for cell in row.cells))
+    if stop and is_date(table.rows[0].cells[table.places["time"]]):
+        with suppress(ValueError):  # the trace then ends with its last row
+            return read_time_us(stop[1], as_date=True, separator=table.separator)
+    return None
+
+
+def _read_ratio(cell: str, *, separator: str) -> float:
+    with suppress(ValueError):
+        ratio = read_number(cell.removesuffix("%"), separator=separator) / (100 if cell.endswith("%") else 1)
+        if 0 <= ratio <= 1:
+            return ratio
+    raise ValueError("a delivery ratio from 0 to 1")
+
+
+def _read_channel(cell: str) -> str:
+    """Return the name of a channel, empty if it is unknown; earlier versions of k7 have it in brackets."""
+    try:
+        return read_name(cell.strip("[]"))
+    except ValueError:
+        return ""

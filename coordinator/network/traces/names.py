@@ -1,0 +1,52 @@
+"""Gives the devices of a trace their numbers."""
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from coordinator.network.traces.table import Table
+from coordinator.network.traces.values import in_order, read_name
+from protocol.errors import BadInput
+
+_NUM_SHOWN = 4
+
+
+@dataclass(frozen=True)
+class Roll:
+    """The names in a trace."""
+
+    names: tuple[str, ...]
+    """In ascending order."""
+    rarest: str
+    """The name with the fewest rows and its line, for messages: a slip of the pen makes a new device."""
+
+    def choose(self, chosen: Sequence[str], num_devices: int, source: str) -> tuple[str, ...]:
+        """Return the name of each device of a run; raises BadInput."""
+        size, known = len(self.names), set(self.names)
+        for name in chosen:
+            if name not in known:
+                raise BadInput(f"{source}: has no device {name[:40]!r} of trace.devices; it has {self._some}")
+        if chosen or size == num_devices:
+            return tuple(chosen) or self.names
+        fewer = f", or name {num_devices} of them in trace.devices (the rarest is {self.rarest})"
+        raise BadInput(
+            f"{source}: has {size} devices ({self._some}), and the run has {num_devices}; "
+            f"set devices = {size}{fewer if size > num_devices else ''}"
+        )
+
+    @property
+    def _some(self) -> str:
+        shown = [repr(name[:40]) for name in self.names]
+        return ", ".join(shown if len(shown) <= _NUM_SHOWN else [*shown[: _NUM_SHOWN - 1], "...", shown[-1]])
+
+
+def read_names(table: Table, *columns: str) -> tuple[Roll, list[list[str]]]:
+    """Return all names, and those in each of one or two columns; raises BadInput if a row has one twice."""
+    found = [table.column(column, read_name) for column in columns]
+    for row, first, *others in zip(table.rows, *found, strict=True):
+        if first in others:
+            raise table.error(row, f"device {first[:40]!r} is at both ends; expected two different devices")
+    counts = Counter(name for names in found for name in names)
+    rarest = counts.most_common()[-1][0]
+    line = table.rows[min(names.index(rarest) for names in found if rarest in names)].line
+    return Roll(tuple(sorted(counts, key=in_order)), f"{rarest[:40]!r}, in line {line}"), found

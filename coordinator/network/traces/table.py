@@ -1,0 +1,161 @@
+"""The columns of a trace, found by the names in its header or by their order."""
+
+import re
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+from typing import NamedTuple, TypeVar
+
+import numpy as np
+import numpy.typing as npt
+
+from coordinator.network.cells import Row, number
+from coordinator.network.traces.lines import separator_of, split_line, split_rows
+from coordinator.network.traces.values import is_date, is_time, read_number, read_time_us
+from protocol.errors import BadInput
+from protocol.host.notes import note
+
+T = TypeVar("T")
+Ints = npt.NDArray[np.int64]
+
+TIME_NAMES = "t time timestamp datetime date seconds"
+_UNIT = re.compile(r"[ _]*[(\[](s|m)[)\]]$|_(s|m)$")
+
+
+class Format(NamedTuple):
+    """A kind of trace."""
+
+    columns: Mapping[str, str]
+    """Column -> its names in a header; in the order of a file without one."""
+    example: str
+    """A line of it."""
+    optional: tuple[str, ...] = ()
+    needs_header: bool = False
+    is_ragged: bool = False
+    """Whether some lines may have more cells than others."""
+    is_skipped: Callable[[Row], bool] = lambda _: False
+    """Whether a line says nothing of the network."""
+
+
+@dataclass(frozen=True)
+class Table:
+    """The rows of a trace, and the place of each column; messages begin with `source`."""
+
+    rows: list[Row]
+    places: dict[str, int]
+    source: str
+    separator: str
+    titles: list[Row]
+    """Lines above the header."""
+
+    def column(self, name: str, read: Callable[[str], T]) -> list[T]:
+        """Return the values of a column; read raises ValueError with what it expects, and this BadInput."""
+        place, known = self.places[name], dict[str, T]()
+        for row in self.rows:
+            if (cell := row.cells[place]) not in known:
+                try:
+                    known[cell] = read(cell)
+                except ValueError as error:
+                    raise self.error(row, f"{name} is {cell[:40]!r}; expected {error}") from error
+        return [known[row.cells[place]] for row in self.rows]
+
+    def numbers(self, name: str) -> list[float]:
+        """Return a column of numbers; raises BadInput."""
+        return self.column(name, partial(read_number, separator=self.separator))
+
+    def times_us(self) -> Ints:
+        """Return the time of each row, shape (num_rows,); raises BadInput."""
+        as_date = is_date(self.rows[0].cells[self.places["time"]])
+        return np.array(self.column("time", partial(read_time_us, as_date=as_date, separator=self.separator)))
+
+    def error(self, row: Row, what: str) -> BadInput:
+        """Return the error for a line."""
+        return BadInput(f"{self.source}: line {row.line}: {what}")
+
+
+def read_table(text: str, form: Format, source: str) -> Table:
+    """Find the columns, below any titles; raises BadInput for a line with too few or too many cells."""
+    separator = separator_of(text)
+    rows = [row for row in split_rows(text, separator, source) if not form.is_skipped(row)]
+    commented = _last_comment(text, separator)
+    above, header = _find_start(rows, form)
+    titles, rows = rows[:above], rows[above + bool(header) :]
+    rows = [row for row in rows if row.cells != header]  # files that were joined repeat it
+    if not header and form.needs_header and (rows or titles) and not _places(commented, form):
+        raise BadInput(f"{source}: has no line that names its columns; add one, as {','.join(form.columns)}")
+    if not rows:
+        raise BadInput(f"{source}: has no line like {form.example!r}; name a file with such lines")
+    usual = Counter(map(_width, rows)).most_common(1)[0][0]
+    if not header and len(commented) == usual and _places(commented, form):
+        header = list(commented)
+    first = min(next(k for k, cell in enumerate(row.cells) if cell) for row in rows) if not header else 0
+    places = _places(header, form) or {name: first + k for k, name in enumerate(form.columns)}
+    table = Table(rows, places, source, separator, titles)
+    for title in titles if not header else ():
+        _check_title(table, title, form, usual)
+    needed, most = max(places.values()) + 1, inf if form.is_ragged else len(header) or usual
+    fewest = needed if form.is_ragged else max(min(usual, len(header) or usual), needed)
+    for row in rows:
+        if len(row.cells) < fewest or (len(row.cells) > fewest and _width(row) > most):
+            raise table.error(
+                row, f"{_shown(row)} has {_width(row)} cells; expected {fewest}, as in {form.example!r}"
+            )
+    return table
+
+
+def _last_comment(text: str, separator: str) -> list[str]:
+    """Return the cells of the last comment above all rows, where `numpy.savetxt` writes a header."""
+    comments = re.match(r"(?:\s*[#%](.*)\n)*", text)
+    return split_line(comments[1].strip(), separator) if comments and comments[1] else []
+
+
+def _find_start(rows: Sequence[Row], form: Format) -> tuple[int, list[str]]:
+    """Return the number of rows above the header or the first row of data, and that header."""
+    for k, row in enumerate(rows):
+        if _places(row.cells, form):
+            return k, row.cells
+        if is_time(row.filled[0]):
+            return k, []
+    return len(rows), []
+
+
+def _places(header: Sequence[str], form: Format) -> dict[str, int]:
+    """Return the place of each column; none unless the header names all that are needed."""
+    found = _named(header, form)
+    return found if found.keys() >= form.columns.keys() - set(form.optional) else {}
+
+
+def _named(header: Sequence[str], form: Format) -> dict[str, int]:
+    names = [re.sub(r"[\W_]", "", _UNIT.sub("", cell.lower())) for cell in header]
+    found = {}
+    for column, known in form.columns.items():
+        if name := next((name for name in known.split() if name in names), None):
+            found[column] = names.index(name)
+    return found
+
+
+def _check_title(table: Table, title: Row, form: Format, usual: int) -> None:
+    """Raise BadInput if a line above the data is a broken one of them, or a header of another order."""
+    if 2 * sum(number(cell) is not None for cell in title.filled) > len(title.filled):
+        raise table.error(
+            title, f"{_shown(title)} begins with no time; expected a line like {form.example!r}"
+        )
+    if _width(title) == usual:
+        names = ", ".join(form.columns)
+        if not _named(title.cells, form).items() <= table.places.items():
+            raise table.error(title, f"{_shown(title)} does not say where the columns are; name them {names}")
+        note(f"{table.source}: line {title.line}, {_shown(title)}, is taken as the header of {names}")
+
+
+def _width(row: Row) -> int:
+    """Return the number of cells without the empty ones at the end."""
+    width = len(row.cells)
+    while not row.cells[width - 1]:
+        width -= 1
+    return width
+
+
+def _shown(row: Row) -> str:
+    return repr(" ".join(row.filled)[:60])

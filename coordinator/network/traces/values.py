@@ -1,0 +1,69 @@
+"""Times, numbers and names in the cells of a trace; a reader raises ValueError with what it expects."""
+
+import re
+from datetime import UTC, datetime
+from math import isfinite
+
+from coordinator.network.cells import number
+
+SECOND_US = 1_000_000
+"""Times are whole microseconds, so that no rounding moves an event into another round."""
+_MAX_S = 1e11
+"""Larger times are milliseconds since 1970."""
+_GROUPED = re.compile(r"[-+]?[1-9]\d{0,2},\d{3}")
+_WHOLE = re.compile(r"\d+[.,]0+|\d\.\d+e\+\d\d")
+_DATE = re.compile(r"\d{4}[-/]\d\d[-/]\d\d")
+_NO_NAMES = ("", "nan", "na", "n/a", "null", "none")
+
+
+def read_number(cell: str, *, separator: str) -> float:
+    """Return a finite number; a comma is a decimal comma, unless it may separate thousands."""
+    text = cell.replace("\N{MINUS SIGN}", "-")
+    if separator != ";" and _GROUPED.fullmatch(text):
+        raise ValueError("a number with a decimal point, and no comma between thousands")
+    value = number(text.replace(",", "."))
+    if value is None or not isfinite(value):
+        raise ValueError("a number")
+    return value
+
+
+def is_time(cell: str) -> bool:
+    """Say whether a cell is meant as a time: a number, or a date in any notation."""
+    return (
+        re.fullmatch(r"[-+\N{MINUS SIGN}]?[\d.,]+([eE][-+]?\d+)?|\d+[-/.:]\d+[-/.:]\d+.*", cell) is not None
+    )
+
+
+def is_date(cell: str) -> bool:
+    """Say whether a time is a date, and no number of seconds."""
+    return _DATE.match(cell) is not None
+
+
+def read_time_us(cell: str, *, as_date: bool, separator: str) -> int:
+    """Return a time in microseconds; a date without a zone counts as UTC."""
+    try:
+        if as_date and is_date(cell):
+            moment = datetime.fromisoformat(cell.replace("/", "-").removesuffix(" UTC"))
+            seconds = moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
+        else:
+            seconds = read_number(cell, separator=separator)
+    except ValueError:
+        seconds = _MAX_S
+    if abs(seconds) >= _MAX_S or as_date != is_date(cell):
+        raise ValueError("seconds like 28820.5 in all lines, or dates like 2018-01-11T16:32:22 in all")
+    return round(seconds * SECOND_US)
+
+
+def read_name(cell: str) -> str:
+    """Return the name of a device; numpy and spreadsheets write 7 as 7.000e+00 or 7.0."""
+    if cell.lower() in _NO_NAMES or cell.startswith("#"):
+        raise ValueError("the name or number of a device")
+    if _WHOLE.fullmatch(cell) and (value := float(cell.replace(",", "."))).is_integer():
+        return str(int(value))
+    return cell
+
+
+def in_order(name: str) -> tuple[list[tuple[str, int, str]], str]:
+    """Return a key that sorts numbers within names by their values: node2 before node10."""
+    parts = re.findall(r"(?=.)([^0-9]*)0*([0-9]*)", name)
+    return [(text, len(digits), digits) for text, digits in parts], name

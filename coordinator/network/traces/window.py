@@ -1,0 +1,40 @@
+"""The seconds of a trace that the rounds of a run cover."""
+
+from dataclasses import dataclass
+
+from coordinator.network.traces.values import SECOND_US
+from protocol.errors import BadInput
+from protocol.experiment.trace import Trace
+
+
+@dataclass(frozen=True)
+class Window:
+    """Round r covers the times from start_us + r round_us on, counted from the beginning of the trace."""
+
+    start_us: int
+    round_us: int
+    num_rounds: int
+
+    @classmethod
+    def of(cls, trace: Trace, num_rounds: int) -> "Window":
+        """Return the window of a run."""
+        return cls(round(trace.start_s * SECOND_US), round(trace.round_s * SECOND_US), num_rounds)
+
+    def check(self, last_us: int, source: str) -> None:
+        """Raise BadInput if a round begins after the last moment of a trace."""
+        lasts = f"{source}: lasts {_seconds(last_us)} s"
+        if self.start_us > last_us:
+            raise BadInput(f"{lasts}, and trace.start_s = {_seconds(self.start_us)}; set it below that")
+        left_us = last_us - self.start_us
+        if (self.num_rounds - 1) * self.round_us > left_us:
+            fitting_us = left_us // self.num_rounds
+            fitting_us -= fitting_us % 10 ** max(len(str(fitting_us)) - 3, 3)
+            shorter = f", or trace.round_s = {_seconds(fitting_us)}" if fitting_us else ""
+            raise BadInput(
+                f"{lasts}, too short for {self.num_rounds} rounds of {_seconds(self.round_us)} s from second "
+                f"{_seconds(self.start_us)} on; set rounds = {left_us // self.round_us + 1}{shorter}"
+            )
+
+
+def _seconds(time_us: int) -> str:
+    return f"{time_us / SECOND_US:.3f}".rstrip("0").removesuffix(".")

@@ -1,0 +1,29 @@
+"""The record of a run's trace: which text it had, and which of its names each device has."""
+
+import json
+from pathlib import Path
+
+from coordinator.network.traces.measured import Measured
+from coordinator.results.run_folder import write_whole
+from protocol.errors import BadInput
+from protocol.stored.reading import read_object
+
+TRACE_RECORD = "trace.json"
+
+
+def keep_trace_record(folder: Path, measured: Measured | None) -> None:
+    """Write the record; raises BadInput if the run began with another trace."""
+    if measured is None:
+        return
+    file, record = folder / TRACE_RECORD, {"sha256": measured.sha256, "devices": list(measured.names)}
+    if not file.exists():
+        write_whole(file, json.dumps(record, indent=2, ensure_ascii=False) + "\n")
+        return
+    try:
+        is_same = read_object(file) == record
+    except (OSError, ValueError) as error:
+        raise BadInput(f"{file}: cannot be read; restore it, or remove it to trust the trace") from error
+    if not is_same:
+        raise BadInput(
+            f"{folder}: its copy of the trace has changed since the run began; restore it, or start a new run"
+        )

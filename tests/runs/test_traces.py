@@ -1,0 +1,53 @@
+"""Runs over traces."""
+
+import json
+import shutil
+
+import numpy as np
+import pytest
+
+from tests.support.rehearsal import rehearse
+from tests.support.runs import SMALL, parameters
+from tests.support.traces import LINKS, traced
+
+
+def test_each_round_loses_what_the_trace_says(tmp_path):
+    """Packets of any size arrive with the ratio of their direction and round."""
+    text = "t,src,dst,pdr\n0,a,b,1\n0,b,a,0.25\n120,a,b,0\n180,a,b,0.9\n"
+    model = {"kind": "mlp", "hidden": [64]}
+    run = rehearse(
+        traced(tmp_path, "links", text, devices=2, rounds=4, model=model, codec={"packet_bytes": 16})
+    )
+    sent = run.reports[0][0].links[1].packets_sent
+    for receiver, ratios in ((1, np.array([1, 1, 0, 0.9])), (0, np.full(4, 0.25))):
+        arrived = [sent - report.links[1 - receiver].packets_corrupted for report in run.reports[receiver]]
+        assert (abs(arrived - sent * ratios) <= 4 * np.sqrt(sent * ratios * (1 - ratios))).all()
+
+
+@pytest.mark.processes
+def test_a_run_keeps_its_trace(shell, tmp_path):
+    file, trace = tmp_path / "e.toml", tmp_path / "hall.k7"
+    file.write_text(SMALL.replace("devices = 4", "devices = 3") + '[trace]\nlinks = "hall.k7"\n')
+    trace.write_text(LINKS)
+    short, whole = tmp_path / "short", tmp_path / "whole"
+    for out, rounds in ((short, 3), (whole, 8)):
+        code, _, stderr = shell("run", file, "--set", f"rounds={rounds}", "--no-figure", "--out", out)
+        assert code == 0, stderr
+    assert json.loads((short / "trace.json").read_text())["devices"] == ["1", "2", "10"]
+
+    def refusal(*words):
+        code, _, stderr = shell(*words)
+        assert code == 2, stderr
+        return stderr
+
+    trace.write_text(LINKS.replace("0.2,", "0.3,"))
+    assert "another experiment" in refusal("run", file, "--out", short, "--resume")
+    changed = shutil.copytree(short, tmp_path / "changed")
+    trace.replace(changed / "measured.txt")
+    assert "hall.k7" in refusal("run", file, "--out", short, "--resume")
+    assert "trace has changed" in refusal("resume", changed, "--rounds", "8")
+    assert "too short" in refusal("resume", short, "--rounds", "80")
+
+    code, _, stderr = shell("resume", short, "--rounds", "8", "--no-figure")
+    assert code == 0, stderr
+    np.testing.assert_equal(parameters(short), parameters(whole))
