@@ -86,7 +86,8 @@ class Agent:
             outcome = aggregator.average(exchanged, round_, stats, contributes=contributes, is_last=is_last)
             self.part.write_(x)
             self.model.keep_variances_positive_()
-            corrector.correct_(parameters, before, trained)
+            if self.radio.row.is_awake:
+                corrector.correct_(parameters, before, trained)
             del before, trained  # frees the copies before the next training
             self.signs.begin(round_ + 1)
             planner.record_exchange(outcome.mean_stats)
@@ -104,7 +105,7 @@ class Agent:
 
     def train(self, round_: int) -> LocalUpdate:
         """Take the local steps of a round; charge their time and energy to modelled clock and ledger."""
-        if not self.duties.trains(round_):
+        if not (self.radio.row.is_awake and self.duties.trains(round_)):
             return LocalUpdate(self.trainer.sit_out(self.planner.num_local_steps), None, self.model.is_finite)
         calibrates = round_ < self.experiment.training.calibration_rounds
         calibration = self.trainer.calibrate(round_) if calibrates else None

@@ -75,7 +75,7 @@ from protocol.wire.number_format import own_format
 
 def run_device(control: Control, welcome: Welcome, context: Context, place: ProcessInfo) -> None:
     """Run one device of a run: load data and model, complete the rounds, write the parameters, leave."""
-    signs = LifeSigns(control, welcome.experiment.runtime)
+    signs = LifeSigns(control, welcome.experiment.runtime, always=welcome.experiment.links_change)
     with on_progress(signs.advance):
         _run_device(control, welcome, context, place, signs)
 
@@ -352,7 +352,7 @@ def prepare_own_parts(experiment: Experiment) -> None:
 def averages_exactly(experiment: Experiment) -> bool:
     """Say whether each round is meant to end with the mean of all values over all devices."""
     aggregation = experiment.aggregation
-    at_once = experiment.graph.kind == "complete" and aggregation.step == 1
+    at_once = experiment.graph.kind == "complete" and aggregation.step == 1 and not experiment.links_change
     return experiment.codec.parameters == "all" and (
         aggregation.kind in ("tree", "ring", "server") or at_once
     )

@@ -7,7 +7,6 @@ from typing import Protocol
 
 from coordinator.control.member import Member
 from coordinator.control.roster import RESTARTED, Roster
-from coordinator.network.tolerance import tolerance_warnings
 from coordinator.results.log.events import (
     Died,
     Edge,
@@ -98,6 +97,7 @@ class Recorder:
             positions_m=tuple(graph.nodes[m.device]["position_m"] for m in members),
             edges=tuple(edges),
             has_measured_links=bool(self._roster.network.deliveries),
+            links_change=self._roster.network.rounds is not None,
             startup_wall_s=monotonic() - self._launched_s,
         )
         point, data = self._folder.resumes_at, self._roster.data
@@ -115,7 +115,7 @@ class Recorder:
         else:
             notes, warnings = (data.encoding.notes, data.encoding.warnings) if data else ((), ())
             warnings += tuple(cycles_warnings(self._roster.experiment, started.flops_per_sample))
-            warnings += tuple(tolerance_warnings(self._roster.experiment, graph))
+            warnings += tuple(self._roster.network.warnings(self._roster.experiment))
             noted = started.model_copy(update={"data_notes": notes, "warnings": warnings})
             self._folder.record(noted)
             is_repetition = self._folder.path.parent.name == COMPARE  # the first run has shown the notes

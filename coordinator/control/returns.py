@@ -91,6 +91,8 @@ class Returns:
     def _find_donor(self, member: Member) -> Member | None:
         """Return a neighbour that has current parameters; None if no such neighbour lives."""
         able = [m for m in self.starts.neighbours_of(member) if m.active and m.donor is None]
+        if self.starts.experiment.links_change:  # some may be many rounds ahead
+            able.sort(key=lambda m: m.rounds)
         return min(able, key=lambda m: m.ready is None, default=None)  # rather one that has rejoined
 
     def _tell(self, neighbour: Member, member: Member) -> OutgoingMessage:

@@ -5,7 +5,8 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from coordinator.control.member import Member
-from coordinator.network.mixing_matrix import correction_step
+from coordinator.network.changing_stability import changing_correction_step
+from coordinator.network.mixing_matrix import correction_step, step_within_delay
 from coordinator.network.network import Network, row
 from coordinator.schedule.epochs import SchedulePosition
 from protocol.experiment.compression import max_correction_step
@@ -45,7 +46,15 @@ class StartMessages:
             rendezvous=first.address if first is not None and self.experiment.transport.in_step else "",
             resume=resume,
             num_samples=sizes_of(self.experiment) or self._sizes_for_server(device),
+            links_change=network.rounds is not None,
+            edges=self._edges,
         )
+
+    @cached_property
+    def _edges(self) -> tuple[tuple[int, int], ...]:
+        """All edges of a graph that changes only by sleep: devices cannot build it themselves."""
+        only_sleeps = self.experiment.links_change and not self.experiment.graph.has_edges_by_round
+        return tuple(self.network.graph.edges) if only_sleeps else ()
 
     def _sizes_for_server(self, device: int) -> tuple[int, ...]:
         """Return the training samples of each device to a server, which starts only together with all."""
@@ -62,7 +71,11 @@ class StartMessages:
         if aggregation.correction == "exact_diffusion" and aggregation.correction_step != "auto":
             return aggregation.correction_step
         experiment, fewest = self.experiment, min(sizes_of(self.experiment), default=1)
-        beta = correction_step(self.network.weights, aggregation, experiment.training, fewest)
+        if (rounds := self.network.rounds) is not None:
+            limit = changing_correction_step(rounds.typical, experiment)
+            beta = min(limit, step_within_delay(experiment.training, fewest))
+        else:
+            beta = correction_step(self.network.weights, aggregation, experiment.training, fewest)
         return min(beta, max_correction_step(experiment))
 
     def neighbours_of(self, member: Member) -> list[Member]:

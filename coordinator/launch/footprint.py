@@ -7,8 +7,9 @@ Parameter vectors, frames, samples and activations are counted. A process withou
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from coordinator.network.graphs import graph_of
+from coordinator.network.network import links_of
 from coordinator.network.own_parts import own_parts_of
+from protocol.experiment.changing import has_link_memories
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.horizon import keeps_last_checkpoint
 from protocol.link.channel import frame_layout
@@ -141,13 +142,19 @@ def task_limit_bytes(experiment: Experiment, run: Footprint, survey: Survey) -> 
 
 def most_neighbours(experiment: Experiment) -> int:
     """Return the largest number of neighbours of a device; raises BadInput if the graph cannot be built."""
-    return max(_degrees(experiment))
+    return max(_degrees(experiment, all_possible=True))
 
 
-def _degrees(experiment: Experiment) -> list[int]:
+def _degrees(experiment: Experiment, *, all_possible: bool = False) -> list[int]:
+    """Return the neighbours for which each device needs memory: if links change, those of its fullest round.
+
+    Memories of codecs are kept for all possible ones.
+    """
     with own_parts_of(experiment, "graph"):
-        graph = graph_of(experiment)
-    return [graph.degree[device] for device in range(experiment.devices)]
+        graph, rounds = links_of(experiment)
+    if rounds is None or all_possible or experiment.codec.has_memory:
+        return [graph.degree[device] for device in range(experiment.devices)]
+    return [int(most) for most in rounds.degrees.max(axis=0)]
 
 
 def _device_bytes(experiment: Experiment, survey: Survey, degrees: Sequence[int]) -> tuple[int, ...]:
@@ -186,6 +193,7 @@ def num_kept_vectors(experiment: Experiment, degree: int) -> int:
     rows += {"mixing": 0, "gradient_tracking": 5}.get(experiment.aggregation.method, 8 + degree)
     length = 2 if experiment.aggregation.method == "gradient_tracking" else 1
     rows += 2 * length * (1 + degree) if experiment.codec.has_memory else 0
+    rows += 2 * length * degree if has_link_memories(experiment) else 0
     return 2 + state + corrects + rows + (1 + degree if differs else 0)
 
 

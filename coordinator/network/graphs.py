@@ -16,13 +16,14 @@ from scipy.sparse.csgraph import minimum_spanning_tree
 from scipy.spatial.distance import pdist, squareform
 
 from coordinator.network.edge_list import check_devices, read_edges
-from coordinator.network.mixing_matrix import spectral_gap
+from coordinator.network.mixing_matrix import Floats, spectral_gap
 from coordinator.network.traces.measured import Measured, measured_of
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment, Graph
 from protocol.experiment.own_part import thaw
 from protocol.host.own_code import call, short
-from protocol.random_streams import Purpose, stream, sub_seed
+from protocol.random_streams import Purpose, sub_seed
+from protocol.topology.places import first_places_m
 
 DeviceGraph: TypeAlias = "nx.Graph[int]"
 
@@ -32,9 +33,10 @@ _NUM_NAMED = 8
 
 
 def graph_of(experiment: Experiment) -> DeviceGraph:
-    """Return the links that the aggregation of an experiment uses; raises BadInput as `build`."""
+    """Return the links of an experiment, unless each round has its own; raises BadInput as `build`."""
     settings, kind = experiment.graph, experiment.aggregation.kind
-    if kind == "server":  # the devices stand where they would in any other graph
+    # The devices stand where they would in any other graph.
+    if kind == "server" or (kind == "none" and settings.has_edges_by_round):
         settings = Graph(kind="star", area_m=settings.area_m)
     graph = build(settings, experiment.devices, seed=experiment.seed, measured=measured_of(experiment))
     if kind == "none":
@@ -50,17 +52,24 @@ def build(graph: Graph, num_devices: int, *, seed: int, measured: Measured | Non
     of two devices have single edges. Raises BadInput if the graph is not connected; the message names the
     devices that are cut off, and a setting that would connect them.
     """
+    positions_m = first_places_m(graph.area_m, num_devices, seed)
+    network = placed(
+        positions_m, measured.edges if measured else _edges(graph, placed(positions_m, ()), seed)
+    )
+    _check_connected(network, graph, measured.names if measured else ())
+    return network
+
+
+def placed(positions_m: Floats, edges: Iterable[Sequence[int]]) -> DeviceGraph:
+    """Return the graph of some edges between devices at positions_m, shape (n, 2)."""
     network: DeviceGraph = nx.Graph()
-    positions_m = stream(seed, Purpose.POSITIONS).uniform(0, graph.area_m, (num_devices, 2))
     for device, (x_m, y_m) in enumerate(positions_m.tolist()):
         network.add_node(device, position_m=(x_m, y_m))
-    edges = measured.edges if measured else _edges(graph, network, seed)
     pairs = {(min(edge), max(edge)) for edge in edges}
     # Sorted, so that no result depends on the order in which a generator found its edges.
     for a, b in sorted(pairs):
         if a != b:  # networkx joins a ring of one to itself
             network.add_edge(a, b, distance_m=dist(positions_m[a], positions_m[b]))
-    _check_connected(network, graph, measured.names if measured else ())
     return network
 
 

@@ -78,10 +78,14 @@ def correction_step(
 
     num_samples: of the device with the fewest; with local epochs, its delay is the longest.
     """
-    delay = training.momentum / (1 - training.momentum) / max(training.steps_per_round(num_samples), 1)
-    most = 0.5 / max(delay, 1)
     least = least_eigenvalue(W, aggregation)
-    return min(most, (1 + least) / (1 - least))
+    return min(step_within_delay(training, num_samples), (1 + least) / (1 - least))
+
+
+def step_within_delay(training: Training, num_samples: int) -> float:
+    """Return the beta that the delay of momentum allows on any graph, as `correction_step` derives it."""
+    delay = training.momentum / (1 - training.momentum) / max(training.steps_per_round(num_samples), 1)
+    return 0.5 / max(delay, 1)
 
 
 def least_eigenvalue(W: SparseFloats, aggregation: Aggregation) -> float:

@@ -1,13 +1,16 @@
 """The planned network: its graph, slots and mixing weights, and the quality of its links."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from math import ceil
 from typing import NamedTuple
 
 import networkx as nx
 import numpy as np
 
+from coordinator.network.changing import Rounds, sample_rounds
+from coordinator.network.changing_stability import check_changing_outer_steps
 from coordinator.network.colouring import distance_two_colouring
 from coordinator.network.graphs import DeviceGraph, graph_of
 from coordinator.network.interference import Interference, slot_interference
@@ -16,7 +19,7 @@ from coordinator.network.mixing_matrix import Floats, SparseFloats, mixing_matri
 from coordinator.network.outer_stability import check_outer_steps
 from coordinator.network.own_parts import own_parts_of
 from coordinator.network.snr_matrix import read_snr_matrix
-from coordinator.network.tolerance import check_tolerance
+from coordinator.network.tolerance import check_tolerance, tolerance_warnings
 from coordinator.network.traces.measured import Measured, measured_of
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
@@ -46,6 +49,7 @@ class Network:
     `packet_loss` (expected share of full packets that fail at one attempt) and `slowest` (slowest modulation
     that the other end chooses, except in the deepest fades).
     `weights`: the mixing matrix, shape (n, n). `colours`: the slot of each device.
+    `rounds`: None unless links change; then `graph` has all possible links, and `weights` are means.
     """
 
     graph: DeviceGraph
@@ -56,6 +60,19 @@ class Network:
     deliveries: Mapping[tuple[int, int], Delivery] = field(default_factory=dict)
     """Sender and receiver -> measured delivery, if the radio replays it. The SNRs of links are then those at
     which the radio, without fading, would lose as many full packets in the run."""
+    rounds: Rounds | None = None
+
+    @cached_property
+    def usual_degrees(self) -> list[int]:
+        """Neighbours of each device in a round; if links change, the mean, rounded up."""
+        if self.rounds is None:
+            return [self.graph.degree[device] for device in range(len(self.graph))]
+        return [ceil(mean) for mean in self.rounds.degrees.mean(axis=0)]
+
+    def warnings(self, experiment: Experiment) -> Iterator[str]:
+        """Yield a line for each way in which the graph fails some devices."""
+        yield from tolerance_warnings(experiment, self.rounds.most_heard if self.rounds else self.graph)
+        yield from self.rounds.warnings() if self.rounds else ()
 
     @cached_property
     def num_slots(self) -> int:
@@ -110,16 +127,28 @@ def lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...] = ()) -
         return _lay_out(experiment, tables)
 
 
+def links_of(experiment: Experiment) -> tuple[DeviceGraph, Rounds | None]:
+    """Return all possible links, and the first rounds if links change; own parts must be loaded."""
+    if not experiment.links_change:
+        return graph_of(experiment), None
+    return sample_rounds(experiment, None if experiment.graph.has_edges_by_round else graph_of(experiment))
+
+
 def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Network:
-    graph = graph_of(experiment)
-    check_tolerance(experiment, graph)
-    weights = mixing_matrix(graph, experiment.graph.weights)
-    check_outer_steps(weights, experiment.aggregation)
+    graph, rounds = links_of(experiment)
+    if rounds is None:
+        check_tolerance(experiment, graph)
+        weights = mixing_matrix(graph, experiment.graph.weights)
+        check_outer_steps(weights, experiment.aggregation)
+    else:
+        check_tolerance(experiment, rounds.most_heard)
+        weights = rounds.mean_weights
+        check_changing_outer_steps(rounds.typical, experiment)
     radio = experiment.radio
     colours, noise_rise_db = _colour(experiment, graph)
     measured = measured_of(experiment)
     deliveries = measured.deliveries if measured and radio.kind == "digital" and radio.snr == "trace" else {}
-    network = Network(graph, weights, colours, measured, deliveries)
+    network = Network(graph, weights, colours, measured, deliveries, rounds)
     snrs_db = _mean_snrs_db(experiment, network)
     sinrs_db = snrs_db - noise_rise_db
     packet_bits = full_packet_bits(experiment)

@@ -8,7 +8,7 @@ from typing import ClassVar, Literal
 from pydantic import BaseModel, ConfigDict
 
 from coordinator.network.network import Network
-from coordinator.schedule.epochs import CONSENSUS_ERROR, ComparedPlan, Epochs
+from coordinator.schedule.epochs import CONSENSUS_ERROR, ComparedPlan, EpochPlan, Epochs
 from coordinator.schedule.routes.costs import Cost, LinkCosts
 from coordinator.schedule.routes.schemes import gossip_steps_needed
 from coordinator.schedule.routes.tree import Tree
@@ -94,6 +94,24 @@ def plan_aggregation(
     )
 
 
+def plan_changing_gossip(experiment: Experiment, plan: EpochPlan) -> PlannedAggregation:
+    """Return the mean round of a changing graph; no tree, ring or bound holds there."""
+    cost, name = plan.cost, f"gossip, {_number(experiment.aggregation.gossip_steps, 'step')}"
+    return PlannedAggregation(
+        kind="gossip",
+        reason="mean round of a changing graph",
+        parents=(),
+        order=(),
+        hops=(),
+        tx_joules=cost.total_tx_j,
+        idle_joules=cost.total_idle_j,
+        joules=cost.total_j,
+        air_s=cost.air_s,
+        precision=experiment.codec.kind,
+        alternatives=(_alternative(name, cost, exact=False),),
+    )
+
+
 def _hops(experiment: Experiment, plan: ComparedPlan) -> Iterator[PlannedHop]:
     event, cost_model = plan.event, plan.choice.cost_model
     if event.aggregation == "tree":
@@ -143,20 +161,20 @@ def _alternatives(
         if gossip_steps <= MAX_GOSSIP_STEPS and not (what and gossip_steps == set_):
             cost = cost_model.gossip(edges, gossip_steps=int(gossip_steps), cast=epochs.cost_inputs.cast)
             costs.append((f"gossip, {_number(int(gossip_steps), 'step')}{what}", False, cost))
-    found = [
-        Alternative(
-            name=name,
-            exact=exact,
-            tx_joules=cost.total_tx_j,
-            rx_joules=float(cost.rx_j.sum()),
-            idle_joules=cost.total_idle_j,
-            joules=cost.total_j,
-            air_s=cost.air_s,
-        )
-        for name, exact, cost in costs
-        if isfinite(cost.total_j)
-    ]
+    found = [_alternative(name, cost, exact=exact) for name, exact, cost in costs if isfinite(cost.total_j)]
     return sorted(found, key=lambda one: one.joules)
+
+
+def _alternative(name: str, cost: Cost, *, exact: bool) -> Alternative:
+    return Alternative(
+        name=name,
+        exact=exact,
+        tx_joules=cost.total_tx_j,
+        rx_joules=float(cost.rx_j.sum()),
+        idle_joules=cost.total_idle_j,
+        joules=cost.total_j,
+        air_s=cost.air_s,
+    )
 
 
 def _number(number: int, what: str) -> str:

@@ -37,6 +37,11 @@ def plan_tables(plan: Plan) -> list[RenderableType]:
             "graph",
             f"{plan.graph_kind}, {len(plan.links)} links, degree {plan.degree_min} to {plan.degree_max}",
         ),
+        *(
+            [("links change; degree of a round, mean", f"{plan.degree_mean:.3g}")]
+            if plan.links_change
+            else []
+        ),
         ("weights of links", plan.weights),
         ("correction", plan.correction),
         ("weights of devices", _device_weights(plan)),

@@ -11,8 +11,7 @@ from coordinator.launch.describe import describe, packet_error_tables
 from coordinator.network.colouring import distance_two_colouring
 from coordinator.network.mixing_matrix import spectral_gap
 from coordinator.network.network import lay_out
-from coordinator.network.tolerance import tolerance_warnings
-from coordinator.planning.aggregation import PlannedAggregation, plan_aggregation
+from coordinator.planning.aggregation import PlannedAggregation, plan_aggregation, plan_changing_gossip
 from coordinator.planning.server import plan_server
 from coordinator.planning.setting import Setting
 from coordinator.planning.theory import PlannedTheory, plan_theory
@@ -107,10 +106,13 @@ class Plan(BaseModel):
     graph_kind: str
     degree_min: int
     degree_max: int
+    degree_mean: float = 0.0
+    links_change: bool = False
+    """Then degrees are those of single rounds, and `links` those in use in any, with their mean weights."""
     weights: str
     spectral_gap: float | None
     """None with too many devices for a comparison of all pairs, as are `aggregation` and `theory`;
-    it and `theory` are also None with a server."""
+    it and `theory` are also None with a server, or if links change."""
     packet_loss_mean: float | None
     """Mean over both directions of all links."""
     hardware: tuple[PlannedDevice, ...]
@@ -146,20 +148,23 @@ def make_plan(experiment: Experiment, *, source: str = "[theory] of the experime
             packet_loss=(link["packet_loss"][a], link["packet_loss"][b]),
         )
         for a, b, link in network.graph.edges(data=True)
+        if network.rounds is None or network.weights[a, b]
     )
-    degrees = [degree for _, degree in network.graph.degree()]
+    degrees = network.rounds.degrees if network.rounds else np.array(network.usual_degrees)
     layout = frame_layout(experiment, described.num_exchanged)
     access = SlotGrid(experiment, layout, network).of_gossip
     inputs = CostInputs(experiment, layout, network, tables)
     has_server = experiment.aggregation.kind == "server"  # then no bound holds, and no graph is used
-    compares = experiment.devices <= MAX_PAIRED_DEVICES and not has_server
+    compares = experiment.devices <= MAX_PAIRED_DEVICES and not has_server and network.rounds is None
     epochs = Epochs(experiment, network, inputs) if compares else None
     compared = epochs.first() if epochs else None
     aggregation, theory = None, None
     if has_server:
         run, aggregation = plan_server(inputs, described.private_steps)
     else:
-        run = plan_work(experiment, network, compared or plan_gossip(inputs), described.private_steps)
+        first = compared or plan_gossip(inputs)
+        run = plan_work(experiment, network, first, described.private_steps)
+        aggregation = plan_changing_gossip(experiment, first) if links and network.rounds else None
     if links and epochs and compared:
         aggregation = plan_aggregation(experiment, network, epochs, compared)
         setting = Setting(experiment, network, epochs, compared, run, described)
@@ -193,9 +198,11 @@ def make_plan(experiment: Experiment, *, source: str = "[theory] of the experime
         correction=experiment.correction,
         graph_kind="star" if has_server else short(experiment.graph.kind),
         epsilon=described.epsilon,
-        degree_min=min(degrees),
-        degree_max=max(degrees),
-        weights="mean of the chosen" if has_server else experiment.graph.weights,
+        degree_min=int(degrees.min()),
+        degree_max=int(degrees.max()),
+        degree_mean=float(degrees.mean()),
+        links_change=experiment.links_change,
+        weights=_weights(experiment),
         spectral_gap=spectral_gap(network.weights.toarray()) if epochs else None,
         packet_loss_mean=float(np.mean([fmean(link.packet_loss) for link in links])) if links else None,
         hardware=tuple(
@@ -215,10 +222,18 @@ def make_plan(experiment: Experiment, *, source: str = "[theory] of the experime
         links=links,
         warnings=(
             *(_warnings(experiment, access, described) if links else ()),
-            *tolerance_warnings(experiment, network.graph),
+            *network.warnings(experiment),
             *cycles_warnings(experiment, described.flops_per_sample),
         ),
     )
+
+
+def _weights(experiment: Experiment) -> str:
+    if experiment.aggregation.kind == "server":
+        return "mean of the chosen"
+    if experiment.graph.is_directed:
+        return "equal shares" if experiment.aggregation.method == "push_sum" else "mean of those heard"
+    return experiment.graph.weights
 
 
 def _device_weights(experiment: Experiment, described: Description) -> tuple[float, ...]:

@@ -37,6 +37,8 @@ class SimulatedDevice:
     wanted: int
     coding_cycles: float = 0.0
     """Processor cycles of compression in a round."""
+    awake_share: float = 1.0
+    """Share of the rounds in which it does not sleep."""
     binding: Binding | None = None
     """What limits the local steps of the first round; None if local steps are fixed."""
     stopped_by: Binding | None = None
@@ -60,6 +62,12 @@ class SimulatedDevice:
         return Budget(
             energy_j=self.hardware.budget_j - self.joules, air_s=self.hardware.budget_air_s - self.air_s
         )
+
+    @property
+    def idle_power_w(self) -> float:
+        """Mean over the rounds, with those that it sleeps."""
+        asleep_w = (1 - self.awake_share) * self.experiment.device.sleep_power_w
+        return self.awake_share * self.hardware.idle_power_w + asleep_w
 
     @property
     def costs(self) -> PlannedCosts:
@@ -112,7 +120,7 @@ def _simulated(experiment: Experiment, network: Network, plan: EpochPlan) -> lis
     for device, hardware in enumerate(devices):
         first = estimates[device]
         step_cycles = coding_cycles(
-            experiment, plan.simulation.whole.grid.layout, network.graph.degree[device]
+            experiment, plan.simulation.whole.grid.layout, network.usual_degrees[device]
         )
         cycles = experiment.aggregation.gossip_steps * step_cycles
         coding_j = hardware.compute_j(cycles)
@@ -120,8 +128,9 @@ def _simulated(experiment: Experiment, network: Network, plan: EpochPlan) -> lis
             float(plan.cost.radio_j[device]) + coding_j, first.exchange_air_s, first.waiting_air_s
         )
         max_energy_j = exchange_max_energy_j(experiment, network, plan, device) + coding_j
+        awake = float(network.rounds.awake_shares[device]) if network.rounds else 1.0
         simulated.append(
-            SimulatedDevice(experiment, hardware, exchange, max_energy_j, first.local_steps, cycles)
+            SimulatedDevice(experiment, hardware, exchange, max_energy_j, first.local_steps, cycles, awake)
         )
     for state in simulated if experiment.training.is_adaptive else ():
         state.binding = decide(first_outlook(experiment, state.hardware, state.costs)).binding
@@ -138,12 +147,12 @@ def _simulate_rounds(plan: EpochPlan, active: list[SimulatedDevice], *, round_: 
         hz = rule.cpu_hz(round_, left, state.number)
         cycles = state.number * hardware.local_step_cycles
         state.busy_s = cycles / hz + hardware.compute_air_s(state.coding_cycles)
-        state.joules += times * hardware.switched_capacitance * hz**2 * cycles
+        state.joules += times * state.awake_share * hardware.switched_capacitance * hz**2 * cycles
     slowest_s = max(state.busy_s for state in active)
     round_s = slowest_s + plan.event.air_s
     for state in active:
         state.exchange = ExchangeCost(state.exchange.joules, plan.event.air_s, slowest_s - state.busy_s)
-        spent_j = state.joules + times * (state.exchange.joules + state.hardware.idle_power_w * round_s)
+        spent_j = state.joules + times * (state.exchange.joules + state.idle_power_w * round_s)
         state.joules = min(spent_j, state.hardware.budget_j)  # no device sends or waits beyond its budget
         state.air_s += times * round_s
         state.first = state.number if round_ == 0 else state.first
@@ -175,7 +184,7 @@ def exchange_max_energy_j(experiment: Experiment, network: Network, plan: EpochP
             access = simulation.parted.grid.of_schedule(turns, place.slowest)
             return max_energy.ring_j(access, hardware, place)
         case None:
-            access, degree = simulation.whole.grid.of_gossip, network.graph.degree[device]
+            access, degree = simulation.whole.grid.of_gossip, network.usual_degrees[device]
             steps = experiment.aggregation.gossip_steps
             if experiment.radio.kind != "analog":
                 return max_energy.digital_gossip_j(access, hardware, degree, num_steps=steps)

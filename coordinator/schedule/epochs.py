@@ -11,6 +11,7 @@ import numpy as np
 from coordinator.network.network import Network
 from coordinator.results.log.events import Scheduled
 from coordinator.schedule.kind_choice import Channel, Choice, Gossip, Scheme, choose
+from coordinator.schedule.pricing.changing import changing_gossip
 from coordinator.schedule.pricing.cost_from_snr import CostFromSnr, CostInputs
 from coordinator.schedule.pricing.cost_model import CostModel
 from coordinator.schedule.pricing.frames import COHERENCE
@@ -67,7 +68,8 @@ class Reports:
 
 def plan_gossip(inputs: CostInputs) -> EpochPlan:
     """Plan a run that only gossips, without a comparison: that takes the square of the number of devices."""
-    simulation, cost = inputs.gossip()
+    rounds = inputs.network.rounds
+    simulation, cost = changing_gossip(inputs, rounds) if rounds else inputs.gossip()
     return EpochPlan(_event(0, "gossip", "aggregation.kind = gossip", cost), {}, cost, simulation)
 
 

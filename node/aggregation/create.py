@@ -15,6 +15,7 @@ from node.aggregation.gossip.async_gossip import AsyncExchange, async_inbox
 from node.aggregation.gossip.compressed import CompressedExchange
 from node.aggregation.gossip.digital import DigitalExchange
 from node.aggregation.gossip.gossip import Gossip, GossipExchange
+from node.aggregation.gossip.link_memories import LinkMemoryExchange
 from node.aggregation.methods.choice import create_method
 from node.aggregation.methods.method import create_accumulator
 from node.host.stopwatch import Stopwatch
@@ -22,12 +23,15 @@ from node.radio.link_layer import LinkLayer
 from node.radio.phy import Phy
 from node.radio.radio import RadioState
 from node.radio.real_time_clock import RealTimeClock
+from node.transport.changing_inbox import ChangingInbox
+from node.transport.changing_peers import ChangingPeers
 from node.transport.control import Control
 from node.transport.frame_filter import FrameSpec, PartFormat
 from node.transport.inbox import Inbox, SyncInbox
 from node.transport.membership import Membership
 from node.transport.neighbours import Peers
 from node.transport.transport import Transport
+from protocol.experiment.changing import has_link_memories
 from protocol.wire.codec import Layout
 from protocol.wire.differences import DifferenceLayout
 from protocol.wire.messages import Start, Welcome
@@ -64,7 +68,7 @@ def create_aggregator(
         experiment.training.is_adaptive,
     )
     method = create_method(experiment, welcome.device, layout, x)
-    arrived = create_accumulator(method, layout, x, {n.device: n.weight for n in start.neighbours})
+    arrived = create_accumulator(method, layout, x, radio.row.weights)
     pacer = RealTimeClock(runtime, start.resume.air_s if start.resume else 0.0)
     # With gloo and nccl no device can continue alone: the transport keeps this deadline and ends the run.
     liveness_wall_s = inf if experiment.transport.in_step else runtime.liveness_wall_s
@@ -89,7 +93,8 @@ def create_aggregator(
         link_layer = LinkLayer(sync_peers, Phy(peers, radio))
         if isinstance(layout, DifferenceLayout):
             initial = pad(x, (0, layout.num_values - len(x)))
-            exchange = CompressedExchange(link_layer, layout, arrived, initial, experiment)
+            with_memory = LinkMemoryExchange if has_link_memories(experiment) else CompressedExchange
+            exchange = with_memory(link_layer, layout, arrived, initial, experiment)
         else:
             needs_acks = aggregation.method == "push_sum"
             exchange = DigitalExchange(
@@ -112,6 +117,14 @@ def _meet(
     welcome: Welcome, start: Start, transport: Transport, layout: Layout, frames: PartFormat
 ) -> Peers[SyncInbox]:
     """Connect to the neighbours for synchronous rounds."""
-    inbox = SyncInbox(FrameSpec.of(welcome, frames), {n.device: n.incarnation for n in start.neighbours})
-    transport.meet(start, inbox.waiting_for)
-    return Peers(welcome, start.neighbours, transport, layout, inbox)
+    expected, incarnations = (
+        FrameSpec.of(welcome, frames),
+        {n.device: n.incarnation for n in start.neighbours},
+    )
+    peers: Peers[SyncInbox] = (
+        ChangingPeers(welcome, start.neighbours, transport, layout, ChangingInbox(expected, incarnations))
+        if start.links_change
+        else Peers(welcome, start.neighbours, transport, layout, SyncInbox(expected, incarnations))
+    )
+    transport.meet(start, peers.inbox.waiting_for)
+    return peers

@@ -58,8 +58,14 @@ class NeighbourMessages(WeightedSum):
 
     def __init__(self, layout: Layout, x: torch.Tensor, weights: Mapping[int, float]) -> None:
         super().__init__(layout, x)
+        self._messages: list[_Message] = []
+        self.expect(weights)
+
+    def expect(self, weights: Mapping[int, float]) -> None:
+        """Take the neighbours of a round, with their weights; vectors of earlier ones are used again."""
         self._weights = weights
-        self._of = {device: _Message(layout, x) for device in self._weights}
+        self._messages += [_Message(self._layout, self.s) for _ in range(len(weights) - len(self._messages))]
+        self._of = dict(zip(weights, self._messages, strict=False))
 
     def clear_(self) -> None:
         """Reset for a new gossip step."""

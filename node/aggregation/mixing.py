@@ -6,6 +6,8 @@ arrive only lowers m, so every row of the effective mixing matrix still sums to 
 the weights (coordinator/network/mixing_matrix.py).
 """
 
+from collections.abc import Mapping
+
 import numpy as np
 import torch
 
@@ -42,6 +44,9 @@ class WeightedSum:
         """Reset for a new round."""
         self.m.fill(0)
         self._empty = True
+
+    def expect(self, weights: Mapping[int, float]) -> None:
+        """Ignore which neighbours a round has: a sum does not depend on that."""
 
     def of(self, device: int) -> "WeightedSum":
         """Return the accumulator of a neighbour's packets: the same for all."""

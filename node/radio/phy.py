@@ -120,7 +120,7 @@ class Phy:
         if self._ideal:
             return header.air_s, frame_format.without_errors
         modulation, sender = MODULATION_OF[header.modulation], header.sender
-        slot = self._peers.neighbours[sender].slot
+        slot = self.grid.slots[sender]
         key = TransmissionKey(header.round, sender, slot, turn, header.attempt, modulation, header.part)
         reception = self._receptions.of(key, frame_format.layout, self.grid.access)
         airtime_s = self._airtime_s(frame_format, modulation)

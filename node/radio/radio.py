@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Any
 
@@ -13,9 +13,13 @@ from protocol.experiment.radio import Modulation
 from protocol.link.channel import LinkChannel
 from protocol.link.energy_ledger import Ledger
 from protocol.link.medium_access import Access, Turns, plan_access, plan_scheduled_access
+from protocol.link.rhythm import planned_compute_s
+from protocol.link.round_end import round_end_s
 from protocol.radio.hardware import hardware
 from protocol.radio.modulation import permitted
 from protocol.radio.packet_errors import PacketErrorTable
+from protocol.topology.links import Row
+from protocol.topology.topology import Topology
 from protocol.wire.codec import Layout
 from protocol.wire.messages import Start
 
@@ -27,6 +31,10 @@ class SlotTiming:
     access: Access
     slot: int
     turns: dict[int, int]
+    slots: Mapping[int, int]
+    """Slot of each neighbour."""
+    turns_there: Mapping[int, int]
+    """Turn of this device in the slot of each neighbour, in gossip."""
 
 
 class RadioState:
@@ -44,7 +52,11 @@ class RadioState:
             slowest=start.slowest,
         )
         turns = {device: turn for turn, device in enumerate(sorted(n.device for n in start.neighbours))}
-        self.grid = SlotTiming(access, start.slot, turns)
+        slots, there = (
+            {n.device: n.slot for n in start.neighbours},
+            {n.device: n.turn for n in start.neighbours},
+        )
+        self.grid = SlotTiming(access, start.slot, turns, slots, there)
         """Slots for exchanges with all neighbours."""
         self.refresh_grid: SlotTiming | None = None
         """Slots for the digital refreshes of analog copies; None without refreshes."""
@@ -53,7 +65,15 @@ class RadioState:
             in_packets = plan_access(
                 digitally, layout, num_colours=start.num_slots, max_degree=start.max_degree
             )
-            self.refresh_grid = SlotTiming(in_packets, start.slot, turns)
+            self.refresh_grid = replace(self.grid, access=in_packets)
+        self.links_change = experiment.links_change
+        self.topology = Topology(experiment, start.edges) if self.links_change else None
+        weights = {} if self.links_change else dict(sorted((n.device, n.weight) for n in start.neighbours))
+        self.row = Row(weights, weights)
+        """The neighbours of this round."""
+        self._device = device
+        self._round_start_air_s = 0.0
+        self._planned_compute_s = planned_compute_s(experiment) if self.links_change else 0.0
         self.hardware = hardware(experiment, device)
         self.ledger = Ledger(self.hardware)
         self._counters = defaultdict[int, LinkCounters](LinkCounters)
@@ -70,6 +90,7 @@ class RadioState:
                 mean_snrs_db=(n.mean_snr_there_db, n.mean_snr_db),
                 places_m=(start.position_m, n.position_m),
                 delivery=n.delivery,
+                places=self.topology.places if self.topology else None,
             )
             for n in start.neighbours
         }
@@ -89,7 +110,9 @@ class RadioState:
         access = plan_scheduled_access(
             self._experiment, layout, links=self.grid.access, turns=turns, slowest=slowest
         )
-        return SlotTiming(access, self.grid.slot, {device: turn for turn, device in enumerate(sorted(links))})
+        return replace(
+            self.grid, access=access, turns={device: turn for turn, device in enumerate(sorted(links))}
+        )
 
     def budget_air_s(self, device: int) -> float:
         """Return the modelled time at which the time budget of any device ends [s]."""
@@ -113,10 +136,29 @@ class RadioState:
         """Continue in step with others, after a time in which this device was lost."""
         self.air_s, self._spent_before_j = max(self.air_s, air_s), max(self.spent_j, spent_j)
 
+    def enter_round(self, round_: int) -> Row:
+        """Find the neighbours of a round of a changing graph, and return them."""
+        assert self.topology is not None
+        self.row, self._round_start_air_s = self.topology.at(round_).row(self._device), self.air_s
+        return self.row
+
+    def end_round(self) -> None:
+        """Wait for the common end of a round of a changing graph."""
+        end_air_s = round_end_s(
+            self.grid.access,
+            self._round_start_air_s,
+            compute_s=self._planned_compute_s,
+            num_steps=self._experiment.aggregation.gossip_steps,
+        )
+        self.advance_clock(max(self.air_s, min(end_air_s, self.until_air_s)))
+
     def begin_round(self) -> None:
         """Reset costs and counters for a new round."""
         self._spent_before_j = self.spent_j
-        self.ledger, self._counters = Ledger(self.hardware), defaultdict(LinkCounters)
+        own = self.hardware
+        if not self.row.is_awake:
+            own = replace(own, idle_power_w=self._experiment.device.sleep_power_w)
+        self.ledger, self._counters = Ledger(own), defaultdict(LinkCounters)
 
     @property
     def spent_j(self) -> float:
@@ -154,7 +196,7 @@ class RadioState:
 
         Until then its budget pays for idling and for one exchange of max_energy_j.
         """
-        own = self.hardware
+        own = self.ledger.hardware
         spare_j = max(own.budget_j - self.spent_j - max_energy_j, 0.0)
         idle_s = spare_j / own.idle_power_w if own.idle_power_w else inf
         self.until_air_s = min(own.budget_air_s, self.air_s + idle_s)

@@ -46,7 +46,7 @@ class Receptions:
     def of(self, key: TransmissionKey, layout: Layout, access: Access) -> Reception:
         """Return the reception of a transmission with these packets and this slot timing."""
         # The packets of a retransmission and an adaptive rate are not known in advance.
-        if key.attempt or len(access.modulations) > 1 or self._links[key.sender].is_moving:
+        if key.attempt or len(access.modulations) > 1 or not self._links[key.sender].is_steady:
             return self._draw(key, layout, access)
         drawn = self._ahead.get((key.sender, key.part))
         if not (drawn and drawn.access is access and drawn.layout is layout and key in drawn.receptions):

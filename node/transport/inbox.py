@@ -19,7 +19,7 @@ from typing import Protocol
 
 from node.transport.frame_filter import SCHEDULED, Frame, FrameSpec, FrameStatus, PartFormat, Position
 from node.transport.sender_state import SenderState
-from protocol.wire.frame import FLAG_LEAVES, Kind
+from protocol.wire.frame import FLAG_LEAVES, Header, Kind
 
 ROUNDS_ALONE = 3
 """Rounds that a device continues without its neighbours, all silent, before it waits for them again.
@@ -67,7 +67,9 @@ class Inbox(Protocol):
 
 
 @dataclass
-class _Sender(SenderState):
+class Sender(SenderState):
+    """What an inbox of synchronous rounds knows of a neighbour."""
+
     position: Position = (-1, SCHEDULED)
     """Its latest position, by its frames."""
     last_round: float = inf
@@ -79,6 +81,11 @@ class _Sender(SenderState):
     frames: dict[tuple[int, int, Kind, int], Frame] = field(default_factory=dict)
     missing: dict[tuple[int, Kind], set[int]] = field(default_factory=dict)
     """Awaited frames of this round that have not arrived: their attempts, by part and kind."""
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether the next gossip step or round has to look at it."""
+        return bool(self.frames) or self._has_advanced
 
     def keep(self, frame: Frame, *, is_of_this_round: bool) -> None:
         """Store a frame."""
@@ -102,7 +109,7 @@ class SyncInbox:
 
     def __init__(self, expected: FrameSpec, incarnations: dict[int, int]) -> None:
         self._expected = expected
-        self._senders = {device: _Sender(incarnation) for device, incarnation in incarnations.items()}
+        self._senders = {device: Sender(incarnation) for device, incarnation in incarnations.items()}
         self.round = 0
         """The round this device is in."""
         self._position: Position = (0, SCHEDULED)
@@ -121,20 +128,35 @@ class SyncInbox:
     def begin(self, round_: int, gossip_step: int = 0) -> None:
         """Enter a gossip step of a round, or its schedule; drop earlier frames. Nothing is awaited yet."""
         if round_ > self.round:
-            for sender in self._senders.values():
+            for sender in self._in_touch():
                 sender.begin_round()
             self._wait_anew_if_all_are_silent()
         self.round, self._position = round_, (round_, gossip_step)
         if gossip_step == SCHEDULED:
             self._followed = round_
-        for sender in self._senders.values():
-            sender.dead = sender.dead or round_ > sender.last_round
+        for sender in self._in_touch():
+            if round_ > sender.last_round:
+                self._end_after_last_round(sender)
             sender.frames = {
                 key: frame
                 for key, frame in sender.frames.items()
                 if key[0] >= round_ and self._expected.position(frame.header) >= self._position
             }
             sender.missing = {}
+
+    def _in_touch(self) -> Iterable[Sender]:
+        """Return the neighbours whose state may change when a gossip step begins."""
+        return self._senders.values()
+
+    def _of_round(self) -> Iterable[Sender]:
+        """Return the neighbours that cannot finish this round without this device."""
+        return self._senders.values()
+
+    def _end_after_last_round(self, sender: Sender) -> None:
+        sender.dead = True
+
+    def _is_too_early(self, sender: Sender, header: Header) -> bool:
+        return header.round > self.round + self.ROUNDS_AHEAD
 
     def _wait_anew_if_all_are_silent(self) -> None:
         """Wait for the neighbours again if all of them have been silent for more than ROUNDS_ALONE rounds.
@@ -190,7 +212,7 @@ class SyncInbox:
 
     def returned(self, device: int, incarnation: int) -> None:
         """Accept frames of a dead neighbour's new process; it is awaited a round after its first one."""
-        self._senders[device] = _Sender(incarnation, silent=True, has_returned=True)
+        self._senders[device] = Sender(incarnation, silent=True, has_returned=True)
 
     def join(self, round_: int) -> None:
         """Begin in the middle of a run."""
@@ -230,11 +252,11 @@ class SyncInbox:
 
     def is_behind(self, round_: int) -> bool:
         """Say whether a living neighbour has sent a frame of a later round; without faults it cannot."""
-        return any(sender.position[0] > round_ and not sender.dead for sender in self._senders.values())
+        return any(sender.position[0] > round_ and not sender.dead for sender in self._of_round())
 
     def can_catch_up(self, round_: int) -> bool:
         """Say whether this device is behind, and would be faster without its local steps."""
-        others = (sender for sender in self._senders.values() if sender.position[0] <= round_)
+        others = (sender for sender in self._of_round() if sender.position[0] <= round_)
         return self.is_behind(round_) and not any(sender.sets_pace for sender in others)
 
     def mark_silent(self) -> list[int]:
@@ -294,7 +316,7 @@ class SyncInbox:
             if position >= (self.round - 1, SCHEDULED):
                 sender.await_again()
             return FrameStatus.STALE
-        if header.round > self.round + self.ROUNDS_AHEAD:
+        if header.round > self.round and self._is_too_early(sender, header):
             # The sender has finished this round.
             sender.position = max(sender.position, position)
             sender.missed = max(sender.missed, header.round)

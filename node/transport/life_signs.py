@@ -10,13 +10,16 @@ from protocol.wire.messages import Working
 class LifeSigns:
     """Turns the progress of one device into messages; short rounds send none."""
 
-    def __init__(self, control: Control, runtime: Runtime) -> None:
-        self._control, self._interval_s = control, runtime.life_sign_wall_s
-        self.begin(0)
+    def __init__(self, control: Control, runtime: Runtime, *, always: bool = False) -> None:
+        """Let short rounds send signs, too, if always: others may then wait many rounds ahead."""
+        self._control, self._interval_s, self._always = control, runtime.life_sign_wall_s, always
+        self._round, self._said_s = 0, monotonic()
 
     def begin(self, round_: int) -> None:
         """Begin the work that comes before the exchange of a round."""
-        self._round, self._said_s = round_, monotonic()
+        self._round = round_
+        if not self._always:
+            self._said_s = monotonic()
 
     def advance(self) -> None:
         """Note some progress; raises as `Control.news`, so that a stop does not wait for a long round."""

@@ -100,6 +100,12 @@ class Peers(Generic[InboxT_co]):
         """This device's number."""
         return self._me.device
 
+    def begin_round(self, partners: tuple[int, ...]) -> None:
+        """Do nothing: all neighbours take part in each round."""
+
+    def end_round(self, air_s: float) -> None:
+        """Do nothing: the frames of the next round show that this one is over."""
+
     def buffer_pool(self, num_bytes: int) -> BufferPool:
         """Return a pool of payload buffers of one size."""
         return BufferPool(num_bytes, self._transport.allocate)

@@ -25,6 +25,10 @@ class SenderState:
         if header.kind in MIXED_KINDS:
             self.is_behind, self._has_advanced = bool(header.flags & FLAG_BEHIND), True
 
+    def note_sign_of_return(self) -> None:
+        """Note that a neighbour is in touch; if it has returned, it is awaited from the next round on."""
+        self._has_advanced |= self.has_returned
+
     def await_again(self) -> None:
         """Await the neighbour again, unless it has just returned.
 

@@ -125,8 +125,8 @@ class TorchTransport:
         """Join all other ranks; raises PeerLost if one does not come within `runtime.join_wall_s`."""
         self._awaited = awaited
         self._queues = {neighbour.device: deque() for neighbour in start.neighbours}
-        if not self._queues:
-            return  # then no device has any: a graph is connected, or has no links
+        if not start.max_degree:
+            return  # no device has a neighbour
         on_gpu, wait = self._device != CPU, timedelta(seconds=self._experiment.runtime.join_wall_s)
         if on_gpu:
             os.environ["TORCH_NCCL_BLOCKING_WAIT"] = "1"  # or `wait` returns at once

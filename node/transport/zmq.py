@@ -99,6 +99,8 @@ class ZmqTransport:
         self._num_returned = 0
         self._unconnected: dict[str, Neighbour] = {}
         """Neighbours to connect to when their first frame arrives, by name."""
+        self._on_demand = False
+        """Whether the first frame for one of these connects to it, too."""
         self._dead: set[int] = set()
         """Numbers of processes that died."""
         self._keys = keys
@@ -171,13 +173,16 @@ class ZmqTransport:
         self._poller.register(descriptor, zmq.POLLIN)
 
     def meet(self, start: Start, awaited: object) -> None:
-        """Connect to all neighbours; `awaited` is not needed here."""
+        """Connect to all neighbours, or only when needed if links change; `awaited` is not needed here."""
         self.admit({n.device: n.public_key for n in start.neighbours if n.public_key})
         joins = start.resume is not None and start.resume.joins
+        # A device that joins is admitted once it has been told of; a refusal would cost seconds.
+        awaits_admission = bool(self._keys and joins)
+        self._on_demand = start.links_change and not awaits_admission
         for neighbour in start.neighbours:
             if not neighbour.address:  # it died before the coordinator came
                 continue
-            if self._keys and joins:  # it is admitted once it has been told of; a refusal would cost seconds
+            if awaits_admission or start.links_change:
                 self._unconnected[str(neighbour.device)] = neighbour
             else:
                 self.connect(neighbour.device, neighbour.address, neighbour.public_key)
@@ -224,7 +229,11 @@ class ZmqTransport:
         """
         dealer = self._dealers.get(device)
         if dealer is None:
-            return False
+            neighbour = self._unconnected.pop(str(device), None) if self._on_demand else None
+            if neighbour is None:
+                return False
+            self.connect(device, neighbour.address, neighbour.public_key)
+            dealer = self._dealers[device]
         try:
             if len(outgoing.payload) < MIN_BYTES:
                 dealer.send(header, _MORE)

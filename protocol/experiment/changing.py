@@ -10,6 +10,8 @@ if TYPE_CHECKING:  # an Experiment checks itself with this module when it is bui
 
 ChangingKind = Literal["in_range", "random_pairs", "exponential", "random_neighbours"]
 CHANGING_KINDS: tuple[str, ...] = get_args(ChangingKind)
+ENDLESS_KINDS = ("in_range", "random_pairs", "exponential", "random_neighbours")
+"""Those that also have edges for rounds after the last one of a run."""
 DIRECTED_KINDS = ("exponential", "random_neighbours")
 
 

@@ -1,6 +1,8 @@
 """Settings with which a round depends on how many rounds follow."""
 
+from protocol.experiment.changing import ENDLESS_KINDS
 from protocol.experiment.experiment import Experiment
+from protocol.host.own_code import short
 
 
 def keeps_last_checkpoint(experiment: Experiment) -> bool:
@@ -12,7 +14,13 @@ def depends_on_rounds(experiment: Experiment) -> str:
     """Return a setting with which a longer run would not begin like this one; empty if there is none."""
     training, aggregation = experiment.training, experiment.aggregation
     is_short = aggregation.is_scheduled and experiment.rounds < aggregation.epoch_rounds
+    graph = experiment.graph
+    tunes_step = experiment.correction == "exact_diffusion" and aggregation.correction_step == "auto"
     settings = {
+        # The step of exact diffusion follows from the rounds of the run, if a graph has no later ones.
+        f"graph.kind = {short(graph.kind)} with aggregation.correction_step = auto": tunes_step
+        and graph.has_edges_by_round
+        and graph.kind not in ENDLESS_KINDS,
         f"training.schedule = {training.schedule}": training.schedule != "constant",
         "training.local_steps = adaptive": training.is_adaptive,
         **{f"budget.{limit}": True for limit in experiment.budget.limited},

@@ -25,6 +25,7 @@ from protocol.radio.modulation import ROBUST, coded_bit_error_probability
 from protocol.radio.packet_errors import PacketErrorTable, packet_loss, residual_ber
 from protocol.random_streams import Purpose, link_stream, stream
 from protocol.theory.fading_distributions import Floats
+from protocol.topology.places import Places
 from protocol.wire.codec import Layout
 from protocol.wire.rotated import RotatedLayout
 from protocol.wire.sparse import SparseLayout
@@ -80,7 +81,10 @@ class LinkChannel:
         mean_snrs_db: tuple[float, float],
         places_m: tuple[Point, Point],
         delivery: Delivery | None = None,
+        places: Places | None = None,
     ) -> None:
+        """places: those of all devices, if the links of a changing graph need them anyway."""
+        self._places, self._pair = places, list(pair)
         self.delivery = delivery
         """Measured share of the second device's packets that reach the first; it replaces all models."""
         self._experiment = experiment
@@ -107,19 +111,26 @@ class LinkChannel:
                 round_s=radio.coherence_rounds * planned_round_s(experiment, access),
                 block_s=self._block_s,
             )
-        self.is_moving = experiment.mobility.kind != "none"
+        self.is_moving = experiment.mobility.kind != "none" and radio.snr == "geometry"
         """Whether the devices move; then a round that is earlier than the last one is slow to compute."""
+        self.is_steady = not (self.is_moving or experiment.links_change)
+        """Whether the next rounds use this link, too, with the same mean SNR."""
         area_m = experiment.graph.area_m
         self._walks = [
             Walk(experiment.mobility, area_m, place_m, seed=experiment.seed, device=device)
             for device, place_m in zip(pair, places_m, strict=True)
+            if places is None
         ]
 
     def mean_snr_db(self, round_: int, sender: int) -> float:
         """Return the mean Es/N0 [dB] of one end's signal over fading, at the positions of this round."""
         if not self.is_moving:
             return self._mean_snrs_db[sender]
-        (x, y), (to_x, to_y) = (walk.place_m(round_) for walk in self._walks)
+        (x, y), (to_x, to_y) = (
+            self._places.at(round_)[self._pair].tolist()
+            if self._places
+            else (walk.place_m(round_) for walk in self._walks)
+        )
         return mean_snr_db(
             hypot(to_x - x, to_y - y),
             self._experiment.radio,

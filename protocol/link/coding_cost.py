@@ -1,5 +1,6 @@
 """Processor cycles of compression, for ledgers and plans. Plain number formats are taken as free."""
 
+from protocol.experiment.changing import has_link_memories
 from protocol.experiment.experiment import Experiment
 from protocol.wire.codec import Layout
 from protocol.wire.differences import DifferenceLayout
@@ -9,4 +10,6 @@ def coding_cycles(experiment: Experiment, layout: Layout, num_neighbours: int) -
     """Return the cycles of one gossip step; they count whether or not the neighbours' frames arrive."""
     if not num_neighbours or not isinstance(layout, DifferenceLayout):
         return 0.0
+    if has_link_memories(experiment):
+        return num_neighbours * layout.num_operations(1) / experiment.device.flops_per_cycle
     return layout.num_operations(num_neighbours) / experiment.device.flops_per_cycle

@@ -163,6 +163,10 @@ class Sender:
             "patience": self._patience,
         }
 
+    def keep_first_memory(self) -> None:
+        """Let the first frame refer to the first memory even in a later step: neighbours still hold it."""
+        self._has_begun = True
+
     def write(self, x: Float32s, step: Step, payload: Bytes) -> Float32s:
         """Write x, shape (num_values,), into a payload; return the proposal, valid until the next step."""
         layout, every = self._layout, np.arange(self._layout.num_packets)

@@ -28,6 +28,16 @@ class Row:
         """The devices with which it has a link, in either direction."""
         return tuple(sorted({*self.weights, *self.shares}))
 
+    @cached_property
+    def only_heard(self) -> tuple[int, ...]:
+        """The devices that it hears, but does not send to."""
+        return tuple(device for device in self.weights if device not in self.shares)
+
+    @cached_property
+    def only_sent_to(self) -> tuple[int, ...]:
+        """The devices that it sends to, but does not hear."""
+        return tuple(device for device in self.shares if device not in self.weights)
+
 
 @dataclass(frozen=True, eq=False)
 class Links:

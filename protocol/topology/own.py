@@ -21,8 +21,6 @@ _TOLERANCE = 1e-9
 class OwnSource(Source):
     """Calls the function, and checks what it returns."""
 
-    is_endless = False
-
     def __init__(self, experiment: Experiment, places: Places) -> None:
         super().__init__(experiment.devices)
         self._graph, self._seed, self._places = experiment.graph, experiment.seed, places

@@ -22,9 +22,6 @@ class Edges(NamedTuple):
 class Source(ABC):
     """A kind of graph."""
 
-    is_endless = True
-    """Whether it also has edges for rounds after the last one of the run."""
-
     def __init__(self, num_devices: int) -> None:
         self.num_devices = num_devices
 

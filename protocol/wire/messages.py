@@ -294,6 +294,10 @@ class Start(Message):
     num_samples: tuple[PositiveInt, ...] = ()
     """With local epochs: training samples of each device, since the slowest sets the length of a round. A
     server gets them in any case, for the weights of the devices."""
+    links_change: bool = False
+    """Whether `neighbours` are only the possible ones; protocol/topology/ has those of a round."""
+    edges: tuple[tuple[NonNegativeInt, NonNegativeInt], ...] = ()
+    """All edges of a graph that changes only by sleep."""
 
 
 class Averaged(Message):

@@ -55,6 +55,8 @@ class Started(Message):
     edges: tuple[Edge, ...]
     has_measured_links: bool = False
     """Whether losses are those of a trace; an SNR is then the one at which the radio would lose as much."""
+    links_change: bool = False
+    """Whether `edges` are only possible links, with mean weights; reports have those of each round."""
     score: Score = Score()
     """The metric of the task in tables and curves."""
     flops_per_sample: float = 0.0

@@ -72,6 +72,12 @@ class CostInputs:
             cost_model = self.among(experiment.devices).of(self.mean_matrix(), faded=True)
             assert cost_model.simulation is not None
             return cost_model.simulation, cost_model.gossip(edges, gossip_steps=gossip_steps, cast=self.cast)
+        simulation = self.simulation()
+        return simulation, simulation.gossip(edges, gossip_steps=gossip_steps, cast=self.cast)
+
+    def simulation(self) -> AggregationSimulation:
+        """Return the replay of whole frames over all links."""
+        experiment = self.experiment
         frames = Frames.of(experiment, self.network, (self.layout,), scheduled=False)
         attempt_s = frames.grid.of_gossip.attempt_s
         air = SimulatedLinks(
@@ -82,8 +88,7 @@ class CostInputs:
             attempt_s=attempt_s,
             deliveries=self.network.deliveries,
         )
-        simulation = AggregationSimulation(experiment, air, frames, frames, frames)
-        return simulation, simulation.gossip(edges, gossip_steps=gossip_steps, cast=self.cast)
+        return AggregationSimulation(experiment, air, frames, frames, frames)
 
 
 @dataclass(frozen=True, eq=False)

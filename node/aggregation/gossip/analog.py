@@ -78,7 +78,6 @@ class AnalogExchange:
         self._aggregation = aggregation
         self._peers = peers
         self._radio = radio
-        self._grid = radio.grid
         self._layout = layout
         self._arrived = arrived
         self._config = radio.config.analog
@@ -107,9 +106,9 @@ class AnalogExchange:
         """Maximum energy that all gossip steps of a round can cost this device, idling excluded [J]."""
         refresh_grid = self._radio.refresh_grid
         return max_energy.analog_gossip_j(
-            self._grid.access,
+            self._radio.grid.access,
             self._radio.hardware,
-            len(self._peers.neighbours),
+            len(self._radio.row.weights),
             num_steps=self._aggregation.gossip_steps,
             refresh=refresh_grid.access if refresh_grid else None,
         )
@@ -138,7 +137,7 @@ class AnalogExchange:
         self._x, self._round, self._gossip_step = x, round_, gossip_step
         if (refresh := self._refreshing) is not None:
             return refresh.encode(x, round_, gossip_step, stats)
-        neighbours = self._peers.neighbours
+        neighbours = self._radio.row.weights
         if self._copies is not None:
             outgoing = dict(zip(neighbours, self._buffers.take(len(neighbours)), strict=True))
             for device, own in outgoing.items():
@@ -155,11 +154,11 @@ class AnalogExchange:
         if (refresh := self._refreshing) is not None:
             refresh.begin(sent, round_, gossip_step)
             return
-        self._summed, self._open = False, list(self._peers.neighbours)
+        self._summed, self._open = False, list(self._radio.row.weights)
         inbox = self._peers.inbox
         inbox.begin(round_, gossip_step)
-        inbox.await_(self._peers.neighbours, Kind.AMPLITUDES, part=gossip_step)
-        inbox.await_(self._peers.neighbours, Kind.SCALE, part=gossip_step)
+        inbox.await_(self._radio.row.weights, Kind.AMPLITUDES, part=gossip_step)
+        inbox.await_(self._radio.row.weights, Kind.SCALE, part=gossip_step)
         self._start_air_s = self._end_air_s = self._radio.air_s
         for device, outgoing in sent.outgoing.items():
             counters = self._radio.counters(device)
@@ -172,7 +171,7 @@ class AnalogExchange:
             return refresh.advance(watch)
         inbox = self._peers.inbox
         if not self._summed and not any(
-            inbox.may_come(device, Kind.AMPLITUDES) for device in self._peers.neighbours
+            inbox.may_come(device, Kind.AMPLITUDES) for device in self._radio.row.weights
         ):
             self._summed = True
             arrivals = self._arrivals()
@@ -213,7 +212,7 @@ class AnalogExchange:
 
     def _arrivals(self) -> dict[int, _Arrival]:
         side, found = side_bytes(4 * self._num_blocks), {}
-        for device in self._peers.neighbours:
+        for device in self._radio.row.weights:
             frame = self._peers.inbox.get(device, Kind.AMPLITUDES, part=self._gossip_step)
             if frame is None:
                 ended = self._peers.inbox.has_ended(device)
@@ -229,7 +228,7 @@ class AnalogExchange:
 
     def _receive_sum(self, arrivals: dict[int, _Arrival]) -> None:
         """Superpose the neighbours' signals at this receiver, and tell each neighbour how it was scaled."""
-        access = self._grid.access
+        access = self._radio.grid.access
         deadline_air_s = self._start_air_s + self._aggregation.round_deadline_air_s
         deadlines = {
             d: min(deadline_air_s, self._radio.until_air_s, self._budget_end_air_s[d]) for d in arrivals
@@ -293,7 +292,7 @@ class AnalogExchange:
             signals = [
                 Signal(
                     s=arrivals[device].values[values],
-                    weight=self._peers.neighbours[device].weight,
+                    weight=self._radio.row.weights[device],
                     energy=float(arrivals[device].energies[block]),
                     snr=snr[device] * float(gains[device][block]),
                     gain_error=complex(errors[device][block]),
@@ -313,7 +312,7 @@ class AnalogExchange:
                 else:
                     counters.packets_not_finite += len(m[packets])
         # The receiver listens to the sum once, and to the norms of each sender.
-        symbols_s = self._grid.access.symbols_airtime_s(self._layout.num_values)
+        symbols_s = self._radio.grid.access.symbols_airtime_s(self._layout.num_values)
         listened_s = symbols_s + len(group) * self._norms_s()
         for device in group:
             self._radio.counters(device).attempts += 1
@@ -322,18 +321,18 @@ class AnalogExchange:
 
     def _turn(self, device: int) -> int:
         """Return the turn of this device's slot in which a neighbour sends; over the air all share turn 0."""
-        return 0 if self._over_the_air else self._grid.turns[device]
+        return 0 if self._over_the_air else self._radio.grid.turns[device]
 
     def _slot_start_s(self, ready_air_s: float, device: int) -> float:
-        return self._grid.access.data_start_s(ready_air_s, self._grid.slot, self._turn(device))
+        return self._radio.grid.access.data_start_s(ready_air_s, self._radio.grid.slot, self._turn(device))
 
     def _last_start_s(self, deadline_air_s: float, device: int) -> float:
-        access = self._grid.access
+        access = self._radio.grid.access
         latest_air_s = deadline_air_s - access.data_turn_s
-        return access.last_data_start_s(latest_air_s, self._grid.slot, self._turn(device))
+        return access.last_data_start_s(latest_air_s, self._radio.grid.slot, self._turn(device))
 
     def _gains(self, device: int) -> Floats:
-        slot, turn = self._grid.slot, self._turn(device)
+        slot, turn = self._radio.grid.slot, self._turn(device)
         key = TransmissionKey(self._round, device, slot, turn, part=self._gossip_step)
         return self._radio.links[device].block_gains(key, self._num_blocks)
 
@@ -352,7 +351,7 @@ class AnalogExchange:
 
     def _receive_scale(self, device: int, shares: Float32s, start_air_s: float) -> None:
         """Charge the energy that this device's signal took, and update its copy at the neighbour."""
-        access = self._grid.access
+        access = self._radio.grid.access
         heard = np.isfinite(shares) & (shares >= 0)
         if heard.any():
             sizes = np.full(self._num_blocks, self._block_values)
@@ -372,4 +371,4 @@ class AnalogExchange:
             self._copies.move(device, self._x, [slice(k * size, (k + 1) * size) for k in blocks])
 
     def _norms_s(self) -> float:
-        return self._grid.access.side_airtime_s(NORM_BITS * self._num_blocks)
+        return self._radio.grid.access.side_airtime_s(NORM_BITS * self._num_blocks)

@@ -1,11 +1,10 @@
 """Digital gossip whose frames carry compressed differences; protocol/link/memory.py has the rules."""
 
-from functools import cached_property
-
 import numpy as np
 import torch
 
 from node.aggregation.gossip.digital import DigitalExchange
+from node.aggregation.gossip.gossip import Encoded
 from node.aggregation.mixing import WeightedSum
 from node.host.checkpoint import State
 from node.host.processor import bring
@@ -18,6 +17,7 @@ from protocol.link.coding_cost import coding_cycles
 from protocol.link.memory import Copy, Receipt, Sender, Step
 from protocol.random_streams import Purpose, stream
 from protocol.wire.codec import Selection
+from protocol.wire.device_stats import DeviceStats
 from protocol.wire.differences import DifferenceLayout
 from protocol.wire.frame import Header
 
@@ -43,14 +43,8 @@ class CompressedExchange(DigitalExchange):
         self.sender = Sender(layout, first, neighbours)
         self.copies = {device: Copy(layout, first) for device in neighbours}
         self._incarnations = {device: neighbour.incarnation for device, neighbour in neighbours.items()}
-        self._cycles = coding_cycles(experiment, layout, len(neighbours))
+        self._experiment = experiment
         self._step = Step(0, np.empty(0))
-
-    @cached_property
-    def max_energy_j(self) -> float:
-        """Maximum energy of all gossip steps of a round, compressing included, idling excluded [J]."""
-        coding_j = self._radio.hardware.compute_j(self._aggregation.gossip_steps * self._cycles)
-        return super().max_energy_j + coding_j
 
     def state_dict(self) -> State:
         """Return all memories."""
@@ -63,11 +57,17 @@ class CompressedExchange(DigitalExchange):
         for device, copy in self.copies.items():
             copy.load_state_dict(state["copies"][device])
 
+    def encode(self, x: torch.Tensor, round_: int, gossip_step: int, stats: DeviceStats) -> Encoded:
+        """Compress x, shape (num_values,), unless this device has no links in this round."""
+        if round_ == 0:  # it may sleep
+            self.sender.keep_first_memory()
+        return super().encode(x, round_, gossip_step, stats)
+
     def advance(self, watch: Stopwatch) -> bool:
         """Receive frames; once no more can come, decide which proposals are remembered, and return True."""
         if not super().advance(watch):
             return False
-        if (outbound := self._outbound) is not None:
+        if (outbound := next(iter(self._outbounds.values()), None)) is not None:
             has_ended = self._peers.inbox.has_ended
             receipts = {
                 device: Receipt(outbound.sending.got(device), device in outbound.unread, has_ended(device))
@@ -76,10 +76,13 @@ class CompressedExchange(DigitalExchange):
             self.sender.conclude(receipts)
         return True
 
+    def _coding_cycles(self) -> float:
+        return coding_cycles(self._experiment, self._layout, len(self._radio.row.shares))
+
     def _write(self, x: torch.Tensor, round_: int, gossip_step: int, payload: Bytes) -> torch.Tensor:
         rng = stream(self._radio.seed, Purpose.QUANTISATION, round_=round_, attempt=gossip_step)
         self._step = Step(round_ * self._aggregation.gossip_steps + gossip_step, self._draw(rng))
-        self._radio.charge_coding(self._cycles)
+        self._radio.charge_coding(self._coding_cycles())
         return bring(self.sender.write(x.cpu().numpy(), self._step, payload), x.device)
 
     @property
@@ -94,7 +97,7 @@ class CompressedExchange(DigitalExchange):
         values, readable = copy.read(sent, intact, self._step)
         return bring(values, self._own.device), readable
 
-    def _counted(self, inbound: Inbound, outbound: Outbound) -> Mask | None:
+    def _counted(self, inbound: Inbound, outbound: Outbound | None) -> Mask | None:
         counted = super()._counted(inbound, outbound)
         is_settling = self.sender.copy.is_settling | self.copies[inbound.device].is_settling
         return None if counted is None else counted & ~is_settling

@@ -1,10 +1,9 @@
 """Gossip over the digital radio: each device sends one frame to all neighbours, and receives one from each.
 
-Mixing weights are fixed. Received frames are accumulated in the order of neighbours, so the sum does not
-depend on the order of arrival.
+Received frames are accumulated in the order of neighbours, so the sum does not depend on the order of
+arrival. On a link that goes one way the receiver sends a void frame back, which the sender awaits: otherwise
+it could run ahead without limit. That is no radio transmission.
 """
-
-from functools import cached_property
 
 import numpy as np
 import torch
@@ -18,10 +17,13 @@ from node.radio.packets import decoded_copy, encode_packets, rounding_stream
 from node.radio.phy import FrameFormat
 from node.radio.radio import SlotTiming
 from node.radio.tally import Missing
+from node.transport.neighbours import Stamp
+from node.transport.payloads import SendBuffer
 from protocol.arrays import Bytes
 from protocol.experiment.experiment import Aggregation
 from protocol.link import max_energy
 from protocol.link.bit_errors import Mask
+from protocol.topology.links import Row
 from protocol.wire.codec import Layout, side_bytes
 from protocol.wire.device_stats import STATS_BITS, STATS_BYTES, DeviceStats
 from protocol.wire.frame import Kind
@@ -49,7 +51,7 @@ class DigitalExchange:
         self._peers = link_layer.peers
         self._radio = link_layer.radio
         self._link_layer = link_layer
-        self._grid = grid
+        self._fixed_grid = grid
         self._config = grid.access.radio
         self._acknowledged = self._config.acknowledged or needs_acks
         self._layout = layout
@@ -67,14 +69,25 @@ class DigitalExchange:
         self._stats = DeviceStats()
         self._gossip_step = 0
         self._inbounds: list[Inbound] = []
-        self._outbound: Outbound | None = None  # a device without neighbours sends nothing
+        self._outbounds: dict[int, Outbound] = {}
+        """By receiver."""
+        self._only_sent_to: list[int] = []
+        """Receivers on links that go one way, until they have answered."""
+        self._priced: tuple[Row, float] | None = None
 
-    @cached_property
+    @property
+    def _grid(self) -> SlotTiming:
+        return self._radio.grid if self._radio.links_change else self._fixed_grid
+
+    @property
     def max_energy_j(self) -> float:
         """Maximum energy that all gossip steps of a round can cost this device, idling excluded [J]."""
-        degree = len(self._peers.neighbours)
-        steps = self._aggregation.gossip_steps
-        return max_energy.digital_gossip_j(self._grid.access, self._radio.hardware, degree, num_steps=steps)
+        row = self._radio.row
+        if self._priced is None or self._priced[0] is not row:
+            access, own, steps = self._grid.access, self._radio.hardware, self._aggregation.gossip_steps
+            step_j = max_energy.digital_step_j(access, own, len(row.shares), receives=len(row.weights))
+            self._priced = row, steps * step_j + own.compute_j(steps * self._coding_cycles())
+        return self._priced[1]
 
     def state_dict(self) -> State:
         """Return nothing: every round begins anew."""
@@ -90,40 +103,44 @@ class DigitalExchange:
         return {Kind.PARAMETERS: side + layout.payload_bytes, Kind.ACK: -(-layout.num_packets // 8)}
 
     def encode(self, x: torch.Tensor, round_: int, gossip_step: int, stats: DeviceStats) -> Encoded:
-        """Encode the parameters x, shape (num_values,), as radio packets, once for all neighbours."""
+        """Encode the parameters x, shape (num_values,), as radio packets for the neighbours."""
         if gossip_step not in self._frame_formats:
             side_bits = STATS_BITS if self._adaptive else 0
             self._frame_formats[gossip_step] = FrameFormat(gossip_step, self._layout, side_bits)
-        [outgoing] = self._buffers.take(1)
-        payload = outgoing.payload[self._frame_formats[gossip_step].side_bytes :]
-        xhat = self._write(x, round_, gossip_step, payload)
+        sent = Encoded({}, None)
+        if self._radio.row.shares or not self._radio.links_change:
+            sent = self._encode(x, round_, gossip_step, self._frame_formats[gossip_step].side_bytes)
         self._stats = stats
-        if self._adaptive:
+        for outgoing in set(sent.outgoing.values()) if self._adaptive else ():
             stats.write(outgoing.payload)
-        self._own = x if xhat is None else xhat
-        # One buffer for all; only analog differences need a buffer for each neighbour.
-        return Encoded(dict.fromkeys(self._peers.neighbours, outgoing), xhat)
+        self._own = x if sent.xhat is None else sent.xhat
+        return sent
 
     def begin(self, sent: Encoded, round_: int, gossip_step: int) -> None:
         """Send the whole frame to every neighbour, and await the neighbours' frames and ACKs."""
-        link_layer, config, neighbours = self._link_layer, self._config, self._peers.neighbours
+        link_layer, grid, row = self._link_layer, self._grid, self._radio.row
         self._arrived.clear_()
         self.mixed = {}
         self._gossip_step = gossip_step
         if gossip_step == 0:
-            own_weight = 1 - sum(neighbour.weight for neighbour in neighbours.values())
-            self.mean_stats = DeviceStats().joined(self._stats, own_weight)
-        link_layer.begin(round_, gossip_step, self._grid, acknowledged=self._acknowledged)
-        self._inbounds, self._outbound = [], None
-        if not neighbours:
-            return
-        broadcast, frame_format = config.cast == "broadcast", self._frame_formats[gossip_step]
-        turns = dict.fromkeys(neighbours, 0) if broadcast else self._grid.turns
-        [outgoing] = set(sent.outgoing.values())
-        self._outbound = link_layer.send(frame_format, outgoing, turns, ready_air_s=self._radio.air_s)
-        deadline_air_s = self._outbound.start_air_s + self._aggregation.round_deadline_air_s
-        for device, neighbour in neighbours.items():
-            turn = 0 if broadcast else neighbour.turn
+            self.mean_stats = DeviceStats().joined(self._stats, max(1 - sum(row.weights.values()), 0.0))
+        link_layer.begin(round_, gossip_step, grid, acknowledged=self._acknowledged)
+        self._inbounds, self._outbounds, self._only_sent_to = [], {}, list(row.only_sent_to)
+        broadcast, frame_format = self._config.cast == "broadcast", self._frame_formats[gossip_step]
+        turns_by_frame: dict[SendBuffer, dict[int, int]] = {}
+        for device, outgoing in sent.outgoing.items():
+            turns_by_frame.setdefault(outgoing, {})[device] = 0 if broadcast else grid.turns[device]
+        ready_air_s, starts_air_s = self._radio.air_s, []
+        for outgoing, turns in turns_by_frame.items():
+            outbound = link_layer.send(frame_format, outgoing, turns, ready_air_s=ready_air_s)
+            self._outbounds |= dict.fromkeys(turns, outbound)
+            starts_air_s.append(outbound.start_air_s)
+        if row.only_heard or row.only_sent_to:
+            self._peers.send_void(row.only_heard, Kind.PARAMETERS, Stamp(ready_air_s, gossip_step))
+            self._peers.inbox.await_(row.only_sent_to, Kind.PARAMETERS, part=gossip_step)
+        deadline_air_s = min(starts_air_s or [ready_air_s]) + self._aggregation.round_deadline_air_s
+        for device in row.weights:
+            turn = 0 if broadcast else grid.turns_there[device]
             self._inbounds.append(
                 link_layer.expect_frame(
                     frame_format,
@@ -137,20 +154,36 @@ class DigitalExchange:
 
     def advance(self, watch: Stopwatch) -> bool:
         """Receive frames, and accumulate complete ones in neighbour order; True once no more can come."""
-        if self._outbound is None:
+        if not (self._inbounds or self._outbounds):
             return True
         self._link_layer.process_frames(watch)
-        while self._inbounds and not (
-            self._link_layer.may_receive(self._inbounds[0])
-            or self._link_layer.awaits_ack(self._outbound, self._inbounds[0].device)
-        ):
-            self._close(self._inbounds.pop(0), self._outbound)
+        while self._inbounds and self._is_over(device := self._inbounds[0].device):
+            self._close(self._inbounds.pop(0), self._outbounds.get(device))
+        while self._only_sent_to and self._is_over(self._only_sent_to[0]):
+            self._close_one_way(self._only_sent_to.pop(0))
         watch.lap("decode")
-        return not self._inbounds
+        return not (self._inbounds or self._only_sent_to)
 
     def end(self) -> float:
         """Return the modelled time at which the last frame sent or awaited here has ended [s]."""
         return self._link_layer.end_air_s
+
+    def _is_over(self, device: int) -> bool:
+        """Say whether no more frames can pass between this device and a neighbour in this gossip step."""
+        if self._peers.inbox.may_come(device, Kind.PARAMETERS, self._gossip_step):
+            return False
+        outbound = self._outbounds.get(device)
+        return outbound is None or not self._link_layer.awaits_ack(outbound, device)
+
+    def _coding_cycles(self) -> float:
+        """Return the processor cycles of compression in a gossip step of this round."""
+        return 0.0
+
+    def _encode(self, x: torch.Tensor, round_: int, gossip_step: int, side_bytes: int) -> Encoded:
+        """Write x behind the side information of one buffer for all receivers."""
+        [outgoing] = self._buffers.take(1)
+        xhat = self._write(x, round_, gossip_step, outgoing.payload[side_bytes:])
+        return Encoded(dict.fromkeys(self._radio.row.shares, outgoing), xhat)
 
     def _write(self, x: torch.Tensor, round_: int, gossip_step: int, payload: Bytes) -> torch.Tensor | None:
         """Write x into packets; return it as the neighbours decode it, None if that is x itself."""
@@ -164,7 +197,7 @@ class DigitalExchange:
         """What reads the neighbours' packets; None if they can be decoded by themselves."""
         return None
 
-    def _close(self, inbound: Inbound, outbound: Outbound) -> None:
+    def _close(self, inbound: Inbound, outbound: Outbound | None) -> None:
         """Finish a neighbour's frame: add the packets that count, and record the losses."""
         inbound.is_open = False
         device, counters = inbound.device, self._radio.counters(inbound.device)
@@ -176,8 +209,9 @@ class DigitalExchange:
         if inbound.not_finite is not None:
             self.mixed[device] = counted & ~inbound.not_finite
             counters.packets_not_finite += int(np.count_nonzero(counted & inbound.not_finite))
-        weight = self._peers.neighbours[device].weight
-        self._arrived.record_delivery(device, self._delivered(device, counted, outbound))
+        weight = self._radio.row.weights[device]
+        if outbound is not None:
+            self._arrived.record_delivery(device, self._delivered(device, counted, outbound))
         accumulate_(self._arrived.of(device), inbound, weight, self.mixed[device])
         inbound.pieces.clear()  # frees the neighbour's parameters before the next training
         if self._adaptive and self._gossip_step == 0:
@@ -186,6 +220,15 @@ class DigitalExchange:
         if inbound.receiving.late and inbound.receiving.attempt == 0:
             counters.missing = "air"
         counters.packets_lost += self._layout.num_packets - int(np.count_nonzero(counted))
+
+    def _close_one_way(self, device: int) -> None:
+        """Finish a frame to a neighbour that sends none."""
+        inbox = self._peers.inbox
+        counters = self._radio.counters(device)
+        if inbox.get(device, Kind.PARAMETERS, part=self._gossip_step) is None:
+            counters.missing = "dead" if inbox.has_ended(device) else "wall"
+        elif self._shares_epoch(device):
+            self._arrived.record_delivery(device, self._outbounds[device].sending.got(device))
 
     def _delivered(self, device: int, counted: Mask, outbound: Outbound) -> Mask | None:
         """Return which packets of this device count at a neighbour; None without its ACK."""
@@ -198,26 +241,28 @@ class DigitalExchange:
         frame = self._peers.inbox.get(device, Kind.PARAMETERS, part=self._gossip_step)
         return frame is not None and frame.header.correction_epoch == self._peers.epoch.number
 
-    def _why_missing(self, inbound: Inbound, outbound: Outbound) -> Missing:
+    def _why_missing(self, inbound: Inbound, outbound: Outbound | None) -> Missing:
         """Return why no packet of a neighbour is mixed: "air" if one end had no time left."""
-        kept_back = self._radio.is_out_of_time and inbound.device not in outbound.reached
-        refused = outbound.sending.unacknowledged(inbound.device) is None
+        kept_back = refused = False
+        if outbound is not None:
+            kept_back = self._radio.is_out_of_time and inbound.device not in outbound.reached
+            refused = outbound.sending.unacknowledged(inbound.device) is None
         if inbound.receiving.late or (inbound.has_arrived and (kept_back or refused)):
             return "air"
         return "dead" if self._peers.inbox.has_ended(inbound.device) else "wall"
 
-    def _counted(self, inbound: Inbound, outbound: Outbound) -> Mask | None:
+    def _counted(self, inbound: Inbound, outbound: Outbound | None) -> Mask | None:
         """Return which packets of a neighbour count; None if its frame or its ACK is missing.
 
-        With symmetric losses a packet counts only if it arrived in both directions. None counts if only one
-        end has begun anew with its correction, since biases must sum to zero.
+        With symmetric losses a packet counts only if it arrived in both directions, unless the link goes one
+        way. None counts if only one end has begun anew with its correction, since biases must sum to zero.
         """
         frame = self._peers.inbox.get(inbound.device, Kind.PARAMETERS, part=self._gossip_step)
         if frame is None or not inbound.has_arrived:
             return None
         if not self._shares_epoch(inbound.device):
             return np.zeros_like(inbound.receiving.intact)
-        if not (self._acknowledged and self._config.symmetric):
+        if outbound is None or not (self._acknowledged and self._config.symmetric):
             return inbound.receiving.intact
         theirs = outbound.sending.got(inbound.device)
         return None if theirs is None else inbound.receiving.intact & theirs

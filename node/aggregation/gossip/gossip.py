@@ -70,7 +70,6 @@ class Gossip:
         self.method = method
         self._x = x
         self._epoch = peers.epoch.number
-        self._weights = {device: neighbour.weight for device, neighbour in peers.neighbours.items()}
         self._aggregation = aggregation
 
     @property
@@ -90,7 +89,11 @@ class Gossip:
             self.method.load_state_dict(state["method"])
 
     def begin_round(self, round_: int) -> None:
-        """Let the method see the parameters before the local steps."""
+        """Find the neighbours of the round, and let the method see the parameters before the local steps."""
+        if self._radio.links_change:
+            row = self._radio.enter_round(round_)
+            self._peers.begin_round(row.partners)
+            self._arrived.expect({device: row.weights.get(device, 0.0) for device in row.partners})
         if self._epoch != self._peers.epoch.number:
             self._epoch = self._peers.epoch.number
             self.method.begin_anew()
@@ -110,9 +113,9 @@ class Gossip:
         contributes is ignored: only exact means leave out a device that did not train.
         """
         self._peers.leaves = is_last
-        size = mixing_step(self._aggregation, round_)
+        size, row = mixing_step(self._aggregation, round_), self._radio.row
         for number in range(self._aggregation.gossip_steps):
-            step = GossipStep(self._peers.device, round_, number, size, self._weights)
+            step = GossipStep(self._peers.device, round_, number, size, row.weights, row.shares)
             message = self.method.message(x, step)
             decoded, arrived = self.exchange(message, round_, number, stats)
             self.method.update_(x, Answers(message if decoded is None else decoded, arrived), step)
@@ -120,6 +123,9 @@ class Gossip:
             if self._radio.is_out_of_time:
                 # It cannot send any more, and its neighbours wait until it announces that it leaves.
                 break
+        if self._radio.links_change:
+            self._radio.end_round()
+            self._peers.end_round(self._radio.air_s)
         return Outcome(self._exchange.mean_stats, deadlines_missed=self._loop.end_round())
 
     def exchange(

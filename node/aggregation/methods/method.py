@@ -5,7 +5,7 @@ The exchange between these two calls encodes the message, sends it, and applies 
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import torch
@@ -28,6 +28,8 @@ class GossipStep:
     """Step size g of mixing: `aggregation.step`, after its decay."""
     weights: Mapping[int, float]
     """Weight of each neighbour in the mixing matrix, heard or not."""
+    shares: Mapping[int, float] = field(default_factory=dict)
+    """Weight of this device at each neighbour that it sends to; `weights` again, unless links go one way."""
 
 
 class Answers:

@@ -1,9 +1,9 @@
 """Push-sum (stochastic gradient push): finds the mean also if packets arrive in one direction only.
 
 A device has a mass m, at first 1, and the numerator m x. Local steps from x to y add y - x to the numerator.
-Each neighbour j gets the share w_ij of both, and x is their quotient again:
+Each neighbour j gets the share w_ji of both, and x is their quotient again:
 
-    n_i <- n_i + g sum_j w_ij (n_j if it arrived) - g sum_j w_ij (n_i if j acknowledged it)
+    n_i <- n_i + g sum_j w_ij (n_j if it arrived) - g sum_j w_ji (n_i if j acknowledged it)
 
 and likewise m_i. So the sums over all devices never change. Without losses in one direction m stays 1, and
 this is plain gossip. Packets are lost one by one, so each has a mass of its own, as its last number.
@@ -67,7 +67,8 @@ class PushSum(Method):
         for heard in answers.neighbours():
             self._held += heard.weight * torch.where(heard.received, heard.values, 0)
             if heard.delivered is not None:
-                self._held -= heard.weight * torch.where(heard.delivered, answers.own, 0)
+                share = step.shares.get(heard.device, heard.weight)
+                self._held -= share * torch.where(heard.delivered, answers.own, 0)
         self._mass = self._held[self._masses]
         x.copy_(self._held[self._values] / self._mass[self._packets])
         self._start.copy_(x)

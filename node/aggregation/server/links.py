@@ -5,6 +5,7 @@ frame is void: it costs nothing, and keeps processes and modelled clocks in step
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import TypeAlias
 
 import numpy as np
@@ -16,7 +17,6 @@ from node.host.stopwatch import Stopwatch
 from node.radio.link_layer import Inbound, LinkLayer, accumulate_
 from node.radio.packets import encode_packets, rounding_stream, spans
 from node.radio.phy import FrameFormat
-from node.radio.radio import SlotTiming
 from node.transport.frame_filter import SCHEDULED, PartFormat
 from node.transport.neighbours import Stamp
 from protocol.experiment.participation import SERVER
@@ -48,7 +48,7 @@ class ServerLinks:
 
     def run(self, loop: ExchangeLoop, round_: int, ack_turns: dict[int, int], program: Program) -> None:
         """Run the exchange of a round; ack_turns: in which this device acknowledges each sender."""
-        grid = SlotTiming(self.radio.grid.access, self.radio.grid.slot, ack_turns)
+        grid = replace(self.radio.grid, turns=ack_turns)
         self._link_layer.begin(round_, SCHEDULED, grid, acknowledged=self._acknowledged)
         self._round, self._program = round_, program
         self._must_wait = next(program, lambda: False)  # it listens before any frame is processed

@@ -77,6 +77,10 @@ OTHER = {
     "graph.probability": 0.9,
     "graph.degree": 2,
     "graph.rows": 4,
+    "graph.range_m": 90.0,
+    "graph.fanout": 1,
+    "graph.sleep_share": 0.6,
+    "graph.sleep_rounds": 2,
     "radio.kind": "ideal",
     "radio.tx_power_dbm": -3.0,
     "radio.bandwidth_hz": 3e5,
@@ -132,6 +136,7 @@ OTHER = {
     "device.switched_capacitance": 1e-27,
     "device.rx_power_w": 1.0,
     "device.idle_power_w": 1.0,
+    "device.sleep_power_w": 1.0,
 }
 """Key -> a value that is neither its default nor that of BASE."""
 
@@ -188,6 +193,7 @@ ANY_BUT = {
     "aggregation.kind": "gossip",
     "aggregation.step_decay_rounds": 2.0,
     "graph.kind": "star",
+    "graph.sleep_share": 0.4,
     "radio.analog.refresh_rounds": 1,
     "radio.burst_packets": 3.0,
     "radio.doppler_hz": 0.3,
@@ -348,7 +354,7 @@ def test_inactive_keys_have_no_effect(settings):
 def test_needs_are_covered():
     """Except wall times, constants of plans, and keys that need files, models or packet-error tables."""
     untried = re.compile(
-        r"(transport|runtime|resources|theory|data.label|data.test$)"
+        r"(transport|runtime|resources|theory|data.label|data.test$|graph.changes|graph.directed)"
         r"|task.(max_tokens|chat_template|completions|mean_over|kl_penalty)$|model.(balance_loss|query_latent)$"
         r"|data.(categories|missing|match_case|header|columns|sheet|decimal|date_format|image_size|test_by)$"
         r"|trace"  # tests/coordinator/network/traces has their files
@@ -415,7 +421,7 @@ GEOMETRIC = "[graph]\nkind = 'geometric'\nradius_m = 70"
             "",
             ("graph.area_m=9", "radio.snr=given"),
             "graph.area_m has no effect with graph.kind = ring and radio.snr = given; it needs graph.kind = "
-            "geometric or FILE:FUNCTION or radio.snr = geometry",
+            "geometric or in_range or FILE:FUNCTION or radio.snr = geometry",
         ),
         ("folder = 'data'", (), "folder has no effect without a part of your own, FILE:FUNCTION"),
         (

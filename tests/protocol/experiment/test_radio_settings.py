@@ -652,6 +652,7 @@ OTHERS = Experiment(
 TRACKING = Experiment(
     aggregation=Aggregation(method="gradient_tracking"), radio=Radio(grid="fitted", duty_cycle=0.1)
 )
+SLEEPING = Experiment(graph=Graph(sleep_share=0.1), device=Device(sleep_power_w=1e-5))
 
 
 def changed(experiment):
@@ -672,7 +673,7 @@ def section_of(experiment, name):
 
 def test_round_trip_covers_all_keys():
     every = {f"{name}.{key}" for name, model in SECTIONS.items() for key in model.model_fields.keys() - OWN}
-    assert changed(SETTINGS) | changed(OTHERS) | changed(TRACKING) == every
+    assert changed(SETTINGS) | changed(OTHERS) | changed(TRACKING) | changed(SLEEPING) == every
 
 
 @pytest.mark.parametrize("experiment", [SETTINGS, OTHERS, TRACKING], ids=["config", "others", "tracking"])

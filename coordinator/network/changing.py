@@ -1,0 +1,122 @@
+"""What the coordinator knows in advance of a graph whose links change: a sample of its rounds."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cached_property
+
+import networkx as nx
+import numpy as np
+from scipy.sparse import csr_array, diags_array
+from scipy.sparse.csgraph import connected_components
+
+from coordinator.network.graphs import DeviceGraph, placed
+from coordinator.network.mixing_matrix import SparseFloats
+from protocol.errors import BadInput
+from protocol.experiment.changing import ENDLESS_KINDS
+from protocol.experiment.experiment import Experiment
+from protocol.host.own_code import short
+from protocol.topology.links import Floats, Ints, Links
+from protocol.topology.topology import Topology
+
+FIRST_ROUNDS = 256
+"""Rounds from which step sizes follow, however long the run is: more rounds must not change its begin."""
+MAX_ROUNDS = 2048
+"""Most rounds of a longer run that plans look at."""
+MAX_LINKS = 2**22
+"""Links of all sampled rounds, from which on no further round is sampled."""
+_NUM_REPEATED = 4
+
+
+@dataclass(frozen=True, eq=False)
+class Rounds:
+    """The first rounds of a changing graph."""
+
+    typical: tuple[Links, ...]
+    """Those that stand for the graph."""
+    of_run: tuple[Links, ...]
+    """Those that stand for this run."""
+
+    @cached_property
+    def mean_weights(self) -> SparseFloats:
+        """Mixing matrix of the run's mean round, with both directions of a link averaged; shape (n, n)."""
+        W = mixing_of(self.of_run)
+        return csr_array((W + W.T) / 2)
+
+    @cached_property
+    def degrees(self) -> Ints:
+        """Partners of each device in each round of the run, shape (num_rounds, n)."""
+        return np.array([links.degrees for links in self.of_run])
+
+    @cached_property
+    def awake_shares(self) -> Floats:
+        """Share of the run's rounds in which each device is awake, shape (n,)."""
+        shares: Floats = np.mean([links.awake for links in self.of_run], axis=0)
+        return shares
+
+    @cached_property
+    def most_heard(self) -> DeviceGraph:
+        """A directed graph from each device to those that it hears in the round in which it hears most."""
+        n = len(self.awake_shares)
+        best = np.argmax([np.bincount(links.receivers, minlength=n) for links in self.of_run], axis=0)
+        heard = {device: list(self.of_run[best[device]].row(device).weights) for device in range(n)}
+        return nx.from_dict_of_lists(heard, create_using=nx.DiGraph())
+
+    def warnings(self) -> Iterator[str]:
+        """Yield a line if some devices never hear of each other, not even through others."""
+        num_groups, groups = connected_components(self.mean_weights > 0)
+        if num_groups > 1:
+            yield (
+                f"graph: no link joins {num_groups} groups of devices in the first {len(self.of_run):,} "
+                f"rounds, so each learns by itself; the largest has {np.bincount(groups).max()} of "
+                f"{len(groups)} devices"
+            )
+
+
+def mixing_of(rounds: tuple[Links, ...]) -> SparseFloats:
+    """Return the mean of the mixing matrices of some rounds, shape (n, n); a row belongs to a receiver."""
+    n = len(rounds[0].awake)
+    ends = tuple(np.concatenate(one) for one in zip(*((k.receivers, k.senders) for k in rounds), strict=True))
+    W = csr_array((np.concatenate([links.weights for links in rounds]) / len(rounds), ends), (n, n))
+    return csr_array(W + diags_array(1 - W.sum(axis=1)))
+
+
+def sample_rounds(experiment: Experiment, fixed: "DeviceGraph | None") -> tuple[DeviceGraph, Rounds]:
+    """Return the graph of all possible links, and the first rounds; raises BadInput.
+
+    fixed: the graph, if it changes only by sleep. If devices move, `distance_m` of a link is the mean over
+    the rounds that use it; of a link that none uses, the mean over all that are used.
+    """
+    topology = Topology(experiment, fixed.edges if fixed is not None else ())
+    is_endless = fixed is not None or experiment.graph.kind in ENDLESS_KINDS
+    num_typical = FIRST_ROUNDS if is_endless else min(experiment.rounds, MAX_ROUNDS)
+    n, num_links, rounds = experiment.devices, 0, list[Links]()
+    first_m, sums_m, uses = topology.places.at(0), np.zeros((n, n)), np.zeros((n, n), dtype=np.int32)
+    while len(rounds) < max(num_typical, min(experiment.rounds, MAX_ROUNDS)) and num_links < MAX_LINKS:
+        places_m, links = topology.places.at(len(rounds)), topology.at(len(rounds))
+        if len(rounds) < num_typical:
+            a, b = links.pairs.T
+            sums_m[a, b] += np.hypot(*(places_m[a] - places_m[b]).T)
+            uses[a, b] += 1
+        rounds.append(links)
+        num_links += len(links.senders)
+    if experiment.graph.changes:
+        _check_repeatable(experiment, topology, rounds[:_NUM_REPEATED])
+    graph = placed(first_m, topology.source.possible().tolist())
+    if experiment.mobility.kind != "none" and uses.any():
+        usual_m = float(sums_m.sum() / uses.sum())
+        for a, b, link in graph.edges(data=True):
+            link["distance_m"] = float(sums_m[a, b] / uses[a, b]) if uses[a, b] else usual_m
+    return graph, Rounds(tuple(rounds[:num_typical]), tuple(rounds[: experiment.rounds]))
+
+
+def _check_repeatable(experiment: Experiment, topology: Topology, rounds: list[Links]) -> None:
+    """Raise BadInput if an own function gives other edges when it is asked again: devices would disagree."""
+    for round_, first in enumerate(rounds):
+        again = topology.at(round_)
+        ways = [np.stack((one.senders, one.receivers, one.weights)) for one in (first, again)]
+        if not np.array_equal(*ways):
+            raise BadInput(
+                f"graph.kind = {short(experiment.graph.kind)}: gives other edges each time that it is asked "
+                f"for round {round_}, and each device asks by itself; keep no state, and draw from its "
+                f"parameter rng"
+            )

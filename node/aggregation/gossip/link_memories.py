@@ -1,0 +1,123 @@
+"""Compressed differences on a graph whose links change: each link has memories of its own.
+
+No set of neighbours hears all frames of a device, so they cannot share a memory. A device therefore sends
+each neighbour the difference to what that one has received before, and both ends mix the difference of their
+two proposals. protocol/link/memory.py has the rules of one memory.
+"""
+
+from dataclasses import dataclass
+
+import numpy as np
+import torch
+
+from node.aggregation.gossip.digital import DigitalExchange
+from node.aggregation.gossip.gossip import Encoded
+from node.aggregation.mixing import WeightedSum
+from node.host.checkpoint import State
+from node.host.processor import bring
+from node.host.stopwatch import Stopwatch
+from node.radio.link_layer import Inbound, LinkLayer, Outbound, Reader
+from node.transport.payloads import SendBuffer
+from protocol.experiment.experiment import Experiment
+from protocol.link.bit_errors import Mask
+from protocol.link.coding_cost import coding_cycles
+from protocol.link.memory import Copy, Receipt, Sender, Step
+from protocol.random_streams import Purpose, stream
+from protocol.wire.codec import Selection
+from protocol.wire.differences import DifferenceLayout
+from protocol.wire.frame import Header
+
+
+@dataclass
+class _Link:
+    sender: Sender
+    copy: Copy
+    """Of the neighbour's memory for this device."""
+    incarnation: int
+
+
+class LinkMemoryExchange(DigitalExchange):
+    """Keeps the memories of each link that has been in use, on the host."""
+
+    def __init__(
+        self,
+        link_layer: LinkLayer,
+        layout: DifferenceLayout,
+        arrived: WeightedSum,
+        initial: torch.Tensor,
+        experiment: Experiment,
+    ) -> None:
+        """Begin all memories at initial, the message before any training, shape (num_values,)."""
+        grid, adaptive = link_layer.radio.grid, experiment.training.is_adaptive
+        super().__init__(
+            link_layer, grid, layout, arrived, experiment.aggregation, adaptive=adaptive, needs_acks=True
+        )
+        self._experiment, self._differences = experiment, layout
+        self._initial = initial.cpu().numpy().copy()
+        self._links: dict[int, _Link] = {}
+        self._step = Step(0, np.empty(0))
+        self._message = np.zeros((layout.num_packets, layout.values_per_packet), dtype=np.float32)
+
+    def state_dict(self) -> State:
+        """Return all memories."""
+        links = self._links.items()
+        return {"links": {device: [one.sender.state_dict(), one.copy.state_dict()] for device, one in links}}
+
+    def load_state_dict(self, state: State) -> None:
+        """Continue from a checkpoint."""
+        for device, (sender, copy) in state["links"].items():
+            link = self._link(device)
+            link.sender.load_state_dict(sender)
+            link.copy.load_state_dict(copy)
+
+    def advance(self, watch: Stopwatch) -> bool:
+        """Receive frames; once no more can come, decide which proposals are remembered, and return True."""
+        if not super().advance(watch):
+            return False
+        for device, outbound in self._outbounds.items():
+            has_ended = self._peers.inbox.has_ended(device)
+            receipt = Receipt(outbound.sending.got(device), device in outbound.unread, has_ended)
+            self._links[device].sender.conclude({device: receipt})
+        return True
+
+    def _coding_cycles(self) -> float:
+        return coding_cycles(self._experiment, self._layout, len(self._radio.row.shares))
+
+    def _encode(self, x: torch.Tensor, round_: int, gossip_step: int, side_bytes: int) -> Encoded:
+        rng = stream(self._radio.seed, Purpose.QUANTISATION, round_=round_, attempt=gossip_step)
+        self._step = Step(round_ * self._aggregation.gossip_steps + gossip_step, self._differences.draw(rng))
+        self._radio.charge_coding(self._coding_cycles())
+        message, receivers = x.cpu().numpy(), self._radio.row.shares
+        self._message.reshape(-1)[: len(message)] = message
+        outgoing: dict[int, SendBuffer] = dict(
+            zip(receivers, self._buffers.take(len(receivers)), strict=True)
+        )
+        for device, buffer in outgoing.items():
+            self._link(device).sender.write(message, self._step, buffer.payload[side_bytes:])
+        return Encoded(outgoing, None)
+
+    def _link(self, device: int) -> _Link:
+        """Return the memories of a link; they begin anew with a new process of the neighbour."""
+        incarnation, link = self._peers.neighbours[device].incarnation, self._links.get(device)
+        if link is None or link.incarnation != incarnation:
+            layout, initial = self._differences, self._initial
+            link = self._links[device] = _Link(
+                Sender(layout, initial, [device]), Copy(layout, initial), incarnation
+            )
+            link.sender.keep_first_memory()
+        return link
+
+    @property
+    def _reader(self) -> Reader:
+        return self._read
+
+    def _read(self, header: Header, sent: Selection, intact: Mask) -> tuple[torch.Tensor, Mask]:
+        """Return this device's message plus the difference of both proposals, which is what mixing adds."""
+        link = self._links[header.sender]
+        theirs, readable = link.copy.read(sent, intact, self._step)
+        error = self._message[sent.packets] - link.sender.copy.proposal[sent.packets]
+        return bring(theirs + error.reshape(-1)[: len(theirs)], self._own.device), readable
+
+    def _counted(self, inbound: Inbound, outbound: Outbound | None) -> Mask | None:
+        counted, link = super()._counted(inbound, outbound), self._links[inbound.device]
+        return None if counted is None else counted & ~(link.sender.copy.is_settling | link.copy.is_settling)
