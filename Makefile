@@ -2,10 +2,11 @@
 # make test       all tests but the long ones
 # make test-long  the long tests: statistics of many runs, benchmarks, whole pages
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
-# make check      formatter, linter, types, import contracts, Dockerfile
+# make check      formatter, linter, types, import contracts, Dockerfile, scripts of the page
 # make chaos      200 random plans of faults, which no run may hang or lose results in: an hour
 # make reproduce  both papers' comparisons on digits, a page of each in runs/: minutes on two cores
 # make methods    accuracy over joules of all methods, as docs/figures/methods.png: five minutes
+# make picture    the page of a run, as docs/figures/page.png; needs Chromium
 # make docs       the documentation as a site in site/; its search needs a server
 # make bench      wall-clock benchmarks, each against its goal; lists all misses at the end
 # make flower     the environment in which the benchmarks run Flower
@@ -21,7 +22,7 @@ PIP := $(BIN)/pip install --constraint constraints.txt
 PRINT_PACKAGES := import sysconfig; print(sysconfig.get_path("purelib"))
 PRINT_METHODS := from protocol.experiment.methods import METHODS; print(*METHODS, sep=",")
 
-.PHONY: demo test test-long test-versions check chaos reproduce methods docs bench flower clean
+.PHONY: demo test test-long test-versions check chaos reproduce methods picture docs bench flower clean
 
 demo: $(VENV)/node.installed
 	$(BIN)/hearsay run experiments/quickstart.toml
@@ -31,7 +32,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 # One worker more than cores: tests that start processes often wait.
 test: $(VENV)/dev.installed
-	$(BIN)/pytest -m "not long" --numprocesses $$(($$(nproc) + 1)) --dist worksteal
+	$(BIN)/pytest -m "not long" -rfEs --numprocesses $$(($$(nproc) + 1)) --dist worksteal
 
 test-long: $(VENV)/dev.installed
 	$(BIN)/pytest -m "$(LONG)" --numprocesses logical --dist worksteal --durations 10
@@ -46,6 +47,8 @@ check: $(VENV)/dev.installed
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	$(BIN)/hadolint docker/Dockerfile
+	DENO_NO_UPDATE_CHECK=1 $(BIN)/deno fmt --check
+	DENO_NO_UPDATE_CHECK=1 $(BIN)/deno lint
 
 chaos: $(VENV)/dev.installed
 	$(BIN)/python tests/tools/chaos.py --plans 200
@@ -58,6 +61,12 @@ methods: $(VENV)/node.installed
 	$(BIN)/hearsay sweep experiments/two-bits.toml method=$$($(BIN)/python -c '$(PRINT_METHODS)') \
 	    --set seed=101 --set training.learning_rate=0.05 --target 0.9 --out runs/methods
 	$(BIN)/hearsay plot runs/methods --x joules --log-x --width page --out docs/figures/methods.png
+
+picture: $(VENV)/dev.installed
+	rm -rf runs/picture
+	$(BIN)/hearsay run experiments/quickstart.toml --no-figure --out runs/picture \
+	    --set 'fault=[{kind="slow",devices=[5],round=0,rounds=30,wall_s=0.4}]'
+	$(BIN)/python -m tests.tools.page_picture runs/picture docs/figures/page.png
 
 docs: $(VENV)/docs.installed
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build

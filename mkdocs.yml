@@ -51,6 +51,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - pretrained.md
       - privacy.md
       - python.md
+      - page.md
   - Radio and learning:
       - radio.md
       - access.md

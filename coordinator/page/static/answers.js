@@ -1,0 +1,95 @@
+// The three answers at the top of the page.
+
+import { byId, write } from "./dom.js";
+import { count, isNumber, median, number, percent, plural, sum } from "./format.js";
+import { gradeOf, GRADES, rowsOf } from "./links.js";
+
+const LEAST_CHANGE = 0.05;
+const STANDARD_ERRORS = 3;
+/** Median of the absolute second differences of Gaussian noise, in standard deviations. */
+const SECOND_DIFFERENCE = 0.6745 * Math.sqrt(6);
+
+export function drawAnswers(run) {
+  answer("learning", learning(run));
+  answer("worst-link", worstLink(run));
+  const { device, text } = run.slowest;
+  answer(
+    "slowest",
+    device === null ? [run.rounds > 0 ? "good" : "", "None", text] : ["warn", `Device ${device}`, text],
+  );
+}
+
+function answer(id, [tone, verdict, reason]) {
+  byId(id).dataset.tone = tone;
+  write(byId(id).querySelector(".verdict"), verdict);
+  write(byId(id).querySelector(".reason"), reason);
+}
+
+function learning({ curves, score, summary, devices }) {
+  const [scores, losses] = [curves[`metrics/${score.name}`], curves.loss].map((curve) =>
+    curve?.mean.filter(isNumber) ?? []
+  );
+  const now = isNumber(summary?.score_mean) ? `${score.name} ${number(summary.score_mean)}` : "";
+  const reason = [
+    scores.length > 1 && `At first ${number(scores[0])}.`,
+    now && `Worst device ${number(summary.score_worst)}.`,
+    losses.length > 1 && `Training loss from ${number(losses[0], 3)} to ${number(losses.at(-1), 3)}.`,
+  ].filter(Boolean).join(" ");
+  const say = (tone, verdict) => [tone, now ? `${verdict}: ${now}` : verdict, reason];
+
+  const diverged = devices.filter((one) => one.diverged !== null && !one.attack);
+  if (diverged.length > 0) {
+    const first = Math.min(...diverged.map((one) => one.diverged));
+    return [
+      "bad",
+      "No, it diverged",
+      `Numbers of ${plural(diverged.length, "device")} are not finite, first in round ${count(first)}.`,
+    ];
+  }
+  if (scores.length < 2 && losses.length < 2) return say("", "Too early to tell");
+  const gain = trend(scores) * (score.higher_is_better ? 1 : -1);
+  if (gain > 0) return say("good", "Yes");
+  if (gain < 0) return say("bad", "No, it gets worse");
+  if (trend(losses) < 0) {
+    return scores.length < 2 ? say("good", "The loss falls") : say("warn", "Only the loss falls");
+  }
+  return say("warn", "No clear gain");
+}
+
+/** Return 1 if the last tenth of some values lies clearly above their start, -1 if below, else 0. */
+function trend(values) {
+  if (values.length < 2) return 0;
+  // A long run learns most within its first tenth, so the start has few points.
+  const [start, end] = [
+    values.slice(0, Math.min(3, Math.ceil(values.length / 10))),
+    values.slice(-Math.ceil(values.length / 10)),
+  ];
+  const [before, after] = [start, end].map((part) => sum(part) / part.length);
+  const bends = values.slice(2).map((value, i) => Math.abs(value - 2 * values[i + 1] + values[i]));
+  const noise = bends.length < 3 ? 0 : median(bends) / SECOND_DIFFERENCE;
+  const error = noise * Math.sqrt(1 / start.length + 1 / end.length);
+  const isClear =
+    Math.abs(after - before) > Math.max(STANDARD_ERRORS * error, LEAST_CHANGE * Math.abs(before));
+  return isClear ? Math.sign(after - before) : 0;
+}
+
+function worstLink(run) {
+  const links = rowsOf(run.links).filter(({ failed }) => failed !== null);
+  if (links.length === 0) return ["", "None in use", "No packet was sent."];
+  const [{ a, b, loss, missing, failed, snr_db: snr }] = links;
+  if (failed === 0) return ["good", "None", `No packet was lost on ${plural(links.length, "link")}.`];
+  const parts = [
+    loss > 0 && `loses ${percent(loss)} of its packets`,
+    missing > 0 && `misses ${percent(missing)} of its frames`,
+  ];
+  const what = `${parts.filter(Boolean).join(" and ")}${
+    loss > 0 && isNumber(snr) && !run.moves ? `, at ${snr.toFixed(1)} dB` : ""
+  }.`;
+  const others = links.length > 1
+    ? ` Median of ${count(links.length)} links: ${percent(median(links.map((one) => one.failed)))}.`
+    : "";
+  const { tone } = GRADES[gradeOf(failed)];
+  return tone === "good"
+    ? [tone, "None", `The worst, ${a} – ${b}, ${what}`]
+    : [tone, `Link ${a} – ${b}`, `It ${what}${others}`];
+}

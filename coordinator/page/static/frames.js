@@ -1,0 +1,53 @@
+// The frames of the run that is shown: what its devices and links did in a round, or in a span of rounds.
+
+const MAX_FRAMES = 2048;
+
+export class Frames {
+  #all = [];
+  #fetched = null;
+  #isFetching = false;
+
+  /** onChange is called when frames have arrived. */
+  constructor(source, id, onChange) {
+    this.source = source;
+    this.id = id;
+    this.onChange = onChange;
+  }
+
+  /** Take the newest frame of a run. It replaces later ones, which a resumed run does again. */
+  add(frame) {
+    this.#all = [...this.#all.filter((one) => one.round > 0 && one.round < frame.first), frame].slice(
+      -MAX_FRAMES,
+    );
+  }
+
+  /** Fetch all frames, unless those of this version of the run are here. */
+  async complete(version) {
+    if (this.#fetched === version || this.#isFetching) return;
+    this.#isFetching = true;
+    const all = await this.source.frames(this.id);
+    this.#isFetching = false;
+    this.#fetched = version;
+    if (!all) return;
+    const newest = this.#all.at(-1);
+    this.#all = all;
+    if (newest && newest.round > (all.at(-1)?.round ?? 0)) this.add(newest);
+    this.onChange();
+  }
+
+  covers(round) {
+    return this.#all.some((frame) => frame.first <= round && round <= frame.round);
+  }
+
+  get wereFetched() {
+    return this.#fetched !== null;
+  }
+
+  /** Return the frames up to the one that covers a round; all of them if it is null. */
+  upTo(round) {
+    const last = round === null ? -1 : this.#all.findIndex((frame) => frame.round >= round);
+    return last < 0 ? this.#all : this.#all.slice(0, last + 1);
+  }
+}
+
+export const roundsOf = ({ first, round }) => (first === round ? `${round}` : `${first}–${round}`);

@@ -1,0 +1,77 @@
+// How bad links are, and their table.
+
+import { byId, fill, html, write } from "./dom.js";
+import { count, isNumber, percent, plural } from "./format.js";
+import { roundsOf } from "./frames.js";
+
+const MAX_ROWS = 50;
+
+/** By the share that fails. Each grade has its own width and dashes on the map, besides its colour. */
+export const GRADES = [
+  { below: 0.01, name: "< 1 %", tone: "good" },
+  { below: 0.05, name: "1–5 %", tone: "warn" },
+  { below: 0.2, name: "5–20 %", tone: "warn" },
+  { below: Infinity, name: "≥ 20 %", tone: "bad" },
+];
+
+export const gradeOf = (failed) => GRADES.findIndex(({ below }) => failed < below);
+
+/** Turn columns into one object a link, worst first. `failed` joins lost packets and missing frames. */
+export function rowsOf(columns) {
+  const names = Object.keys(columns);
+  const rows = columns.a.map((_, i) => {
+    const row = {};
+    for (const name of names) row[name] = columns[name][i];
+    row.failed = row.loss === null && !row.missing ? null : Math.max(row.loss ?? 0, row.missing ?? 0);
+    return row;
+  });
+  return rows.toSorted((one, other) => (other.failed ?? -1) - (one.failed ?? -1));
+}
+
+/** Return the links that the user asks for. In a round, a device that is gone has none. */
+export function chosenLinks(run, frame, { span, device }) {
+  const isPresent = ({ a, b }) => frame.state[a] === "alive" && frame.state[b] === "alive";
+  const links = span === "run" ? rowsOf(run.links) : rowsOf(frame.links).filter(isPresent);
+  return links.filter(({ a, b }) => device === null || a === device || b === device);
+}
+
+export function drawLinks(run, frame, view) {
+  const links = chosenLinks(run, frame, view);
+  const columns = [
+    ["loss", "packets lost", percent],
+    ["planned_loss", "planned, one attempt", percent],
+    ["missing", "frames missing", percent],
+    [
+      "snr_db",
+      run.moves ? "SNR at the start" : "mean SNR",
+      (snr) => (isNumber(snr) ? `${snr.toFixed(1)} dB` : "–"),
+    ],
+    ["packets", "packets", count],
+  ].filter(([key]) => links.length > 0 && key in links[0]);
+  const rows = links.slice(0, MAX_ROWS).map((link) =>
+    html(
+      "tr",
+      {},
+      html("th", { scope: "row" }, `${link.a} – ${link.b}`),
+      columns.map(([key, , format]) => html("td", {}, format(link[key]))),
+    )
+  );
+  const head = html(
+    "tr",
+    {},
+    html("th", { class: "prose" }, "link"),
+    columns.map(([, name]) => html("th", {}, name)),
+  );
+  fill(
+    byId("links").querySelector("table"),
+    links.length === 0
+      ? html("caption", {}, "No link was in use.")
+      : [html("thead", {}, head), html("tbody", {}, rows)],
+  );
+  const which = `${links.length > MAX_ROWS ? `${MAX_ROWS} of ` : ""}${plural(links.length, "link")}`;
+  const whose = view.device === null ? "" : ` of device ${view.device}`;
+  write(
+    byId("links").querySelector(".note"),
+    `${which}${whose}, ${view.span === "run" ? "whole run" : `round ${roundsOf(frame)}`}`,
+  );
+}

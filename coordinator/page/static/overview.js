@@ -1,0 +1,117 @@
+// What a run is and how it stands: header, validity, warnings, totals, events and the sample.
+
+import { offer } from "./controls.js";
+import { byId, fill, html, write } from "./dom.js";
+import { bytes, count, isNumber, joules, number, percent, plural, seconds } from "./format.js";
+
+const CONNECTION = {
+  open: "",
+  lost: "The server does not answer. The page shows what it last heard, and keeps trying.",
+  refused: "The server refuses this page. Open the address that it printed.",
+  ended: "The server has ended. The page shows what it last heard.",
+};
+const SILENT =
+  "The log has no end, and nothing new for long. If the coordinator was killed, hearsay resume continues the run.";
+
+export function drawHeader(index, shown, run, connection) {
+  const entries = index?.runs ?? [];
+  const name = run?.name ?? entries.find(({ id }) => id === shown)?.name ?? index?.folder ?? "";
+  const status = run?.status ?? (index && !shown ? "waiting" : "loading");
+  document.title = name ? `${name} · Hearsay` : "Hearsay";
+  write(byId("name"), name);
+  write(byId("status"), status);
+  byId("status").dataset.status = status;
+  write(byId("progress"), run?.frame ? progress(run) : "");
+  byId("run").hidden = entries.length < 2;
+  offer("run", entries.map(({ id, label }) => [id, label]), shown ?? "");
+  show(byId("connection"), CONNECTION[connection]);
+  show(byId("empty"), run?.frame || !index ? "" : nothingYet(index, shown, run, connection));
+  write(byId("about"), [run?.run_id, ...(run?.notes ?? [])].filter(Boolean).join(" · "));
+  drawAlerts(run);
+}
+
+function progress(run) {
+  const alive = run.devices.filter(({ state }) => state === "alive").length;
+  const all = plural(run.devices.length, "device");
+  return [
+    `round ${count(run.rounds)} of ${count(run.rounds_planned)}`,
+    alive === run.devices.length ? all : `${alive} of ${all}`,
+    run.valid && run.reading === null && (run.status === "finished" ? "valid" : "valid so far"),
+    run.reading !== null && `${Math.floor(100 * run.reading)} % of the log read`,
+  ].filter(Boolean).join(" · ");
+}
+
+function nothingYet(index, shown, run, connection) {
+  if (connection !== "open" && !run) return "The server has sent nothing of this run.";
+  if (!shown) return `No run has begun in ${index.folder} yet. It shows here when one does.`;
+  if (!run) return "Reading the log…";
+  return run.status === "starting" ? "The devices are starting…" : "No round was reported.";
+}
+
+function drawAlerts(run) {
+  const alerts = [
+    run?.valid === false && ["bad", "Invalid results", run.invalid_reason],
+    run?.status === "silent" && ["warn", "Silent", SILENT],
+    ...(run?.warnings ?? []).map((text) => ["warn", "Warning", text]),
+  ].filter(Boolean);
+  const banners = alerts.map(([tone, title, text]) =>
+    html("p", { class: `banner ${tone}` }, html("strong", {}, `${title}: `), text)
+  );
+  if (byId("alerts").textContent !== banners.map((one) => one.textContent).join("")) {
+    fill(byId("alerts"), banners);
+  }
+}
+
+export function drawTotals({ summary }) {
+  const totals = [
+    ["loss_mean", "training loss", number],
+    ["consensus_distance", "consensus distance", number],
+    ["wall_s", "wall time", seconds],
+    ["round_wall_s_p50", "round, p50", seconds],
+    ["round_wall_s_p95", "round, p95", seconds],
+    ["air_s", "air time", seconds],
+    ["joules", "energy", joules],
+    ["bytes_sent", "sent", bytes],
+    ["packets_lost", "packets lost", (lost) => percent(lost / summary.packets_sent)],
+    ["epsilon", "epsilon", number],
+  ];
+  fill(
+    byId("totals"),
+    totals.filter(([key]) => isNumber(summary?.[key])).map(([key, name, format]) =>
+      html(
+        "div",
+        {},
+        html("dt", {}, name),
+        html("dd", { "data-key": key, title: `${key} = ${summary[key]}` }, format(summary[key])),
+      )
+    ),
+  );
+}
+
+export function drawNotes(run) {
+  const attacks = run.devices.filter(({ attack }) => attack).map(({ device, attack }) => ({
+    round: "all",
+    text: `device ${device} attacks: ${attack}`,
+  }));
+  const rows = [...run.incidents.toReversed(), ...attacks].map(({ round, text }) =>
+    html("tr", {}, html("td", {}, `${round ?? ""}`), html("td", { class: "prose" }, text))
+  );
+  fill(
+    byId("incidents").querySelector("table"),
+    rows.length === 0 ? html("caption", {}, "None: no loss of a device, no divergence, no attacker.") : [
+      html(
+        "thead",
+        {},
+        html("tr", {}, html("th", {}, "round"), html("th", { class: "prose" }, "what happened")),
+      ),
+      html("tbody", {}, rows),
+    ],
+  );
+  byId("sample").hidden = !run.sample;
+  write(byId("sample").querySelector("pre"), run.sample ?? "");
+}
+
+function show(element, text) {
+  element.hidden = !text;
+  write(element, text);
+}

@@ -1,0 +1,89 @@
+// Which runs are shown and compared, and their table.
+
+import { byId, html, refill, write } from "./dom.js";
+import { number, plural } from "./format.js";
+import { MAX_LINES, sampleOf } from "./lines.js";
+
+const COMPARED_AT_FIRST = 6;
+let drawn = "";
+
+/** Return the ids of the run that the page shows, and of those in its charts: at first its namesakes. */
+export function chooseRuns(index, view) {
+  const entries = index?.runs ?? [];
+  const shown = entries.find(({ id }) => id === view.run) ?? entries[0];
+  if (!shown) return { shown: undefined, compared: [] };
+  const namesakes = entries.filter(({ name }) => name === shown.name).map(({ id }) => id).slice(
+    0,
+    COMPARED_AT_FIRST,
+  );
+  const chosen = (view.compared ?? namesakes).filter((id) => entries.some((entry) => entry.id === id));
+  const compared = [...new Set(chosen)].slice(0, MAX_LINES);
+  return {
+    shown: shown.id,
+    compared: compared.includes(shown.id) ? compared : [shown.id, ...compared].slice(0, MAX_LINES),
+  };
+}
+
+export function drawRuns(index, shown, compared, choose) {
+  const card = byId("runs");
+  const state = JSON.stringify([index, shown, compared]);
+  if (state === drawn) return; // a click is lost if its row is replaced meanwhile
+  drawn = state;
+  card.hidden = index.runs.length < 2;
+  const inCharts = index.runs.filter(({ id }) => compared.includes(id));
+  const among = inCharts.length > 1 ? inCharts : index.runs;
+  const keys = index.differing.filter((key) => new Set(among.map(({ settings }) => settings[key])).size > 1);
+  const hasOneScore = new Set(index.runs.map((one) => one.score_name)).size === 1;
+
+  const row = ({ id, label, status, score, score_name: scoreName, settings }) => {
+    const place = compared.indexOf(id);
+    const box = html("input", {
+      type: "checkbox",
+      "data-key": `compare ${id}`,
+      "aria-label": `Compare ${label}`,
+      checked: place >= 0,
+      disabled: id === shown || (place < 0 && compared.length >= MAX_LINES),
+      change: () =>
+        choose({ run: shown, compared: place < 0 ? [...compared, id] : compared.toSpliced(place, 1) }),
+    });
+    const show = () => choose({ run: id, compared });
+    return html(
+      "tr",
+      { class: id === shown && "chosen" },
+      html("td", { class: "prose" }, html("label", { class: "pick" }, box, place >= 0 && sampleOf(place))),
+      html(
+        "th",
+        { scope: "row" },
+        html("button", {
+          type: "button",
+          class: "plain",
+          "data-key": `show ${id}`,
+          "aria-current": id === shown && "true",
+          click: show,
+        }, label),
+      ),
+      html("td", { class: "prose" }, status),
+      html("td", {}, hasOneScore || score === null ? number(score) : `${scoreName} ${number(score)}`),
+      keys.map((key) => html("td", { class: "prose setting" }, settings[key] || "–")),
+    );
+  };
+  refill(
+    card.querySelector("table"),
+    html(
+      "thead",
+      {},
+      html(
+        "tr",
+        {},
+        ["in charts", "run", "status"].map((name) => html("th", { class: "prose" }, name)),
+        html("th", {}, hasOneScore ? index.runs[0].score_name : "score"),
+        keys.map((key) => html("th", { class: "prose setting" }, key)),
+      ),
+    ),
+    html("tbody", {}, index.runs.map(row)),
+  );
+  write(
+    card.querySelector(".note"),
+    `${compared.length} of ${plural(index.runs.length, "run")} in the charts`,
+  );
+}

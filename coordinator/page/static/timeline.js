@@ -1,0 +1,78 @@
+// Where the host time of each device goes, round by round.
+
+import { bar, deviceRow, keyOf, ordered, stack } from "./bars.js";
+import { byId, fill, html } from "./dom.js";
+import { largest, seconds, sum } from "./format.js";
+import { roundsOf } from "./frames.js";
+
+const PERCENTILES = ["p50", "p95", "p99"];
+const PX_PER_ROUND = 140;
+const GAP = 0.012;
+
+export function drawTimeline(run, allFrames, { stage, device: chosen }) {
+  const card = byId("timeline");
+  const frames = allFrames.slice(-Math.max(1, Math.floor(card.clientWidth / PX_PER_ROUND) - 1));
+  // Devices have no common clock. So each round begins at a common line, and is as wide as its longest row.
+  const durations = frames.map(({ wall_s }) =>
+    Math.max(0, largest(run.devices.map(({ device }) => sum(run.stages.map((name) => wall_s[name][device])))))
+  );
+  const perSecond = (1 - GAP * (frames.length - 1)) / (sum(durations) || 1);
+  const starts = durations.map((_, i) => sum(durations.slice(0, i)) * perSecond + i * GAP);
+
+  const row = (one) => {
+    const parts = frames.flatMap((frame, i) =>
+      stack(
+        run.stages.map((name) => {
+          const time = frame.wall_s[name][one.device] ?? 0;
+          return [name, time * perSecond, `round ${roundsOf(frame)}, ${name}: ${seconds(time)}`];
+        }),
+        starts[i],
+      )
+    );
+    const means = run.stages.map((name) => `${name} ${seconds(one.wall_s[name]?.mean)}`).join(", ");
+    return deviceRow(
+      one,
+      chosen,
+      [one.device === run.slowest.device && "slowest"],
+      html("td", { class: "grow" }, bar(parts, `means of a round: ${means}`)),
+      PERCENTILES.map((name) => html("td", {}, seconds(one.wall_s[stage]?.[name]))),
+    );
+  };
+  const ticks = frames.map((frame, i) => {
+    const tick = html(
+      "span",
+      { title: `round ${roundsOf(frame)}: ${seconds(durations[i])}` },
+      i === 0 && "round ",
+      html("b", {}, roundsOf(frame)),
+      ` · ${seconds(durations[i])}`,
+    );
+    Object.assign(tick.style, { left: `${100 * starts[i]}%`, width: `${100 * durations[i] * perSecond}%` });
+    return tick;
+  });
+  const busy = (
+    { device, wall_s },
+  ) => (device === run.slowest.device ? Infinity : (wall_s.round?.mean ?? 0) - (wall_s.wait?.mean ?? 0));
+  fill(
+    card.querySelector("table"),
+    html(
+      "thead",
+      {},
+      html(
+        "tr",
+        {},
+        html("th", { class: "prose" }, "device"),
+        html("th", { class: "ticks" }, html("div", {}, ticks)),
+        PERCENTILES.map((name) => html("th", {}, name)),
+      ),
+    ),
+    html("tbody", {}, ordered(run.devices, busy).map(row)),
+  );
+  const used = run.stages.filter((name) =>
+    name !== "checkpoint" || frames.some(({ wall_s }) => largest(wall_s[name]) * perSecond > 0.0005)
+  );
+  fill(
+    card.querySelector(".key"),
+    used.map((name) => keyOf(name, name)),
+    html("span", {}, "Host time of the rounds up to the slider; percentiles of the whole run"),
+  );
+}

@@ -1,0 +1,285 @@
+"""The page in Chromium, from the server and as one file. It must log nothing, and ask no other host."""
+
+import json
+import os
+import re
+import shutil
+import signal
+from collections import Counter
+
+import numpy as np
+import pytest
+
+from tests.support import ROOT
+from tests.support.browser import open_page, plotted, shown
+from tests.support.runs import RUN_WALL_S, end_session
+
+pytestmark = pytest.mark.processes
+
+SLOW, ATTACKER, KILLED = 2, 1, 3
+EVENTFUL = (
+    f'fault=[{{kind="slow",devices=[{SLOW}],round=0,rounds=6,wall_s=0.6}},{{kind="kill",devices=[{KILLED}],round=4}}]',
+    f'attack=[{{kind="label_flip",devices=[{ATTACKER}]}}]',
+    "runtime.restarts=0",
+    "mobility.kind=random_waypoint",
+    "radio.fading=rayleigh",
+    "radio.tx_power_dbm=-5",
+)
+PREFIXES = {"µ": 1e-6, "m": 1e-3, "": 1, "k": 1e3, "M": 1e6}
+MARKUP = '<b>b &amp; %{y} $x$ <a href="#a">a <img src=x onerror=console.log(1)>'
+"""Without a slash, so that a folder can have this name."""
+
+
+def value(text):
+    """Return the number of a text such as "23.7 mJ" or "2.35 %"."""
+    digits, _, unit = text.replace(",", "").partition(" ")
+    return float(digits) * (0.01 if unit == "%" else PREFIXES[unit[:-1]])
+
+
+def near(number):
+    """Allow for the three digits that the page shows."""
+    return pytest.approx(number, rel=5e-3)
+
+
+def cells(page, card, column):
+    return page.locator(f"#{card} tbody tr > :nth-child({column})").all_text_contents()
+
+
+def assert_has_summary(page, summary):
+    assert shown(page, "#learning .verdict", "accuracy").endswith(f"{summary['accuracy_mean']:#.4g}")
+    assert f"Worst device {summary['accuracy_min']:#.4g}." in shown(page, "#learning .reason")
+    keys = ("loss_mean", "consensus_distance", "wall_s", "round_wall_s_p50", "round_wall_s_p95", "air_s")
+    for key in (*keys, "joules", "bytes_sent"):
+        assert value(shown(page, f"#totals [data-key={key}]")) == near(summary[key]), key
+    lost = value(shown(page, "#totals [data-key=packets_lost]"))
+    assert lost == pytest.approx(summary["packets_lost"] / summary["packets_sent"], abs=5e-4)
+    assert [value(text) for text in cells(page, "energy", 3)] == near(summary["joules_per_device"])
+    assert plotted(page, "score")[0][1][-1] == near(summary["accuracy_mean"])
+
+
+def test_page_of_a_run(browser, serve, whole_run):
+    run = whole_run(*EVENTFUL)
+    with open_page(browser, serve(run.out)[0]) as page:
+        assert shown(page, "#progress", "round") == "round 6 of 6 · 3 of 4 devices · valid"
+        assert_has_summary(page, json.loads((run.out / "summary.json").read_text()))
+        assert_names_the_slow_device(page, run)
+        assert_names_the_worst_link(page, run)
+        assert_keys_move_through_the_run(page, run)
+        assert_fits_a_phone_in_the_dark(page)
+        assert_judges_learning(page)
+
+
+def assert_names_the_slow_device(page, run):
+    assert shown(page, "#slowest .verdict") == f"Device {SLOW}"
+    assert cells(page, "timeline", 1) == ["0", "1 attacker", "2 slowest", "3 lost"]
+    trained = [one["stages_wall_s"]["train"] for one in run.events("report") if one["device"] == SLOW]
+    trained.sort()
+    p50, p95, p99 = (value(cells(page, "timeline", column)[SLOW]) for column in (3, 4, 5))
+    assert 0.95 * trained[2] <= p50 <= 1.05 * trained[3], "the server keeps a histogram"
+    assert 0.95 * trained[4] <= p95 <= p99 <= 1.05 * trained[5]
+    row = page.locator(f"#timeline [data-device='{SLOW}']")
+    page.locator("#timeline .ticks b", has_text="5").wait_for()  # earlier rounds come a moment later
+    assert row.locator(".part-train").count() == page.locator("#timeline .ticks b").count() > 1
+
+
+def assert_names_the_worst_link(page, run):
+    sent, lost = Counter(), Counter()
+    for report in run.events("report"):
+        for other, link in report["links"].items():
+            pair = tuple(sorted((report["device"], int(other))))
+            sent[pair] += link["packets_sent"]
+            lost[pair] += link["packets_lost"]
+    shares = {pair: lost[pair] / sent[pair] for pair in sent}
+    named = tuple(map(int, re.findall(r"\d+", shown(page, "#worst-link .verdict"))))
+    assert shares[named] == max(shares.values()) > min(shares.values())
+    assert value(re.search(r"[\d.]+ %", shown(page, "#worst-link .reason"))[0]) == near(shares[named])
+
+
+def assert_keys_move_through_the_run(page, run):
+    def device(number):
+        return page.locator(f"#map [data-device='{number}']")
+
+    assert page.locator("#map .attacker text").all_text_contents() == [str(ATTACKER)]
+    assert page.locator("#map .lost text").all_text_contents() == [str(KILLED)]
+    assert "killed by SIGKILL" in shown(page, "#incidents")
+    last_place = device(0).get_attribute("transform")
+    page.locator("#round").press("Home")
+    page.keyboard.press("ArrowRight")
+    shown(page, "#round-text", "round 2 of 6")
+    assert page.locator("#map .lost").count() == 0
+    assert device(0).get_attribute("transform") != last_place
+    [report] = [one for one in run.events("report") if (one["device"], one["round"]) == (0, 1)]
+    assert float(device(0).locator("title").text_content().rpartition(" ")[2]) == near(report["loss"])
+
+    page.keyboard.press("Tab")  # from the slider to the axes
+    for title, key in (
+        ("wall seconds", ""),
+        ("air seconds", "air_s"),
+        ("bytes", "bytes_sent"),
+        ("joules",) * 2,
+    ):
+        page.keyboard.press("ArrowRight")
+        shown(page, "#chart-loss .xtitle", title)
+        assert not key or plotted(page, "loss")[0][0][-1] == near(run.summary[key]), key
+
+
+def assert_fits_a_phone_in_the_dark(page):
+    def brightness():
+        colour = page.evaluate("getComputedStyle(document.body).backgroundColor")
+        return np.mean([int(part) for part in re.findall(r"\d+", colour)])
+
+    light = brightness()
+    page.locator("#theme").press("Enter")
+    assert brightness() < 50 < 200 < light
+    page.set_viewport_size({"width": 360, "height": 700})
+    assert page.evaluate("document.documentElement.scrollWidth") <= 360
+
+
+def assert_judges_learning(page):
+    """With made-up curves: noise is not learning, whichever way it goes."""
+    judge = """async ([scores, losses, higher_is_better]) => {
+        const {drawAnswers} = await import("./static/answers.js");
+        const curves = {"metrics/s": {mean: scores}, loss: {mean: losses}};
+        const others = {devices: [], links: {a: []}, slowest: {device: null, text: ""}};
+        drawAnswers({curves, score: {name: "s", higher_is_better}, ...others});
+        return document.querySelector("#learning .verdict").textContent;
+    }"""
+    rng, rise = np.random.default_rng(1), np.linspace(0, 1, 50)
+
+    def verdict(gain, loss_gain=0.0, higher_is_better=True, rounds=50):
+        scores = 0.1 + gain * rise + rng.normal(0, 0.01, 50)
+        losses = 2.3 + loss_gain * rise + rng.normal(0, 0.05, 50)
+        return page.evaluate(judge, [scores[:rounds].tolist(), losses[:rounds].tolist(), higher_is_better])
+
+    assert verdict(0.1) == "Yes"
+    assert verdict(0.1, higher_is_better=False) == "No, it gets worse"
+    assert verdict(0, loss_gain=-1) == "Only the loss falls"
+    assert verdict(0.1, rounds=1) == "Too early to tell"
+    assert [verdict(0) for _ in range(20)].count("No clear gain") >= 19
+
+
+def with_markup(run, folder):
+    """Copy a run, with markup wherever a user has a word."""
+    shutil.copytree(run.out, folder)
+    (folder / "summary.json").unlink()
+    (folder / "sample.txt").write_text(f"</script><!--<script>\n{MARKUP}")
+    events = [json.loads(line) for line in (folder / "events.jsonl").read_text().splitlines()]
+    for event in events:
+        if event["kind"] == "started":
+            event |= {"warnings": [MARKUP], "data_notes": [MARKUP]}
+        elif event["kind"] == "died":
+            event["reason"] = MARKUP
+        elif event.get("metrics"):
+            event["metrics"][MARKUP] = 1.0
+    (folder / "events.jsonl").write_text("".join(json.dumps(event) + "\n" for event in events))
+
+
+def test_one_file_compares_runs_and_keeps_text_as_text(browser, shell, whole_run, tmp_path):
+    plain = whole_run()
+    shutil.copytree(plain.out, tmp_path / "runs" / "plain")
+    with_markup(whole_run(*EVENTFUL), tmp_path / "runs" / MARKUP)
+    code, _, stderr = shell("report", tmp_path / "runs", "--html", tmp_path / "page.html")
+    assert code == 0, stderr
+    shutil.rmtree(tmp_path / "runs")
+
+    with open_page(browser, (tmp_path / "page.html").as_uri() + "#run=plain&with=plain") as page:
+        assert_has_summary(page, plain.summary)
+        assert page.locator("#sample").is_hidden()
+        page.get_by_label(f"Compare {MARKUP}").press("Space")
+        shown(page, "#runs .note", "2 of 2")
+        assert len(plotted(page, "score")) == 2
+        assert page.evaluate("document.activeElement.ariaLabel") == f"Compare {MARKUP}"
+        keys = page.locator("#runs thead .setting").all_text_contents()
+        assert "rounds" not in keys
+        assert sorted(cells(page, "runs", 5 + keys.index("mobility.kind"))) == ["none", "random_waypoint"]
+
+        page.get_by_role("button", name=MARKUP).click()
+        assert shown(page, "#sample pre", "script") == f"</script><!--<script>\n{MARKUP}"
+        for place in ("#alerts", "#about", "#incidents", "#curve-key", "#metric", "#run"):
+            assert MARKUP in shown(page, place), place
+        page.locator("#chart-loss").hover()
+        assert shown(page, "#chart-loss .hoverlayer .legendtext", "onerror").endswith(f" {MARKUP}")
+        assert page.locator("img, a").count() == 0
+
+
+@pytest.mark.long
+def test_follows_a_run_through_a_kill_a_resume_and_a_rolled_log(
+    browser, serve, hold, hearsay, commands, small
+):
+    def follows(rounds, devices):
+        shown(page, "#progress", f"round {rounds} of 60 · {devices} devices")
+        shown(page, "#round-text", f"round {rounds} of {rounds}")
+        assert plotted(page, "loss")[0][0] == list(range(1, rounds + 1))
+
+    settings = ("rounds=60", "runtime.checkpoint_every=10", "runtime.restarts=0", "log.roll_bytes=20000")
+    hold.after(12)
+    run = hearsay(small, *settings)
+    pids = run.wait_for_round(0)
+    url, server = serve(run.out)
+    with open_page(browser, url) as page:
+        follows(13, "4")
+        assert shown(page, "#status") in ("running", "silent")
+        hold.after(27)
+        follows(28, "4")
+        assert list((run.out / "events").glob("*.gz")), "the log has rolled"
+        os.kill(pids[KILLED], signal.SIGKILL)
+        assert shown(page, "#map .lost text") == str(KILLED)
+
+        end_session(run.process)
+        hold.after(23)
+        resumed = commands.start("resume", run.out, "--no-figure", "--json")
+        try:
+            follows(24, "4")
+            assert page.locator("#map .lost").count() == 0
+            hold.release()
+            _, stderr = resumed.communicate(timeout=RUN_WALL_S)
+            assert resumed.returncode == 0, stderr
+        finally:
+            end_session(resumed)
+        shown(page, "#status", "finished")
+        follows(60, "4")
+        summary = json.loads((run.out / "summary.json").read_text())
+        page.locator(f"#totals [title='consensus_distance = {summary['consensus_distance']}']").wait_for()
+        assert_has_summary(page, summary)
+
+        page.locator("#round").press("Home")
+        shown(page, "#round-text", "round 1 of 60")
+        server.send_signal(signal.SIGINT)
+        shown(page, "#connection", "The server has ended")
+        assert_has_summary(page, summary)
+
+
+@pytest.mark.long
+def test_folders_of_earlier_releases(browser, serve):
+    stored = ROOT / "tests/releases/stored"
+    with open_page(browser, serve(stored)[0]) as page:
+        shown(page, "#progress", "round")
+        ids = page.locator("#run option").evaluate_all("options => options.map(one => one.value)")
+        assert {"format1/run", "format1/tree", "format2/interrupted", "format2/frozen/run"} < set(ids)
+        for id_ in ids:
+            summary = json.loads((stored / id_ / "summary.json").read_text())
+            page.locator("#run").select_option(id_)
+            page.locator(f"#totals [title='wall_s = {summary['wall_s']}']").wait_for()
+            assert shown(page, "#status") == summary["how"]
+            assert shown(page, "#learning .verdict").endswith(f"{summary['accuracy_mean']:#.4g}")
+            assert page.locator("#map [data-device]").count() == summary["devices"]
+            assert plotted(page, "loss")
+
+
+@pytest.mark.long
+def test_runs_without_energy_links_or_valid_results(browser, serve, whole_run, tmp_path):
+    alone = whole_run("aggregation.kind=none", "runtime.clock=wall", "training.learning_rate=1e30", code=1)
+    shutil.copytree(alone.out, tmp_path / "alone")
+    (tmp_path / "damaged").mkdir()
+    shutil.copy(alone.out / "experiment.toml", tmp_path / "damaged")
+    (tmp_path / "damaged/events.jsonl").write_text("no event\n" * 2)
+    with open_page(browser, serve(tmp_path)[0] + "#run=alone&axis=joules") as page:
+        assert alone.summary["invalid_reason"] in shown(page, "#alerts", "Invalid results")
+        assert shown(page, "#learning .verdict") == "No, it diverged"
+        assert shown(page, "#worst-link .verdict") == "None in use"
+        assert "not modelled" in shown(page, "#energy")
+        assert page.get_by_label("joules", exact=True).is_disabled()
+        assert shown(page, "#chart-loss .xtitle") == "round"
+        page.locator("#run").select_option("damaged")
+        assert shown(page, "#alerts", "events.jsonl")
+        assert page.locator("#content").is_hidden()
