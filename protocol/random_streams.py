@@ -42,6 +42,7 @@ class Purpose(IntEnum):
     ATTACK = 24
     PARTICIPATION = 30
     PRIVACY = 40
+    CONTENTION = 70
     NEIGHBOURS = 61
     SLEEP = 62
 

@@ -13,6 +13,7 @@ from protocol.experiment.compression import max_correction_step
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
 from protocol.experiment.sized import sizes_of
+from protocol.link.rhythm import needs_all_slots
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.messages import CostEstimate, Neighbour, Resume, Schedule, Start
 
@@ -48,13 +49,21 @@ class StartMessages:
             num_samples=sizes_of(self.experiment) or self._sizes_for_server(device),
             links_change=network.rounds is not None,
             edges=self._edges,
+            slots=self._slots,
         )
 
     @cached_property
     def _edges(self) -> tuple[tuple[int, int], ...]:
-        """All edges of a graph that changes only by sleep: devices cannot build it themselves."""
-        only_sleeps = self.experiment.links_change and not self.experiment.graph.has_edges_by_round
-        return tuple(self.network.graph.edges) if only_sleeps else ()
+        """All edges, if devices need them and cannot build the graph themselves."""
+        experiment = self.experiment
+        are_needed = experiment.links_change or experiment.radio.contends
+        return (
+            tuple(self.network.graph.edges) if are_needed and not experiment.graph.has_edges_by_round else ()
+        )
+
+    @cached_property
+    def _slots(self) -> tuple[int, ...]:
+        return self.network.colours if needs_all_slots(self.experiment) else ()
 
     def _sizes_for_server(self, device: int) -> tuple[int, ...]:
         """Return the training samples of each device to a server, which starts only together with all."""

@@ -94,12 +94,14 @@ def plan_aggregation(
     )
 
 
-def plan_changing_gossip(experiment: Experiment, plan: EpochPlan) -> PlannedAggregation:
-    """Return the mean round of a changing graph; no tree, ring or bound holds there."""
+def plan_only_gossip(experiment: Experiment, plan: EpochPlan) -> PlannedAggregation:
+    """Return the mean round of a changing graph, or with random access, where no tree or bound holds."""
     cost, name = plan.cost, f"gossip, {_number(experiment.aggregation.gossip_steps, 'step')}"
     return PlannedAggregation(
         kind="gossip",
-        reason="mean round of a changing graph",
+        reason="mean round of a changing graph"
+        if experiment.links_change
+        else "mean round with random access, for which there are no trees, rings or bounds",
         parents=(),
         order=(),
         hops=(),

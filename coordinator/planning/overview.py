@@ -49,6 +49,8 @@ def plan_tables(plan: Plan) -> list[RenderableType]:
         ("expected packet loss, mean of links", _number(plan.packet_loss_mean, ".2%")),
     ):
         totals.add_row(name, value)
+    if plan.collided is not None:
+        totals.add_row("packets destroyed by collisions", f"{plan.collided:.2%}")
     if plan.epsilon is not None:
         totals.add_row("epsilon, at most", f"{plan.epsilon:.4g}")
     more_devices = "\n".join(left_out(plan.devices, MAX_DEVICES)) or None

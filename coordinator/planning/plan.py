@@ -11,13 +11,14 @@ from coordinator.launch.describe import describe, packet_error_tables
 from coordinator.network.colouring import distance_two_colouring
 from coordinator.network.mixing_matrix import spectral_gap
 from coordinator.network.network import lay_out
-from coordinator.planning.aggregation import PlannedAggregation, plan_aggregation, plan_changing_gossip
+from coordinator.planning.aggregation import PlannedAggregation, plan_aggregation, plan_only_gossip
 from coordinator.planning.server import plan_server
 from coordinator.planning.setting import Setting
 from coordinator.planning.theory import PlannedTheory, plan_theory
 from coordinator.planning.work import PlannedRun, plan_work
 from coordinator.results.sinks import check_sinks
 from coordinator.schedule.epochs import Epochs, plan_gossip
+from coordinator.schedule.pricing.changing import fullest_access
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.grid import SlotGrid
 from protocol.experiment.conflicts import MAX_PAIRED_DEVICES
@@ -36,6 +37,8 @@ from protocol.wire.messages import Description
 
 UNEQUAL = 5
 """Ratio between the samples of two devices from which a plan warns that both have the same weight."""
+MANY_COLLISIONS = 0.5
+"""Share of collided packets above which a plan warns."""
 
 
 class PlannedLink(BaseModel):
@@ -115,6 +118,8 @@ class Plan(BaseModel):
     it and `theory` are also None with a server, or if links change."""
     packet_loss_mean: float | None
     """Mean over both directions of all links."""
+    collided: float | None = None
+    """With random access: share of packets that collisions destroy in one attempt, besides that loss."""
     hardware: tuple[PlannedDevice, ...]
     run: PlannedRun
     aggregation: PlannedAggregation | None
@@ -152,19 +157,23 @@ def make_plan(experiment: Experiment, *, source: str = "[theory] of the experime
     )
     degrees = network.rounds.degrees if network.rounds else np.array(network.usual_degrees)
     layout = frame_layout(experiment, described.num_exchanged)
-    access = SlotGrid(experiment, layout, network).of_gossip
+    grid = SlotGrid(experiment, layout, network)
+    access = fullest_access(grid, network.rounds) if network.rounds else grid.of_gossip
     inputs = CostInputs(experiment, layout, network, tables)
     has_server = experiment.aggregation.kind == "server"  # then no bound holds, and no graph is used
     compares = experiment.devices <= MAX_PAIRED_DEVICES and not has_server and network.rounds is None
-    epochs = Epochs(experiment, network, inputs) if compares else None
+    # Bounds, trees and rings assume slots.
+    epochs = Epochs(experiment, network, inputs) if compares and not experiment.radio.contends else None
     compared = epochs.first() if epochs else None
-    aggregation, theory = None, None
+    aggregation, theory, collided = None, None, None
     if has_server:
         run, aggregation = plan_server(inputs, described.private_steps)
     else:
         first = compared or plan_gossip(inputs)
         run = plan_work(experiment, network, first, described.private_steps)
-        aggregation = plan_changing_gossip(experiment, first) if links and network.rounds else None
+        collided = first.cost.collided
+        if links and (network.rounds or experiment.radio.contends):
+            aggregation = plan_only_gossip(experiment, first)
     if links and epochs and compared:
         aggregation = plan_aggregation(experiment, network, epochs, compared)
         setting = Setting(experiment, network, epochs, compared, run, described)
@@ -187,8 +196,8 @@ def make_plan(experiment: Experiment, *, source: str = "[theory] of the experime
         num_slots=access.num_slots if links else 0,
         num_graph_colours=1 if has_server else max(distance_two_colouring(network.graph)) + 1,
         superframe_s=access.superframe_s if links else 0.0,
-        duty_wait_air_s=duty_wait_s(experiment, access, network.max_degree) if links else 0.0,
-        round_air_s=planned_round_s(experiment, access) if links else planned_compute_s(experiment),
+        duty_wait_air_s=duty_wait_s(experiment, access, int(degrees.max())) if links else 0.0,
+        round_air_s=planned_round_s(experiment, grid.of_gossip) if links else planned_compute_s(experiment),
         num_train=described.num_train,
         num_test=described.num_test,
         samples_per_class=described.samples_per_class,
@@ -203,8 +212,9 @@ def make_plan(experiment: Experiment, *, source: str = "[theory] of the experime
         degree_mean=float(degrees.mean()),
         links_change=experiment.links_change,
         weights=_weights(experiment),
-        spectral_gap=spectral_gap(network.weights.toarray()) if epochs else None,
+        spectral_gap=spectral_gap(network.weights.toarray()) if compares else None,
         packet_loss_mean=float(np.mean([fmean(link.packet_loss) for link in links])) if links else None,
+        collided=collided,
         hardware=tuple(
             PlannedDevice(
                 cpu_hz=hardware.cpu_hz,
@@ -222,6 +232,7 @@ def make_plan(experiment: Experiment, *, source: str = "[theory] of the experime
         links=links,
         warnings=(
             *(_warnings(experiment, access, described) if links else ()),
+            *_collision_warnings(experiment, collided),
             *network.warnings(experiment),
             *cycles_warnings(experiment, described.flops_per_sample),
         ),
@@ -241,6 +252,21 @@ def _device_weights(experiment: Experiment, described: Description) -> tuple[flo
         return (1.0,) * experiment.devices
     samples = [sum(row) for row in described.samples_per_class]
     return tuple(own / fmean(samples) for own in samples)
+
+
+def _collision_warnings(experiment: Experiment, collided: float | None) -> Iterator[str]:
+    radio = experiment.radio
+    if collided is not None and collided > MANY_COLLISIONS:
+        rarer = (
+            "lower radio.contention.send_probability"
+            if radio.access == "aloha"
+            else "raise radio.contention.window_min"
+        )
+        again = (
+            "set radio.cast = unicast" if radio.cast == "broadcast" else "raise radio.contention.max_repeats"
+        )
+        lost = f"collisions destroy {collided:.0%} of the packets"
+        yield f"radio.access = {radio.access}: {lost}; {again}, or {rarer}"
 
 
 def _warnings(experiment: Experiment, access: Access, described: Description) -> Iterator[str]:

@@ -73,7 +73,7 @@ class ExchangeLoop:
             with suppress(RunError) if parted.silent else nullcontext():
                 self._await_reason(0.0 if parted.silent else FLUSH_WALL_S)
             raise
-        self._radio.advance_clock(min(exchange.end(), self._radio.until_air_s))
+        self._radio.end_exchange(exchange.end())
 
     def ask_for_schedule(self, gains: Gains) -> Schedule | None:
         """Report the neighbours' SNRs to the coordinator; return the new schedule, None without an answer."""

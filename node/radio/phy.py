@@ -18,6 +18,7 @@ from node.transport.payloads import SendBuffer
 from protocol.experiment.radio import Modulation
 from protocol.link.bit_errors import Reception
 from protocol.link.channel import TransmissionKey, meets_target
+from protocol.link.contention import Attempt, Passage
 from protocol.wire.codec import Layout, side_bytes
 from protocol.wire.frame import MODULATION_OF, Header, Kind
 
@@ -98,7 +99,12 @@ class Phy:
         modulation = self._choose(transmission)
         start_air_s = access.data_start_s(ready_air_s, self.grid.slot, transmission.turn)
         airtime_s = self._airtime_s(frame_format, modulation)
-        end_air_s = start_air_s + airtime_s
+        passage = None
+        if self.radio.medium is not None:
+            num_packets = frame_format.layout.num_packets
+            attempt = Attempt(self._round, frame_format.part, transmission.attempt, num_packets)
+            passage = self.radio.medium.passage(attempt, self._peers.device, receivers[0])
+        end_air_s = start_air_s + (self._took_s(frame_format, passage) if passage else airtime_s)
         if not self.radio.can_send_until(
             access.acknowledged_s(end_air_s) if self.acknowledged else end_air_s
         ):
@@ -107,7 +113,10 @@ class Phy:
             return Transmitted(start_air_s, 0.0, [])
         stamp = Stamp(start_air_s, frame_format.part, transmission.attempt, modulation)
         reached = self._peers.send(receivers, Kind.PARAMETERS, transmission.outgoing, stamp)
-        if reached and not self._ideal:
+        if reached and passage:
+            self.radio.ledger.wait_for_slot(start_air_s, start_air_s + passage.waited_s)
+            self.radio.ledger.transmit(reached, airtime_s + passage.repeats_s)
+        elif reached and not self._ideal:
             self.radio.ledger.wait_for_slot(ready_air_s, start_air_s)
             self.radio.ledger.transmit(reached, airtime_s, start_air_s=start_air_s)
         return Transmitted(start_air_s, end_air_s, reached)
@@ -124,9 +133,20 @@ class Phy:
         key = TransmissionKey(header.round, sender, slot, turn, header.attempt, modulation, header.part)
         reception = self._receptions.of(key, frame_format.layout, self.grid.access)
         airtime_s = self._airtime_s(frame_format, modulation)
-        if header.air_s + airtime_s <= self.radio.until_air_s:
+        arrival_air_s, acks_s = header.air_s + airtime_s, 0.0
+        if self.radio.medium is not None:
+            attempt = Attempt(header.round, header.part, header.attempt, frame_format.layout.num_packets)
+            passage = self.radio.medium.passage(attempt, sender, self._peers.device)
+            arrival_air_s, acks_s = header.air_s + self._took_s(frame_format, passage), passage.acks_s
+            reception = reception.only(passage.clear)
+        if arrival_air_s <= self.radio.until_air_s:
             self.radio.ledger.receive(sender, airtime_s)
-        return header.air_s + airtime_s, reception
+            if acks_s:
+                self.radio.ledger.transmit((sender,), acks_s)
+        return arrival_air_s, reception
+
+    def _took_s(self, frame_format: FrameFormat, passage: Passage) -> float:
+        return self.grid.access.side_airtime_s(frame_format.side_bits) + passage.took_s
 
     def _airtime_s(self, frame_format: FrameFormat, modulation: Modulation) -> float:
         return self.grid.access.frame_airtime_s(

@@ -11,10 +11,10 @@ from node.radio.tally import LinkCounters, Tally
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation
 from protocol.link.channel import LinkChannel
+from protocol.link.contention import Medium
 from protocol.link.energy_ledger import Ledger
-from protocol.link.medium_access import Access, Turns, plan_access, plan_scheduled_access
-from protocol.link.rhythm import planned_compute_s
-from protocol.link.round_end import round_end_s
+from protocol.link.medium_access import Access, Turns, plan_access, plan_scheduled_access, waiting_power_w
+from protocol.link.round_slots import SlotsOfRounds, turns_of
 from protocol.radio.hardware import hardware
 from protocol.radio.modulation import permitted
 from protocol.radio.packet_errors import PacketErrorTable
@@ -50,6 +50,7 @@ class RadioState:
             num_colours=start.num_slots,
             max_degree=start.max_degree,
             slowest=start.slowest,
+            slots=start.slots,
         )
         turns = {device: turn for turn, device in enumerate(sorted(n.device for n in start.neighbours))}
         slots, there = (
@@ -72,8 +73,12 @@ class RadioState:
         self.row = Row(weights, weights)
         """The neighbours of this round."""
         self._device = device
-        self._round_start_air_s = 0.0
-        self._planned_compute_s = planned_compute_s(experiment) if self.links_change else 0.0
+        self._rounds = SlotsOfRounds(experiment, layout, access, start.slots)
+        self._round_end_air_s = 0.0
+        self.medium: Medium | None = None
+        """With random access: the channel for which the devices of this round contend."""
+        if self.config.contends and not self.links_change:
+            self.medium = Medium(experiment, access, [*start.edges, *((b, a) for a, b in start.edges)])
         self.hardware = hardware(experiment, device)
         self.ledger = Ledger(self.hardware)
         self._counters = defaultdict[int, LinkCounters](LinkCounters)
@@ -137,20 +142,24 @@ class RadioState:
         self.air_s, self._spent_before_j = max(self.air_s, air_s), max(self.spent_j, spent_j)
 
     def enter_round(self, round_: int) -> Row:
-        """Find the neighbours of a round of a changing graph, and return them."""
+        """Find the neighbours and slots of a round of a changing graph, and return the neighbours."""
         assert self.topology is not None
-        self.row, self._round_start_air_s = self.topology.at(round_).row(self._device), self.air_s
+        links = self.topology.at(round_)
+        access, slots, self._round_end_air_s, self.medium = self._rounds.of(round_, links, self.air_s)
+        self.row = links.row(self._device)
+        partners, there = self.row.partners, turns_of(links, self._device)
+        self.grid = SlotTiming(
+            access,
+            slots[self._device],
+            {device: turn for turn, device in enumerate(partners)},
+            {device: slots[device] for device in partners},
+            {device: there[device] for device in partners},
+        )
         return self.row
 
     def end_round(self) -> None:
         """Wait for the common end of a round of a changing graph."""
-        end_air_s = round_end_s(
-            self.grid.access,
-            self._round_start_air_s,
-            compute_s=self._planned_compute_s,
-            num_steps=self._experiment.aggregation.gossip_steps,
-        )
-        self.advance_clock(max(self.air_s, min(end_air_s, self.until_air_s)))
+        self.advance_clock(max(self.air_s, min(self._round_end_air_s, self.until_air_s)))
 
     def begin_round(self) -> None:
         """Reset costs and counters for a new round."""
@@ -191,6 +200,13 @@ class RadioState:
             self.ledger.charge_idle(air_s - self.air_s)
             self.air_s = air_s
 
+    def end_exchange(self, end_air_s: float) -> None:
+        """Advance the clock to the end of an exchange; with random access the radio was on until then."""
+        began_air_s = self.air_s
+        self.advance_clock(min(end_air_s, self.until_air_s))
+        if self.medium is not None:
+            self.ledger.listen(self.row.partners, self.air_s - began_air_s)
+
     def reserve(self, max_energy_j: float) -> None:
         """Set the time from which this device must not send.
 
@@ -198,7 +214,8 @@ class RadioState:
         """
         own = self.ledger.hardware
         spare_j = max(own.budget_j - self.spent_j - max_energy_j, 0.0)
-        idle_s = spare_j / own.idle_power_w if own.idle_power_w else inf
+        waiting_w = waiting_power_w(self.config, own) if self.row.partners else own.idle_power_w
+        idle_s = spare_j / waiting_w if waiting_w else inf
         self.until_air_s = min(own.budget_air_s, self.air_s + idle_s)
 
     def can_send_until(self, air_s: float) -> bool:

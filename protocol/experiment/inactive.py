@@ -49,6 +49,8 @@ _LINK_TRACE: Condition = {"graph.kind": ("trace",)}
 _FADES: Condition = {"radio.fading": Not("none")}
 _FADES_CHANGE: Condition = {"radio.doppler_hz": Not(0.0)}
 _BURSTS: Condition = {"radio.burst_packets": Not(0.0)}
+_CSMA: Condition = {"radio.access": ("csma",)}
+_UNICAST: Condition = {"radio.cast": ("unicast",)}
 _MODELLED: Condition = {"runtime.clock": Not("wall")}
 _CHOSEN_BY_ENERGY: Condition = {"aggregation.kind": ("auto",)}
 _SLEEPS: Condition = {"graph.sleep_share": Not(0.0)}
@@ -191,6 +193,11 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
         {"device.frequency": ("fixed",)},
         {"device.compute": ("modelled",)},
     ),
+    "radio.contention": {"radio.access": ("csma", "aloha")},
+    "radio.contention.send_probability": {"radio.access": ("aloha",)},
+    **{f"radio.contention.{key}": _CSMA for key in ("slot_s", "idle_s", "window_min")},
+    "radio.contention.window_max": (_CSMA, _UNICAST),
+    **dict.fromkeys(("radio.contention.ack_s", "radio.contention.max_repeats"), _UNICAST),
     "radio.shared_bandwidth": {"radio.access": ("parallel",)},
     "radio.interference": (
         _PLACED,

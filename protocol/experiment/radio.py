@@ -10,6 +10,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import Field
 
+from protocol.experiment.contention import Contention
 from protocol.experiment.own_part import BUILT_IN, BY_COLON, Options, OwnPart, is_own, thaw
 from protocol.experiment.per_device import Each, PerDevice, least
 from protocol.experiment.section import Section
@@ -134,8 +135,9 @@ class Radio(Section):
     """Use a packet on a link only if it arrived in both directions, which preserves the mean of the
     parameters."""
 
-    access: Literal["tdma", "parallel"] = "tdma"
-    """TDMA slots by graph colouring, or orthogonal links that transmit at the same time."""
+    access: Literal["tdma", "parallel", "aloha", "csma"] = "tdma"
+    """`tdma`: slots by graph colouring. `parallel`: orthogonal links that transmit at the same time. `aloha`,
+    `csma`: slotted ALOHA and CSMA/CA, in which packets collide."""
     grid: Literal["continuous", "fitted"] = "continuous"
     """With `tdma`. `continuous`: superframes follow each other at once, so devices that have computed wait
     for the next one. `fitted`: superframes leave room for computing."""
@@ -154,6 +156,7 @@ class Radio(Section):
     """One transmission for all neighbours, at the rate of the worst link; or one transmission for each
     neighbour."""
     analog: Analog = Analog()
+    contention: Contention = Contention()
     options: Options = ()
     """Options of own path loss and fading; a file has them beside their names."""
 
@@ -181,6 +184,11 @@ class Radio(Section):
         """Maximum number of transmissions of a packet."""
         retransmits = self.kind == "digital" and self.arq == "selective_repeat"
         return self.max_attempts if retransmits else 1
+
+    @property
+    def contends(self) -> bool:
+        """Whether devices contend for the channel."""
+        return self.kind != "ideal" and self.access in ("aloha", "csma")
 
     @property
     def acknowledged(self) -> bool:

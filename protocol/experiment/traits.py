@@ -307,6 +307,10 @@ PARTS: tuple[Part, ...] = (
         instead="erase",
     ),
     Part("radio.snr", ("trace",), needs=(T.PACKETS,), instead="geometry"),
+    # Each device plays through the contention of all, so it must know what they send, and when.
+    Part(
+        "radio.access", lambda e: e.radio.contends, needs=(T.PACKETS, T.GOSSIP, T.SAME_ROUND), instead="tdma"
+    ),
     # Local training
     Part("training.optimiser", ("sgd",)),
     Part("training.optimiser", ("adamw", OWN), breaks=(T.STEADY_SGD, T.PLAIN_SGD), instead="sgd"),

@@ -62,6 +62,12 @@ class Reception(NamedTuple):
         """Number of packets that failed their CRC."""
         return len(self.intact) - int(np.count_nonzero(self.intact))
 
+    def only(self, clear: Mask) -> "Reception":
+        """Return the reception if nothing arrives of the packets that are not clear, not even wrong bits."""
+        kept = [(flips, clear[flips.packets]) for flips in self.bad]
+        bad = tuple(BitErrors(flips.packets[rows], flips.bits[rows]) for flips, rows in kept if rows.any())
+        return Reception(self.intact & clear, self.bit_errors, bad)
+
 
 def receive(layout: Layout, ber: Floats, rng: np.random.Generator, *, keep: bool = False) -> Reception:
     """Apply random bit errors at rates ber, shape (num_packets,), and check every CRC."""

@@ -2,7 +2,7 @@
 
     computing     kappa f^2 per cycle, f cycles per second
     transmitting  P_tx T, once for a broadcast; its receivers' links share it equally
-    receiving     P_rx T
+    receiving     P_rx T, with random access also for listening
     idling        P_idle for the whole modelled time; the other powers are added to it
 
 The energy of a link is what its two ends spent on it. Energy of computing and idling belongs to no link. So
@@ -45,6 +45,8 @@ class Ledger:
     """Joules of all entries."""
     _waits: list[Span] = field(default_factory=list)
     _sends: list[Span] = field(default_factory=list)
+    _on_air_s: float = 0.0
+    """Time in which the radio had to be on."""
 
     @property
     def slot_wait_air_s(self) -> float:
@@ -98,6 +100,13 @@ class Ledger:
         heard = LinkAccount(rx_air_s=airtime_s, rx_j=self.hardware.rx_power_w * airtime_s)
         self._links_j.append(heard.rx_j)
         self._entries.setdefault(sender, []).append(heard)
+
+    def listen(self, neighbours: Sequence[int], air_s: float) -> None:
+        """Keep the radio on for so long; what frames leave of it is charged to the links in equal shares."""
+        self._on_air_s += air_s
+        used_s = fsum(one.tx_air_s + one.rx_air_s for entries in self._entries.values() for one in entries)
+        for neighbour in neighbours if self._on_air_s > used_s else ():
+            self.receive(neighbour, (self._on_air_s - used_s) / len(neighbours))
 
     def wait_for_slot(self, ready_air_s: float, start_air_s: float) -> None:
         """Record a period in which the device was ready to send and waited for its slot."""

@@ -7,9 +7,11 @@ neighbour sends. A slot has one or more turns of one transmission each, as many 
 is long enough for the slowest rate that the links may choose. Each further attempt of a packet is sent one
 superframe later. protocol/link/rhythm.py says when superframes begin.
 
-With `parallel` every link has its own band, and a device sends as soon as it is ready.
+With `parallel` every link has its own band, and a device sends as soon as it is ready. With `aloha` and
+`csma` it then begins to contend (protocol/link/contention.py).
 """
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from math import floor, inf
@@ -17,7 +19,7 @@ from math import floor, inf
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation, Radio
 from protocol.link.airtime import Airtime
-from protocol.link.rhythm import Computing, Rhythm, fitted, fitted_to_any, has_room
+from protocol.link.rhythm import Computing, Rhythm, fitted, fitted_to_any, has_room, training_s
 from protocol.link.server_turns import ServerTurns
 from protocol.radio.hardware import Hardware
 from protocol.radio.modulation import ROBUST, permitted
@@ -118,7 +120,7 @@ class Access(Airtime):
         return self.parallel_acks * self.side_airtime_s(bits)
 
     def max_energy_j(self, hardware: Hardware, *, sends: int, to: int, receives: int) -> float:
-        """Return the largest energy of an exchange [J], without idling.
+        """Return the largest energy of an exchange [J], without idling and listening.
 
         sends: frames that the device sends; to: their receivers in total; receives: frames that it receives.
         Every frame has the slowest rate and all attempts, with all ACKs.
@@ -126,6 +128,9 @@ class Access(Airtime):
         data_s = self.radio.attempts * self.data_turn_s
         ack_s = self.radio.attempts * self.ack_turn_s
         sending_s, receiving_s = sends * data_s + receives * ack_s, receives * data_s + to * ack_s
+        if self.radio.contends and self.radio.cast == "unicast":
+            keys, packets = self.radio.contention, data_s / self.packet_s + self.radio.attempts
+            sending_s += packets * (sends * keys.max_repeats * self.packet_s + receives * keys.ack_s)
         return hardware.tx_power_w * sending_s + hardware.rx_power_w * receiving_s
 
     def _next(self, ready_air_s: float, offset_s: float) -> float:
@@ -147,11 +152,13 @@ def plan_access(
     num_colours: int,
     max_degree: int,
     slowest: Modulation = ROBUST,
+    slots: Sequence[int] = (),
 ) -> Access:
     """Plan the slot timing of gossip, or of a server, for frames of a layout.
 
     num_colours, max_degree: those of the graph.
     slowest: with adaptive rates, the slowest modulation that its links may choose.
+    slots: that of each device, where `needs_all_slots` says so.
     """
     access = plan_turns(experiment, layout, num_colours=num_colours, max_degree=max_degree, slowest=slowest)
     if not (access.num_slots and has_room(experiment)):
@@ -162,6 +169,9 @@ def plan_access(
         num_frames, most_attempts = 2 if experiment.correction == "scaffold" else 1, 2 * attempts - 1
     lengths_s = access.superframe_s, least_period_s(experiment, access, max_degree)
     work = Computing.of(experiment, layout, max_degree)
+    if slots and experiment.radio.kind == "digital":  # a device may compute during the slots before its own
+        each = zip(training_s(experiment), slots, strict=True)
+        work = work._replace(training_s=max(own_s - access.data_offset_s(slot, 0) for own_s, slot in each))
     if attempts > 1:
         pauses = fitted_to_any(*lengths_s, work, most_superframes=num_frames * most_attempts)
     else:
@@ -184,6 +194,8 @@ def least_period_s(experiment: Experiment, access: Access, max_degree: int) -> f
 
 def duty_wait_s(experiment: Experiment, access: Access, max_degree: int) -> float:
     """Return the silence that the duty cycle forces after each superframe."""
+    if not access.num_slots:
+        return 0.0
     return max(least_period_s(experiment, access, max_degree) - access.superframe_s, 0.0)
 
 
@@ -278,6 +290,11 @@ def plan_scheduled_access(
         return access
     busiest_s = _on_air_s(access, Turns(access.data_turns, access.ack_turns))
     return _within_duty_cycle(access, busiest_s / radio.duty_cycle)
+
+
+def waiting_power_w(radio: Radio, hardware: Hardware) -> float:
+    """Return the power of a device that waits in an exchange; without slots it has to listen."""
+    return hardware.idle_power_w + (hardware.rx_power_w if radio.contends else 0.0)
 
 
 def shares_band(radio: Radio) -> bool:

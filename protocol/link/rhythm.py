@@ -86,9 +86,14 @@ class Computing(NamedTuple):
 
 
 @lru_cache(maxsize=8)
+def training_s(experiment: Experiment) -> tuple[float, ...]:
+    """Return the modelled seconds of one round's planned local training on each device."""
+    return tuple(own.compute_air_s(own.local_step_cycles * own.local_steps) for own in fleet(experiment))
+
+
 def planned_compute_s(experiment: Experiment) -> float:
     """Return the modelled seconds of one round's planned local training on the slowest device."""
-    return max(own.compute_air_s(own.local_step_cycles * own.local_steps) for own in fleet(experiment))
+    return max(training_s(experiment))
 
 
 @lru_cache(maxsize=8)
@@ -105,6 +110,11 @@ def has_room(experiment: Experiment) -> bool:
         and not experiment.aggregation.staleness_rounds
         and (experiment.device.frequency, experiment.device.compute) == ("fixed", "modelled")
     )
+
+
+def needs_all_slots(experiment: Experiment) -> bool:
+    """Say whether the times of slots depend on which device has which."""
+    return experiment.links_change or (has_room(experiment) and len(set(training_s(experiment))) > 1)
 
 
 def fitted(superframe_s: float, least_period_s: float, work: Computing, *, num_superframes: int) -> Rhythm:

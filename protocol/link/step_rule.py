@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from math import isfinite, sqrt
 
 from protocol.experiment.experiment import Experiment
+from protocol.link.medium_access import waiting_power_w
 from protocol.link.reserve import Exchange, num_committed_exchanges, num_reserved_exchanges
 from protocol.radio.hardware import Hardware
 from protocol.theory.bounds import Coefficients, coefficients
@@ -109,8 +110,9 @@ class StepRule:
 
     def _exchange(self, max_energy_j: float, number: int) -> Exchange:
         """Return the cost of each of so many exchanges."""
+        waiting_w = waiting_power_w(self.experiment.radio, self.hardware)
         return Exchange(
-            max_energy_j=max_energy_j + self.hardware.idle_power_w * self._reserved_air_s(1),
+            max_energy_j=max_energy_j + waiting_w * self._reserved_air_s(1),
             expected_j=self.exchange_j.mean,
             expected_air_s=self._reserved_air_s(number),
         )

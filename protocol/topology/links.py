@@ -82,6 +82,8 @@ class Links:
 
 def distinct_pairs(ends: Ints, num_devices: int) -> Ints:
     """Return each pair of ends once, as a < b and sorted; both arrays have two columns."""
-    return np.stack(
-        np.divmod(np.unique(ends.min(axis=1) * num_devices + ends.max(axis=1)), num_devices), axis=1
-    )
+    a, b = ends.T
+    keys = np.sort(np.minimum(a, b) * num_devices + np.maximum(a, b))  # np.unique takes several times as long
+    is_first = np.ones(len(keys), dtype=np.bool_)
+    is_first[1:] = keys[1:] != keys[:-1]
+    return np.stack(np.divmod(keys[is_first], num_devices), axis=1)

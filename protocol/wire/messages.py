@@ -297,7 +297,9 @@ class Start(Message):
     links_change: bool = False
     """Whether `neighbours` are only the possible ones; protocol/topology/ has those of a round."""
     edges: tuple[tuple[NonNegativeInt, NonNegativeInt], ...] = ()
-    """All edges of a graph that changes only by sleep."""
+    """All edges of a graph that changes only by sleep, or of a fixed one with random access."""
+    slots: tuple[NonNegativeInt, ...] = ()
+    """Colour of each device, if links change, or if a fitted grid has devices of unequal speed."""
 
 
 class Averaged(Message):

@@ -38,6 +38,7 @@ METHODS = {
         "radio.modulation=bpsk",
         *ARQ,
     ),
+    "random access": ("radio.access=csma", "radio.contention.window_min=64", "graph.sleep_share=0.2", *ARQ),
     "tree": ("aggregation.kind=tree", "aggregation.epoch_rounds=15", *ARQ),
 }
 

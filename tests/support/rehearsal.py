@@ -178,6 +178,8 @@ SMALL = {
     "codec": {"packet_bytes": 64},
     "training": {"local_steps": 2, "evaluate_every": 0},
 }
+NUM_VALUES = 8 * 4 + 4 + 2 * 4 + 4 * 3 + 3
+"""Parameters of that model."""
 
 
 def experiment_of(**changes):

@@ -1,18 +1,23 @@
 """The mean cost of a round's gossip on a changing graph: sampled rounds are priced one after the other."""
 
+from collections.abc import Iterator
 from dataclasses import replace
 from itertools import groupby
+from statistics import fmean
 
 import numpy as np
 
 from coordinator.network.changing import Rounds, mixing_of
+from coordinator.schedule.pricing.contended import ContendedLinks, num_played, radio_j
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.frames import Cast, Hops
+from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.simulation import AggregationSimulation
-from coordinator.schedule.pricing.timing import gossip_ends_s
+from coordinator.schedule.pricing.timing import contended_ends_s, gossip_ends_s
 from coordinator.schedule.routes.costs import Cost, Floats
-from protocol.link.rhythm import planned_compute_s
-from protocol.link.round_end import round_end_s
+from protocol.link.medium_access import Access
+from protocol.link.rhythm import Computing
+from protocol.link.round_slots import RoundSlots
 from protocol.radio.hardware import fleet
 from protocol.topology.links import Links
 
@@ -23,28 +28,24 @@ MAX_PRICED = 64
 def changing_gossip(inputs: CostInputs, rounds: Rounds) -> tuple[AggregationSimulation, Cost]:
     """Return the mean cost of a round, and the replay of all possible links."""
     experiment, simulation = inputs.experiment, inputs.simulation()
-    cut, grid = simulation.whole
+    grid = simulation.whole.grid
     devices, num_steps = fleet(experiment), experiment.aggregation.gossip_steps
     busy_s = np.array([own.local_steps * own.local_step_air_s for own in devices])
-    compute_s = planned_compute_s(experiment)
-    numbers = np.linspace(0, len(rounds.of_run) - 1, min(len(rounds.of_run), MAX_PRICED)).round().astype(int)
-    tx_j, rx_j, clocks_s = np.zeros(len(devices)), np.zeros(len(devices)), np.zeros((1, len(devices)))
-    for links in (rounds.of_run[number] for number in numbers):
-        access = grid.of_gossip
-        starts_s, which = np.unique(clocks_s, return_inverse=True)
-        ends_s = [round_end_s(access, at_s, compute_s=compute_s, num_steps=num_steps) for at_s in starts_s]
-        ready_s, clocks_s = clocks_s + busy_s, np.array(ends_s)[which].reshape(clocks_s.shape)
-        if not len(links.senders):
-            continue
-        if experiment.radio.kind == "analog":
-            cost = _analog(inputs, links)
-            tx_j, rx_j = tx_j + cost.tx_j, rx_j + cost.rx_j
-            continue
-        hops = _hops(links, inputs.cast)
-        on_air = simulation.air.send(hops, cut, access, num_steps)
-        tx_j, rx_j = tx_j + on_air.tx_j, rx_j + on_air.rx_j
-        clocks_s = np.maximum(clocks_s, gossip_ends_s(grid, access, hops, on_air)(ready_s))
-    air_s = max(float(clocks_s.max(axis=1).mean()) / len(numbers) - compute_s, 0.0)
+    work = Computing.of(experiment, grid.layout, max(inputs.network.usual_degrees))
+    compute_s, most = work.training_s + num_steps * work.coding_s, MAX_PRICED
+    if experiment.radio.contends:
+        sent = rounds.degrees.sum(axis=1) if inputs.cast == "unicast" else (rounds.degrees > 0).sum(axis=1)
+        most = num_played(experiment, sent.mean() * grid.layout.num_packets)
+    numbers = np.linspace(0, len(rounds.of_run) - 1, min(len(rounds.of_run), most)).round().astype(int)
+    priced = [
+        _price(inputs, simulation, number, rounds.of_run[number], busy_s) for number in numbers.tolist()
+    ]
+    tx_j, rx_j = np.mean([(cost.tx_j, cost.rx_j) for cost in priced], axis=0)
+    lengths_s = [cost.air_s for cost in priced]
+    if grid.of_gossip.num_slots:  # these need no replay, so all count
+        lengths_s = [slots.end_air_s for slots in _slots(grid, rounds)]
+    air_s = max(float(np.mean(lengths_s)) - compute_s, 0.0)
+    collided = [cost.collided for cost in priced if cost.collided is not None]
     awake, sleep_w = rounds.awake_shares, experiment.device.sleep_power_w
     idle_w = awake * [own.idle_power_w for own in devices] + (1 - awake) * sleep_w
 
@@ -52,7 +53,41 @@ def changing_gossip(inputs: CostInputs, rounds: Rounds) -> tuple[AggregationSimu
         return np.broadcast_to(ready_s.max(axis=1, keepdims=True) + air_s, ready_s.shape)
 
     idle_j = idle_w * (air_s + compute_s - busy_s)
-    return simulation, Cost(tx_j / len(numbers), rx_j / len(numbers), air_s, idle_j, ends)
+    return simulation, Cost(tx_j, rx_j, air_s, idle_j, ends, fmean(collided) if collided else None)
+
+
+def fullest_access(grid: SlotGrid, rounds: Rounds) -> Access:
+    """Return the slots of the round with the longest superframe."""
+    if not grid.of_gossip.num_slots:
+        return grid.of_gossip
+    return max((slots.access for slots in _slots(grid, rounds)), key=lambda access: access.superframe_s)
+
+
+def _slots(grid: SlotGrid, rounds: Rounds) -> Iterator[RoundSlots]:
+    return (grid.of_rounds.of(number, links, 0.0) for number, links in enumerate(rounds.of_run))
+
+
+def _price(
+    inputs: CostInputs, simulation: AggregationSimulation, round_: int, links: Links, busy_s: Floats
+) -> Cost:
+    """Return the cost of one round; its `air_s` includes computing."""
+    experiment, (cut, grid) = inputs.experiment, simulation.whole
+    access, _, length_s, medium = grid.of_rounds.of(round_, links, 0.0)
+    if not len(links.senders):
+        return Cost(np.zeros_like(busy_s), np.zeros_like(busy_s), length_s)
+    if experiment.radio.kind == "analog":
+        return replace(_analog(inputs, links), air_s=length_s)
+    hops, num_steps, ready_s = _hops(links, inputs.cast), experiment.aggregation.gossip_steps, busy_s[None]
+    if medium is not None:
+        air = ContendedLinks(experiment, access, grid.layout, medium, hops)
+        steps = air.steps(simulation.air.losses(hops, cut), (round_,), num_steps)
+        on_s = contended_ends_s(hops, [step.took_s for step in steps])(ready_s).mean(axis=0) - busy_s
+        return Cost(*radio_j(experiment, steps, on_s), length_s, collided=steps[0].collided)
+    on_air = simulation.air.send(hops, cut, access, num_steps)
+    if not access.num_slots:  # over parallel links, retransmissions make a round longer
+        ends_s = gossip_ends_s(grid, access, hops, on_air)(ready_s)
+        length_s = float(np.maximum(ends_s, length_s).mean())
+    return Cost(on_air.tx_j, on_air.rx_j, length_s)
 
 
 def _hops(links: Links, cast: Cast) -> Hops:

@@ -189,6 +189,10 @@ class SimulatedLinks:
             rx_s * np.array([own.rx_power_w for own in devices]),
         )
 
+    def losses(self, hops: Hops, cut: Segmentation) -> Floats:
+        """Return p of each link, shape (num_draws, num_links), or with one row if all draws are equal."""
+        return self._choose(hops, cut, cut.slowest)[1]
+
     def _choose(self, hops: Hops, cut: Segmentation, slowest: Modulation) -> tuple[Ints, Floats, Floats]:
         """Return the modulation of each hop, and for each link p and the number of parts of a frame.
 

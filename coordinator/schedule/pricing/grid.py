@@ -10,6 +10,8 @@ from coordinator.schedule.routes.costs import Ints
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation
 from protocol.link.medium_access import Access, Turns, plan_access, plan_scheduled_access
+from protocol.link.rhythm import needs_all_slots
+from protocol.link.round_slots import SlotsOfRounds
 from protocol.wire.codec import Layout
 
 
@@ -32,7 +34,13 @@ class SlotGrid:
             num_colours=network.num_slots,
             max_degree=network.max_degree,
             slowest=network.slowest,
+            slots=network.colours if needs_all_slots(self.experiment) else (),
         )
+
+    @cached_property
+    def of_rounds(self) -> SlotsOfRounds:
+        """Medium access in each round of a changing graph."""
+        return SlotsOfRounds(self.experiment, self.layout, self.of_gossip, self.network.colours)
 
     def of_schedule(self, turns: Turns, slowest: Modulation) -> Access:
         """Return medium access for a tree or a ring; slowest: slowest modulation that its links choose."""

@@ -11,11 +11,13 @@ from typing import NamedTuple
 import numpy as np
 
 from coordinator.network.network import Network
+from coordinator.schedule.pricing.contended import ContendedLinks, num_played, radio_j
 from coordinator.schedule.pricing.frames import Cast, Hops, SimulatedLinks
 from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.segmentation import Segmentation
 from coordinator.schedule.pricing.timing import (
     analog_ends_s,
+    contended_ends_s,
     gossip_ends_s,
     refresh_ends_s,
     ring_ends_s,
@@ -26,6 +28,7 @@ from coordinator.schedule.routes.ring import ring_hops
 from coordinator.schedule.routes.tree import Tree
 from protocol.experiment.experiment import Experiment
 from protocol.link.coding_cost import coding_cycles
+from protocol.link.contention import Medium
 from protocol.link.medium_access import Turns
 from protocol.link.rhythm import has_room
 from protocol.radio.hardware import fleet
@@ -135,6 +138,8 @@ class AggregationSimulation:
         if not len(hops.senders):
             return self._nothing()
         access = replace(access, data_turns=max(grid.network.max_degree, 1) if cast == "unicast" else 1)
+        if access.radio.contends:
+            return self._contended(hops, gossip_steps)
         on_air = self.air.send(hops, cut, access, gossip_steps)
         return self._cost(on_air.tx_j, on_air.rx_j, hops, gossip_ends_s(grid, access, hops, on_air))
 
@@ -163,13 +168,26 @@ class AggregationSimulation:
         tx_j, rx_j = left * cost.tx_j + share * refresh.tx_j, left * cost.rx_j + share * refresh.rx_j
         return self._cost(tx_j, rx_j, hops, ends_s)
 
+    def _contended(self, hops: Hops, gossip_steps: int) -> Cost:
+        """Return the cost of gossip with random access; a device listens whenever it does not send."""
+        experiment, (cut, grid) = self.experiment, self.whole
+        links = zip(hops.senders[hops.of_links].tolist(), hops.receivers.tolist(), strict=True)
+        medium = Medium(experiment, grid.of_gossip, links)
+        air = ContendedLinks(experiment, grid.of_gossip, grid.layout, medium, hops)
+        rounds = range(num_played(experiment, len(hops.senders) * grid.layout.num_packets))
+        steps = air.steps(self.air.losses(hops, cut), rounds, gossip_steps)
+        ends = contended_ends_s(hops, [step.took_s for step in steps])
+        moments = replay_rounds(experiment, ends, self._busy_s())
+        tx_j, rx_j = radio_j(experiment, steps, moments.mean(moments.end_s - moments.ready_s))
+        return replace(self._cost(tx_j, rx_j, hops, ends), collided=steps[0].collided)
+
     def _nothing(self) -> Cost:
         nothing = np.zeros(self.experiment.devices)
         return Cost(nothing, nothing, 0.0)
 
-    def _cost(self, tx_j: Floats, rx_j: Floats, hops: Hops, ends: Ends) -> Cost:
-        """Add the idle energy of devices from the end of their training to the end of the aggregation."""
-        devices, members = fleet(self.experiment), np.unique(hops.senders)
+    def _busy_s(self) -> Floats:
+        """Return how long each device computes before an aggregation."""
+        devices = fleet(self.experiment)
         busy_s = np.array([own.local_steps * own.local_step_air_s for own in devices])
         if self.experiment.codec.has_memory:
             degrees, layout = self.whole.grid.network.graph.degree, self.whole.grid.layout
@@ -177,7 +195,12 @@ class AggregationSimulation:
             # A fitted grid has a pause for the compression of each further gossip step.
             num_steps = 1 if has_room(self.experiment) else self.experiment.aggregation.gossip_steps
             busy_s += num_steps * np.array(cycles) / [d.cpu_hz for d in devices]
-        moments = replay_rounds(self.experiment, ends, busy_s)
+        return busy_s
+
+    def _cost(self, tx_j: Floats, rx_j: Floats, hops: Hops, ends: Ends) -> Cost:
+        """Add the idle energy of devices from the end of their training to the end of the aggregation."""
+        devices, members = fleet(self.experiment), np.unique(hops.senders)
+        moments = replay_rounds(self.experiment, ends, self._busy_s())
         last_ready_s, last_end_s = (m[..., members].max(axis=2) for m in (moments.ready_s, moments.end_s))
         idle_w = np.array([own.idle_power_w for own in devices])
         return Cost(

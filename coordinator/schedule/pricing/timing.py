@@ -7,6 +7,7 @@ project.
 The first axis of every array counts draws, as in `frames.FrameTransmission`.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -95,6 +96,19 @@ def gossip_ends_s(grid: SlotGrid, access: Access, hops: Hops, on_air: FrameTrans
     def ends_s(ready_s: Floats) -> Floats:
         for gossip_step in range(clock.occupies_s.shape[1]):
             ready_s = clock.ends_s(ready_s, clock.starts_s(ready_s), gossip_step)
+        return ready_s
+
+    return ends_s
+
+
+def contended_ends_s(hops: Hops, took_s: Sequence[Floats]) -> Ends:
+    """Return the end times of gossip with random access; took_s: of each link, for each gossip step."""
+    senders = hops.senders[hops.of_links]
+    at_both_ends = _Latest(senders, hops.receivers)
+
+    def ends_s(ready_s: Floats) -> Floats:
+        for step_s in took_s:
+            ready_s = at_both_ends.after(ready_s, ready_s[:, senders] + step_s)
         return ready_s
 
     return ends_s

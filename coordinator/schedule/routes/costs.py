@@ -39,7 +39,7 @@ class LinkCosts:
     tx_j: Floats
     rx_j: Floats
     air_s: Floats
-    access: Literal["tdma", "parallel"]
+    access: Literal["tdma", "parallel", "aloha", "csma"]
     """`tdma`: one transmission follows the other; `parallel`: every link has its own band."""
     absent: frozenset[int] = frozenset()
     """Devices that do not take part: lost, or without the energy for it."""
@@ -94,6 +94,8 @@ class Cost:
     costs are known."""
     ends: Ends | None = None
     """None if the slots are not known."""
+    collided: float | None = None
+    """With random access: share of packets that collisions destroy in the first attempt."""
 
     @property
     def radio_j(self) -> Floats:

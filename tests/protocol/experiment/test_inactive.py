@@ -116,6 +116,13 @@ OTHER = {
     "radio.symmetric": False,
     "radio.access": "parallel",
     "radio.grid": "fitted",
+    "radio.contention.send_probability": 0.1,
+    "radio.contention.slot_s": 2e-5,
+    "radio.contention.idle_s": 1e-4,
+    "radio.contention.window_min": 64,
+    "radio.contention.window_max": 16,
+    "radio.contention.ack_s": 1e-3,
+    "radio.contention.max_repeats": 0,
     "radio.shared_bandwidth": True,
     "radio.interference": "none",
     "radio.interference_margin_db": 100.0,
@@ -181,8 +188,10 @@ WITH = {
     ("device.frequency", "deadline"): {"budget.seconds": 3.0},
 }
 """(key, value) -> other settings that the value needs."""
+CONTENDED = {"radio.access": "csma", "radio.cast": "unicast"}
 SHARE_SLOTS = {"devices": 6, "graph.kind": "ring"}
 BESIDE = {
+    **{f"radio.contention.{key}": CONTENDED for key in ("window_max", "ack_s", "max_repeats")},
     "training.reset_momentum": {"training.momentum": 0.5},
     "graph.weights": {"devices": 6, "graph.kind": "erdos_renyi", "graph.probability": 0.6},
     "radio.interference": SHARE_SLOTS,

@@ -8,6 +8,7 @@ import pytest
 
 from protocol.errors import BadInput
 from protocol.experiment.budget import Budget
+from protocol.experiment.contention import Contention
 from protocol.experiment.experiment import Aggregation, Codec, Experiment, Graph, Runtime
 from protocol.experiment.inactive import without_inactive
 from protocol.experiment.learning import Training
@@ -81,7 +82,8 @@ BAD_VALUES = {
         "bad_packets": ("'mend'", "expected 'erase' or 'accept'"),
         "max_abs_value": ("inf", "must be finite and > 0"),
         "symmetric": ("'maybe'", NO_BOOLEAN),
-        "access": ("'csma'", "expected 'tdma' or 'parallel'"),
+        "access": ("'cdma'", "expected 'tdma', 'parallel', 'aloha' or 'csma'"),
+        "contention": ("7", "expected a section with keys"),
         "grid": ("'tight'", "expected 'continuous' or 'fitted'"),
         "duty_cycle": ("0", "must be >= 1e-06 and <= 1"),
         "shared_bandwidth": ("7", NO_BOOLEAN),
@@ -650,7 +652,8 @@ OTHERS = Experiment(
     runtime=Runtime(torch_threads=2, checkpoint_every=7),
 )
 TRACKING = Experiment(
-    aggregation=Aggregation(method="gradient_tracking"), radio=Radio(grid="fitted", duty_cycle=0.1)
+    aggregation=Aggregation(method="gradient_tracking"),
+    radio=Radio(grid="fitted", contention=Contention(max_repeats=3), duty_cycle=0.1),
 )
 SLEEPING = Experiment(graph=Graph(sleep_share=0.1), device=Device(sleep_power_w=1e-5))
 

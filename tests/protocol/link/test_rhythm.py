@@ -13,10 +13,8 @@ from protocol.experiment.toml_file import load
 from protocol.link.channel import frame_layout
 from protocol.link.rhythm import Rhythm, planned_compute_s
 from tests.support import ROOT
-from tests.support.rehearsal import experiment_of, rehearse
+from tests.support.rehearsal import NUM_VALUES, experiment_of, rehearse
 
-NUM_VALUES = 8 * 4 + 4 + 2 * 4 + 4 * 3 + 3
-"""Of the small model of rehearsals."""
 SLOW = {"bandwidth_hz": 1e4, "tx_power_dbm": -8}
 FITTED = SLOW | {"grid": "fitted"}
 
@@ -60,7 +58,7 @@ def test_quickstart_has_no_idle_half():
 CASES = {
     "gossip": {},
     "long computing": {"device": {"cpu_hz": 5e7}},
-    "unequal devices": {"device": {"cpu_hz": (4e8, 1e9, 2e9, 1e9)}},
+    "unequal devices": {"device": {"cpu_hz": (4e8, 1e9, 2e9, 1e9)}},  # the slowest has the first slot
     "gossip steps": {"aggregation": {"gossip_steps": 3}},
     "compressed steps": {
         "aggregation": {"gossip_steps": 2},
@@ -85,6 +83,15 @@ def test_round_is_computing_and_superframes(changes):
     assert planned(experiment).air_s == pytest.approx(ended_s(run), rel=0.05)
 
 
+def test_slow_device_computes_during_earlier_slots():
+    equal, last_is_slow = (
+        ended_s(rehearse(experiment_of(radio=FITTED, device={"cpu_hz": (1e9, 1e9, 1e9, hz)})))
+        for hz in (1e9, 4e8)
+    )
+    assert last_is_slow == pytest.approx(equal)
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(("cpu_hz", "gains"), [(2e9, True), (2e8, False)])
 def test_retransmissions_are_no_slower_and_learn_alike(cpu_hz, gains):
     continuous, fitted = (
@@ -116,6 +123,7 @@ def test_duty_cycle_is_used_but_not_exceeded(changes):
     assert plan.joules == pytest.approx(sum(map(run.joules, run.reports)), rel=0.05)
 
 
+@pytest.mark.long
 def test_tree_keeps_the_duty_cycle():
     experiment = experiment_of(radio=SLOW | {"duty_cycle": 0.01}, aggregation={"kind": "tree", "chunks": 2})
     run = rehearse(experiment)

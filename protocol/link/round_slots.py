@@ -1,0 +1,133 @@
+"""The slots of one round of a changing graph, which every device works out alike from the round's links.
+
+    | computing | superframes of this round's links | computing | superframes of the next round's links |
+
+Devices in different rounds would use different slots at the same time. So all wait for the end of the last
+superframe that a round may need, and the next round counts from there.
+"""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+import numpy as np
+
+from protocol.experiment.experiment import Experiment
+from protocol.link.contention import Attempt, Medium
+from protocol.link.medium_access import Access, least_period_s, plan_turns
+from protocol.link.rhythm import Computing, Rhythm
+from protocol.topology.links import Links
+from protocol.wire.codec import Layout
+from protocol.wire.device_stats import STATS_BITS
+
+CHOSEN_KINDS = ("random_pairs", "exponential", "random_neighbours")
+"""Graphs that may link any two devices, so all are in range of each other."""
+
+
+class RoundSlots(NamedTuple):
+    """Who sends when in a round."""
+
+    access: Access
+    slots: list[int]
+    """Slot of each device; 0 without a link."""
+    end_air_s: float
+    medium: Medium | None = None
+    """With random access."""
+
+
+class SlotsOfRounds:
+    """Gives slots to the links of any round."""
+
+    def __init__(
+        self, experiment: Experiment, layout: Layout, access: Access, colours: Sequence[int]
+    ) -> None:
+        """access, colours: those of the graph of all links that any round may have."""
+        self._experiment, self._layout, self._of_all = experiment, layout, access
+        radio = experiment.radio
+        interferes = radio.snr == "geometry" and radio.interference != "none"
+        self._colours = np.array(colours) if interferes else None
+        self._planned: dict[tuple[int, int], tuple[Access, float, float]] = {}
+
+    def of(self, round_: int, links: Links, start_air_s: float) -> RoundSlots:
+        """Return the slots of a round that begins at start_air_s."""
+        slots = self._colour(links) if self._of_all.num_slots else [0] * len(links.awake)
+        max_degree = int(links.degrees.max())
+        key = (max(slots) + 1 if max_degree else 0), max_degree
+        if key not in self._planned:
+            self._planned[key] = self._plan(*key)
+        access, before_s, length_s = self._planned[key]
+        if access.radio.contends and max_degree:
+            medium = self._medium(links)
+            length_s += self._contention_s(medium, round_)
+            return RoundSlots(access, slots, start_air_s + length_s, medium)
+        if access.num_slots:
+            access = replace(access, pauses=Rhythm(access.rhythm.period_s, start_air_s + before_s))
+        return RoundSlots(access, slots, start_air_s + length_s)
+
+    def _medium(self, links: Links) -> Medium:
+        ways = zip(links.senders.tolist(), links.receivers.tolist(), strict=True)
+        return Medium(
+            self._experiment, self._of_all, ways, all_hear=self._experiment.graph.kind in CHOSEN_KINDS
+        )
+
+    def _contention_s(self, medium: Medium, round_: int) -> float:
+        """Return the time for all permitted attempts, each as long as the first, beyond `_plan`."""
+        experiment, access, num_packets = self._experiment, self._of_all, self._layout.num_packets
+        around_s = access.side_airtime_s(max(num_packets, STATS_BITS)) + access.ack_turn_s
+        parts = range(experiment.aggregation.gossip_steps)
+        steps_s = sum(medium.longest_s(Attempt(round_, part, 0, num_packets)) + around_s for part in parts)
+        return experiment.radio.attempts * steps_s
+
+    def _colour(self, links: Links) -> list[int]:
+        """Where signals interfere, only devices share a slot that may in any round: SINRs are planned so."""
+        if self._colours is None:
+            return two_hop_colours(links)
+        linked, slots = links.degrees > 0, np.zeros_like(self._colours)
+        slots[linked] = np.unique(self._colours[linked], return_inverse=True)[1]
+        return [*slots.tolist()]
+
+    def _plan(self, num_slots: int, max_degree: int) -> tuple[Access, float, float]:
+        """Return the turns of a round, the time before its first superframe, and its length."""
+        experiment, access = self._experiment, self._of_all
+        work, num_steps = (
+            Computing.of(experiment, self._layout, max_degree),
+            experiment.aggregation.gossip_steps,
+        )
+        if not max_degree:
+            return replace(access, num_slots=0), 0.0, work.training_s
+        if not access.num_slots:
+            attempt_s = 0.0 if access.radio.contends else access.attempt_s
+            return access, 0.0, work.training_s + num_steps * (work.coding_s + attempt_s)
+        access = plan_turns(
+            experiment, self._layout, num_colours=num_slots, max_degree=max_degree, slowest=access.slowest
+        )
+        superframe_s = access.superframe_s
+        period_s = max(superframe_s + work.coding_s, least_period_s(experiment, access, max_degree))
+        before_s = max(work.training_s + work.coding_s, period_s - superframe_s)
+        length_s = before_s + (num_steps * experiment.radio.attempts - 1) * period_s + superframe_s
+        return replace(access, pauses=Rhythm(period_s)), before_s, length_s
+
+
+def turns_of(links: Links, device: int) -> list[int]:
+    """Return the index of a device among the partners of each device, in ascending order."""
+    pairs = links.pairs
+    return [*np.bincount(pairs[pairs[:, ::-1] < device], minlength=len(links.awake)).tolist()]
+
+
+def two_hop_colours(links: Links) -> list[int]:
+    """Return a colour for each device, so that those at most two hops apart differ; most links come first."""
+    partners: list[list[int]] = [[] for _ in links.awake]
+    for a, b in links.pairs.tolist():
+        partners[a].append(b)
+        partners[b].append(a)
+    colours = [0] * len(partners)
+    near = [0] * len(partners)  # bits of the colours that a device and its partners have
+    for device in np.argsort(-links.degrees, kind="stable")[: np.count_nonzero(links.degrees)].tolist():
+        taken = near[device]
+        for partner in partners[device]:
+            taken |= near[partner]
+        bit = ~taken & (taken + 1)
+        colours[device] = bit.bit_length() - 1
+        for other in (device, *partners[device]):
+            near[other] |= bit
+    return colours
