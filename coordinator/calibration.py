@@ -21,7 +21,7 @@ from protocol.experiment.learning import MAX_CALIBRATION_ROUNDS
 from protocol.experiment.resolve import parse
 from protocol.experiment.stages import last_stage
 from protocol.experiment.toml_file import by_content
-from protocol.experiment.trace import MIN_ROUND_S
+from protocol.experiment.trace import trace_key
 from protocol.stored.reading import stored_experiment
 from protocol.theory.calibration import CalibrationRound, CalibrationSums, variance_of_two
 from protocol.wire.messages import Calibration, Report
@@ -126,7 +126,8 @@ def _calibration_experiment(experiment: Experiment, num_rounds: int) -> Experime
     table["device"] |= {"frequency": "fixed"}
     table["budget"] = {}
     table["mobility"] = {}
-    table["trace"]["round_s"] = MIN_ROUND_S  # only its graph is used, however short it is
+    if trace_key(experiment):  # which may be too short, or in pieces
+        table["graph"] = {}
     table["log"] = {}
     table["runtime"] |= {"clock": "virtual"}
     return parse(table, source=f"--calibrate {num_rounds}")

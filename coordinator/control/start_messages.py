@@ -50,6 +50,7 @@ class StartMessages:
             links_change=network.rounds is not None,
             edges=self._edges,
             slots=self._slots,
+            replay=network.measured.replay if network.measured else None,
         )
 
     @cached_property

@@ -11,8 +11,9 @@ from scipy.sparse.csgraph import connected_components
 
 from coordinator.network.graphs import DeviceGraph, placed
 from coordinator.network.mixing_matrix import SparseFloats
+from coordinator.network.traces.measured import measured_of
 from protocol.errors import BadInput
-from protocol.experiment.changing import ENDLESS_KINDS
+from protocol.experiment.changing import is_endless
 from protocol.experiment.experiment import Experiment
 from protocol.host.own_code import short
 from protocol.topology.links import Floats, Ints, Links
@@ -86,9 +87,10 @@ def sample_rounds(experiment: Experiment, fixed: "DeviceGraph | None") -> tuple[
     fixed: the graph, if it changes only by sleep. If devices move, `distance_m` of a link is the mean over
     the rounds that use it; of a link that none uses, the mean over all that are used.
     """
-    topology = Topology(experiment, fixed.edges if fixed is not None else ())
-    is_endless = fixed is not None or experiment.graph.kind in ENDLESS_KINDS
-    num_typical = FIRST_ROUNDS if is_endless else min(experiment.rounds, MAX_ROUNDS)
+    measured = measured_of(experiment)
+    edges = fixed.edges if fixed is not None else measured.edges if measured else ()
+    topology = Topology(experiment, edges, measured.replay if measured else None)
+    num_typical = FIRST_ROUNDS if is_endless(experiment) else min(experiment.rounds, MAX_ROUNDS)
     n, num_links, rounds = experiment.devices, 0, list[Links]()
     first_m, sums_m, uses = topology.places.at(0), np.zeros((n, n)), np.zeros((n, n), dtype=np.int32)
     while len(rounds) < max(num_typical, min(experiment.rounds, MAX_ROUNDS)) and num_links < MAX_LINKS:

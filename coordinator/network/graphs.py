@@ -22,6 +22,7 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment, Graph
 from protocol.experiment.own_part import thaw
 from protocol.host.own_code import call, short
+from protocol.radio.replay import Tracks
 from protocol.random_streams import Purpose, sub_seed
 from protocol.topology.places import first_places_m
 
@@ -47,14 +48,19 @@ def graph_of(experiment: Experiment) -> DeviceGraph:
 def build(graph: Graph, num_devices: int, *, seed: int, measured: Measured | None = None) -> DeviceGraph:
     """Return the graph: nodes carry `position_m`, a pair (x, y), and edges carry `distance_m`.
 
-    Positions are uniform in the square of side `area_m`, whatever the kind of graph. Only the edges of a
+    Positions are uniform in the square of side `area_m`, unless a trace has them. Only the edges of a
     geometric graph depend on them: neighbours on a ring may stand far apart. A torus of two rows and a ring
     of two devices have single edges. Raises BadInput if the graph is not connected; the message names the
     devices that are cut off, and a setting that would connect them.
     """
     positions_m = first_places_m(graph.area_m, num_devices, seed)
+    if measured and measured.replay and measured.replay.waypoints:
+        positions_m = Tracks(measured.replay, num_devices).places_m(0)
     network = placed(
-        positions_m, measured.edges if measured else _edges(graph, placed(positions_m, ()), seed)
+        positions_m,
+        measured.edges
+        if measured and graph.kind == "trace"
+        else _edges(graph, placed(positions_m, ()), seed),
     )
     _check_connected(network, graph, measured.names if measured else ())
     return network

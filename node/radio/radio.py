@@ -19,6 +19,7 @@ from protocol.radio.hardware import hardware
 from protocol.radio.modulation import permitted
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.topology.links import Row
+from protocol.topology.places import Places
 from protocol.topology.topology import Topology
 from protocol.wire.codec import Layout
 from protocol.wire.messages import Start
@@ -68,7 +69,7 @@ class RadioState:
             )
             self.refresh_grid = replace(self.grid, access=in_packets)
         self.links_change = experiment.links_change
-        self.topology = Topology(experiment, start.edges) if self.links_change else None
+        self.topology = Topology(experiment, start.edges, start.replay) if self.links_change else None
         weights = {} if self.links_change else dict(sorted((n.device, n.weight) for n in start.neighbours))
         self.row = Row(weights, weights)
         """The neighbours of this round."""
@@ -87,6 +88,7 @@ class RadioState:
             for table in start.packet_errors
             if table.modulation in permitted(self.config)
         }
+        places = self.topology.places if self.topology else start.replay and Places(experiment, start.replay)
         self.links: dict[int, LinkChannel] = {
             n.device: LinkChannel(
                 experiment,
@@ -95,7 +97,7 @@ class RadioState:
                 mean_snrs_db=(n.mean_snr_there_db, n.mean_snr_db),
                 places_m=(start.position_m, n.position_m),
                 delivery=n.delivery,
-                places=self.topology.places if self.topology else None,
+                places=places,
             )
             for n in start.neighbours
         }

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Literal, get_args
 if TYPE_CHECKING:  # an Experiment checks itself with this module when it is built
     from protocol.experiment.experiment import Experiment
 
-ChangingKind = Literal["in_range", "random_pairs", "exponential", "random_neighbours"]
+ChangingKind = Literal["in_range", "random_pairs", "exponential", "random_neighbours", "contacts"]
 CHANGING_KINDS: tuple[str, ...] = get_args(ChangingKind)
 ENDLESS_KINDS = ("in_range", "random_pairs", "exponential", "random_neighbours")
 """Those that also have edges for rounds after the last one of a run."""
@@ -32,3 +32,10 @@ def check_changing_graph(experiment: Experiment) -> Iterator[str]:
 def has_link_memories(experiment: Experiment) -> bool:
     """Say whether a codec keeps a memory for each link, since no set of neighbours hears all frames."""
     return experiment.codec.has_memory and experiment.links_change and experiment.graph.has_edges_by_round
+
+
+def is_endless(experiment: Experiment) -> bool:
+    """Say whether the graph also has edges for rounds after the last one of the run."""
+    graph = experiment.graph
+    follows_trace = graph.kind == "in_range" and experiment.mobility.kind == "trace"
+    return not graph.has_edges_by_round or (graph.kind in ENDLESS_KINDS and not follows_trace)

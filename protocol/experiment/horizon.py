@@ -1,6 +1,6 @@
 """Settings with which a round depends on how many rounds follow."""
 
-from protocol.experiment.changing import ENDLESS_KINDS
+from protocol.experiment.changing import is_endless
 from protocol.experiment.experiment import Experiment
 from protocol.host.own_code import short
 
@@ -19,8 +19,7 @@ def depends_on_rounds(experiment: Experiment) -> str:
     settings = {
         # The step of exact diffusion follows from the rounds of the run, if a graph has no later ones.
         f"graph.kind = {short(graph.kind)} with aggregation.correction_step = auto": tunes_step
-        and graph.has_edges_by_round
-        and graph.kind not in ENDLESS_KINDS,
+        and not is_endless(experiment),
         f"training.schedule = {training.schedule}": training.schedule != "constant",
         "training.local_steps = adaptive": training.is_adaptive,
         **{f"budget.{limit}": True for limit in experiment.budget.limited},

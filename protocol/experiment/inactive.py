@@ -211,7 +211,9 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "radio.analog.refresh_rounds": {"radio.analog.payload": ("differences",)},
     "mobility.kind": {**_ON_AIR, "graph.kind": ("in_range", OWN)},
     "mobility": {"mobility.kind": ("random_waypoint",)},
-    "trace": _LINK_TRACE,
+    "trace": {"graph.kind": ("trace", "contacts"), "mobility.kind": ("trace",)},
+    "trace.contacts": {"graph.kind": ("contacts",)},
+    "trace.positions": {"mobility.kind": ("trace",)},
     **{f"trace.{key}": _LINK_TRACE for key in ("links", "channels", "missing_rows", "min_delivery")},
     "device.frequency": _MODELLED,
     "device.cpu_min_hz": {"device.frequency": ("deadline",)},
@@ -242,8 +244,15 @@ NOT_IMPLIED = (
     "training.local_steps",
 )
 """Settings that change too much to follow from another one."""
-ALSO_IMPLIED: Mapping[str, dict[str, str | int]] = {"trace.links": {"radio.snr": "trace"}}
+ALSO_IMPLIED: Mapping[str, dict[str, str | int]] = {
+    "trace.links": {"radio.snr": "trace"},
+    "trace.contacts": {"radio.snr": "given"},
+}
 """Settings that follow from a key, although it has an effect without them, as with an ideal radio."""
+ALSO_ACTIVE: Mapping[str, tuple[str, str, Wanted]] = {
+    "mobility.kind": ("trace", "graph.kind", ("geometric",))
+}
+"""Key -> one of its values, and a setting with which this value has an effect although others have none."""
 
 
 @dataclass(frozen=True)
@@ -351,6 +360,9 @@ def _causes(settings: Settings, key: str) -> dict[str, Wanted]:
 
     The result is empty if the key has an effect.
     """
+    also = ALSO_ACTIVE.get(key)
+    if also and settings[key] == also[0] and not _causes_one(settings, *also[1:]):
+        return {}
     parts = key.split(".")
     for length in range(len(parts), 0, -1):
         for needs in conditions(".".join(parts[:length])):

@@ -244,8 +244,8 @@ class Radio(Section):
 class Mobility(Section):
     """Movement of the devices; it changes the SNR of links, and with `graph.kind = "in_range"` the links."""
 
-    kind: Literal["none", "random_waypoint"] = "none"
-    """Devices stand still, or walk from one random point of the area to the next."""
+    kind: Literal["none", "random_waypoint", "trace"] = "none"
+    """Devices stand still, walk between random points of the area, or follow `trace.positions`."""
     speed_min_m_s: Annotated[float, Field(gt=0, le=1000)] = 0.5
     """Lowest walking speed."""
     speed_max_m_s: Annotated[float, Field(gt=0, le=1000)] = 2.0

@@ -15,8 +15,11 @@ if TYPE_CHECKING:  # an Experiment checks itself with this module when it is bui
 
 Name = Annotated[str, Field(coerce_numbers_to_str=True)]
 
-MIN_ROUND_S = 1e-3
-TRACE_KINDS = {"trace.links": ("graph.kind", "trace")}
+TRACE_KINDS = {
+    "trace.links": ("graph.kind", "trace"),
+    "trace.contacts": ("graph.kind", "contacts"),
+    "trace.positions": ("mobility.kind", "trace"),
+}
 """Key with the file of a trace -> the setting with which it is read."""
 
 
@@ -26,7 +29,12 @@ class Trace(Section):
     links: str = ""
     """File in the format k7, with the delivery ratios of links over time. It gives the graph and its
     losses."""
-    round_s: Annotated[float, Field(ge=MIN_ROUND_S, le=1e9)] = 60.0
+    contacts: str = ""
+    """File with lines `t i j`, or with events of the ONE simulator. Devices that meet in a round are its
+    neighbours."""
+    positions: str = ""
+    """File with the columns time, device, x and y, in seconds and metres. Devices move along them."""
+    round_s: Annotated[float, Field(ge=1e-3, le=1e9)] = 60.0
     """Seconds of the trace that a round covers, whatever the modelled clock says."""
     start_s: Annotated[float, Field(ge=0, le=1e11)] = 0.0
     """Seconds after the beginning of the trace at which the first round begins."""
@@ -64,9 +72,15 @@ def check_trace(experiment: Experiment) -> Iterator[str]:
         yield f"{' = '.join(TRACE_KINDS[key])}: needs {key}, the file of the trace"
     if key and chosen and len(chosen) != experiment.devices:
         yield f"trace.devices: lists {len(chosen)} names for {experiment.devices} devices; list one for each"
+    if key not in ("", "trace.positions") and experiment.mobility.kind != "none":
+        yield f"mobility.kind = {experiment.mobility.kind}: {key} already says how links change; leave it out"
+    if key == "trace.positions" and experiment.graph.area_m != type(experiment.graph)().area_m:
+        yield "graph.area_m has no effect with trace.positions, which places the devices; leave it out"
     if radio.kind == "ideal" or experiment.aggregation.kind == "none":
         return
     if key == "trace.links" and radio.snr != "trace":
         yield f"radio.snr = {radio.snr}: trace.links gives the losses of its links; set radio.snr = trace"
+    if key == "trace.contacts" and radio.snr == "geometry":
+        yield "radio.snr = geometry: needs positions, and trace.contacts has none; set radio.snr = given"
     if key != "trace.links" and radio.snr == "trace":
         yield "radio.snr = trace: needs trace.links, and graph.kind = trace"

@@ -4,6 +4,7 @@ import numpy as np
 
 from protocol.experiment.experiment import Experiment
 from protocol.radio.mobility import Walk
+from protocol.radio.replay import Replay, Tracks
 from protocol.random_streams import Purpose, stream
 from protocol.topology.links import Floats
 
@@ -16,16 +17,25 @@ def first_places_m(area_m: float, num_devices: int, seed: int) -> Floats:
 class Places:
     """The positions of all devices. It calls no code of users; ascending rounds are the fastest."""
 
-    def __init__(self, experiment: Experiment) -> None:
+    def __init__(self, experiment: Experiment, replay: Replay | None = None) -> None:
+        """Take the positions from replay if the experiment has a trace of them."""
         area_m, seed, mobility = experiment.graph.area_m, experiment.seed, experiment.mobility
-        self._round, self._places_m = 0, first_places_m(area_m, experiment.devices, seed)
+        self._tracks = Tracks(replay, experiment.devices) if replay and mobility.kind == "trace" else None
+        self._round = 0
+        self._places_m = (
+            self._tracks.places_m(0) if self._tracks else first_places_m(area_m, experiment.devices, seed)
+        )
         self._walks = [
             Walk(mobility, area_m, (x_m, y_m), seed=seed, device=device)
-            for device, (x_m, y_m) in enumerate(self._places_m.tolist() if mobility.kind != "none" else ())
+            for device, (x_m, y_m) in enumerate(
+                self._places_m.tolist() if mobility.kind == "random_waypoint" else ()
+            )
         ]
 
     def at(self, round_: int) -> Floats:
         """Return the positions in a round [m], shape (num_devices, 2); they must not be written."""
-        if self._walks and round_ != self._round:
+        if self._tracks and round_ != self._round:
+            self._round, self._places_m = round_, self._tracks.places_m(round_)
+        elif self._walks and round_ != self._round:
             self._round, self._places_m = round_, np.array([walk.place_m(round_) for walk in self._walks])
         return self._places_m

@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from protocol.radio.replay import Contacts
 from protocol.random_streams import Purpose, stream
 from protocol.topology.links import Floats, Ints, distinct_pairs
 from protocol.topology.places import Places
@@ -64,6 +65,22 @@ class InRange(Source):
         a, b = self._a, self._b
         near = np.flatnonzero((x_m[a] - x_m[b]) ** 2 + (y_m[a] - y_m[b]) ** 2 <= self._range_m**2)
         return Edges(np.stack((a[near], b[near]), axis=1))
+
+
+class Meetings(Source):
+    """Devices that meet in a trace at any time of the round."""
+
+    def __init__(self, num_devices: int, contacts: Contacts, possible: Ints) -> None:
+        super().__init__(num_devices)
+        self._contacts, self._possible = contacts, possible
+
+    def edges(self, round_: int) -> Edges:
+        """Return the pairs that meet."""
+        return Edges(self._contacts.pairs(round_))
+
+    def possible(self) -> Ints:
+        """Return the pairs that meet in the run or after it."""
+        return self._possible
 
 
 class RandomPairs(Source):

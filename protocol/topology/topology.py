@@ -5,21 +5,35 @@ from collections.abc import Iterable
 import numpy as np
 
 from protocol.experiment.experiment import Experiment
+from protocol.radio.replay import Contacts, Replay
 from protocol.random_streams import Purpose, stream
 from protocol.topology.links import Bools, Floats, Ints, Links
 from protocol.topology.own import OwnSource
 from protocol.topology.places import Places
-from protocol.topology.sources import Exponential, Fixed, InRange, RandomNeighbours, RandomPairs, Source
+from protocol.topology.sources import (
+    Exponential,
+    Fixed,
+    InRange,
+    Meetings,
+    RandomNeighbours,
+    RandomPairs,
+    Source,
+)
 
 
 class Topology:
     """The same on every device and on the coordinator. Ascending rounds are the fastest."""
 
-    def __init__(self, experiment: Experiment, fixed: Iterable[tuple[int, int]] = ()) -> None:
-        """Take as fixed the edges of a graph that changes only by sleep; the coordinator builds it."""
+    def __init__(
+        self, experiment: Experiment, fixed: Iterable[tuple[int, int]] = (), replay: Replay | None = None
+    ) -> None:
+        """Take as fixed the edges of a graph that changes only by sleep; the coordinator builds it.
+
+        With contacts they are all pairs that may meet. replay: contacts or positions of a trace.
+        """
         self._experiment = experiment
-        self.places = Places(experiment)
-        self.source = _source(experiment, self.places, fixed)
+        self.places = Places(experiment, replay)
+        self.source = _source(experiment, self.places, fixed, replay)
         self._newest: tuple[int, Links] | None = None
 
     def at(self, round_: int) -> Links:
@@ -66,7 +80,9 @@ def awake_in(experiment: Experiment, round_: int) -> Bools:
     return rng.random(num_devices) >= graph.sleep_share
 
 
-def _source(experiment: Experiment, places: Places, fixed: Iterable[tuple[int, int]]) -> Source:
+def _source(
+    experiment: Experiment, places: Places, fixed: Iterable[tuple[int, int]], replay: Replay | None
+) -> Source:
     graph, n, seed = experiment.graph, experiment.devices, experiment.seed
     match graph.kind:
         case "in_range":
@@ -78,6 +94,9 @@ def _source(experiment: Experiment, places: Places, fixed: Iterable[tuple[int, i
             return Exponential(n)
         case "random_neighbours":
             return RandomNeighbours(n, seed, graph.fanout)
+        case "contacts":
+            assert replay is not None
+            return Meetings(n, Contacts(replay), np.array(list(fixed), dtype=np.intp).reshape(-1, 2))
         case _ if graph.has_edges_by_round:
             return OwnSource(experiment, places)
         case _:

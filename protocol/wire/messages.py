@@ -18,6 +18,7 @@ from protocol.host.keys import Key
 from protocol.radio.delivery import Delivery
 from protocol.radio.modulation import ROBUST
 from protocol.radio.packet_errors import PacketErrorTable
+from protocol.radio.replay import Replay
 
 PROTOCOL_VERSION = 18
 MAX_PART_BYTES = 16 * 2**20
@@ -300,6 +301,8 @@ class Start(Message):
     """All edges of a graph that changes only by sleep, or of a fixed one with random access."""
     slots: tuple[NonNegativeInt, ...] = ()
     """Colour of each device, if links change, or if a fitted grid has devices of unequal speed."""
+    replay: Replay | None = None
+    """Contacts or positions of all devices, if they come from a trace."""
 
 
 class Averaged(Message):

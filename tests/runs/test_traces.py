@@ -6,9 +6,10 @@ import shutil
 import numpy as np
 import pytest
 
+from coordinator.network.network import lay_out
 from tests.support.rehearsal import rehearse
 from tests.support.runs import SMALL, parameters
-from tests.support.traces import LINKS, traced
+from tests.support.traces import CONTACTS, LINKS, POSITIONS, traced
 
 
 def test_each_round_loses_what_the_trace_says(tmp_path):
@@ -22,6 +23,41 @@ def test_each_round_loses_what_the_trace_says(tmp_path):
     for receiver, ratios in ((1, np.array([1, 1, 0, 0.9])), (0, np.full(4, 0.25))):
         arrived = [sent - report.links[1 - receiver].packets_corrupted for report in run.reports[receiver]]
         assert (abs(arrived - sent * ratios) <= 4 * np.sqrt(sent * ratios * (1 - ratios))).all()
+
+
+def heard(run, device):
+    """Return the devices of which packets arrived in each round."""
+    return [
+        [
+            other
+            for other, link in sorted(report.links.items())
+            if link.attempts and not link.packets_corrupted
+        ]
+        for report in run.reports[device]
+    ]
+
+
+def test_devices_exchange_when_they_meet(tmp_path):
+    run = rehearse(traced(tmp_path, "contacts", CONTACTS, rounds=4, radio={"fading": "none"}))
+    assert heard(run, 2) == [[1], [1], [], [0]]
+    assert not run.reports[2][2].links
+
+
+@pytest.mark.parametrize(
+    ("graph", "later"), [({"range_m": 30}, []), ({"radius_m": 21}, [0])], ids=["in range", "fixed"]
+)
+def test_links_follow_the_positions(tmp_path, graph, later):
+    run = rehearse(traced(tmp_path, "positions", POSITIONS, rounds=4, graph=graph, radio={"fading": "none"}))
+    assert run.starts[2].position_m == (0, 20)
+    assert heard(run, 2) == [later or [0, 1]] * 2 + [[]] * 2
+    assert list(run.reports[2][3].links) == later
+
+
+def test_positions_keep_their_graph_with_an_ideal_radio(tmp_path):
+    experiment = traced(
+        tmp_path, "positions", POSITIONS, rounds=4, graph={"radius_m": 21}, radio={"kind": "ideal"}
+    )
+    assert list(lay_out(experiment).graph.edges) == [(0, 1), (0, 2)]
 
 
 @pytest.mark.processes

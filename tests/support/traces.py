@@ -26,6 +26,9 @@ LINKS = HEAD + "".join(
     )
 )
 """Ten minutes. Device 1 hears 2 and 10, and 10 hears 2 without an answer."""
+CONTACTS = "1020 7 10\n1040 10 7\n1060 10 300\n1080 10 300\n1200 7 300\n"
+POSITIONS = "time,device,x,y\n0,ann,0,0\n0,bob,10,0\n0,cy,0,20\n60,cy,0,20\n180,cy,0,2020\n"
+"""In the third minute, cy is far away."""
 
 
 def traced(folder, kind, text, *, trace=None, **sections):

@@ -21,6 +21,7 @@ T = TypeVar("T")
 Ints = npt.NDArray[np.int64]
 
 TIME_NAMES = "t time timestamp datetime date seconds"
+_THOUSANDS = re.compile(r"-?[1-9]\d{0,2}\.\d{3}")
 _UNIT = re.compile(r"[ _]*[(\[](s|m)[)\]]$|_(s|m)$")
 
 
@@ -63,12 +64,26 @@ class Table:
 
     def numbers(self, name: str) -> list[float]:
         """Return a column of numbers; raises BadInput."""
+        self._check_points(name)
         return self.column(name, partial(read_number, separator=self.separator))
 
     def times_us(self) -> Ints:
         """Return the time of each row, shape (num_rows,); raises BadInput."""
+        self._check_points("time")
         as_date = is_date(self.rows[0].cells[self.places["time"]])
         return np.array(self.column("time", partial(read_time_us, as_date=as_date, separator=self.separator)))
+
+    def _check_points(self, name: str) -> None:
+        """Raise BadInput if all points in a column may separate thousands, as is usual beside semicolons."""
+        place = self.places[name]
+        rows = [row for row in self.rows if "." in row.cells[place]] if self.separator == ";" else []
+        may_be_grouped = rows and all(_THOUSANDS.fullmatch(row.cells[place]) for row in rows)
+        if may_be_grouped and (name == "time" or len(rows) < len(self.rows)):
+            raise self.error(
+                rows[0],
+                f"the point in {rows[0].cells[place]} may separate thousands; write numbers without such "
+                "points, and with decimal commas",
+            )
 
     def error(self, row: Row, what: str) -> BadInput:
         """Return the error for a line."""

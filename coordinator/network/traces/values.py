@@ -11,6 +11,7 @@ SECOND_US = 1_000_000
 _MAX_S = 1e11
 """Larger times are milliseconds since 1970."""
 _GROUPED = re.compile(r"[-+]?[1-9]\d{0,2},\d{3}")
+_SPACE_IN_NUMBER = re.compile(r"(?<=\d)[\xa0\u202f](?=\d{3})")
 _WHOLE = re.compile(r"\d+[.,]0+|\d\.\d+e\+\d\d")
 _DATE = re.compile(r"\d{4}[-/]\d\d[-/]\d\d")
 _NO_NAMES = ("", "nan", "na", "n/a", "null", "none")
@@ -18,7 +19,7 @@ _NO_NAMES = ("", "nan", "na", "n/a", "null", "none")
 
 def read_number(cell: str, *, separator: str) -> float:
     """Return a finite number; a comma is a decimal comma, unless it may separate thousands."""
-    text = cell.replace("\N{MINUS SIGN}", "-")
+    text = _SPACE_IN_NUMBER.sub("", cell.replace("\N{MINUS SIGN}", "-"))
     if separator != ";" and _GROUPED.fullmatch(text):
         raise ValueError("a number with a decimal point, and no comma between thousands")
     value = number(text.replace(",", "."))
@@ -48,6 +49,8 @@ def read_time_us(cell: str, *, as_date: bool, separator: str) -> int:
         else:
             seconds = read_number(cell, separator=separator)
     except ValueError:
+        if _GROUPED.fullmatch(cell):
+            raise
         seconds = _MAX_S
     if abs(seconds) >= _MAX_S or as_date != is_date(cell):
         raise ValueError("seconds like 28820.5 in all lines, or dates like 2018-01-11T16:32:22 in all")

@@ -20,6 +20,10 @@ class Window:
         """Return the window of a run."""
         return cls(round(trace.start_s * SECOND_US), round(trace.round_s * SECOND_US), num_rounds)
 
+    def round_at(self, time_us: int) -> int:
+        """Return the round that covers a time; it is negative before the start."""
+        return (time_us - self.start_us) // self.round_us
+
     def check(self, last_us: int, source: str) -> None:
         """Raise BadInput if a round begins after the last moment of a trace."""
         lasts = f"{source}: lasts {_seconds(last_us)} s"

@@ -100,7 +100,7 @@ BAD_VALUES = {
         "refresh_rounds": ("-1", "must be >= 0"),
     },
     "mobility": {
-        "kind": ("'brownian'", "expected 'none' or 'random_waypoint'"),
+        "kind": ("'brownian'", "expected 'none', 'random_waypoint' or 'trace'"),
         "speed_min_m_s": ("0", "must be > 0 and <= 1000 m/s"),
         "speed_max_m_s": ("1001", "must be > 0 and <= 1000 m/s"),
         "pause_s": ("-1", "must be >= 0 and <= 1e+06 seconds"),

@@ -1,0 +1,105 @@
+"""Reads contact traces: the lines `t i j` of SocioPatterns, and the events of the ONE simulator."""
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+import numpy as np
+
+from coordinator.network.cells import Row
+from coordinator.network.traces.names import Roll, read_names
+from coordinator.network.traces.table import TIME_NAMES, Format, read_table
+from coordinator.network.traces.values import SECOND_US, is_time
+
+LINE_US = 20 * SECOND_US
+"""Time before t for which a line of SocioPatterns stands."""
+
+_I = "i a u source src from node1 id1 person1 device1 host1 user1 nodea usera"
+_J = "j b v target dst to node2 id2 person2 device2 host2 user2 nodeb userb"
+_OF_MESSAGES = {"C", "S", "DE", "A", "DR", "R"}
+_CONN = re.compile(r"^[^#%\n]*\bCONN\b", re.MULTILINE)
+_STATE = re.compile(r"\b(?:up|down)\b", re.IGNORECASE)
+
+
+def _is_of_message(row: Row) -> bool:
+    time, event, *_ = [*row.filled, ""]
+    return is_time(time) and event in _OF_MESSAGES
+
+
+TIJ = Format({"time": TIME_NAMES, "i": _I, "j": _J}, "28820 492 938")
+ONE = Format(
+    {"time": TIME_NAMES, "event": "event action type conn", "i": _I, "j": _J, "state": "state status updown"},
+    "28800 CONN 63 89 up",
+    is_ragged=True,
+    is_skipped=_is_of_message,
+)
+
+
+@dataclass(frozen=True)
+class ContactTrace:
+    """All contacts of a trace; times count from the beginning of the first."""
+
+    roll: Roll
+    contacts: list[tuple[str, str, int, int]]
+    """Two devices, and when their contact begins and ends [us]."""
+    length_us: int
+
+
+def read_contacts(text: str, source: str) -> ContactTrace:
+    """Read a trace in either format; raises BadInput."""
+    has_events = _CONN.search(text) or 2 * len(_STATE.findall(text)) > len(re.findall(r"\S.*", text))
+    return _read_events(text, source) if has_events else _read_lines(text, source)
+
+
+def _read_lines(text: str, source: str) -> ContactTrace:
+    table = read_table(text, TIJ, source)
+    times_us, (roll, ends) = table.times_us(), read_names(table, "i", "j")
+    times_us -= times_us.min()
+    step_us = int(np.gcd.reduce(times_us, initial=LINE_US))  # other sensors have a finer clock
+    found = [(i, j, at_us, at_us + step_us) for at_us, i, j in zip(times_us.tolist(), *ends, strict=True)]
+    return ContactTrace(roll, found, int(times_us.max()) + step_us)
+
+
+def _read_events(text: str, source: str) -> ContactTrace:
+    table = read_table(text, ONE, source)
+    table.column("event", _read_event)
+    times_us, (roll, ends) = table.times_us(), read_names(table, "i", "j")
+    times_us -= times_us.min()
+    events = defaultdict[tuple[str, ...], dict[int, set[bool]]](dict)
+    after_state, states = table.places["state"] + 1, table.column("state", _read_state)
+    for row, at_us, i, j, is_up in zip(table.rows, times_us.tolist(), *ends, states, strict=True):
+        interface = "".join(row.cells[after_state : after_state + 1])
+        events[min(i, j), max(i, j), interface].setdefault(at_us, set()).add(is_up)
+    last_us = int(times_us.max())
+    found = [(i, j, *span) for (i, j, _), of_pair in events.items() for span in _spans(of_pair, last_us)]
+    return ContactTrace(roll, found, max([last_us, 1, *(end_us for *_, end_us in found)]))
+
+
+def _spans(events: Mapping[int, set[bool]], last_us: int) -> Iterator[tuple[int, int]]:
+    """Yield beginning and end of each contact of a pair; events: time -> whether it goes up, down, or both.
+
+    Both at once continue a contact, or are one of a moment. So the order of lines does not matter.
+    """
+    since_us = None
+    for at_us, states in sorted(events.items()):
+        if since_us is None and states == {True, False}:
+            yield at_us, at_us + 1
+        elif since_us is None and states == {True}:
+            since_us = at_us
+        elif since_us is not None and states == {False}:
+            yield since_us, at_us
+            since_us = None
+    if since_us is not None:
+        yield since_us, max(last_us, since_us + 1)
+
+
+def _read_event(cell: str) -> None:
+    if cell.upper() != "CONN":
+        raise ValueError("CONN")
+
+
+def _read_state(cell: str) -> bool:
+    if cell.lower() not in ("up", "down"):
+        raise ValueError("up or down")
+    return cell.lower() == "up"

@@ -1,0 +1,55 @@
+"""Reads the positions of devices over time."""
+
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+import numpy as np
+
+from coordinator.network.mixing_matrix import Floats
+from coordinator.network.traces.names import Roll, read_names
+from coordinator.network.traces.table import TIME_NAMES, Format, Ints, read_table
+from protocol.errors import BadInput
+
+MAX_M = 1e9
+
+POSITIONS = Format(
+    {
+        "time": TIME_NAMES,
+        "device": "device deviceid node nodeid id name person user vehicle vehicleid",
+        "x": "x posx vehiclex east easting",
+        "y": "y posy vehicley north northing",
+    },
+    "0,alice,12.5,40",
+)
+
+
+@dataclass(frozen=True)
+class PositionTrace:
+    """All positions of a trace; times count from the first."""
+
+    roll: Roll
+    tracks: Mapping[str, tuple[Ints, Floats]]
+    """Device -> times in ascending order [us], and its place at each [m], shape (num_times, 2)."""
+    length_us: int
+
+
+def read_positions(text: str, source: str) -> PositionTrace:
+    """Read a trace; raises BadInput."""
+    table = read_table(text, POSITIONS, source)
+    if any(cell.lower() in ("lat", "latitude") for row in table.titles for cell in row.cells):
+        raise BadInput(f"{source}: has degrees of latitude; project them to metres, in the columns x and y")
+    times_us, (roll, (names,)) = table.times_us(), read_names(table, "device")
+    times_us -= times_us.min()
+    found = defaultdict[str, dict[int, tuple[float, float]]](dict)
+    places_m = zip(table.numbers("x"), table.numbers("y"), strict=True)
+    for row, at_us, name, place_m in zip(table.rows, times_us.tolist(), names, places_m, strict=True):
+        if max(map(abs, place_m)) > MAX_M:
+            raise table.error(row, f"{place_m} is too far; expected metres up to {MAX_M:g}")
+        if found[name].setdefault(at_us, place_m) != place_m:
+            raise table.error(row, f"device {name[:40]!r} has another place at this time, too; keep one")
+    tracks = {
+        name: (np.array(sorted(places)), np.array([places[at_us] for at_us in sorted(places)]))
+        for name, places in found.items()
+    }
+    return PositionTrace(roll, tracks, int(times_us.max()))

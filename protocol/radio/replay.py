@@ -1,0 +1,75 @@
+"""Contacts and positions of a trace, by round and in the compact form that every device gets."""
+
+from base64 import b64decode, b64encode
+from collections.abc import Sequence
+
+import numpy as np
+import numpy.typing as npt
+from pydantic import BaseModel, ConfigDict
+
+from protocol.theory.fading_distributions import Floats
+
+Ints = npt.NDArray[np.intp]
+
+LAST_ROUND = 2**24
+"""No run has as many rounds."""
+
+
+class Replay(BaseModel):
+    """Arrays as little-endian bytes in base64, which take a tenth of the memory of parsed numbers."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    contacts: str = ""
+    waypoints: str = ""
+
+    @classmethod
+    def of_contacts(cls, contacts: Sequence[tuple[int, int, int, int]]) -> "Replay":
+        """Pack devices a < b, the first round of their contact, and the first one after it.
+
+        Contacts are sorted, and those of a pair do not overlap.
+        """
+        return cls(contacts=b64encode(np.array(contacts, "<i4").tobytes()).decode())
+
+    @classmethod
+    def of_tracks(cls, tracks: Sequence[tuple[Ints, Floats]]) -> "Replay":
+        """Pack for each device ascending rounds from 0, and its places in them [m], shape (num_rounds, 2)."""
+        rows = [np.column_stack((_key(k, rounds), places_m)) for k, (rounds, places_m) in enumerate(tracks)]
+        return cls(waypoints=b64encode(np.concatenate(rows).T.astype("<f8").tobytes()).decode())
+
+
+class Contacts:
+    """Who meets whom in a round."""
+
+    def __init__(self, replay: Replay) -> None:
+        contacts = np.frombuffer(b64decode(replay.contacts), "<i4").reshape(-1, 4)
+        self._pairs = contacts[:, :2].astype(np.intp)
+        self._first, self._after = contacts[:, 2:].T.copy()
+
+    def pairs(self, round_: int) -> Ints:
+        """Return the pairs a < b of a round, sorted; shape (num_pairs, 2)."""
+        return self._pairs[(self._first <= round_) & (round_ < self._after)]
+
+
+class Tracks:
+    """Where devices are: each goes straight from one waypoint to the next, and stays at its last."""
+
+    def __init__(self, replay: Replay, num_devices: int) -> None:
+        self._keys, self._x_m, self._y_m = np.frombuffer(b64decode(replay.waypoints), "<f8").reshape(3, -1)
+        self._first = _key(np.arange(num_devices), 0)
+        self._last = self._keys[np.searchsorted(self._keys, self._first + LAST_ROUND, side="right") - 1]
+
+    @property
+    def waypoints_m(self) -> Floats:
+        """Those of all devices [m], shape (num_waypoints, 2)."""
+        return np.column_stack((self._x_m, self._y_m))
+
+    def places_m(self, round_: int) -> Floats:
+        """Return the positions in a round [m], shape (num_devices, 2)."""
+        keys = np.minimum(self._first + round_, self._last)
+        return np.column_stack([np.interp(keys, self._keys, axis_m) for axis_m in (self._x_m, self._y_m)])
+
+
+def _key(device: int | Ints, round_: int | Ints) -> Floats:
+    """Put the rounds of all devices on one axis, so that one interpolation places them all."""
+    return np.asarray(device * 2.0 * LAST_ROUND + round_)

@@ -1,0 +1,47 @@
+"""Positions over time."""
+
+import numpy as np
+import pytest
+
+from protocol.errors import BadInput
+from protocol.radio.replay import Tracks
+from tests.support.traces import POSITIONS, measure
+
+
+def places_m(folder, text, rounds=4, **trace):
+    tracks = Tracks(measure(folder, "positions", text, rounds=rounds, trace=trace).replay, 3)
+    return np.array([tracks.places_m(round_) for round_ in range(rounds)])
+
+
+@pytest.mark.parametrize("round_s", [0.7, 3, 24])
+def test_devices_go_straight_between_their_rows(tmp_path, round_s):
+    rng = np.random.default_rng(0)
+    times = [np.r_[0, 1000], *(np.sort(rng.choice(np.arange(20, 400), 30, replace=False)) for _ in range(2))]
+    walks = [(t, *rng.uniform(-50, 50, (2, len(t)))) for t in times]
+    rows = [f"{y},{k},{x},{t}" for k, walk in enumerate(walks) for t, x, y in zip(*walk, strict=True)]
+    text = "\n".join(["y (m),node,x (m),time (s)", *rng.permutation(rows)])
+    at_s = 5 + round_s * np.arange(40)
+    expected = np.array([[np.interp(at_s, t, x), np.interp(at_s, t, y)] for t, x, y in walks])
+    found = places_m(tmp_path, text, 40, round_s=round_s, start_s=5)
+    assert found == pytest.approx(expected.transpose(2, 0, 1), abs=1e-9)
+    assert (places_m(tmp_path, text, 9, round_s=round_s, start_s=5) == found[:9]).all()
+
+
+def test_without_header(tmp_path):
+    assert (places_m(tmp_path, POSITIONS.partition("\n")[2]) == places_m(tmp_path, POSITIONS)).all()
+
+
+@pytest.mark.parametrize(
+    ("text", "said"),
+    [
+        (POSITIONS + "0,bob,1,1\n", "line 7: device 'bob' has another place at this time"),
+        (POSITIONS + "9,bob,,1\n", "line 7: x is ''; expected a number"),
+        (POSITIONS + "9,bob,1e300,1\n", "line 7: .* is too far"),
+        (POSITIONS.replace("x,y", "lat,lon"), "has degrees of latitude"),
+        (POSITIONS.replace("180", "170"), "too short for 4 rounds"),
+    ],
+    ids=lambda _: "",
+)
+def test_bad_input(tmp_path, text, said):
+    with pytest.raises(BadInput, match=said):
+        places_m(tmp_path, text)
