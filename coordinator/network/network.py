@@ -286,6 +286,8 @@ def _what_it_takes(experiment: Experiment) -> str:
     else:
         louder = "radio.tx_power_dbm"
     avoid = "set radio.interference = avoid, " if radio.interference == "add" else ""
+    if radio.is_real:
+        return f"the radio loses every packet there; {avoid}raise {louder}, or use a slower radio.profile"
     return (
         f"{permitted(radio)[0]} loses every {experiment.codec.packet_bytes}-byte packet there; "
         f"{avoid}raise {louder}, or use a more robust radio.modulation or smaller codec.packet_bytes"

@@ -43,6 +43,8 @@ _EXCHANGES: Condition = {"aggregation.kind": Not("none")}
 _NO_SERVER: Condition = {"aggregation.kind": Not("server")}
 _ON_AIR: Condition = {"radio.kind": Not("ideal")}
 _PACKETS: Condition = {"radio.kind": ("digital",), "radio.analog.refresh_rounds": Not(0)}
+_TEXTBOOK: Condition = {"radio.phy.kind": ("textbook",)}
+_CONSTELLATION: Condition = {"radio.phy.kind": ("textbook", "ofdm")}
 _PLACED: Condition = {"radio.snr": ("geometry",)}
 _NOT_MEASURED: Condition = {"radio.snr": Not("trace")}
 _LINK_TRACE: Condition = {"graph.kind": ("trace",)}
@@ -173,11 +175,14 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "radio.coherence_rounds": (_FADES, _FADES_CHANGE),
     "radio.doppler_hz": _FADES,
     "radio.modulation": {"radio.rate": ("fixed",)},
-    "radio.rate": (_PACKETS, _NOT_MEASURED),
+    "radio.rate": (_PACKETS, _NOT_MEASURED, _CONSTELLATION),
     "radio.target_packet_loss": {"radio.rate": ("adaptive",)},
-    "radio.code_rate": _PACKETS,
-    "radio.coding_gain_db": (_PACKETS, _NOT_MEASURED),
-    "radio.packet_errors": (_PACKETS, _NOT_MEASURED),
+    "radio.code_rate": (_PACKETS, _CONSTELLATION),
+    "radio.coding_gain_db": (_PACKETS, _NOT_MEASURED, _TEXTBOOK),
+    "radio.packet_errors": (_PACKETS, _NOT_MEASURED, _TEXTBOOK),
+    "radio.phy.kind": _PACKETS,
+    "radio.phy": {"radio.phy.kind": Not("textbook")},
+    "radio.phy.spreading_factor": {"radio.phy.kind": ("chirp",)},
     "radio.burst_packets": (_PACKETS, _NOT_MEASURED),
     "radio.burst_share": _BURSTS,
     "radio.burst_ber": _BURSTS,
@@ -221,6 +226,10 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "device.flops_per_cycle": {"device.cycles_per_sample": ("auto",)},
     "device.switched_capacitance": _MODELLED,
     "device.compute": _MODELLED,
+    **dict.fromkeys(
+        ("device.tx_circuit_power_w", "device.amplifier_efficiency"),
+        ({"radio.kind": ("digital",)}, {**_MODELLED, "aggregation.kind": ("tree", "ring", "auto")}),
+    ),
     "device.rx_power_w": (_ON_AIR, {**_MODELLED, "aggregation.kind": ("tree", "ring", "auto")}),
     "device.idle_power_w": {**_MODELLED, **_CHOSEN_BY_ENERGY},
     "device.sleep_power_w": (_SLEEPS, _MODELLED),
@@ -239,6 +248,7 @@ NOT_IMPLIED = (
     "data.kind",
     "radio.access",
     "radio.path_loss",
+    "radio.phy.kind",
     "runtime.clock",
     "training.local_epochs",
     "training.local_steps",

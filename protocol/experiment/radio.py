@@ -13,6 +13,7 @@ from pydantic import Field
 from protocol.experiment.contention import Contention
 from protocol.experiment.own_part import BUILT_IN, BY_COLON, Options, OwnPart, is_own, thaw
 from protocol.experiment.per_device import Each, PerDevice, least
+from protocol.experiment.phy import PhySection, ofdm_code_rate
 from protocol.experiment.section import Section
 from protocol.theory.fading_distributions import Fading, FadingKind, survival_probability
 
@@ -155,6 +156,7 @@ class Radio(Section):
     cast: Literal["broadcast", "unicast"] = "broadcast"
     """One transmission for all neighbours, at the rate of the worst link; or one transmission for each
     neighbour."""
+    phy: PhySection = PhySection()
     analog: Analog = Analog()
     contention: Contention = Contention()
     options: Options = ()
@@ -178,6 +180,16 @@ class Radio(Section):
         if self.kind != "analog" or self.analog.payload == "models" or not self.analog.refresh_rounds:
             return None
         return self.model_copy(update={"kind": "digital", "symmetric": True})
+
+    @property
+    def is_real(self) -> bool:
+        """Whether packets have the format and the errors of a real radio."""
+        return self.kind == "digital" and self.phy.kind != "textbook"
+
+    @property
+    def has_constellation(self) -> bool:
+        """Whether `modulation`, `rate` and `code_rate` apply."""
+        return not self.is_real or self.phy.kind == "ofdm"
 
     @property
     def attempts(self) -> int:
@@ -213,6 +225,7 @@ class Radio(Section):
                 "radio.packet_errors = sionna: its tables include the coding gain; "
                 "set radio.coding_gain_db = 0"
             )
+        yield from self._conflicts_with_phy()
         threshold = self.analog.gain_threshold
         # Settings call no code of users. A network in which own fading silences every link is refused later.
         known = self.kind == "analog" and not is_own(self.fading)
@@ -239,6 +252,18 @@ class Radio(Section):
                 f"radio.coherence_rounds = {self.coherence_rounds}: cannot be combined with "
                 f"radio.coherence_packets = {self.coherence_packets}; set radio.coherence_packets = 0"
             )
+
+    def _conflicts_with_phy(self) -> Iterator[str]:
+        phy = f"radio.phy.kind = {self.phy.kind}"
+        if self.kind == "analog" and self.phy.kind != "textbook":
+            yield f"radio.kind = analog: cannot be combined with {phy} or a radio.profile, which are digital"
+        if self.is_real and self.access == "parallel" and self.shared_bandwidth:
+            yield f"radio.shared_bandwidth = true: a radio with {phy} needs its whole band; set it to false"
+        if self.is_real and self.has_constellation:
+            if ofdm_code_rate(self.code_rate) is None:
+                yield f"radio.code_rate = {self.code_rate:g}: with {phy} it must be 0.5, 0.667 or 0.75"
+            if self.rate == "fixed" and self.modulation == "qam256":
+                yield f"radio.modulation = qam256: with {phy} the fastest one is qam64"
 
 
 class Mobility(Section):
@@ -285,6 +310,10 @@ class Device(Section):
     """Effective switched capacitance kappa: a cycle at frequency f costs kappa f^2 joules."""
     compute: Literal["modelled", "measured"] = "modelled"
     """Computing time as cycles over frequency, or as the processor time measured on this host."""
+    tx_circuit_power_w: Annotated[float, Field(ge=0, le=1000)] = 0.0
+    """Power drawn while sending, in addition to that of the amplifier and to `idle_power_w`."""
+    amplifier_efficiency: Annotated[float, Field(ge=0.001, le=1)] = 1.0
+    """Radiated power over the power that the amplifier draws."""
     rx_power_w: Annotated[float, Field(ge=0, le=1000)] = 0.05
     """Power drawn while receiving, in addition to `idle_power_w`."""
     idle_power_w: Annotated[float, Field(ge=0, le=1000)] = 0.01

@@ -27,7 +27,7 @@ from protocol.random_streams import Purpose, link_stream, stream
 from protocol.theory.fading_distributions import Floats
 from protocol.topology.places import Places
 from protocol.wire.codec import Layout
-from protocol.wire.rotated import RotatedLayout
+from protocol.wire.rotated import RotatedLayout, least_packet_bytes
 from protocol.wire.sparse import SparseLayout
 
 _ROUNDING = 1e-9
@@ -44,7 +44,10 @@ def frame_layout(experiment: Experiment, num_values: int) -> Layout:
     if experiment.aggregation.method == "gradient_tracking":
         num_values *= 2
     if codec.kind == "rotated":
-        return RotatedLayout(codec.kind, num_values, codec.packet_bytes, checked, bits=codec.bits)
+        packet_bytes = codec.packet_bytes
+        if radio.is_real and packet_bytes >= radio.phy.max_payload_bytes:  # it sends a block in fragments
+            packet_bytes = max(packet_bytes, least_packet_bytes(codec.bits, checked=checked))
+        return RotatedLayout(codec.kind, num_values, packet_bytes, checked, bits=codec.bits)
     if codec.kind in ("top_k", "random_k"):
         return SparseLayout(codec.kind, num_values, codec.packet_bytes, checked, share=codec.share)
     layout = Layout(codec.kind, num_values, codec.packet_bytes, checked=checked, options=codec.options)
@@ -155,7 +158,7 @@ class LinkChannel:
         access: slot timing of the transmission, if it differs from that of this link.
         """
         access = access or self._access
-        packets_s = access.packets_airtime_s(1.0, transmission.modulation) * layout.packet_bits
+        packets_s = access.each_airtime_s(layout, transmission.modulation)
         starts_s = _offset_s(transmission, access) + np.cumsum(packets_s) - packets_s
         return self._gains(transmission.round, self._blocks_at(starts_s))
 

@@ -44,11 +44,14 @@ class Hardware:
     """Energy budget for the run: the smaller of the device's own budget and its share of the run's."""
     budget_air_s: float
     """Modelled time by which the device must have finished."""
+    tx_circuit_power_w: float = 0.0
+    amplifier_efficiency: float = 1.0
 
     @cached_property
     def tx_power_w(self) -> float:
-        """Transmit power [W]: 10^((P [dBm] - 30) / 10)."""
-        return float(10 ** ((self.tx_power_dbm - 30) / 10))
+        """Power drawn while sending [W]: that of the circuits, and the radiated power over the efficiency."""
+        radiated_w = float(10 ** ((self.tx_power_dbm - 30) / 10))
+        return self.tx_circuit_power_w + radiated_w / self.amplifier_efficiency
 
     def compute_air_s(self, cycles: float) -> float:
         """Return the modelled seconds of processor cycles."""
@@ -96,6 +99,7 @@ def fleet(experiment: Experiment) -> tuple[Hardware, ...]:
     training = experiment.training
     # Until `with_flops` has replaced it, only radios and clock frequencies are read.
     cycles = USUAL_CYCLES if device.cycles_per_sample == "auto" else device.cycles_per_sample
+    sender = device if experiment.radio.kind == "digital" else Device()  # analog ones pay what they radiate
     share_j = budget.run_joules / num_devices
     return tuple(
         Hardware(
@@ -109,6 +113,8 @@ def fleet(experiment: Experiment) -> tuple[Hardware, ...]:
             local_steps=training.steps_per_round(size),
             budget_j=min(joules, share_j),
             budget_air_s=min(seconds, budget.run_seconds),
+            tx_circuit_power_w=sender.tx_circuit_power_w,
+            amplifier_efficiency=sender.amplifier_efficiency,
         )
         for cpu_hz, cycles_per_sample, switched_capacitance, tx_power_dbm, joules, seconds, size in zip(
             of_each(device.cpu_hz, Drawn.CPU_HZ),

@@ -12,6 +12,7 @@ import numpy as np
 from scipy.special import entr, erfc
 
 from protocol.experiment.radio import Modulation, Radio
+from protocol.radio.phy import phy_bit_error_probability
 from protocol.theory.fading_distributions import Fading, Floats, laplace_transform
 
 BITS_PER_SYMBOL: dict[Modulation, int] = {"bpsk": 1, "qpsk": 2, "qam16": 4, "qam64": 6, "qam256": 8}
@@ -101,7 +102,10 @@ def coded_bit_error_probability(radio: Radio, modulation: Modulation, snr: Float
     It is that of uncoded transmission at the equivalent SNR, but at least that of the best possible code: b R
     bits per symbol arrive with a share p of wrong bits only if b R (1 - h(p)) <= log2(1 + snr), h being the
     binary entropy (MacKay, "Information Theory, Inference, and Learning Algorithms", section 10.1).
+    A real radio has its own curve.
     """
+    if radio.is_real:
+        return phy_bit_error_probability(radio, modulation, snr)
     ber = bit_error_probability(modulation, coded_snr(radio, snr))
     if not radio.coding_gain_db:  # uncoded transmission and repetition codes never reach that limit
         return ber
@@ -123,6 +127,7 @@ def bit_rate_bps(radio: Radio, modulation: Modulation, bandwidth_hz: float) -> f
 
 def permitted(radio: Radio, slowest: Modulation = ROBUST) -> tuple[Modulation, ...]:
     """Return the modulations that frames may use, slowest first; slowest: the one that slots fit."""
-    if radio.rate == "fixed":
+    if radio.rate == "fixed" or not radio.has_constellation:
         return (radio.modulation,)
-    return tuple(m for m, bits in BITS_PER_SYMBOL.items() if bits >= BITS_PER_SYMBOL[slowest])
+    most = BITS_PER_SYMBOL["qam64" if radio.is_real else "qam256"]
+    return tuple(m for m, bits in BITS_PER_SYMBOL.items() if BITS_PER_SYMBOL[slowest] <= bits <= most)

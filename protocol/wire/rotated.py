@@ -19,7 +19,7 @@ import numpy as np
 
 from protocol.arrays import Bytes, Float32s
 from protocol.errors import BadInput
-from protocol.wire.differences import DifferenceLayout, Drawn
+from protocol.wire.differences import STAMP_BYTES, DifferenceLayout, Drawn
 
 BLOCK_VALUES = 256
 STEP_OVER_RMS = {1: 1.596, 2: 0.996, 4: 0.335}
@@ -31,6 +31,11 @@ _OPERATIONS = 4 * _SIDE + 6
 """Per number, in either direction: two products with a 16 x 16 matrix, and six passes."""
 
 
+def least_packet_bytes(bits: int, *, checked: bool) -> int:
+    """Return the size of a packet with one block."""
+    return BLOCK_VALUES * bits // 8 + 2 + STAMP_BYTES + 4 * checked
+
+
 @dataclass(frozen=True)
 class RotatedLayout(DifferenceLayout):
     """Packets of whole blocks; the last block of a frame is filled up with zeros."""
@@ -39,7 +44,7 @@ class RotatedLayout(DifferenceLayout):
 
     def __post_init__(self) -> None:
         if not self.scales_per_packet:
-            least = self.packet_bytes - self.room_bytes + self._block_bytes + 2
+            least = least_packet_bytes(self.bits, checked=self.checked)
             raise BadInput(
                 f"codec.packet_bytes = {self.packet_bytes}: too small for a block of {BLOCK_VALUES} numbers "
                 f"with codec.bits = {self.bits}; use at least {least}"

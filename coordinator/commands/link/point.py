@@ -6,6 +6,7 @@ from pydantic import BaseModel, ConfigDict
 
 from coordinator.commands.link.bench import SENDER, Bench, Counted, measure
 from coordinator.commands.link.theory import Expected, expect, interval
+from protocol.experiment.radio import Radio
 from protocol.host.own_code import called_by_coordinator, short
 from protocol.radio.hardware import hardware
 from protocol.radio.packet_errors import PacketErrorTable
@@ -102,7 +103,7 @@ def _compare(bench: Bench, counted: Counted, expected: Expected) -> LinkPoint:
         joules = (own.tx_power_w + own.rx_power_w) * expected.airtime_s
         joules_per_bit_theory = joules / expected.delivered_bits if expected.delivered_bits else None
     return LinkPoint(
-        modulation=radio.modulation,
+        modulation=modulation_text(radio),
         fading=fading_text(radio.fade),
         snr_db=radio.snr_db,
         distance_m=bench.distance_m,
@@ -143,6 +144,14 @@ def _compare(bench: Bench, counted: Counted, expected: Expected) -> LinkPoint:
         joules_per_bit=counted.joules / counted.delivered_bits if counted.delivered_bits else None,
         joules_per_bit_theory=joules_per_bit_theory,
     )
+
+
+def modulation_text(radio: Radio) -> str:
+    """Name the modulation; a real radio has its own."""
+    if not radio.is_real:
+        return radio.modulation
+    more = {"ofdm": f" {radio.modulation}", "chirp": f" SF{radio.phy.spreading_factor}"}
+    return radio.phy.kind + more.get(radio.phy.kind, "")
 
 
 def fading_text(fading: Fading) -> str:

@@ -123,7 +123,7 @@ def _mean_ber(radio: Radio, ber: Floats | None, loss: Floats, fresh: bool | None
     if not fresh:
         attempts = sum((loss**k for k in range(1, radio.attempts)), np.ones_like(loss))
         return float(np.mean(ber * attempts) / np.mean(attempts))
-    if radio.burst_packets or radio.coding_gain_db:
+    if radio.burst_packets or radio.coding_gain_db or radio.is_real:
         return float(np.mean(ber))
     mean_snr = coded_snr(radio, np.array(10 ** (radio.snr_db / 10)))
     return mean_bit_error_probability(radio.modulation, float(mean_snr), radio.fade)
@@ -144,7 +144,7 @@ def _airtime_s(bench: Bench, frames: list[Batch], loss: Floats, fresh: bool | No
     airtime_s = 0.0
     for batch in frames:
         layout, access = batch.layout, batch.access
-        per_frame_s = attempts_mean * access.packets_airtime_s(layout.num_bits, radio.modulation)
+        per_frame_s = attempts_mean * access.payload_airtime_s(layout, radio.modulation)
         per_frame_s += access.side_airtime_s(0) + access.ack_turn_s
         with np.errstate(divide="ignore"):  # log(0) if loss is certain
             again = sum(

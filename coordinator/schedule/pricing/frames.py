@@ -19,11 +19,11 @@ from coordinator.schedule.pricing.segmentation import Segmentation
 from coordinator.schedule.routes.costs import Floats, Ints
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation, Radio
-from protocol.link.airtime import HEADER_BITS
+from protocol.link.airtime import HEADER_BITS, side_symbols
 from protocol.link.medium_access import Access
 from protocol.radio.delivery import Delivery
 from protocol.radio.hardware import fleet
-from protocol.radio.modulation import BITS_PER_SYMBOL, ROBUST, bit_rate_bps, permitted
+from protocol.radio.modulation import BITS_PER_SYMBOL, permitted
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.radio.rate import choose_modulations, packet_losses
 from protocol.random_streams import Purpose, stream
@@ -152,11 +152,11 @@ class SimulatedLinks:
 
     def send(self, hops: Hops, cut: Segmentation, access: Access, num_frames: int) -> FrameTransmission:
         """Send num_frames frames of a segmented model over every hop."""
-        radio, links, robust_bps = access.radio, hops.of_links, access.bandwidth_hz * BITS_PER_SYMBOL[ROBUST]
+        radio, links, bandwidth_hz = access.radio, hops.of_links, access.bandwidth_hz
         modulations, p, parts = self._choose(hops, cut, access.slowest)
-        rates_bps = np.array([bit_rate_bps(radio, m, access.bandwidth_hz) for m in permitted(radio)])
-        packets_s = cut.num_bits / cut.num_frames / rates_bps[modulations]
-        frame_s = packets_s + cut.side_bits / cut.num_frames / robust_bps
+        packets_s = cut.num_bits / cut.num_frames / cut.rates_bps(radio, bandwidth_hz)[modulations]
+        frame_s = packets_s + side_symbols(radio, cut.side_bits / cut.num_frames) / bandwidth_hz
+        bitmap_symbols = side_symbols(radio, HEADER_BITS + cut.most_packets)
 
         heard_s, acks = frame_s[:, links], np.ones_like(p)
         retransmissions, retransmissions_s = np.zeros_like(frame_s), np.zeros_like(frame_s)
@@ -167,7 +167,7 @@ class SimulatedLinks:
             if is_sent.max() < _RARE:
                 break
             missed_by_any = 1 - np.multiply.reduceat(arrived, hops.starts, axis=1)
-            sent_s = missed_by_any * packets_s + is_sent * (HEADER_BITS + cut.most_packets) / robust_bps
+            sent_s = missed_by_any * packets_s + is_sent * bitmap_symbols / bandwidth_hz
             heard_s = heard_s + (1 - has_all) * (sent_s / np.maximum(is_sent, _RARE))[:, links]
             acks = acks + 1 - has_all
             retransmissions, retransmissions_s = retransmissions + is_sent, retransmissions_s + sent_s

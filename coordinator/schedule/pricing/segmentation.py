@@ -7,6 +7,7 @@ probability 1
 - (1 - p^k)^P. Derived for this project.
 """
 
+from collections import Counter
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
@@ -16,10 +17,11 @@ import numpy as np
 from coordinator.schedule.routes.costs import Floats
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation, Radio
-from protocol.link.airtime import HEADER_BITS
+from protocol.link.airtime import HEADER_BITS, side_symbols
 from protocol.link.medium_access import COUNT_BITS
-from protocol.radio.modulation import BITS_PER_SYMBOL, ROBUST, bit_rate_bps, permitted
+from protocol.radio.modulation import bit_rate_bps, permitted
 from protocol.radio.packet_errors import PacketErrorTable
+from protocol.radio.phy import fragments_s
 from protocol.radio.rate import choose_modulations, packet_losses
 from protocol.theory.fading_distributions import equally_likely_gains
 from protocol.wire.codec import Layout
@@ -27,6 +29,8 @@ from protocol.wire.device_stats import STATS_BITS
 
 _LOWEST_DB, _HIGHEST_DB = -20.0, 60.0
 """Range of SNRs for which costs are tabulated; outside it the nearest value is used."""
+_LOWEST_CHIRP_DB = -30.0
+"""Chirps are received far below the noise."""
 _FADED_STEP_DB, _STEP_DB = 0.25, 0.01
 """Costs are interpolated between the points; without fading they jump from rate to rate."""
 _NUM_FADES = 200
@@ -52,6 +56,8 @@ class Segmentation:
     scheduled: bool
     """Whether the frames are for a tree or a ring."""
     acknowledged: bool
+    sizes: tuple[tuple[int, int], ...] = ()
+    """Bytes of packets, and how many have this size."""
 
     @classmethod
     def of(
@@ -61,7 +67,10 @@ class Segmentation:
         largest = max(layouts, key=lambda layout: layout.payload_bytes)
         num_packets = sum(layout.num_packets for layout in layouts)
         each = HEADER_BITS + (STATS_BITS if experiment.training.is_adaptive else 0)
-        radio = experiment.radio
+        radio, sizes = experiment.radio, Counter[int]()
+        for layout in layouts:
+            sizes[int(layout.packet_bits[0]) // 8] += layout.num_packets - 1
+            sizes[int(layout.packet_bits[-1]) // 8] += 1
         return cls(
             num_frames=len(layouts),
             num_bits=sum(layout.num_bits for layout in layouts),
@@ -72,7 +81,15 @@ class Segmentation:
             slowest=slowest,
             scheduled=scheduled,
             acknowledged=radio.attempts > 1 if scheduled else radio.acknowledged,
+            sizes=tuple(sizes.items()),
         )
+
+    def rates_bps(self, radio: Radio, bandwidth_hz: float) -> Floats:
+        """Return the bit rate of its packets with each permitted modulation, after preambles and gaps."""
+        if not radio.is_real:
+            return np.array([bit_rate_bps(radio, m, bandwidth_hz) for m in permitted(radio)])
+        all_s = [sum(num * fragments_s(radio, size, m) for size, num in self.sizes) for m in permitted(radio)]
+        return self.num_bits / np.array(all_s) * (bandwidth_hz / radio.bandwidth_hz)
 
 
 class Symbols(NamedTuple):
@@ -90,10 +107,15 @@ def symbols_at(
     """Return the symbols for one model at each SNR; faded: the SNRs are means over fading."""
     step_db = _FADED_STEP_DB if faded else _STEP_DB
     on_grid = _symbols_on_grid(radio, cut, tables, faded=faded)
-    at = (np.clip(snrs_db, _LOWEST_DB, _HIGHEST_DB) - _LOWEST_DB) / step_db
+    lowest_db = _lowest_db(radio)
+    at = (np.clip(snrs_db, lowest_db, _HIGHEST_DB) - lowest_db) / step_db
     below = np.minimum(at.astype(np.intp), len(on_grid.data) - 2)
     share = at - below
     return Symbols(*(of_grid[below] * (1 - share) + of_grid[below + 1] * share for of_grid in on_grid))
+
+
+def _lowest_db(radio: Radio) -> float:
+    return _LOWEST_CHIRP_DB if radio.phy.kind == "chirp" else _LOWEST_DB
 
 
 @lru_cache(maxsize=32)
@@ -106,21 +128,23 @@ def _symbols_on_grid(
         step = max(1, len(gains) // _NUM_FADES)
         gains = gains[step // 2 :: step]
     step_db = _FADED_STEP_DB if faded else _STEP_DB
-    points_db = _LOWEST_DB + step_db * np.arange(round((_HIGHEST_DB - _LOWEST_DB) / step_db) + 1)
+    lowest_db = _lowest_db(radio)
+    points_db = lowest_db + step_db * np.arange(round((_HIGHEST_DB - lowest_db) / step_db) + 1)
     snr = 10 ** (points_db[:, None] / 10) * gains
     losses = packet_losses(radio, snr, cut.packet_bits, tables)
     places = choose_modulations(radio, losses, slowest=cut.slowest)
     p = np.take_along_axis(losses, places[None], axis=0)[0]
-    rates = np.array([bit_rate_bps(radio, m, 1.0) for m in permitted(radio)])[places]
+    rates = cut.rates_bps(radio, 1.0)[places]
     packets = cut.num_packets / cut.num_frames
     sent = sum(p**k for k in range(attempts))
     on_air = sum(1 - (1 - p**k) ** packets for k in range(1, attempts)) + np.ones_like(p)
-    robust = BITS_PER_SYMBOL[ROBUST]
+    side_bits = cut.side_bits / cut.num_frames
+    side = cut.side_bits * (side_symbols(radio, side_bits) / side_bits)
     # A retransmission has a header and a bitmap of its packets.
-    retransmission_bits = cut.num_frames * (on_air - 1) * (HEADER_BITS + packets)
-    ack_bits = cut.num_frames * on_air * (HEADER_BITS + cut.most_packets) if cut.acknowledged else 0 * p
+    retransmissions = cut.num_frames * (on_air - 1) * side_symbols(radio, HEADER_BITS + packets)
+    ack = side_symbols(radio, HEADER_BITS + cut.most_packets) if cut.acknowledged else 0.0
     return Symbols(
-        data=(cut.num_bits * sent / rates + (cut.side_bits + retransmission_bits) / robust).mean(axis=1),
-        acks=(ack_bits / robust).mean(axis=1),
+        data=(cut.num_bits * sent / rates + (side + retransmissions)).mean(axis=1),
+        acks=(cut.num_frames * on_air * ack).mean(axis=1),
         lost=(p**attempts).mean(axis=1),
     )
