@@ -14,6 +14,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.former import RENAMED_KEYS, RENAMED_VALUES
 from protocol.experiment.inactive import value_of
 from protocol.experiment.own_options import options_of
+from protocol.experiment.profiles import catalogue
 from protocol.experiment.toml_file import load
 
 Value: TypeAlias = bool | int | float | str
@@ -123,7 +124,7 @@ def _key(experiment: Experiment, typed: str) -> str:
 def _value(experiment: Experiment, key: str, text: str) -> Value:
     """Return numbers as the experiment parsed them, so that 5 and 5.0 are the same power; words as typed."""
     word = text.strip("\"'")
-    if key == methods.KEY:
+    if key in (methods.KEY, catalogue.KEY):
         return word
     section, _, name = key.partition(".")
     options = options_of(experiment, section)

@@ -1,7 +1,5 @@
 """Applies `section.key=value` overrides, of `--set` and of sweeps, to the settings of a file."""
 
-import re
-import tomllib
 from collections.abc import Callable, Sequence
 from copy import deepcopy
 from os.path import isdir, isfile
@@ -20,7 +18,9 @@ from protocol.experiment.inactive import inactive
 from protocol.experiment.methods import apply_method_, split_method
 from protocol.experiment.own_options import Table, Value, drop_options, gather_options, named_parts
 from protocol.experiment.own_part import PART_KEYS, is_own
+from protocol.experiment.profiles.layer import Layered, check_effect, put_name_, take_name_, with_profile
 from protocol.experiment.resolve import resolve, resolve_leniently
+from protocol.experiment.toml_text import parse_toml
 from protocol.experiment.trace import TRACE_KINDS
 from protocol.host.notes import note
 from protocol.host.own_code import find_own
@@ -36,20 +36,8 @@ FILE_KEYS = (
     *TRACE_KINDS,
 )
 """Keys whose values are names of files."""
-MAX_KEY_PARTS = 50
-"""Nested sections of a key; the memory that tomllib needs grows with the square of their number."""
-_KEY_PART = r"""(?:[\w-]++|"(?:[^"\\\n]|\\.)*+"|'[^'\n]*+')[ \t]*+\.[ \t]*+"""
-_LONG_KEY = re.compile(rf"(?<![\w\\-])(?:{_KEY_PART}){{{MAX_KEY_PARTS}}}")
 _ALSO_BESIDE_FILE = ("graph.file", "radio.snr_file")
 """Keys whose overrides the first release looked for beside the experiment file."""
-
-
-def parse_toml(text: str) -> Table:
-    """Parse TOML; raises ValueError or RecursionError."""
-    if long := _LONG_KEY.search(text):
-        line = text.count("\n", 0, long.start()) + 1
-        raise ValueError(f"line {line} has a key of more than {MAX_KEY_PARTS} parts")
-    return tomllib.loads(text)
 
 
 def with_overrides(
@@ -65,10 +53,11 @@ def with_overrides(
     """Build an experiment from a table, changed by `section.key=value` overrides; raises BadInput.
 
     folder: where the files of own parts are. tell: gets notes on former names, and warnings.
-    shows_method: whether the name of a method gets a note also if it is the file's own.
+    shows_method: whether the name of a method or a profile gets a note also if it is the file's own.
     """
     (chosen, overrides), (of_axis, swept) = split_method(overrides), split_method(swept)
     renamed = rename_in_file_(table, source)
+    in_file = take_name_(table, folder)
     gather_options(table, folder=folder)
     own_before, named = (
         named_parts(table),
@@ -82,6 +71,9 @@ def with_overrides(
         for phrase in rename_(table, own):
             tell(f"note: {phrase}")
     keys, axes = ([_key(one, own) for one in texts] for texts in (overrides, swept))
+    profile = take_name_(table, folder)
+    if profile is None and "radio" not in keys + axes:
+        profile = in_file
     drop_options(table, own_before, folder)
     gather_options(table, keys + axes, folder)
     model = table.get("model")  # only now is it known that `name` is no option of an own model
@@ -89,10 +81,23 @@ def with_overrides(
         name = model.get("name")
         if isinstance(name, str) and names_folder(name, Path()):
             model["name"] = str(Path(name).absolute())
+    added, layered = add_former_defaults_(table) if renamed else [], Layered(table)
+    if profile is not None:
+        layered = with_profile(
+            table, profile, keys + axes, is_new=profile != in_file, folder=folder, source=source
+        )
+        put_name_(table, profile)  # `hearsay init` writes this table
+    origins = layered.origins(keys, axes, named.keys)
+    if renamed:
+        experiment, ignored = resolve_leniently(layered.table, origins, source=source)
+    else:
+        experiment, ignored = resolve(layered.table, origins, source=source), {}
+    if profile is not None:
+        check_effect(experiment, profile, keys + axes, source)
+        if layered.replaced or shows_method:
+            tell(f"note: {layered.note}")
     if not renamed:
-        return resolve(table, keys, axes, source=source, named=named.keys)
-    added = add_former_defaults_(table)
-    experiment, ignored = resolve_leniently(table, keys, axes, source=source, named=named.keys)
+        return experiment
     # The points of a sweep differ in what has an effect, and get one note together.
     kept = [
         f"{key} = {FORMER_DEFAULTS[key]}".lower() for key in added if swept or not inactive(experiment, key)

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from enum import IntEnum
+from typing import NamedTuple
 
 from pydantic import ValidationError
 
@@ -22,6 +23,17 @@ class Level(IntEnum):
     SWEPT = 3
 
 
+class Origins(NamedTuple):
+    """Keys or sections of a table that the file has not set."""
+
+    overridden: Sequence[str] = ()
+    swept: Sequence[str] = ()
+    named: Sequence[str] = ()
+    """Set by a name that an override has chosen."""
+    offered: Sequence[str] = ()
+    """Set by a profile, for any experiment: they imply nothing, and need no effect."""
+
+
 def parse(table: object, *, source: str) -> Experiment:
     """Build an experiment from nested tables.
 
@@ -33,24 +45,17 @@ def parse(table: object, *, source: str) -> Experiment:
         raise BadInput(f"{source}: {listed(explain(error))}") from error
 
 
-def resolve(
-    table: Table,
-    overrides: Sequence[str] = (),
-    swept: Sequence[str] = (),
-    *,
-    source: str,
-    named: Sequence[str] = (),
-) -> Experiment:
-    """Build an experiment from a table; overrides, swept, named: keys in it that were overridden.
+def resolve(table: Table, origins: Origins, *, source: str) -> Experiment:
+    """Build an experiment from a table.
 
     A setting implies the one that it needs, if only one value would do: `radio.snr_db` alone implies
     `radio.snr = "given"`. A setting is dropped if one of a higher level disables it. Raises BadInput for
     every other setting without effect, except in `theory`, which plans read, and for invalid settings. An
     invalid setting has one line: neither it nor what it disables is also listed as without effect.
     """
-    written, levels = _written(table, {Level.SWEPT: swept, Level.OVERRIDE: overrides, Level.METHOD: named})
-    implied = _implied(written, levels, source)
-    settings, refused = _sort_out(written, implied, levels)
+    written, levels = _written(table, origins)
+    implied = _implied(written, levels, source, origins.offered)
+    settings, refused = _sort_out(written, implied, levels, origins.offered)
     errors, invalid = list[str](), list[str]()
     try:
         experiment = Experiment.model_validate(nested(settings))
@@ -59,7 +64,7 @@ def resolve(
     errors += sorted(
         found.text
         for key, found in refused.items()
-        if not _names([key], *invalid) and not _names(invalid, *found.causes)
+        if not names_key([key], *invalid) and not names_key(invalid, *found.causes)
     )
     if errors:
         raise BadInput(f"{source}: {listed(errors)}")
@@ -67,33 +72,30 @@ def resolve(
 
 
 def resolve_leniently(
-    table: Table,
-    overrides: Sequence[str] = (),
-    swept: Sequence[str] = (),
-    *,
-    source: str,
-    named: Sequence[str] = (),
+    table: Table, origins: Origins, *, source: str
 ) -> tuple[Experiment, dict[str, Inactive]]:
     """Build an experiment as the first release did: no setting implies another one, or needs an effect.
 
     Also returns the settings that `resolve` would refuse. They keep their values, which `hearsay link` and
     `hearsay plan` may read.
     """
-    written, levels = _written(table, {Level.SWEPT: swept, Level.OVERRIDE: overrides, Level.METHOD: named})
-    settings, ignored = _sort_out(written, {}, levels)
+    written, levels = _written(table, origins)
+    settings, ignored = _sort_out(written, {}, levels, origins.offered)
     return parse(nested(settings), source=source), ignored
 
 
-def _written(table: Table, keys: Mapping[Level, Sequence[str]]) -> tuple[dict[str, object], dict[str, Level]]:
-    """Return the value and the level of each key in a table; keys: those of each level, highest first."""
-    written = dict(_settings(table))
+def _written(table: Table, origins: Origins) -> tuple[dict[str, object], dict[str, Level]]:
+    """Return the value and the level of each key in a table."""
+    keys = {Level.SWEPT: origins.swept, Level.OVERRIDE: origins.overridden, Level.METHOD: origins.named}
+    written = dict(settings_in(table))
     return written, {
-        key: next((level for level, its in keys.items() if _names(its, key)), Level.FILE) for key in written
+        key: next((level for level, its in keys.items() if names_key(its, key)), Level.FILE)
+        for key in written
     }
 
 
 def _sort_out(
-    written: dict[str, object], implied: dict[str, object], levels: dict[str, Level]
+    written: dict[str, object], implied: dict[str, object], levels: dict[str, Level], offered: Sequence[str]
 ) -> tuple[dict[str, object], dict[str, Inactive]]:
     """Return the settings that no higher level disables, and those of them that have no effect."""
     settings, usual, without_effect = written | implied, flat(Experiment()), dict[str, Inactive]()
@@ -102,29 +104,33 @@ def _sort_out(
         found = None if key.startswith("theory.") else find_inactive(complete, key)
         if found is None:
             continue
-        if any(levels.get(cause, Level.FILE) > levels[key] for cause in found.causes):
+        if key in offered or any(levels.get(cause, Level.FILE) > levels[key] for cause in found.causes):
             del settings[key]
         elif levels[key] > Level.METHOD or not _equal(written[key], usual[key]):
             without_effect[key] = found
     return settings, without_effect
 
 
-def _settings(table: Table, section: object = Experiment, prefix: str = "") -> Iterator[tuple[str, object]]:
+def settings_in(
+    table: Mapping[str, object], section: object = Experiment, prefix: str = ""
+) -> Iterator[tuple[str, object]]:
     """Yield the dotted key and the value of each setting in nested tables."""
     for name, value in table.items():
         field = fields_in(section).get(name)
         if isinstance(value, dict) and field is not None and fields_in(field.annotation):
-            yield from _settings(value, field.annotation, f"{prefix}{name}.")
+            yield from settings_in(value, field.annotation, f"{prefix}{name}.")
         else:
             yield f"{prefix}{name}", value
 
 
-def _names(keys: Sequence[str], *wanted: str) -> bool:
+def names_key(keys: Sequence[str], *wanted: str) -> bool:
     """Say whether keys contain one of the wanted keys or its section."""
     return any(f"{key}.".startswith(f"{name}.") for name in keys for key in wanted)
 
 
-def _implied(written: dict[str, object], levels: dict[str, Level], source: str) -> dict[str, object]:
+def _implied(
+    written: dict[str, object], levels: dict[str, Level], source: str, offered: Sequence[str]
+) -> dict[str, object]:
     """Return the settings that written ones imply, and add them to levels.
 
     Raises BadInput if two settings of one level imply different values.
@@ -132,7 +138,11 @@ def _implied(written: dict[str, object], levels: dict[str, Level], source: str) 
     implied: dict[str, object] = {}
     for level in reversed(Level):
         by: dict[str, str] = {}
-        waiting = [key for key, value in written.items() if levels[key] is level and value != ""]
+        waiting = [
+            key
+            for key, value in written.items()
+            if levels[key] is level and value != "" and key not in offered
+        ]
         while waiting:
             key = waiting.pop(0)
             for needed, value in implied_by(key).items():

@@ -1,7 +1,6 @@
 """Reads and writes experiments as TOML files."""
 
 import json
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from math import isfinite
 from pathlib import Path
@@ -13,20 +12,20 @@ from protocol.experiment import methods
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.inactive import value_of, without_inactive
 from protocol.experiment.learning import IN_FILES
-from protocol.experiment.overrides import names_folder, parse_toml, with_overrides
+from protocol.experiment.overrides import names_folder, with_overrides
 from protocol.experiment.own_options import (
-    Table,
     device_parts,
     own_parts,
     spread_options,
 )
+from protocol.experiment.profiles import catalogue
 from protocol.experiment.site_files import moved_name, of_device
 from protocol.experiment.stages import KEY, split_stage, stages_of, with_stage
+from protocol.experiment.toml_text import read_toml
 from protocol.experiment.trace import TRACE_KINDS, trace_files, trace_key
 from protocol.host.notes import note
 from protocol.host.own_code import file_of, find_own
 from protocol.host.own_imports import imported_files
-from protocol.host.text_file import read_text
 
 _ON_EVERY_HOST = ("data.file", "data.test_file", "model.name", "model.start_from", "task.teacher")
 """Files that a run folder keeps no copy of."""
@@ -47,7 +46,7 @@ def load(
     a note on stderr. shows_method: as in `with_overrides`.
     """
     stage, overrides = split_stage(overrides)
-    table = with_stage(_read(path), stage, str(path))
+    table = with_stage(read_toml(path), stage, str(path))
     source = f"{path} with --set" if overrides or swept else str(path)
     if stage:
         source += f": stage {stage}"
@@ -68,28 +67,7 @@ def load_stages(path: Path, overrides: Sequence[str] = ()) -> dict[str, Experime
     """Read all stages of a file, by name; empty if it has none, or if the overrides choose one."""
     if split_stage(overrides)[0]:
         return {}
-    return {name: load(path, [*overrides, f"stage={name}"]) for name in stages_of(_read(path), str(path))}
-
-
-def _read(path: Path) -> Table:
-    text = read_text(path, str(path))
-    try:
-        return parse_toml(text)
-    except (ValueError, RecursionError) as error:  # also too many digits, and too deep nesting
-        raise BadInput(f"{path}: {_explain_word(text, error) or f'not TOML: {error}'}") from error
-
-
-def _explain_word(text: str, error: Exception) -> str:
-    """Return a hint if TOML rejects a line with a word, as in `kind = digits` or `symmetric = True`."""
-    at = re.search(r"at line (\d+)", str(error))
-    line = text.splitlines()[int(at[1]) - 1] if at else ""
-    found = re.fullmatch(r"\s*([\w.]+)\s*=\s*([A-Za-z][\w./-]*)\s*(#.*)?", line)
-    if not at or not found:
-        return ""
-    key, word = found[1], found[2]
-    if word.lower() in ("true", "false", "inf", "nan"):
-        return f"line {at[1]}: needs lower case: {key} = {word.lower()}"
-    return f'line {at[1]}: text needs quotes: {key} = "{word}"'
+    return {name: load(path, [*overrides, f"stage={name}"]) for name in stages_of(read_toml(path), str(path))}
 
 
 def _files(experiment: Experiment) -> dict[str, str]:
@@ -245,6 +223,10 @@ def schema() -> str:
         "items": {"$ref": "#", "required": ["name"]},
     }
     found["properties"][methods.KEY] = {"description": methods.HELP, "enum": list(methods.METHODS)}
+    found["$defs"]["Radio"]["properties"]["profile"] = {
+        "description": catalogue.HELP,
+        "anyOf": [{"enum": list(catalogue.built_in())}, {"type": "string", "pattern": r"\.toml$"}],
+    }
     return json.dumps(_finite(found), indent=2, allow_nan=False)
 
 

@@ -7,6 +7,7 @@ from typing import Literal, get_args, get_origin
 from protocol.experiment import methods
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.explain import fields_in
+from protocol.experiment.profiles import catalogue
 
 WIDTH = 100
 FOOT = """
@@ -42,6 +43,8 @@ def _help(key: tuple[str, ...]) -> str:
     """Return the help text of a key, with the words that it takes; empty for an unknown key."""
     if key == (methods.KEY,):
         return f"{methods.HELP} Built in: {', '.join(methods.METHODS)}."
+    if ".".join(key) == catalogue.KEY:
+        return catalogue.HELP
     kind: object = Experiment
     for name in key:
         if (field := fields_in(kind).get(name)) is None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordinator.commands.link.bench import MAX_FRAME_BYTES, SENDER, Bench
-from coordinator.commands.link.point import fading_text
+from coordinator.commands.link.point import fading_text, modulation_text
 from coordinator.commands.link.sweep import Curve, Number, Sweep
 from coordinator.network.own_parts import own_parts_of
 from coordinator.sweep.ranges import parse_range
@@ -17,6 +17,7 @@ from protocol.experiment.former import current_key
 from protocol.experiment.inactive import flat, inactive, value_of
 from protocol.experiment.overrides import with_overrides
 from protocol.experiment.own_options import Table
+from protocol.experiment.profiles.catalogue import KEY as PROFILE
 from protocol.experiment.resolve import parse
 from protocol.experiment.toml_file import load
 from protocol.radio.hardware import hardware
@@ -110,7 +111,7 @@ def set_up(options: LinkOptions) -> Sweep:
                 if options.arq:
                     radio["arq"] = options.arq
                 benches = tuple(_bench(base, radio, point, keep_fades=keep_fades) for point in points)
-                curves.append(Curve(modulation, fading_text(fade), benches))
+                curves.append(Curve(modulation_text(benches[0].experiment.radio), fading_text(fade), benches))
     _refuse_inactive(options, base, [curve.benches[0] for curve in curves])
     return Sweep(swept, values if swept else (), tuple(curves))
 
@@ -119,7 +120,7 @@ def _refuse_inactive(options: LinkOptions, base: Experiment, benches: Collection
     """Refuse overrides without effect on any bench, which has a single link."""
     for name in (current_key(override.partition("=")[0].strip()) for override in options.overrides):
         keys = [key for key in flat(base) if f"{key}.".startswith(f"{name}.")]  # of a section, or the key
-        if all(_is_inactive(key, base, bench) for key in keys for bench in benches):
+        if name != PROFILE and all(_is_inactive(key, base, bench) for key in keys for bench in benches):
             raise BadInput(f"--set {name}: has no effect on a single link as it is set up here; leave it out")
 
 
@@ -135,7 +136,9 @@ def _load(file: Path | None, overrides: tuple[str, ...]) -> Experiment:
     """Load the experiment; without a file, apply the overrides to the defaults of `hearsay link`."""
     if file is not None:
         return load(file, overrides)
-    return with_overrides({"codec": {"packet_bytes": PACKET_BYTES}}, overrides, source="--set")
+    has_profile = any(override.partition("=")[0].strip() == PROFILE for override in overrides)
+    table: Table = {} if has_profile else {"codec": {"packet_bytes": PACKET_BYTES}}
+    return with_overrides(table, overrides, source="--set")
 
 
 def _number(name: str, text: str, where: str) -> Number:
@@ -176,6 +179,8 @@ def _no_contradiction(
         raise BadInput("--distance-m: sets the mean SNR by path loss; leave out --snr-db")
     if "max-attempts" in named and (options.arq or base.radio.arq) == "none":
         raise BadInput("--max-attempts: has no effect without --arq selective_repeat")
+    if options.modulation and not base.radio.has_constellation:
+        raise BadInput(f"--modulation: radio.phy.kind = {base.radio.phy.kind} has its own; leave it out")
     if base.radio.rate == "adaptive" and not options.modulation:
         raise BadInput("radio.rate = adaptive: hearsay link needs a fixed modulation; add --modulation")
     if not isinstance(base.radio.tx_power_dbm, float) and "tx-power-dbm" not in named:
@@ -223,7 +228,9 @@ def _bench(base: Experiment, radio: Table, numbers: Mapping[str, Number], *, kee
     sections: dict[str, Table] = {
         "": {"seed": base.seed, "devices": 2, "folder": base.folder, "training": {"local_steps": 0}},
         # No device trains here, so the keys of computing are left out.
-        "device": base.device.model_dump(include={"rx_power_w", "idle_power_w"}),
+        "device": base.device.model_dump(
+            include={"tx_circuit_power_w", "amplifier_efficiency", "rx_power_w", "idle_power_w"}
+        ),
         # A memory belongs to gossip; the link sees only packets of a size.
         "codec": base.codec.model_dump() | ({"kind": "float32"} if base.codec.has_memory else {}),
         # The link is alone: it has no slots, and the whole bandwidth.

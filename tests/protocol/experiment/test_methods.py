@@ -5,8 +5,9 @@ import pytest
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.methods import METHODS
-from protocol.experiment.overrides import parse_toml, with_overrides
+from protocol.experiment.overrides import with_overrides
 from protocol.experiment.toml_file import dump
+from protocol.experiment.toml_text import parse_toml
 
 
 def build(text="", overrides=(), swept=(), notes=None):

@@ -1,0 +1,1 @@
+"""Radio profiles: the settings of real radios as data, and how they enter an experiment."""

@@ -1,0 +1,166 @@
+"""How a profile enters an experiment: names, own files, and who gives way to whom."""
+
+import pytest
+
+from coordinator.commands.link.options import LinkOptions, set_up
+from coordinator.commands.link.point import measure_point
+from coordinator.sweep.axes import parse_axes
+from coordinator.sweep.grid import lay_out_grid
+from protocol.errors import BadInput
+from protocol.experiment.own_options import options_of
+from protocol.experiment.profiles.catalogue import FAMILIES, built_in
+from protocol.experiment.toml_file import dump, is_same, load
+
+BLE = "[radio]\nprofile = 'ble'\n"
+
+
+@pytest.fixture
+def loaded(tmp_path):
+    def loaded(text, *overrides, **options):
+        (tmp_path / "e.toml").write_text(text)
+        return load(tmp_path / "e.toml", overrides, **options)
+
+    return loaded
+
+
+def test_every_figure_has_a_source():
+    for name, profile in built_in().items():
+        assert [key for key in profile.settings if profile.source_of(key) is None] == [], name
+        assert profile.source_of("device.rx_power_w").status == "second-hand"
+
+
+@pytest.mark.parametrize("overrides", [(), ("radio.profile=ble",), ("radio.profile=lora",)])
+def test_keys_of_the_file_and_overrides_hold(loaded, overrides):
+    found = loaded(f"{BLE}tx_power_dbm = 10\n[device]\nrx_power_w = 0.3", "radio.phy.gap_s=1", *overrides)
+    assert (found.radio.tx_power_dbm, found.device.rx_power_w, found.radio.phy.gap_s) == (10, 0.3, 1)
+    assert found.codec.packet_bytes == (230 if "radio.profile=lora" in overrides else 251)
+
+
+def test_a_new_profile_replaces_what_defines_the_radio_of_the_file(loaded, capsys):
+    text = "[radio]\nmodulation = 'qam16'\nbandwidth_hz = 5e5\ncoding_gain_db = 3"
+    for name in ("wifi_54", "ble"):
+        assert loaded(text, f"radio.profile={name}") == loaded("", f"radio.profile={name}")
+    assert "it replaces radio.modulation = qam16, radio.bandwidth_hz = 500000" in capsys.readouterr().err
+    assert loaded("[radio]\nprofile = 'wifi_54'\nmodulation = 'qam16'").radio.modulation == "qam16"
+
+
+@pytest.mark.parametrize("before", ["", *FAMILIES])
+def test_file_of_a_run_folder(loaded, before):
+    ran = loaded(f"[radio]\nprofile = '{before}'" if before else "")
+    assert loaded(dump(ran)) == ran
+    assert loaded(dump(ran), "radio.profile=ble_2m") == loaded("", "radio.profile=ble_2m")
+
+
+def test_keys_of_a_profile_need_no_effect_and_imply_nothing(loaded):
+    assert loaded(f"{BLE}snr_db = 12").radio.snr == "given"
+    assert loaded("[radio]\nsnr_db = 12", "radio.profile=ble").radio.snr == "given"
+    assert loaded(BLE, "radio.kind=ideal").radio == loaded("", "radio.kind=ideal").radio
+    assert loaded("[radio]\nprofile = 'wifi'\ntarget_packet_loss = 0.2").radio.rate == "adaptive"
+
+
+def test_plans_say_which_figures_are_doubtful(loaded, capsys):
+    loaded(f"{BLE}[device]\nrx_power_w = 0.25", shows_method=True)
+    note = capsys.readouterr().err
+    assert "overridden by device.rx_power_w = 0.25" in note
+    assert "second-hand: radio.tx_power_dbm, device.tx_circuit_power_w, device.idle_power_w" in note
+    assert "unverified: device.amplifier_efficiency" in note
+
+
+@pytest.mark.parametrize(
+    ("text", "overrides", "error"),
+    [
+        ("", ["radio.profile=wify"], "did you mean 'wifi'"),
+        ("", ["radio.profile=3"], "is no profile"),
+        ("", ["radio.profile=none.toml"], "cannot be read"),
+        (f"{BLE}kind = 'ideal'", [], "radio.profile has no effect with radio.kind = ideal"),
+        ("[radio]\nkind = 'ideal'", ["radio.profile=ble"], "radio.profile has no effect"),
+        (BLE, ["radio.kind=analog"], "is a digital radio"),
+        (BLE, ["radio.modulation=qam16"], "radio.modulation has no effect with radio.phy.kind = gfsk"),
+        (BLE, ["radio.phy.spreading_factor=9"], "it needs radio.phy.kind = chirp"),
+        (BLE, ["radio.access=parallel", "radio.shared_bandwidth=true"], "needs its whole band"),
+        (BLE, ["radio.phy=3"], "radio.phy = 3: expected a section"),
+        ("", ["radio.profile=wifi", "radio.code_rate=0.9"], "must be 0.5, 0.667 or 0.75"),
+        ("", ["radio.profile=wifi", "radio.modulation=qam256"], "the fastest one is qam64"),
+    ],
+)
+def test_refused(loaded, text, overrides, error):
+    with pytest.raises(BadInput, match=error):
+        loaded(text, *overrides)
+
+
+def test_own_profile_is_part_of_a_run_by_content(loaded, tmp_path):
+    own, text = tmp_path / "my.toml", "[radio]\nprofile = 'my.toml'"
+    own.write_text("based_on = 'ble'\n[radio]\nrician_k = 3\n[device]\nrx_power_w = 0.02")
+    ran = loaded(text)
+    assert ran == loaded(BLE, "radio.rician_k=3", "device.rx_power_w=0.02")
+    assert ran.radio.fading == "rician"
+    own.write_text("based_on = 'ble'")
+    assert not is_same(ran, loaded(text))
+    own.unlink()
+    assert loaded(dump(ran)) == ran
+
+
+@pytest.mark.parametrize(
+    ("text", "error"),
+    [
+        ("", "has no settings"),
+        ("based_on = ble", "text needs quotes"),
+        ("based_on = 'bl'", "did you mean 'ble'"),
+        ("rounds = 3", "a profile has title"),
+        ("[radio]\nprofile = 'ble'", "write based_on"),
+        ("[radio]\nsnr_file = 'x'", "names no other files"),
+        ("[radio.phy]\nkind = 'gfsk'\ngap = 1", "did you mean 'gap_s'"),
+        ("[radio.phy]\ngap_s = 1", "has no effect"),
+        ("[device]\nrx_power_w = -1", "must be >= 0"),
+        ("[[source]]\nkeys = []\ntext = ''\nstatus = 'hm'", "source.0.status"),
+    ],
+)
+def test_own_profile_with_a_fault(loaded, tmp_path, text, error):
+    (tmp_path / "my.toml").write_text(text)
+    with pytest.raises(BadInput, match=rf"radio\.profile: .*my\.toml: .*{error}"):
+        loaded("[radio]\nprofile = 'my.toml'")
+
+
+def test_profile_gives_way_to_an_option_of_an_own_part(loaded, tmp_path):
+    (tmp_path / "law.py").write_text("def hills(distance_m, profile): ...\ndef flat(distance_m): ...")
+    hills = loaded("[radio]\npath_loss = 'law:hills'\nprofile = 'steep'")
+    assert options_of(hills, "radio") == {"profile": "steep"}
+    assert loaded(f"{BLE}path_loss = 'law:flat'").radio.phy.kind == "gfsk"
+
+
+def test_sweep_over_profiles(loaded, tmp_path):
+    loaded(BLE)
+    grid = lay_out_grid(
+        tmp_path / "e.toml", ["radio.modulation=qpsk"], parse_axes(["radio.profile=wifi,lora"])
+    )
+    assert [point.settings for point in grid.points] == [{"radio.profile": "wifi"}, {"radio.profile": "lora"}]
+    wifi, lora = (point.experiment.radio for point in grid.points)
+    assert (wifi.modulation, lora.phy.kind) == ("qpsk", "chirp")
+
+
+@pytest.mark.parametrize(
+    ("name", "snr_db", "label"),
+    [
+        ("ieee802154", 3, "oqpsk"),
+        ("ble", 15, "gfsk"),
+        ("wifi_54", 25, "ofdm qam64"),
+        ("lora_sf12", -19, "chirp SF12"),
+    ],
+)
+def test_link_has_the_curve_of_the_profile(name, snr_db, label):
+    numbers = {"snr-db": str(snr_db), "packets": "2000"}
+    options = LinkOptions(
+        None, (f"radio.profile={name}",), fading="rician:6", arq="selective_repeat", numbers=numbers
+    )
+    [curve] = set_up(options).curves
+    point = measure_point(curve.benches[0])
+    assert (point.modulation, point.packet_bytes) == (label, built_in()[name].settings["codec.packet_bytes"])
+    assert 0.05 < point.per_low < point.per_theory < point.per_high < 0.5
+    assert point.ber_low < point.ber_theory < point.ber_high
+    assert point.airtime_s == pytest.approx(point.airtime_s_theory, rel=0.04)
+    assert point.joules / point.airtime_s > built_in()[name].settings["device.tx_circuit_power_w"] * 1.2
+
+
+def test_link_refuses_another_modulation():
+    with pytest.raises(BadInput, match="has its own"):
+        set_up(LinkOptions(None, ("radio.profile=ble",), modulation="qam16"))
