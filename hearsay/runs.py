@@ -11,7 +11,8 @@ from pathlib import Path
 from rich.console import Console
 
 from coordinator.control.interrupt import Interrupt
-from coordinator.planning.plan import Plan, make_plan
+from coordinator.planning.plan import Plan
+from coordinator.planning.profiles import parse_battery_wh, plan_with_profiles, profiles_named
 from coordinator.results.run_folder import REPORT
 from coordinator.results.summary import Summary
 from coordinator.run import continue_run, run_and_compare
@@ -188,10 +189,22 @@ def plan(
     data: Part | None = None,
     model: Part | None = None,
     task: Part | None = None,
+    profiles: str | Sequence[str] = (),
+    battery_wh: float = 1.0,
 ) -> Plan:
-    """Return what a run will do and cost, without running it; parameters and errors as of `run`."""
+    """Return what a run will do and cost, without running it; parameters and errors as of `run`.
+
+    profiles, battery_wh: radios to compare and a device's battery, as of `--profiles` and `--battery-wh`.
+    """
     _refuse_own_file("plan")
-    return make_plan(load(Path(file), overrides(settings, data=data, model=model, task=task)))
+    changes = overrides(settings, data=data, model=model, task=task)
+    experiment = load(Path(file), changes)
+    names = profiles_named(
+        profiles if isinstance(profiles, str) else ",".join(profiles) or "none", experiment
+    )
+    return plan_with_profiles(
+        experiment, Path(file), changes, names, battery_wh=parse_battery_wh(str(battery_wh))
+    )
 
 
 def load_experiment(file: str | Path, settings: Settings | None = None) -> Experiment:

@@ -31,6 +31,19 @@ def plan(
         ),
     ] = None,
     pilot: Annotated[str | None, typer.Option(hidden=True)] = None,
+    profiles: Annotated[
+        str | None,
+        typer.Option(
+            metavar="NAMES",
+            help="Radio profiles to compare, as in ble,ble_2m,my-radio.toml; or all, or none "
+            "(default: ieee802154,ble,wifi,lora for up to 100 devices with a digital radio).",
+            show_default=False,
+        ),
+    ] = None,
+    battery_wh: Annotated[
+        str,
+        typer.Option(metavar="WH", help="Battery of a device in that comparison: volts times ampere-hours."),
+    ] = "1",
     as_json: AsJson = False,
 ) -> None:
     """Show what a run will do and cost, without running it: data, links, energy, time, bounds."""
@@ -38,7 +51,7 @@ def plan(
         from coordinator.calibration import parse_calibration_rounds, run_calibration, with_constants_from
         from coordinator.control.interrupt import Interrupt
         from coordinator.planning.overview import plan_tables
-        from coordinator.planning.plan import make_plan
+        from coordinator.planning.profiles import parse_battery_wh, plan_with_profiles, profiles_named
         from coordinator.terminal.console import open_console
         from protocol.errors import Interrupted
         from protocol.experiment.toml_file import load
@@ -51,6 +64,7 @@ def plan(
         experiment, source = load(file, overrides or ()), "[theory] of the experiment"
         if from_run is not None and calibrate is not None:
             raise BadInput("--from, --calibrate: both set the constants of the bounds; use one of them")
+        names, capacity_wh = profiles_named(profiles, experiment), parse_battery_wh(battery_wh)
         console = open_console(stderr=as_json)
         if from_run is not None:
             experiment, source = with_constants_from(experiment, from_run), f"{from_run}"
@@ -63,7 +77,9 @@ def plan(
                     raise typer.Exit(EXIT_SIGNAL + interrupt.number) from stopped
             source = f"{num_rounds} calibration rounds"
         with console.status("building model and data"):
-            made = make_plan(experiment, source=source)
+            made = plan_with_profiles(
+                experiment, file, overrides or (), names, battery_wh=capacity_wh, source=source
+            )
         if as_json:
             typer.echo(made.model_dump_json())
         else:

@@ -7,6 +7,7 @@ from rich.table import Table
 from rich.text import Text
 
 from coordinator.planning.plan import Plan, PlannedDevice
+from coordinator.planning.profile_costs import profiles_table
 from coordinator.planning.tables import MAX_DEVICES, aggregation_parts, left_out, theory_table, work_table
 from coordinator.results.data_lines import data_lines
 
@@ -91,6 +92,7 @@ def plan_tables(plan: Plan) -> list[RenderableType]:
         work_table(plan.run),
         *(aggregation_parts(plan.aggregation) if plan.aggregation else ()),
         *([theory_table(plan.theory)] if plan.theory else ()),
+        *([profiles_table(plan.profiles)] if plan.profiles else ()),
     ]
 
 

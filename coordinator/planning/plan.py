@@ -1,6 +1,6 @@
 """The plan of a run: model and data, graph and links, work, aggregation and theory."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from statistics import fmean
 from typing import ClassVar
 
@@ -12,6 +12,7 @@ from coordinator.network.colouring import distance_two_colouring
 from coordinator.network.mixing_matrix import spectral_gap
 from coordinator.network.network import lay_out
 from coordinator.planning.aggregation import PlannedAggregation, plan_aggregation, plan_only_gossip
+from coordinator.planning.profile_costs import ComparedProfiles
 from coordinator.planning.server import plan_server
 from coordinator.planning.setting import Setting
 from coordinator.planning.theory import PlannedTheory, plan_theory
@@ -128,18 +129,27 @@ class Plan(BaseModel):
     links: tuple[PlannedLink, ...]
     warnings: tuple[str, ...]
     """Settings that are allowed but probably not intended."""
+    profiles: ComparedProfiles | None = None
+    """The same run over real radios."""
 
 
-def make_plan(experiment: Experiment, *, source: str = "[theory] of the experiment") -> Plan:
+def make_plan(
+    experiment: Experiment,
+    *,
+    source: str = "[theory] of the experiment",
+    describer: Callable[[Experiment], Description] | None = None,
+    costs_only: bool = False,
+) -> Plan:
     """Plan a run without starting it; source: where the constants of its bounds come from.
 
+    describer: replaces `describe`, which starts a process. costs_only: leave out bounds and alternatives.
     Raises BadInput for anything that would keep the run from starting, RunError if model and data cannot be
     described.
     """
     check_sinks(experiment)
     tables = packet_error_tables(experiment)
     network = lay_out(experiment, tables)
-    described = describe(experiment)
+    described = (describer or describe)(experiment)
     experiment = with_flops(experiment, described.flops_per_sample)
     experiment = with_sizes(experiment, [sum(row) for row in described.samples_per_class])
     placed = inactive(experiment, "graph.area_m") is None
@@ -162,6 +172,7 @@ def make_plan(experiment: Experiment, *, source: str = "[theory] of the experime
     inputs = CostInputs(experiment, layout, network, tables)
     has_server = experiment.aggregation.kind == "server"  # then no bound holds, and no graph is used
     compares = experiment.devices <= MAX_PAIRED_DEVICES and not has_server and network.rounds is None
+    compares &= experiment.aggregation.is_scheduled or not costs_only
     # Bounds, trees and rings assume slots.
     epochs = Epochs(experiment, network, inputs) if compares and not experiment.radio.contends else None
     compared = epochs.first() if epochs else None
@@ -174,7 +185,7 @@ def make_plan(experiment: Experiment, *, source: str = "[theory] of the experime
         collided = first.cost.collided
         if links and (network.rounds or experiment.radio.contends):
             aggregation = plan_only_gossip(experiment, first)
-    if links and epochs and compared:
+    if links and epochs and compared and not costs_only:
         aggregation = plan_aggregation(experiment, network, epochs, compared)
         setting = Setting(experiment, network, epochs, compared, run, described)
         # Consensus rate and bounds are those of the weighted mean among honest devices, and of losses

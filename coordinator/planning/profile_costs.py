@@ -1,0 +1,89 @@
+"""What a run costs over each radio profile, as data and as a table."""
+
+from math import floor, inf
+
+from pydantic import BaseModel, ConfigDict
+from rich.table import Table
+from rich.text import Text
+
+from coordinator.planning.work import PlannedRun
+
+JOULES_PER_WH = 3600
+
+
+class ProfileCosts(BaseModel):
+    """The mean round of a run over one profile; the figures are None if there is no such run."""
+
+    model_config = ConfigDict(frozen=True, ser_json_inf_nan="strings")
+
+    name: str
+    round_air_s: float | None = None
+    round_j: float | None = None
+    """Energy of all devices, computing included."""
+    device_round_j: float | None = None
+    """Energy of the device that spends most."""
+    rounds_per_battery: float | None = None
+    """Rounds until the battery of that device is empty."""
+    packet_loss_mean: float | None = None
+    refused: str = ""
+    """Why the run cannot start."""
+
+    @classmethod
+    def of(
+        cls, name: str, run: PlannedRun, *, rounds: int, loss: float | None, battery_wh: float
+    ) -> "ProfileCosts":
+        """Divide the costs of a run by its rounds; budgets may end it early for some devices."""
+        taken = [max(work.rounds, 1) if work.stopped_by else rounds for work in run.devices]
+        joules = [work.joules / number for work, number in zip(run.devices, taken, strict=True)]
+        return cls(
+            name=name,
+            round_air_s=run.air_s / max(taken),
+            round_j=sum(joules),
+            device_round_j=max(joules),
+            rounds_per_battery=floor(JOULES_PER_WH * battery_wh / max(joules)) if max(joules) else inf,
+            packet_loss_mean=loss,
+        )
+
+
+class ComparedProfiles(BaseModel):
+    """A run over several profiles."""
+
+    model_config = ConfigDict(frozen=True)
+
+    battery_wh: float
+    costs: tuple[ProfileCosts, ...]
+
+
+def profiles_table(compared: ComparedProfiles) -> Table:
+    """Return a table with a row for each profile."""
+    notes = [
+        "each row is this plan with --set radio.profile=NAME, computing included",
+        *(f"{one.name}: {one.refused}" for one in compared.costs if one.refused),
+    ]
+    table = Table(
+        title="a round over real radios",
+        title_justify="left",
+        caption=Text("\n".join(notes)),
+        caption_justify="left",
+    )
+    table.add_column("profile", overflow="fold")
+    for name in (
+        "air s",
+        "J, all\ndevices",
+        "J, busiest\ndevice",
+        f"rounds per\n{compared.battery_wh:g} Wh",
+        "packet\nloss",
+    ):
+        table.add_column(name, justify="right")
+    for one in compared.costs:
+        figures = (
+            (one.round_air_s, ".4g"),
+            (one.round_j, ".4g"),
+            (one.device_round_j, ".4g"),
+            (one.rounds_per_battery, ",.0f"),
+            (one.packet_loss_mean, ".1%"),
+        )
+        table.add_row(
+            Text(one.name), *("-" if value is None else format(value, form) for value, form in figures)
+        )
+    return table

@@ -1,0 +1,105 @@
+"""Plans over real radios, against the ledgers of runs."""
+
+import json
+
+import pytest
+from rich.console import Console
+
+from coordinator.planning import profiles
+from coordinator.planning.overview import plan_tables
+from coordinator.planning.plan import make_plan
+from node.describe import describe
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.profiles.catalogue import FAMILIES
+from protocol.experiment.toml_file import load
+from tests.support.rehearsal import rehearse
+
+TEXT = """
+devices = 4
+rounds = 8
+data = { kind = "synthetic", num_samples = 200, num_features = 60, num_classes = 3 }
+model = { kind = "mlp", hidden = [40] }
+training = { local_steps = 1, evaluate_every = 0 }
+device = { cycles_per_sample = 1e4 }  # so that the radio decides
+graph = { kind = "complete", area_m = 20 }
+"""
+LOSSY_DB = {"ieee802154": -0.5, "ble": 11.0, "wifi": 3.8, "lora": -7.3, "lora_sf12": -21.8}
+"""SNRs at which about a fifth of the packets are lost."""
+WAYS = {
+    "gossip": [],
+    "two bits": ["method=two_bits"],
+    "tree": ["aggregation.kind=tree"],
+    "ring": ["aggregation.kind=ring"],
+    "server": ["aggregation.kind=server"],
+    "arq": ["radio.arq=selective_repeat"],
+    "tree with arq": ["aggregation.kind=tree", "aggregation.chunks=2", "radio.arq=selective_repeat"],
+}
+
+
+@pytest.fixture
+def file(tmp_path, monkeypatch):
+    monkeypatch.setattr(profiles, "describe", describe)  # in this process
+    (tmp_path / "e.toml").write_text(TEXT)
+    return tmp_path / "e.toml"
+
+
+def spent(experiment):
+    run, devices = rehearse(experiment), range(experiment.devices)
+    return max(map(run.air_s, devices)), [run.joules(device) for device in devices]
+
+
+@pytest.mark.parametrize(
+    ("name", "way"),
+    [
+        pytest.param(name, way, marks=() if name == "lora_sf12" else pytest.mark.long)
+        for name in LOSSY_DB
+        for way in WAYS
+    ],
+)
+def test_plan_is_within_a_tenth_of_the_ledger(file, name, way):
+    lossy = ["radio.fading=none", f"radio.snr_db={LOSSY_DB[name]}"] if "arq" in way else []
+    experiment = load(file, [f"radio.profile={name}", *WAYS[way], *lossy])
+    planned, (air_s, joules) = make_plan(experiment, describer=describe), spent(experiment)
+    assert not lossy or 0.05 < planned.packet_loss_mean < 0.4
+    assert (planned.run.air_s, planned.run.joules) == pytest.approx((air_s, sum(joules)), rel=0.1)
+
+
+@pytest.mark.parametrize("kind", ["gossip", "tree"])
+def test_budget_holds(file, kind):
+    settings = ["radio.profile=ieee802154", f"aggregation.kind={kind}"]
+    budget_j = max(spent(load(file, settings))[1]) / 2
+    _, joules = spent(load(file, [*settings, f"budget.joules={budget_j}"]))
+    assert budget_j / 2 < max(joules) <= budget_j
+
+
+def test_comparison_has_the_rounds_of_each_profile(file):
+    overrides = ["budget.seconds=100"]
+    plan = profiles.plan_with_profiles(
+        load(file, overrides), file, overrides, ["ble", "lora_sf12"], battery_wh=2
+    )
+    ble, lora = plan.profiles.costs
+    air_s, joules = spent(load(file, [*overrides, "radio.profile=ble"]))
+    assert (ble.round_air_s, ble.round_j) == pytest.approx((air_s / 8, sum(joules) / 8), rel=0.1)
+    assert ble.rounds_per_battery == pytest.approx(7200 / (max(joules) / 8), rel=0.1)
+    assert lora.round_j is None
+    assert lora.refused.startswith("budget.seconds")
+    assert json.loads(plan.model_dump_json())["profiles"]["battery_wh"] == 2
+    console = Console(width=80, record=True)
+    console.print(*plan_tables(plan))
+    assert f"{ble.rounds_per_battery:,.0f}" in console.export_text()
+
+
+def test_which_profiles_are_compared():
+    assert profiles.profiles_named(None, Experiment()) == list(FAMILIES)
+    for other in ({"radio": {"kind": "ideal"}}, {"devices": 101}, {"aggregation": {"kind": "none"}}):
+        assert profiles.profiles_named(None, Experiment.model_validate(other)) == []
+    assert len(profiles.profiles_named("all", Experiment())) == 1 + 2 + 8 + 6
+    with pytest.raises(BadInput, match="did you mean 'lora'"):
+        profiles.profiles_named("ble,lorra", Experiment())
+
+
+@pytest.mark.parametrize("text", ["0", "nan", "inf", "3 V"])
+def test_battery_is_a_positive_number(text):
+    with pytest.raises(BadInput, match="--battery-wh"):
+        profiles.parse_battery_wh(text)
