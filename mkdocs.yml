@@ -54,6 +54,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - page.md
   - Radio and learning:
       - radio.md
+      - profiles.md
       - access.md
       - traces.md
       - methods.md

@@ -175,7 +175,7 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "radio.coherence_rounds": (_FADES, _FADES_CHANGE),
     "radio.doppler_hz": _FADES,
     "radio.modulation": {"radio.rate": ("fixed",)},
-    "radio.rate": (_PACKETS, _NOT_MEASURED, _CONSTELLATION),
+    "radio.rate": (_PACKETS, _CONSTELLATION),
     "radio.target_packet_loss": {"radio.rate": ("adaptive",)},
     "radio.code_rate": (_PACKETS, _CONSTELLATION),
     "radio.coding_gain_db": (_PACKETS, _NOT_MEASURED, _TEXTBOOK),

@@ -225,6 +225,8 @@ class Radio(Section):
                 "radio.packet_errors = sionna: its tables include the coding gain; "
                 "set radio.coding_gain_db = 0"
             )
+        if self.snr == "trace" and self.rate == "adaptive":
+            yield "radio.rate = adaptive: needs SNRs, but a trace has delivery ratios; set radio.rate = fixed"
         yield from self._conflicts_with_phy()
         threshold = self.analog.gain_threshold
         # Settings call no code of users. A network in which own fading silences every link is refused later.

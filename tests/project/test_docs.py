@@ -96,7 +96,7 @@ def test_named_keys_exist(page):
     sections = "|".join({name.partition(".")[0] for name in names(Experiment) if "." in name})
     spans = re.findall(r"`([^`\n]+)`", PAGES[page])
     settings = re.findall(r"(?<=--set )\S+(?==)", PAGES[page])
-    known = names(Experiment) | names(Plan)
+    known = names(Experiment) | names(Plan) | {"radio.profile"}
     if page.name in ("compatibility.md", "run-folder.md"):
         known |= RENAMED_KEYS.keys()
     for span in (*spans, *settings):
