@@ -36,7 +36,7 @@ def plan(
         typer.Option(
             metavar="NAMES",
             help="Radio profiles to compare, as in ble,ble_2m,my-radio.toml; or all, or none "
-            "(default: ieee802154,ble,wifi,lora for up to 100 devices with a digital radio).",
+            "(default: ieee802154,ble,wifi,lora for up to 32 devices with a digital radio).",
             show_default=False,
         ),
     ] = None,

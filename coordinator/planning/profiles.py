@@ -14,7 +14,7 @@ from protocol.experiment.profiles.catalogue import FAMILIES, KEY, built_in, find
 from protocol.experiment.toml_file import load
 from protocol.wire.messages import Description
 
-MAX_DEVICES_UNASKED = 100
+MAX_DEVICES_UNASKED = 32
 """With more devices the comparison would hold up a plan."""
 
 

@@ -236,7 +236,7 @@ def _bench(base: Experiment, radio: Table, numbers: Mapping[str, Number], *, kee
         # The link is alone: it has no slots, and the whole bandwidth.
         "radio": base.radio.model_dump()
         | {"snr": "given", "snr_file": "", "shadowing_std_db": 0.0, "bad_packets": "erase"}
-        | {"access": "parallel", "shared_bandwidth": False, "cast": "unicast"}
+        | {"access": "parallel", "shared_bandwidth": False, "cast": "unicast", "duty_cycle": 1.0}
         | radio,
     }
     if not base.radio.coherence_packets and not keep_fades:

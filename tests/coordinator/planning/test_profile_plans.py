@@ -92,7 +92,7 @@ def test_comparison_has_the_rounds_of_each_profile(file):
 
 def test_which_profiles_are_compared():
     assert profiles.profiles_named(None, Experiment()) == list(FAMILIES)
-    for other in ({"radio": {"kind": "ideal"}}, {"devices": 101}, {"aggregation": {"kind": "none"}}):
+    for other in ({"radio": {"kind": "ideal"}}, {"devices": 33}, {"aggregation": {"kind": "none"}}):
         assert profiles.profiles_named(None, Experiment.model_validate(other)) == []
     assert len(profiles.profiles_named("all", Experiment())) == 1 + 2 + 8 + 6
     with pytest.raises(BadInput, match="did you mean 'lora'"):

@@ -255,7 +255,9 @@ def results_of(experiment):
     ledgers, scheduled = run.ledgers(), run.scheduled
     if experiment.runtime.clock == "wall":  # a summary has none either
         for report in (report for reports in ledgers.values() for report in reports):
-            report.links.update({k: x.model_copy(update={"rx_j": 0}) for k, x in report.links.items()})
+            report.links.update(
+                {k: x.model_copy(update={"tx_j": 0, "rx_j": 0}) for k, x in report.links.items()}
+            )
         scheduled = [(event.aggregation, event.parents, event.order) for event in scheduled]
     return ledgers, {name: x.tobytes() for name, x in run.parameters.items()}, scheduled
 
@@ -284,6 +286,7 @@ ALTERNATIVES = [
     for other, wanted in needs.items()
     for value in ([ANY_BUT[other]] if isinstance(wanted, Not) else wanted)
     if value not in (OWN, "problems", "image_folder", "leaf")  # tests/node/learning/data has their files
+    and (key, other) != ("radio.phy.kind", "radio.analog.refresh_rounds")  # a conflict
 ]
 
 

@@ -12,6 +12,7 @@ from protocol.experiment.contention import Contention
 from protocol.experiment.experiment import Aggregation, Codec, Experiment, Graph, Runtime
 from protocol.experiment.inactive import without_inactive
 from protocol.experiment.learning import Training
+from protocol.experiment.phy import PhySection
 from protocol.experiment.radio import MIN_SEND_PROBABILITY, Analog, Device, Mobility, Radio
 from protocol.experiment.resolve import parse
 from protocol.experiment.toml_file import dump, load, schema
@@ -20,6 +21,7 @@ from protocol.theory.fading_distributions import survival_probability
 SECTIONS = {
     "radio": Radio,
     "radio.analog": Analog,
+    "radio.phy": PhySection,
     "mobility": Mobility,
     "device": Device,
     "aggregation": Aggregation,
@@ -90,7 +92,16 @@ BAD_VALUES = {
         "interference": ("'ignore'", "expected 'avoid', 'add' or 'none'"),
         "interference_margin_db": ("-1", "must be >= 0 and <= 100 dB"),
         "cast": ("'multicast'", "expected 'broadcast' or 'unicast'"),
+        "phy": ("7", "expected a section with keys"),
         "analog": ("7", "expected a section with keys"),
+    },
+    "radio.phy": {
+        "kind": ("'ble'", "expected 'textbook', 'oqpsk', 'gfsk', 'ofdm' or 'chirp'"),
+        "preamble_symbols": ("-1", "must be >= 0 and <= 100000"),
+        "header_bytes": ("-1", "must be >= 0 and <= 1000 bytes"),
+        "max_payload_bytes": ("0", "must be >= 1 and <= 65536 bytes"),
+        "gap_s": ("150", "must be >= 0 and <= 10 seconds"),
+        "spreading_factor": ("13", "must be >= 7 and <= 12"),
     },
     "radio.analog": {
         "superposition": ("'none'", "expected 'over_the_air' or 'orthogonal'"),
@@ -114,6 +125,8 @@ BAD_VALUES = {
         "cycles_per_sample": ("-1", "must be >= 0 and <= 1e+15"),
         "switched_capacitance": ("1", "must be >= 0 and <= 1e-15"),
         "compute": ("'guessed'", "expected 'modelled' or 'measured'"),
+        "tx_circuit_power_w": ("-1", "must be >= 0 and <= 1000 W"),
+        "amplifier_efficiency": ("30", "must be >= 0.001 and <= 1"),
         "rx_power_w": ("-1", "must be >= 0 and <= 1000 W"),
         "idle_power_w": ("1001", "must be >= 0 and <= 1000 W"),
         "sleep_power_w": ("1001", "must be >= 0 and <= 1000 W"),
@@ -526,6 +539,7 @@ def test_schema():
     found = json.loads(schema())["$defs"]
     for name, model in SECTIONS.items():
         properties = found[model.__name__]["properties"]
+        properties.pop("profile", None)  # a name for other keys
         assert properties.keys() == model.model_fields.keys()
         for key, entry in properties.items():
             assert "default" in entry, f"{name}.{key} has no default"
@@ -656,6 +670,10 @@ TRACKING = Experiment(
     radio=Radio(grid="fitted", contention=Contention(max_repeats=3), duty_cycle=0.1),
 )
 SLEEPING = Experiment(graph=Graph(sleep_share=0.1), device=Device(sleep_power_w=1e-5))
+CHIRPS = PhySection(
+    kind="chirp", preamble_symbols=2.5, header_bytes=1, max_payload_bytes=9, gap_s=0.1, spreading_factor=8
+)
+REAL = Experiment(radio=Radio(phy=CHIRPS), device=Device(tx_circuit_power_w=0.1, amplifier_efficiency=0.5))
 
 
 def changed(experiment):
@@ -676,7 +694,9 @@ def section_of(experiment, name):
 
 def test_round_trip_covers_all_keys():
     every = {f"{name}.{key}" for name, model in SECTIONS.items() for key in model.model_fields.keys() - OWN}
-    assert changed(SETTINGS) | changed(OTHERS) | changed(TRACKING) | changed(SLEEPING) == every
+    assert (
+        changed(SETTINGS) | changed(OTHERS) | changed(TRACKING) | changed(SLEEPING) | changed(REAL) == every
+    )
 
 
 @pytest.mark.parametrize("experiment", [SETTINGS, OTHERS, TRACKING], ids=["config", "others", "tracking"])

@@ -82,6 +82,12 @@ def test_frame_and_acknowledgement_are_whole_packets():
     assert 1e6 * access.each_airtime_s(layout, "qpsk") == pytest.approx([us(116)] * 600 + [us(16)])
 
 
+@pytest.mark.parametrize("name", ["ble", "ble_2m", *(f"lora_sf{sf}" for sf in range(7, 13))])
+def test_random_access_confirms_with_an_empty_packet(name):
+    radio = over(name, "radio.access=aloha", "radio.cast=unicast", "radio.duty_cycle=1").radio
+    assert radio.contention.ack_s == pytest.approx(radio.phy.gap_s + packet_s(radio, 0, radio.modulation))
+
+
 def test_wifi_sends_side_information_at_6_mbit_s():
     experiment = over("wifi_54")
     access = plan_access(experiment, frame_layout(experiment, 10), num_colours=2, max_degree=1)
