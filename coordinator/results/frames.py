@@ -119,12 +119,13 @@ def links(run: History) -> pd.DataFrame:
 
     `mean_snr_db` and `mean_sinr_db` are planned values at the receiver, without and with interference.
     """
+    reported = run.links
     planned = {
         (edge.devices[1 - k], edge.devices[k]): (edge.mean_snr_db[k], edge.mean_sinr_db[k])
         for edge in run.started.edges
         for k in (0, 1)
+        if not run.started.links_change or edge.devices in reported or edge.devices[::-1] in reported
     }
-    reported = run.links
     rows = [
         {"sender": sender, "receiver": receiver}
         | dict(zip(("mean_snr_db", "mean_sinr_db"), planned.get((sender, receiver), (nan, nan)), strict=True))

@@ -14,6 +14,8 @@ MAX_MISSED = 0.01
 """Share of deadlines that a valid run with a paced clock may miss."""
 MAX_NAMED = 2
 """Silent links that a message names; each direction counts by itself."""
+MIN_MEETINGS = 3
+"""Silent rounds of a changing link that show a fault of its own: one pause of a device can silence fewer."""
 
 
 def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
@@ -73,6 +75,7 @@ def _silent_links(run: History, experiment: Experiment) -> str:
         (sender, receiver)
         for (receiver, sender), link in run.links.items()
         if link.is_silent
+        and (not run.started.links_change or link.missing["wall"] >= MIN_MEETINGS)
         and lost.isdisjoint((receiver, sender))
         and not any(fault.hits(sender, receiver) for fault in experiment.fault)
     )

@@ -30,8 +30,13 @@ def check_changing_graph(experiment: Experiment) -> Iterator[str]:
 
 
 def has_link_memories(experiment: Experiment) -> bool:
-    """Say whether a codec keeps a memory for each link, since no set of neighbours hears all frames."""
-    return experiment.codec.has_memory and experiment.links_change and experiment.graph.has_edges_by_round
+    """Say whether a codec keeps a memory for each link, since no set of neighbours hears all frames.
+
+    Neighbours that only sleep now and then can still share the memory of a broadcast.
+    """
+    broadcasts = experiment.radio.kind == "digital" and experiment.radio.cast == "broadcast"
+    shares = broadcasts and not experiment.graph.has_edges_by_round
+    return experiment.codec.has_memory and experiment.links_change and not shares
 
 
 def is_endless(experiment: Experiment) -> bool:

@@ -54,6 +54,8 @@ METHODS: Mapping[str, Method] = {
         {"aggregation.kind": "tree", "aggregation.correction": "outer", "aggregation.outer_nesterov": True},
         {"aggregation.outer_momentum": 0.9},
     ),
+    "noloco": Method({"aggregation.correction": "outer", "graph.kind": "random_pairs"}),
+    "epidemic": Method({"graph.kind": "random_neighbours"}),
 }
 BEST = "two_bits"
 """The method that reaches an accuracy with the least energy; `hearsay init` writes it."""

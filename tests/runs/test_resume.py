@@ -39,6 +39,11 @@ METHODS = {
         *ARQ,
     ),
     "random access": ("radio.access=csma", "radio.contention.window_min=64", "graph.sleep_share=0.2", *ARQ),
+    "two bits in range": (
+        *("graph.range_m=50", "mobility.round_s=10", "graph.sleep_share=0.2", "radio.cast=unicast"),
+        *("codec.kind=rotated", "codec.packet_bytes=80"),
+    ),
+    "push-sum to random neighbours": ("graph.fanout=1", "aggregation.method=push_sum"),
     "tree": ("aggregation.kind=tree", "aggregation.epoch_rounds=15", *ARQ),
 }
 

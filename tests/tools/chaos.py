@@ -12,7 +12,6 @@ import subprocess
 import sys
 import tempfile
 from dataclasses import dataclass
-from itertools import product
 from pathlib import Path
 from time import monotonic
 from unittest.mock import patch
@@ -24,6 +23,8 @@ import tomli_w
 from coordinator.results.log.event_log import read_lines
 from protocol.experiment import methods
 from protocol.experiment.robust_rules import ROBUST_RULES
+from protocol.experiment.toml_file import load
+from protocol.topology.topology import Topology
 from tests.support.runs import SMALL, end_session, events, session, wait_until
 
 ROUNDS = 40
@@ -35,6 +36,14 @@ METHODS = {
     "tree": {"aggregation": {"kind": "tree", "epoch_rounds": 10}, "radio": {"arq": "selective_repeat"}},
     "analog": {"radio": {"kind": "analog"}},
 }
+CHANGING = {
+    "in range": {"graph": {"range_m": 45}, "mobility": {"round_s": 5}},
+    "pairs": {"graph": {"kind": "random_pairs"}, "codec": {"kind": "rotated"}},
+    "exponential": {"graph": {"kind": "exponential"}, "radio": {"symmetric": False}},
+    "one way": {"graph": {"fanout": 2}, "aggregation": {"method": "push_sum"}},
+    "sleep": {"graph": {"sleep_share": 0.3}, "radio": {"arq": "selective_repeat"}},
+}
+"""Every fourth plan has one of these graphs, in turn."""
 KINDS = ("kill", "pause", "slow", "mute", "partition", "corrupt")
 NAMES = (*methods.METHODS, *ROBUST_RULES)
 """Every other plan has one of these, in turn."""
@@ -62,6 +71,8 @@ class Plan:
         faults = [cls._draw_fault(rng, devices) for _ in range(rng.integers(1, 5))]
         victim = VICTIMS[rng.integers(len(VICTIMS))]
         method, round_ = list(METHODS)[rng.integers(len(METHODS))], int(rng.integers(1, 30))
+        if seed % 4 == 3:
+            method = list(CHANGING)[seed // 4 % len(CHANGING)]
         name = NAMES[seed // 2 % len(NAMES)] if seed % 2 == 0 else ""
         return cls("gossip" if name else method, devices, faults, victim, round_, name)
 
@@ -84,10 +95,13 @@ class Plan:
         """Return the experiment as TOML."""
         runtime = {"liveness_wall_s": 2, "checkpoint_every": 5}
         table = {"runtime": runtime, "log": {"roll_bytes": 100_000}, "fault": self.faults}
-        method = {section: dict(settings) for section, settings in METHODS[self.method].items()}
+        method = {section: dict(settings) for section, settings in (METHODS | CHANGING)[self.method].items()}
         method.setdefault("radio", {})["tx_power_dbm"] = 0
         text = SMALL.replace("[radio]\ntx_power_dbm = 0\n", "")
         text = text.replace("devices = 4\nrounds = 6", f"devices = {self.devices}\nrounds = {ROUNDS}")
+        if "codec" in method:  # a block of two bits needs a larger packet
+            text = text.replace("[codec]\npacket_bytes = 64\n", "")
+            method["codec"]["packet_bytes"] = 80
         if self.name in ROBUST_RULES:
             method |= {"aggregation": {"rule": self.name}, "graph": {"kind": "complete"}}
             table["attack"] = [{"kind": "alie", "devices": [1]}]
@@ -186,8 +200,12 @@ def _unaccounted_frames(out, *, is_synchronous):
     A frame that was sent has arrived, or the receiver says why not. A frame that has arrived was sent.
     """
     reports = {(report["device"], report["round"]): report for report in events(out, "report")}
-    edges = [edge["devices"] for edge in events(out, "started")[0]["edges"]]
-    for (sender, receiver), round_ in product([*edges, *(edge[::-1] for edge in edges)], range(ROUNDS)):
+    edges = [tuple(edge["devices"]) for edge in events(out, "started")[0]["edges"]]
+    topology = Topology(load(out / "experiment.toml"), edges)
+    ways = [
+        zip(k.senders.tolist(), k.receivers.tolist(), strict=True) for k in map(topology.at, range(ROUNDS))
+    ]
+    for round_, sender, receiver in ((round_, *way) for round_, its in enumerate(ways) for way in its):
         if (sender, round_) not in reports or (receiver, round_) not in reports:  # one of them was dead
             continue
         sent = reports[sender, round_]["links"].get(str(receiver), {}).get("packets_sent")
@@ -215,7 +233,7 @@ def main():
         faults = ", ".join(fault["kind"] for fault in plan.faults)
         killed = f"SIGKILL of {plan.victim} in round {plan.round}" if plan.victim else "not interrupted"
         sys.stdout.write(
-            f"{seed:5} {plan.method:12} {plan.devices:2} devices, {monotonic() - begun:5.1f} s  "
+            f"{seed:5} {plan.name or plan.method:12} {plan.devices:2} devices, {monotonic() - begun:5.1f} s  "
             f"{complaint or 'complete'}  ({faults}; {killed})\n"
         )
         sys.stdout.flush()

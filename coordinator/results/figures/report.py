@@ -113,8 +113,9 @@ def headline(run: History) -> str:
     rounds = min((run.ended.rounds[device] for device in run.stayed), default=0)
     faults = sum(link.missing["wall"] for link in run.links.values())
     attackers = run.started.attackers
+    links = count(len(link_losses(run)), "changing link" if run.started.links_change else "link")
     return (
-        f"{count(run.num_devices, 'device')}, {count(len(run.started.edges), 'link')}, "
+        f"{count(run.num_devices, 'device')}, {links}, "
         f"{count(run.started.num_parameters, 'parameter')}; {run.ended.how} after {count(rounds, 'round')}"
         + (f"; scores without {count(len(attackers), 'attacker')}" if attackers else "")
         + (f"; {count(len(run.died), 'device')} lost" if run.died else "")
@@ -220,7 +221,8 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
 def draw_graph(axes: Axes, run: History) -> None:
     """Draw devices at their positions, and links with their SNR as colour and their packet loss as dashes."""
     links = link_losses(run)
-    dress(axes, "graph", "x [m]", "y [m]", aside="dashes: packets lost" if links else "")
+    title = "links of all rounds, at the first positions" if run.started.links_change else "graph"
+    dress(axes, title, "x [m]", "y [m]", aside="dashes: packets lost" if links else "")
     axes.set_aspect("equal", adjustable="datalim")
     axes.margins(0.08)
     axes.grid(visible=False)

@@ -44,7 +44,7 @@ def over_devices(run: History, value: str) -> Curve:
 
 
 def link_losses(run: History) -> list[LinkLoss]:
-    """Return the packet loss of every link; missing frames of dead neighbours do not count as loss."""
+    """Return the packet loss of every link in use; missing frames of dead neighbours do not count as loss."""
     sent, on_air, corrupted, lost = (Counter[tuple[int, int]]() for _ in range(4))
     for (device, neighbour), totals in run.links.items():
         link = (min(device, neighbour), max(device, neighbour))
@@ -56,6 +56,8 @@ def link_losses(run: History) -> list[LinkLoss]:
     for edge in run.started.edges:
         link = (min(edge.devices), max(edge.devices))
         num_sent = sent[link]
+        if run.started.links_change and link not in sent:  # no round has used it
+            continue
         found.append(
             LinkLoss(
                 devices=link,
