@@ -56,6 +56,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - radio.md
       - profiles.md
       - access.md
+      - topology.md
       - traces.md
       - methods.md
       - aggregation.md

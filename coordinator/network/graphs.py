@@ -5,6 +5,7 @@ All functions are pure: a graph depends only on the experiment and its seed. Dev
 
 from collections.abc import Iterable, Sequence
 from decimal import ROUND_CEILING, Context
+from inspect import signature
 from math import dist, sqrt
 from operator import index
 from pathlib import Path
@@ -21,7 +22,7 @@ from coordinator.network.traces.measured import Measured, measured_of
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment, Graph
 from protocol.experiment.own_part import thaw
-from protocol.host.own_code import call, short
+from protocol.host.own_code import call, load, short
 from protocol.radio.replay import Tracks
 from protocol.random_streams import Purpose, sub_seed
 from protocol.topology.places import first_places_m
@@ -109,11 +110,19 @@ def _edges(graph: Graph, network: DeviceGraph, seed: int) -> Iterable[tuple[int,
     return family.edges
 
 
+def takes_round(graph: Graph) -> bool:
+    """Say whether an own function needs the round, and no option stands for it."""
+    round_ = signature(load("graph.kind", graph.kind)).parameters.get("round")
+    return round_ is not None and round_.default is round_.empty and "round" not in thaw(graph.options)
+
+
 def _own_edges(graph: Graph, network: DeviceGraph, seed: int) -> list[tuple[int, int]]:
     """Call the user's function, and check its edges; raises BadInput."""
     n, where = len(network), f"graph.kind = {short(graph.kind)}"
     positions_m = np.array(list(nx.get_node_attributes(network, "position_m").values()))
     given = {"num_devices": n, "seed": seed, "positions_m": positions_m}
+    if takes_round(graph):
+        raise BadInput(f"{where}: takes the round, so its edges change; set graph.changes = true")
     found = call("graph.kind", graph.kind, given, thaw(graph.options))
     edges = found.edges if isinstance(found, nx.Graph) else found
     try:

@@ -122,6 +122,11 @@ def test_own_function_with_an_option_and_weights(tmp_path):
     assert [links.row(3).weights for links in rounds[:3]] == [{0: 0.25}, {1: 0.25}, {0: 0.25}]
 
 
+def test_function_of_the_round_asks_for_its_key(tmp_path):
+    with pytest.raises(BadInput, match=r"takes the round.*set graph\.changes = true"):
+        own(tmp_path, "[]", "graph.changes=false")
+
+
 def test_own_directed_edges(tmp_path):
     [links, *_] = own(tmp_path, "[(0, 1), (2, 1)]", "graph.directed=true")
     assert (links.row(1).weights, links.row(1).shares) == ({0: 1 / 3, 2: 1 / 3}, {})
