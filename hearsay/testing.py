@@ -18,7 +18,9 @@ from tempfile import TemporaryDirectory
 import numpy as np
 import torch
 
+from coordinator.network.changing import sample_rounds
 from coordinator.network.graphs import build as build_graph
+from coordinator.network.graphs import takes_round
 from coordinator.results.log.events import Consensus
 from coordinator.results.sink import GIVEN
 from hearsay.settings import Part
@@ -229,9 +231,13 @@ def check_parameters(part: Part, options: Options = None) -> None:
     assert reached.all(), f"parameter {reached.argmin()} is not exchanged in 1000 rounds"
 
 
-def check_graph(part: Part, options: Options = None) -> None:
-    """Check that a graph of eight devices is connected, and repeats with its seed."""
+def check_graph(part: Part, options: Options = None, *, directed: bool = False) -> None:
+    """Check that a graph of eight devices repeats with its seed, and is connected unless it changes."""
     graph = Graph(kind=_name(part, "graph.kind"), options=options or {})
+    if takes_round(graph):
+        changing = graph.model_copy(update={"changes": True, "directed": directed})
+        sample_rounds(Experiment(seed=SEED, devices=8, rounds=100, graph=changing), None)
+        return
     one, again = (build_graph(graph, 8, seed=SEED) for _ in range(2))
     assert one.edges == again.edges, "the same seed gives other edges"
 

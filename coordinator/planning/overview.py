@@ -16,6 +16,7 @@ MAX_LINKS = 40
 
 def plan_tables(plan: Plan) -> list[RenderableType]:
     """Return the tables of a plan: the parts of the run, then its work, aggregation and theory."""
+    of_all = ", all possible links" if plan.links_change else ""
     totals = Table(title=plan.name, title_justify="left", show_header=False, min_width=60)
     totals.add_column("")
     totals.add_column("", justify="right")
@@ -26,8 +27,8 @@ def plan_tables(plan: Plan) -> list[RenderableType]:
         ("bytes per frame", f"{plan.bytes_per_frame:,}"),
         ("radio packets per frame", f"{plan.packets_per_frame:,}"),
         ("airtime per frame (s)", f"{plan.airtime_per_frame_s:.4g}"),
-        ("slots (colours of the graph)", _slots(plan)),
-        ("superframe (air s)", f"{plan.superframe_s:.4g}"),
+        (f"slots (colours of the graph){of_all}", _slots(plan)),
+        (f"superframe (air s){of_all}", f"{plan.superframe_s:.4g}"),
         *(
             [("wait for the duty cycle (air s)", f"{plan.duty_wait_air_s:.4g}")]
             if plan.duty_wait_air_s

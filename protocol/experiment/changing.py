@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from math import gcd
 from typing import TYPE_CHECKING, Literal, get_args
 
 if TYPE_CHECKING:  # an Experiment checks itself with this module when it is built
@@ -22,6 +23,18 @@ def check_changing_graph(experiment: Experiment) -> Iterator[str]:
         return
     if graph.kind == "random_neighbours" and graph.fanout >= experiment.devices:
         yield f"graph.fanout = {graph.fanout}: must be below the {experiment.devices} devices"
+    codec, period = experiment.codec, max(experiment.devices - 1, 1).bit_length()
+    if (
+        graph.kind == "exponential"
+        and codec.parameters == "turns"
+        and period
+        and gcd(codec.turns, period) > 1
+    ):
+        yield (
+            f"codec.turns = {codec.turns}: graph.kind = exponential repeats after {period} rounds, so some "
+            f"parameters would never reach all devices; use a number without a common divisor, such as "
+            f"{period + 1}"
+        )
     if graph.weights == "uniform":
         yield (
             "graph.weights = uniform: needs a regular graph, and the degrees of this one change; use "

@@ -1,8 +1,14 @@
 """The inbox of a changing graph: neighbours far ahead, its memory, and notices."""
 
+from types import SimpleNamespace
+
+import pytest
+
 from node.transport.changing_inbox import ChangingInbox
 from node.transport.frame_filter import Frame, FrameStatus
+from node.transport.life_signs import LifeSigns
 from node.transport.neighbours import NOTHING
+from protocol.experiment.experiment import Runtime
 from protocol.wire.frame import FLAG_FINAL, Kind
 from tests.support.inboxes import EXPECTED, NEIGHBOURS, frame, header
 
@@ -60,3 +66,15 @@ def test_a_new_process_is_awaited_at_the_first_meeting_once_it_has_answered():
     inbox.feed(notice(6, must_answer=False))
     assert inbox.take_notices() == {}
     assert enter(inbox, 7, 1).waiting_for() == [1]
+
+
+@pytest.mark.parametrize(("always", "num_signs"), [(False, 0), (True, 3)])
+def test_short_rounds_send_signs_of_life_for_those_far_ahead(monkeypatch, always, num_signs):
+    said, now_s = [], 0
+    monkeypatch.setattr("node.transport.life_signs.monotonic", lambda: now_s)
+    signs = LifeSigns(SimpleNamespace(say_working=said.append), Runtime(), always=always)
+    for round_ in range(10):
+        signs.begin(round_)
+        now_s += 1
+        signs.advance()
+    assert len(said) == num_signs

@@ -12,6 +12,7 @@ from scipy.stats import chisquare
 from coordinator.network.changing import mixing_of
 from coordinator.network.mixing_matrix import mixing_matrix
 from coordinator.network.network import lay_out
+from hearsay.testing import check_graph
 from protocol.errors import BadInput
 from protocol.experiment.overrides import parse_toml, with_overrides
 from protocol.experiment.toml_file import load
@@ -127,6 +128,13 @@ def test_function_of_the_round_asks_for_its_key(tmp_path):
         own(tmp_path, "[]", "graph.changes=false")
 
 
+def test_users_can_check_a_function_of_the_round(tmp_path):
+    (tmp_path / "own.py").write_text("def edges(round, last):\n    return [(0, round % (last + 1))]")
+    check_graph(f"{tmp_path}/own.py:edges", {"last": 7})
+    with pytest.raises(BadInput, match="round 8: there is no device 8"):
+        check_graph(f"{tmp_path}/own.py:edges", {"last": 8})
+
+
 def test_own_directed_edges(tmp_path):
     [links, *_] = own(tmp_path, "[(0, 1), (2, 1)]", "graph.directed=true")
     assert (links.row(1).weights, links.row(1).shares) == ({0: 1 / 3, 2: 1 / 3}, {})
@@ -164,6 +172,7 @@ def test_bad_result_is_refused_before_the_start(tmp_path, body, error):
         (("graph.sleep_share=0.1", "aggregation.staleness_rounds=1"), "the same links in every round"),
         (("graph.sleep_share=0.1", "radio.analog.payload=differences"), "the same links in every round"),
         (("graph.sleep_share=0.1", "training.calibration_rounds=2"), "never sleep"),
+        (("graph.kind=exponential", "codec.turns=6"), "repeats after 4 rounds.* such as 5"),
         (("graph.fanout=11",), "must be below the 11 devices"),
         (("graph.range_m=30", "graph.weights=uniform"), "needs a regular graph"),
         (("graph.changes=true",), "no effect without a part of your own"),
