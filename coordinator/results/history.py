@@ -55,7 +55,7 @@ class History:
 
     def add(self, event: Event) -> None:
         """Add an event; those before the start do not count."""
-        if isinstance(event, Started):
+        if event.kind == "started":  # isinstance is slow when it fails
             self._started = event
             self.pids, self.devices = list(event.pids), [DeviceTotals() for _ in event.pids]
         elif self._started is None:

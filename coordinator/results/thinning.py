@@ -67,7 +67,8 @@ class ThinnedSeries:
             self._numbers[block, device] += 1
         elif not self._faults[block, device]:
             self._faults[block, device] = round_ + 1
-        self._places[block] += (round_ + 1, 1)
+        self._places[block, 0] += round_ + 1
+        self._places[block, 1] += 1
 
     def over(self, devices: Sequence[int], num_rounds: int | None = None) -> Curve:
         """Return mean and range over some devices, in blocks that begin within the first num_rounds."""

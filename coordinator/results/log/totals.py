@@ -5,9 +5,11 @@ They take the same memory for any number of rounds.
 
 from collections import Counter
 from dataclasses import dataclass, field
-from operator import add
+from operator import add, attrgetter
 
 from protocol.wire.messages import LinkReport, Report, RoundCost, Stages
+
+_STAGES = attrgetter(*Stages.model_fields)
 
 
 @dataclass
@@ -94,11 +96,13 @@ class DeviceTotals:
         self.num_rounds += 1
         self.last_round = max(self.last_round, report.round)
         self.frames_dropped += sum(report.dropped.values())
-        if report.diverged and self.diverged is None:
+        if self.diverged is None and report.diverged:
             self.diverged = report.round
-        self.stages_wall_s = tuple(map(add, self.stages_wall_s, (s for _, s in report.stages_wall_s)))
+        self.stages_wall_s = tuple(map(add, self.stages_wall_s, _STAGES(report.stages_wall_s)))
         for neighbour, link in report.links.items():
-            self.links.setdefault(neighbour, LinkTotals()).add(link)
+            if neighbour not in self.links:
+                self.links[neighbour] = LinkTotals()
+            self.links[neighbour].add(link)
 
     def extend(self, later: "DeviceTotals") -> None:
         """Add the totals of later rounds."""
