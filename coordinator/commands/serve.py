@@ -1,5 +1,6 @@
 """`hearsay serve`: shows a run, a sweep or a folder of runs as a page in the browser."""
 
+import gc
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
@@ -32,20 +33,24 @@ def serve(
     """Show runs as a page in the browser, while they go on or afterwards; Ctrl-C ends it."""
     with suppress(KeyboardInterrupt), report_errors(result_on_stdout=False):
         from coordinator.page.address import listen
+        from coordinator.page.assets import chart_library
 
         if port is not None and not 0 <= port <= MAX_PORT:
             raise BadInput(f"--port {port}: must be >= 0 and <= {MAX_PORT}")
         if not host:
             raise BadInput("--host: is empty; name an address, such as 0.0.0.0 for all of this machine")
+        chart_library()  # without it the page would stay empty
         with listen(host, port) as address:
             if attached:  # a run waits for this line
                 typer.echo(f"live page: {address.url}")
+            gc.disable()  # modules stay to the end
             from coordinator.page.catalogue import Catalogue
+            from coordinator.page.server import serve
 
+            gc.freeze()
+            gc.enable()
             catalogue = Catalogue(folder)
             if not attached:
                 catalogue.require_runs(folder)
                 typer.echo(f"page of {folder}, until Ctrl-C: {address.url}")
-            from coordinator.page.server import serve
-
             serve(catalogue, address, attached=attached)

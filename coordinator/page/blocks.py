@@ -30,7 +30,8 @@ class Blocks:
         if (missing := num_columns - self.values.shape[1]) <= 0:
             return
         while len(self.values) > MIN_BLOCKS and len(self.values) * num_columns > self._max_values:
-            self.values = self._merged()
+            half = len(self.values) // 2
+            self.values = self._merged() if self.values[half:].any() else self.values[:half]
         self.values = np.pad(self.values, ((0, 0), (0, missing)))
 
     def add(self, rounds: Integers, columns: Integers, values: Floats) -> None:

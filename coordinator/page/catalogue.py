@@ -14,6 +14,7 @@ from coordinator.page.run_files import (
     as_text,
     changed_ns,
     check_inside,
+    read_experiment,
     read_status,
     read_stored_summary,
 )
@@ -25,7 +26,6 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.inactive import flat
 from protocol.host.run_files import EXPERIMENT
 from protocol.stored.format1 import Object
-from protocol.stored.reading import stored_experiment
 
 MAX_DEPTH = 5
 """Levels of folders that are searched, as in runs/SWEEP/points/POINT."""
@@ -94,7 +94,7 @@ class Catalogue:
             status = read_status(folder)
             if known and known.facts and known.changed_ns[:2] == changed[:2]:
                 return _Entry(changed, status, known.facts, known.settings)
-            experiment, summary = stored_experiment(folder), read_stored_summary(folder)
+            experiment, summary = read_experiment(folder), read_stored_summary(folder)
         except (BadInput, OSError):  # its page tells why
             return _Entry(changed, "failed", {}, {})
         score, mean = summary.get("score"), summary.get("score_mean")
@@ -105,8 +105,7 @@ class Catalogue:
             "score_name": str(score.get("name")) if isinstance(score, dict) else "accuracy" * bool(summary),
             "score": mean if isinstance(mean, int | float) else None,
         }
-        # Each run has its own copies of the files that it reads.
-        own = {key: text.replace(f"{as_text(folder)}/", "") for key, text in _settings(experiment).items()}
+        own = _settings(experiment)
         return _Entry(
             changed, status, facts, {key: text for key, text in own.items() if text != _usual()[key]}
         )

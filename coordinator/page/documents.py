@@ -4,10 +4,8 @@ Rounds count from 1. A number that is unknown or not finite is null.
 """
 
 from contextlib import closing, suppress
-from dataclasses import asdict
 from math import inf
 from pathlib import Path
-from weakref import WeakKeyDictionary
 
 import numpy as np
 from pydantic import ValidationError
@@ -15,14 +13,14 @@ from pydantic_core import to_json
 
 from coordinator.page.catalogue import Catalogue
 from coordinator.page.follower import Follower
-from coordinator.page.positions import Positions
 from coordinator.page.run_files import read_sample, read_stored_summary
 from coordinator.page.run_record import RunRecord
 from coordinator.page.slowest import Slowest, find_slowest
-from coordinator.page.stage_times import STAGES, TIMES
+from coordinator.page.stage_times import STAGES, Figures
 from coordinator.page.timeline import Span, ratio
 from coordinator.results.energy_totals import by_device
 from coordinator.results.history import LOSS
+from coordinator.results.log.events import Started
 from coordinator.results.run_state import DeviceState, Presence
 from coordinator.results.summary import Summary, summarise
 from coordinator.results.thinning import Curve, Floats
@@ -87,12 +85,10 @@ def run_document(id_: str, follower: Follower) -> Object:
         "moves": False,
         "frame": None,
     }
-    if experiment is None or record is None or not follower.is_readable:
+    if record is None or not follower.is_readable:
         return document
     started = record.history.started
-    if record not in _POSITIONS:
-        _POSITIONS[record] = Positions(experiment, started.positions_m)
-    positions = _POSITIONS[record]
+    figures = record.timeline.times.figures()
     document |= {
         "run_id": started.run_id,
         "rounds": record.rounds,
@@ -100,17 +96,17 @@ def run_document(id_: str, follower: Follower) -> Object:
         "notes": started.data_notes,
         "sample": read_sample(follower.folder),
         "curves": _curves(record),
-        "devices": _devices(record),
-        "slowest": _slowest(record),
+        "devices": _devices(record, figures),
+        "slowest": _slowest(record, figures),
         "links": _links(record),
         "incidents": list(record.incidents),
-        "bounds_m": positions.bounds_m,
-        "moves": positions.moves,
-        "frame": _frames(record, positions, max_numbers=0)[-1],
+        "bounds_m": record.positions.bounds_m,
+        "moves": record.positions.moves,
+        "frame": _frames(record, max_numbers=0)[-1],
     }
     try:
         summary = _summary(follower, record)
-    except (BadInput, OSError, ArithmeticError, ValueError) as error:  # damaged files, or sums of infinities
+    except (BadInput, OSError, ArithmeticError, LookupError, ValueError) as error:  # of damaged files
         return document | {"warnings": [*started.warnings, *faults, f"no summary: {error}"]}
     return document | {
         "valid": summary.valid,
@@ -120,16 +116,9 @@ def run_document(id_: str, follower: Follower) -> Object:
     }
 
 
-_POSITIONS: WeakKeyDictionary[RunRecord, Positions] = WeakKeyDictionary()
-"""Walks go on from the newest frame of each run."""
-
-
 def frames_document(follower: Follower, max_numbers: int = MAX_FRAME_NUMBERS) -> list[Object]:
     """Return the frames of a run's slider, the oldest first."""
-    experiment, record = follower.experiment, follower.record
-    if experiment is None or record is None or not follower.is_readable:
-        return []
-    return _frames(record, Positions(experiment, record.history.started.positions_m), max_numbers)
+    return _frames(follower.record, max_numbers) if follower.record and follower.is_readable else []
 
 
 def _summary(follower: Follower, record: RunRecord) -> Summary:
@@ -180,10 +169,12 @@ def _curve(curve: Curve, record: RunRecord) -> Object:
     }
 
 
-def _devices(record: RunRecord) -> list[Object]:
-    started, totals, times = record.history.started, record.history.devices, record.timeline.times
-    figures = {"mean": times.means(), **times.quantiles()}
-    wall_s = _rounded(np.stack(list(figures.values()), axis=2), 4).tolist()
+def _devices(record: RunRecord, figures: Figures) -> list[Object]:
+    started, totals = record.history.started, record.history.devices
+    wall_s = {
+        time: {name: _listed(figures[time][name], 4) for name in ("mean", "p50", "p95", "p99")}
+        for time in (*STAGES, "round")
+    }
     return [
         {
             "device": number,
@@ -199,11 +190,8 @@ def _devices(record: RunRecord) -> list[Object]:
             "bytes_sent": total.bytes_sent,
             "packets_sent": sum(link.packets_sent for link in total.links.values()),
             "packets_lost": sum(link.packets_lost for link in total.links.values()),
-            "joules": None if started.clock == "wall" else {"total": joules.total, **asdict(joules)},
-            "wall_s": {
-                name: dict(zip(figures, values, strict=True))
-                for name, values in zip(TIMES, wall_s[number], strict=True)
-            },
+            "joules": None if started.clock == "wall" else {"total": joules.total, **vars(joules)},
+            "wall_s": {time: {name: of[name][number] for name in of} for time, of in wall_s.items()},
         }
         for number, (device, total, joules) in enumerate(
             zip(record.devices, totals, by_device(totals), strict=True)
@@ -211,17 +199,16 @@ def _devices(record: RunRecord) -> list[Object]:
     ]
 
 
-def _slowest(record: RunRecord) -> Slowest:
-    times = record.timeline.times
-    means = dict(zip(TIMES, times.means().T, strict=True))
-    computed = np.array([(one.compute_air_s, one.num_rounds) for one in record.history.devices])
-    return find_slowest(means["round"], means["wait"], ratio(*computed.T), int(times.num_rounds.max()))
+def _slowest(record: RunRecord, figures: Figures) -> Slowest:
+    computed_s, rounds = np.array([(one.compute_air_s, one.num_rounds) for one in record.history.devices]).T
+    return find_slowest(figures, ratio(computed_s, rounds), int(rounds.max()))
 
 
 def _links(record: RunRecord) -> Object:
     """Return the links of the whole run, the worst first."""
-    planned = {(min(edge.devices), max(edge.devices)): edge for edge in record.history.started.edges}
-    sums = {pair: [0, 0, 0, 0] for pair in planned}
+    started = record.history.started
+    planned = {(min(edge.devices), max(edge.devices)): edge for edge in started.edges}
+    sums = {pair: [0, 0, 0, 0] for pair in _fixed_links(started)}
     for (device, other), link in record.history.links.items():
         row = sums.setdefault((min(device, other), max(device, other)), [0, 0, 0, 0])
         frames = link.missing.total() - link.missing["dead"]  # a death is not the fault of a link
@@ -233,6 +220,8 @@ def _links(record: RunRecord) -> Object:
     ends = np.array(list(sums), dtype=np.int64).reshape(-1, 2)[order]
     edges = [planned.get(pair) for pair in sums]
     snr_db = np.array([min(edge.mean_snr_db) if edge else np.nan for edge in edges])
+    if started.has_measured_links:  # their SNRs are only what would explain their losses
+        snr_db[:] = np.nan
     planned_loss = np.array([sum(edge.packet_loss) / 2 if edge else np.nan for edge in edges])
     return {
         "a": ends[:, 0].tolist(),
@@ -245,13 +234,13 @@ def _links(record: RunRecord) -> Object:
     }
 
 
-def _frames(record: RunRecord, positions: Positions, max_numbers: int) -> list[Object]:
+def _frames(record: RunRecord, max_numbers: int) -> list[Object]:
     """Return frames with about so many numbers; the last one has the devices' present states."""
     num_rounds, timeline = _num_shown(record), record.timeline
     frames = []
     for span in timeline.spans(num_rounds, max_numbers) or [_before_the_first_round(record)]:
         last = min(span.first + timeline.span_rounds, num_rounds)
-        x_m, y_m = positions.at(max(last - 1, 0)).T
+        x_m, y_m = record.positions.at(max(last - 1, 0)).T
         devices = zip(record.devices, span.has_reported, strict=True)
         frames.append(
             {
@@ -277,11 +266,16 @@ def _frames(record: RunRecord, positions: Positions, max_numbers: int) -> list[O
 
 def _before_the_first_round(record: RunRecord) -> Span:
     """Return a span with the planned links, and no value."""
-    pairs = np.array([sorted(edge.devices) for edge in record.history.started.edges], dtype=np.int64)
+    pairs = np.array(_fixed_links(record.history.started), dtype=np.int64)
     of_devices, of_links = np.full(len(record.devices), np.nan), np.full(len(pairs), np.nan)
     stages = np.full((len(of_devices), len(STAGES)), np.nan)
     present = [True] * len(of_devices)
     return Span(0, present, of_devices, of_devices, stages, pairs.reshape(-1, 2), of_links, of_links)
+
+
+def _fixed_links(started: Started) -> list[tuple[int, int]]:
+    """Return the ends of the planned links; none if they change, so that some may never be used."""
+    return [] if started.links_change else [(min(edge.devices), max(edge.devices)) for edge in started.edges]
 
 
 def _absence(device: DeviceState, round_: int) -> Presence:

@@ -20,10 +20,14 @@ MAX_RUNS = 12
 MAX_IDLE = 3
 """Runs that stay in memory though no page shows them."""
 STEP_WALL_S = 0.02
+TURN_WALL_S = 0.001
+"""Pause between two steps. A request takes many turns of the event loop, and gets them all in it."""
+LAST_WALL_S = 0.25
+"""The last step, before the server ends."""
 LOOK_WALL_S = 0.1
 FIRST_WALL_S = 0.25
 """How long a log is read before a page gets its beginning."""
-PAUSE_WALL_S = 0.5
+PAUSE_WALL_S = 0.6
 """Least time between two searches for runs, and between two documents of a run."""
 MAX_SHARE = 0.1
 """Share of a processor that either may take; with very many runs or links the pauses are longer."""
@@ -85,7 +89,7 @@ class Feed:
                         sent[None] = index
                         yield _event("runs", index)
                     for id_ in ids:
-                        text, is_behind = self._step(id_, at_once=is_last)
+                        text, is_behind = self._step(id_, is_last=is_last)
                         has_more |= is_behind
                         if text and text is not sent.get(id_):
                             sent[id_] = text
@@ -93,7 +97,7 @@ class Feed:
                     if is_last:
                         yield _event("end", b"{}")
                         return
-                    await asyncio.sleep(0 if has_more else LOOK_WALL_S)
+                    await asyncio.sleep(TURN_WALL_S if has_more else LOOK_WALL_S)
         finally:
             self.num_pages -= 1
 
@@ -102,12 +106,12 @@ class Feed:
         for follower, _ in self._runs.values():
             follower.close()
 
-    def _step(self, id_: str, *, at_once: bool) -> tuple[bytes, bool]:
+    def _step(self, id_: str, *, is_last: bool) -> tuple[bytes, bool]:
         """Read on in a run; return its newest document, empty if there is none, and whether more waits."""
         if (follower := self._follower(id_)) is None:
             return b"", False
-        has_more, document = follower.advance(STEP_WALL_S), self._runs[id_][1]
-        is_due = at_once or monotonic() >= document.due_s or not (has_more or document.text)
+        has_more, document = follower.advance(LAST_WALL_S if is_last else STEP_WALL_S), self._runs[id_][1]
+        is_due = is_last or monotonic() >= document.due_s or not (has_more or document.text)
         is_between_readings = has_more and not follower.is_readable
         if is_due and document.version != follower.version and not is_between_readings:
             with _paced(document):
@@ -118,7 +122,7 @@ class Feed:
         self.index(at_once=True)
         with self._using([id_]):
             while (follower := self._follower(id_)) and not self.is_ending and follower.advance(STEP_WALL_S):
-                await asyncio.sleep(0)
+                await asyncio.sleep(TURN_WALL_S)
             return follower
 
     def _follower(self, id_: str) -> Follower | None:

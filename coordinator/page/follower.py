@@ -8,7 +8,15 @@ from time import monotonic
 from pydantic import ValidationError
 
 from coordinator.page.log_tail import LogTail, Rewritten
-from coordinator.page.run_files import SILENT_WALL_S, Status, as_text, changed_ns, check_inside, read_status
+from coordinator.page.positions import Positions, read_tracks
+from coordinator.page.run_files import (
+    Status,
+    as_text,
+    changed_ns,
+    check_inside,
+    read_experiment,
+    read_status,
+)
 from coordinator.page.run_record import RunRecord
 from coordinator.results.log.event_log import EVENTS
 from coordinator.results.log.events import Started
@@ -18,12 +26,12 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.host.run_files import EXPERIMENT, SAMPLE
 from protocol.stored import format1
-from protocol.stored.reading import run_format, stored_experiment
+from protocol.stored.reading import run_format
 
 RETRY_WALL_S = 2.0
 """Pause before a run that could not be read is tried again."""
-SILENT_ROUNDS = 5
-"""Mean rounds that a log must not have grown for, too, before its run counts as silent."""
+MAX_LAG_BYTES = 2**23
+"""Unread bytes of a log from which the page says that it is still reading."""
 
 _VERSIONS = count(1)
 
@@ -38,6 +46,8 @@ class Follower:
         self.record: RunRecord | None = None
         """None before the run's start."""
         self.status: Status = "starting"
+        self.reading: float | None = None
+        """Share of the log that has been read; None at its end, or a moment behind a run that goes on."""
         self.fault = ""
         """Why the run cannot be read, or some lines of its log."""
         self.version = next(_VERSIONS)
@@ -45,15 +55,9 @@ class Follower:
         self._tail: LogTail | None = None
         self._lines: Generator[bytes | None] | None = None
         self._num_lines = 0
-        self._has_caught_up = False
         self._retry_s = 0.0
         self._files: tuple[int, ...] = ()
         """When experiment, summary and sample were changed."""
-
-    @property
-    def reading(self) -> float | None:
-        """Share of the log that has been read; None once its end has been reached."""
-        return None if self._has_caught_up or self._tail is None else self._tail.share
 
     @property
     def is_readable(self) -> bool:
@@ -82,10 +86,10 @@ class Follower:
         """Close the log; the next step reads it from its start."""
         if self._lines is not None:
             self._lines.close()
-        self._tail = self._lines = None
+        self._tail = self._lines = self.reading = None
 
     def _stamp(self) -> object:
-        return self._tail, self._num_lines, self._has_caught_up, self.status, self.fault, self._files
+        return self._tail, self._num_lines, self.reading, self.status, self.fault, self._files
 
     def _read(self, deadline_s: float) -> bool:
         check_inside(self.folder, self._root)
@@ -93,23 +97,32 @@ class Follower:
         if self._lines is None or files[0] != self._files[0]:  # as when a run gets more rounds
             self._begin()
         assert self._lines is not None
-        self._files, self.status = files, read_status(self.folder, self._silent_wall_s())
+        assert self._tail is not None
+        self._files, self.status = files, read_status(self.folder)
         for line in self._lines:
             if line is None:
-                self._has_caught_up = True
+                self.reading = None
                 return False
             self._apply(line)
             if monotonic() > deadline_s:
                 break
+        read_bytes, all_bytes = self._tail.progress_bytes()
+        if self.reading is not None or all_bytes - read_bytes > MAX_LAG_BYTES:
+            self.reading = read_bytes / all_bytes
         return True
 
     def _begin(self) -> None:
         self.close()
-        self.experiment = stored_experiment(self.folder)
-        self.record, self.fault, self._num_lines, self._has_caught_up = None, "", 0, False
+        self.experiment = read_experiment(self.folder)
+        self.record, self.fault, self._num_lines, self.reading = None, "", 0, 0.0
         self._tail = LogTail(self.folder, self.experiment.log.roll_bytes)
         lines = self._tail.lines()
         self._lines = _converted(lines, self.experiment) if run_format(self.folder) == 1 else lines
+
+    def _start(self, started: Started) -> None:
+        assert self.experiment is not None
+        tracks = read_tracks(self.experiment, self.folder, self._root)
+        self.record = RunRecord(started, Positions(self.experiment, started.positions_m, tracks))
 
     def _apply(self, line: bytes) -> None:
         assert self._tail is not None
@@ -117,18 +130,14 @@ class Follower:
         try:
             event = parse_event(line)
             if self.record is None:
-                self.record = RunRecord(event) if isinstance(event, Started) and event.pids else None
+                if isinstance(event, Started) and event.pids:
+                    self._start(event)
             elif self._tail.has_rolled and event.kind in ("started", "resumed"):
                 raise Rewritten  # the resume may have changed parts that were read before it
             elif event.kind != "started":
                 self.record.apply(event)
         except (ValidationError, IndexError):
             self.fault = self.fault or f"{EVENTS}:{self._num_lines}: not an event; such lines are left out"
-
-    def _silent_wall_s(self) -> float:
-        devices = self.record.history.devices if self.record else ()
-        round_wall_s = max((one.wall_s / one.num_rounds for one in devices if one.num_rounds), default=0.0)
-        return max(SILENT_WALL_S, SILENT_ROUNDS * round_wall_s)
 
 
 def _converted(lines: Generator[bytes | None], experiment: Experiment) -> Generator[bytes | None]:

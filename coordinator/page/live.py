@@ -10,7 +10,7 @@ from select import select
 from protocol.errors import BadInput, RunError
 
 START_WALL_S = 60.0
-END_WALL_S = 6.0
+END_WALL_S = 15.0
 
 
 @contextmanager

@@ -57,15 +57,14 @@ class LogTail:
                     self._num_parts, self._offset = self._num_parts + 1, 0
                 self.has_rolled = True
 
-    @property
-    def share(self) -> float:
-        """Share of the log that has been read, roughly."""
+    def progress_bytes(self) -> tuple[int, int]:
+        """Return roughly how much of the log has been read, and its size."""
         try:
             newest_bytes = (self._folder / EVENTS).stat().st_size
         except OSError:
             newest_bytes = 0
-        all_bytes = count_parts(self._folder) * self._roll_bytes + newest_bytes
-        return min(1.0, (self._num_parts * self._roll_bytes + self._offset) / max(all_bytes, 1))
+        read_bytes = self._num_parts * self._roll_bytes + self._offset
+        return read_bytes, max(count_parts(self._folder) * self._roll_bytes + newest_bytes, read_bytes, 1)
 
     def _until_rolled(self, descriptor: int) -> Iterator[bytes | None]:
         while True:

@@ -1,6 +1,7 @@
 """Looks at the files of a run without reading its whole log, and keeps readers inside the served folder."""
 
 import os
+import re
 from contextlib import suppress
 from pathlib import Path
 from time import time
@@ -11,43 +12,64 @@ from coordinator.results.log.events import Ended
 from coordinator.results.log.parts import PARTS, count_parts
 from coordinator.results.run_folder import SUMMARY
 from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.overrides import parse_toml, with_overrides
 from protocol.host.run_files import EXPERIMENT, PRIVACY, SAMPLE
 from protocol.stored import format1
 from protocol.stored.format1 import Object
 from protocol.stored.reading import read_object
-from protocol.stored.version import FORMAT_FILE
+from protocol.stored.version import FORMAT_FILE, check_format
 
 Status: TypeAlias = Literal["starting", "running", "silent", "finished", "stopped", "failed"]
 
 SILENT_WALL_S = 30.0
 """A log without an end that has not grown for so long may have lost its coordinator."""
+SILENT_ROUNDS = 5
+"""Nor must it have grown for so many times the longest of its last rounds."""
 END_BYTES = 2**16
 """Room for the last line of a log that has ended."""
 MAX_SAMPLE_BYTES = 2**16
+_ROUND_WALL_S = re.compile(rb'"wall_s": ?(\d+\.\d+), ?"stages_wall_s"')
 _READ = (EXPERIMENT, EVENTS, FORMAT_FILE, SUMMARY, SAMPLE, PRIVACY, ".jsonl", ".jsonl.gz")
 """Ends of the names of all files that are read."""
 
 
 def check_inside(folder: Path, root: Path) -> None:
     """Raise BadInput if reading a run would leave root, or wait for a pipe; raises OSError if it is gone."""
-    for place in (folder, folder / PARTS):
-        if place != folder and not place.exists():
-            return
-        if not Path(os.path.realpath(place)).is_relative_to(root):
-            raise BadInput(f"{place.name}: leads out of the served folder; serve one that contains it")
+    for place in (folder, folder / PARTS) if (folder / PARTS).exists() else (folder,):
+        _check_path(place, root)
         with os.scandir(place) as entries:
             for entry in entries:
-                if not entry.name.endswith(_READ):
-                    continue
-                if entry.is_symlink() and not Path(os.path.realpath(entry)).is_relative_to(root):
-                    raise BadInput(
-                        f"{entry.name}: leads out of the served folder; serve one that contains it"
-                    )
-                if not entry.is_file():
-                    raise BadInput(f"{entry.name}: is not an ordinary file")
+                if entry.name.endswith(_READ) and not entry.is_file(follow_symlinks=False):
+                    check_file(Path(entry), root)
 
 
-def read_status(folder: Path, silent_wall_s: float = SILENT_WALL_S) -> Status:
+def check_file(file: Path, root: Path) -> None:
+    """Raise BadInput unless a path leads to an ordinary file in root."""
+    _check_path(file, root)
+    if not file.is_file():
+        raise BadInput(f"{file.name}: is not an ordinary file")
+
+
+def _check_path(path: Path, root: Path) -> None:
+    if not Path(os.path.realpath(path)).is_relative_to(root):
+        raise BadInput(f"{path.name}: leads out of the served folder; serve one that contains it")
+
+
+def read_experiment(folder: Path) -> Experiment:
+    """Return the experiment of a run; raises BadInput or OSError.
+
+    Names of files and of own parts stay as they are stored, since this machine may lack them.
+    """
+    check_format(folder)
+    try:
+        table = parse_toml((folder / EXPERIMENT).read_text(encoding="utf-8"))
+    except (ValueError, RecursionError) as error:
+        raise BadInput(f"{EXPERIMENT}: not TOML: {error}") from error
+    return with_overrides(table, (), source=EXPERIMENT, folder=folder, tell=lambda _: None)
+
+
+def read_status(folder: Path) -> Status:
     """Return how a run stands, by the end of its log; raises OSError."""
     try:
         with (folder / EVENTS).open("rb") as log:
@@ -64,6 +86,7 @@ def read_status(folder: Path, silent_wall_s: float = SILENT_WALL_S) -> Status:
         return "finished"  # the log rolled after its last event
     if not has_begun:
         return "starting"
+    silent_wall_s = max([SILENT_WALL_S, *(SILENT_ROUNDS * float(one) for one in _ROUND_WALL_S.findall(end))])
     return "silent" if time() - file.st_mtime > silent_wall_s else "running"
 
 

@@ -2,11 +2,11 @@
 
 from collections import deque
 
+from coordinator.page.positions import Positions
 from coordinator.page.timeline import Timeline
 from coordinator.results.history import History
-from coordinator.results.log.events import Event, Started, Thinned
+from coordinator.results.log.events import Event, Started
 from coordinator.results.run_state import Incident, RunState
-from protocol.wire.messages import Report
 
 MAX_INCIDENTS = 200
 
@@ -14,8 +14,9 @@ MAX_INCIDENTS = 200
 class RunRecord(RunState):
     """A run since its start, in memory that does not grow with its rounds."""
 
-    def __init__(self, started: Started) -> None:
+    def __init__(self, started: Started, positions: Positions) -> None:
         super().__init__(len(started.pids), started.attackers)
+        self.positions = positions
         self.history = History(())
         """The totals from which summaries are made, so that the page has the same numbers."""
         self.timeline = Timeline(len(started.pids), started.score.name)
@@ -26,9 +27,9 @@ class RunRecord(RunState):
         """Advance by an event; raises IndexError if it names a device that the run does not have."""
         incident = super().apply(event)
         self.history.add(event)
-        if isinstance(event, Report):
+        if event.kind == "report":
             self.timeline.add(event, self.history.devices[event.device].wall_s)
-        elif isinstance(event, Thinned):
+        elif event.kind == "thinned":
             self.timeline.add_thinned(event.totals, self.history.devices[event.device].wall_s)
         if incident:
             self.incidents.append(incident)

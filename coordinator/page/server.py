@@ -6,6 +6,7 @@ import signal
 import socket
 from contextlib import closing, suppress
 from time import sleep
+from types import FrameType
 
 import uvicorn
 from starlette.applications import Starlette
@@ -24,7 +25,7 @@ from protocol.host.threads import start_thread
 
 LINGER_WALL_S = 2.0
 """How long open pages have to fetch the end of a run, before an attached server ends."""
-CLOSING_WALL_S = 2
+CLOSING_WALL_S = 5.0
 """How long the end waits for a browser that does not read."""
 
 
@@ -37,7 +38,9 @@ def make_app(feed: Feed, address: Address) -> ASGIApp:
     async def library(_: Request) -> Response:
         file = chart_library()
         packed = {"Content-Encoding": "gzip"} if file.suffix == ".gz" else {}
-        return FileResponse(file, media_type="text/javascript", headers=packed)
+        kept = {"Cache-Control": "private, max-age=86400"}
+        # In one piece: each further one would wait for a step of reading.
+        return Response(file.read_bytes(), media_type="text/javascript", headers=packed | kept)
 
     async def runs(_: Request) -> Response:
         return _json(feed.index(at_once=True))
@@ -61,7 +64,7 @@ def make_app(feed: Feed, address: Address) -> ASGIApp:
         Route("/api/frames", frames),
         Route("/api/events", events),
         Route(f"/static/{CHART_LIBRARY}", library),
-        Mount("/static", StaticFiles(directory=STATIC, check_dir=False)),
+        Mount("/static", StaticFiles(directory=STATIC)),
     ]
     return Guard(Starlette(routes=routes), address)
 
@@ -86,13 +89,21 @@ class _Server(uvicorn.Server):
             access_log=False,
             proxy_headers=False,
             server_header=False,
-            timeout_graceful_shutdown=CLOSING_WALL_S,
         )
         super().__init__(config)
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
         self._feed.is_ending = True
+        asyncio.get_running_loop().call_later(CLOSING_WALL_S, self._hang_up)
         await super().shutdown(sockets)
+
+    def handle_exit(self, sig: int, frame: FrameType | None) -> None:
+        """End in order; uvicorn would break off with tracebacks at a second signal."""
+        self.should_exit = True
+
+    def _hang_up(self) -> None:
+        for connection in list(self.server_state.connections):
+            connection.transport.abort()
 
     def end_with_input(self) -> None:
         with suppress(OSError):
@@ -107,8 +118,8 @@ def serve(catalogue: Catalogue, address: Address, *, attached: bool) -> None:
     """Serve the page until SIGINT or SIGTERM; attached: or until standard input ends."""
     with closing(Feed(catalogue)) as feed:
         server = _Server(feed, address)
-        for number in (signal.SIGINT, signal.SIGTERM):  # uvicorn raises them again once it has ended
-            signal.signal(number, lambda *_: setattr(server, "should_exit", True))
+        for number in (signal.SIGINT, signal.SIGTERM):  # also before and after uvicorn catches them
+            signal.signal(number, server.handle_exit)
         if attached:
             start_thread("input", server.end_with_input)
         asyncio.run(server.serve([address.listener]))

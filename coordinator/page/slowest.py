@@ -1,23 +1,28 @@
 """Names the device that the others wait for.
 
 Rounds take equally long on all devices, since they wait for each other. So what counts is a device's own
-work: its round without waiting, on the host's clock, or its computing on the modelled one.
+work: its round without waiting, on the host's clock, or its computing on the modelled one. A busy host delays
+all devices by chance, so there a device must be far slower than the others, or slower in nearly every round.
 """
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 import numpy as np
 
+from coordinator.page.stage_times import Figures
 from coordinator.results.thinning import Floats
 
-MIN_RATIO = 2.0
-"""How many times as long as the median of the others a device must work to stand out on the host."""
-MIN_RATIO_MODELLED = 1.1
-"""The same in modelled time, which has no noise."""
-MIN_SHARE = 0.2
+FAR_RATIO = 2.0
+"""How many times the usual work a device must have to stand out by its mean."""
+STEADY_RATIO = 1.25
+"""The same for its median, if nine in ten of its rounds are above the usual one, too."""
+STEADY_ROUNDS = 10
+MODELLED_RATIO = 1.1
+MIN_SHARE = 0.1
 """Share of a round that its lead on the host must explain."""
 MIN_LEAD_WALL_S = 0.1
-"""Its lead over all rounds: a host that is busy delays a process by less."""
+"""Least lead over all rounds together."""
 
 
 @dataclass(frozen=True)
@@ -30,44 +35,61 @@ class Slowest:
 
 @dataclass(frozen=True)
 class _Lead:
+    """The device with the most seconds."""
+
     device: int
     own_s: float
     usual_s: float
     """Median of the others."""
 
+    @classmethod
+    def of(cls, seconds: Floats) -> "_Lead":
+        device = int(np.nanargmax(seconds))
+        return cls(device, float(seconds[device]), float(np.nanmedian(np.delete(seconds, device))))
+
     @property
     def ratio(self) -> float:
-        return self.own_s / self.usual_s if self.usual_s else np.inf
+        return self.own_s / max(self.usual_s, 1e-12)
 
     def told(self, what: str) -> str:
-        return f"{what} {_duration(self.own_s)} a round, and the others {_duration(self.usual_s)} (median)"
+        return f"{what} {_duration(self.own_s)} a round, and the others {_duration(self.usual_s)}"
 
 
-def find_slowest(round_wall_s: Floats, wait_wall_s: Floats, compute_air_s: Floats, rounds: int) -> Slowest:
-    """Return the slowest device; arrays: means of a round by device, NaN if unknown; rounds: their number."""
-    host, modelled = _lead(round_wall_s - wait_wall_s), _lead(compute_air_s)
-    if host is None:
+def find_slowest(wall_s: Figures, compute_air_s: Floats, rounds: int) -> Slowest:
+    """Return the slowest device after so many rounds.
+
+    compute_air_s: mean of a round by device, NaN without a round.
+    """
+    if np.isfinite(wall_s["work"]["mean"]).sum() < 2:
         return Slowest(None, "No device stands out: fewer than two have done a round.")
     found: list[tuple[_Lead, str]] = []
-    needed_s = max(MIN_SHARE * float(np.nanmedian(round_wall_s)), MIN_LEAD_WALL_S / max(rounds, 1))
-    if host.ratio >= MIN_RATIO and host.own_s - host.usual_s >= needed_s:
-        waiting = np.nansum(np.delete(wait_wall_s, host.device))
-        share = waiting / max(np.nansum(np.delete(round_wall_s, host.device)), waiting, 1e-9)
-        found.append((host, f"on the host: {host.told('it works')}, which wait {share:.0%} of their time."))
-    if modelled and modelled.own_s and modelled.ratio >= MIN_RATIO_MODELLED:
+    if host := next(_leads_on_host(wall_s, rounds), None):
+        waiting_s, all_s = (
+            np.nansum(np.delete(wall_s[name]["mean"], host.device)) for name in ("wait", "round")
+        )
+        share = waiting_s / max(all_s, 1e-12)
+        found.append((host, f"on the host: {host.told('it works')}. They wait {share:.0%} of their time."))
+    if (modelled := _Lead.of(compute_air_s)).ratio >= MODELLED_RATIO:
         found.append((modelled, f"in modelled time: {modelled.told('it computes')}."))
     if not found:
-        return Slowest(None, f"No device stands out: {host.told('the slowest one works')}.")
+        told = _Lead.of(wall_s["work"]["mean"]).told("the slowest one works")
+        return Slowest(None, f"No device stands out: {told}.")
     found.sort(key=lambda one: -one[0].ratio)
     sentences = [f"Device {lead.device} is the slowest {why}" for lead, why in found]
     return Slowest(found[0][0].device, " ".join(sentences))
 
 
-def _lead(seconds: Floats) -> _Lead | None:
-    if np.isfinite(seconds).sum() < 2:
-        return None
-    device = int(np.nanargmax(seconds))
-    return _Lead(device, float(seconds[device]), float(np.nanmedian(np.delete(seconds, device))))
+def _leads_on_host(wall_s: Figures, rounds: int) -> Iterator[_Lead]:
+    work = wall_s["work"]
+    mean, median = _Lead.of(work["mean"]), _Lead.of(work["p50"])
+    is_steady = rounds >= STEADY_ROUNDS and work["p10"][median.device] >= median.usual_s
+    for lead, figure, stands_out in (
+        (mean, "mean", mean.ratio >= FAR_RATIO),
+        (median, "p50", median.ratio >= STEADY_RATIO and is_steady),
+    ):
+        needed_s = max(MIN_SHARE * np.nanmedian(wall_s["round"][figure]), MIN_LEAD_WALL_S / rounds)
+        if stands_out and lead.own_s - lead.usual_s >= needed_s:
+            yield lead
 
 
 def _duration(seconds: float) -> str:

@@ -1,5 +1,7 @@
 """Host seconds that each device spends in the stages of a round: means and quantiles over all rounds."""
 
+from typing import TypeAlias
+
 import numpy as np
 
 from coordinator.page.blocks import Integers
@@ -7,14 +9,18 @@ from coordinator.results.thinning import Floats
 from protocol.wire.messages import Stages
 
 STAGES = ("train", "send", "wait", "mix", "checkpoint")
-TIMES = (*STAGES, "round")
-QUANTILES = {"p50": 0.5, "p95": 0.95, "p99": 0.99}
+TIMES = (*STAGES, "round", "work")
+"""`work` is a round without its waiting."""
+QUANTILES = {"p10": 0.1, "p50": 0.5, "p95": 0.95, "p99": 0.99}
 SHORTEST_WALL_S = 1e-6
 """Shorter times count as 0."""
 BINS_PER_OCTAVE = 16
 """The middle of a bin is within 2.2 % of all its times."""
 NUM_BINS = 37 * BINS_PER_OCTAVE
 """The last one begins at 1.5 days."""
+
+Figures: TypeAlias = dict[str, dict[str, Floats]]
+"""Host seconds of a round: one of TIMES -> "mean" or one of QUANTILES -> by device."""
 
 
 def grouped(stages: Stages) -> tuple[float, float, float, float, float]:
@@ -35,7 +41,9 @@ class StageTimes:
 
     def add(self, devices: Integers, stages_wall_s: Floats) -> None:
         """Add rounds; shapes (k,) and (k, len(STAGES))."""
-        times = np.nan_to_num(np.column_stack([stages_wall_s, stages_wall_s.sum(axis=1)]), posinf=0, neginf=0)
+        round_wall_s = stages_wall_s.sum(axis=1)
+        work_wall_s = round_wall_s - stages_wall_s[:, STAGES.index("wait")]
+        times = np.nan_to_num(np.column_stack([stages_wall_s, round_wall_s, work_wall_s]), posinf=0, neginf=0)
         octaves = np.log2(np.maximum(times / SHORTEST_WALL_S, 1))
         bins = np.minimum(np.ceil(octaves * BINS_PER_OCTAVE), NUM_BINS - 1).astype(np.int64)
         self._used = slice(0, max(self._used.stop, bins.max(initial=0) + 1))
@@ -44,17 +52,18 @@ class StageTimes:
         np.add.at(self._sums, devices, times)
         np.add.at(self.num_rounds, devices, 1)
 
-    def means(self) -> Floats:
-        """Return the mean of a round, shape (devices, len(TIMES)); NaN for a device without a round."""
-        return self._sums / np.where(self.num_rounds, self.num_rounds, np.nan)[:, None]
+    def figures(self) -> Figures:
+        """Return all figures; NaN for a device without a round.
 
-    def quantiles(self) -> dict[str, Floats]:
-        """Return for each of QUANTILES the shortest time that so many rounds did not exceed, likewise."""
+        A quantile is the shortest time that such a share of the rounds did not exceed.
+        """
         below = self._counts[:, :, self._used].cumsum(axis=2, dtype=np.uint32)
-        found = {}
+        found = {"mean": self._sums / np.maximum(self.num_rounds, 1)[:, None]}
         for name, share in QUANTILES.items():
             rank = np.ceil(share * self.num_rounds).astype(np.uint32)
             bins = (below >= rank[:, None, None]).argmax(axis=2)
-            wall_s = np.where(bins, SHORTEST_WALL_S * 2 ** ((bins - 0.5) / BINS_PER_OCTAVE), 0)
-            found[name] = np.where(self.num_rounds[:, None], wall_s, np.nan)
-        return found
+            found[name] = np.where(bins, SHORTEST_WALL_S * 2 ** ((bins - 0.5) / BINS_PER_OCTAVE), 0)
+        return {
+            time: {name: np.where(self.num_rounds, wall_s[:, k], np.nan) for name, wall_s in found.items()}
+            for k, time in enumerate(TIMES)
+        }

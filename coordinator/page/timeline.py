@@ -123,7 +123,7 @@ class Timeline:
         rows = np.flatnonzero(values[:, :first_link:_OF_DEVICE].any(axis=1))
         if not len(rows):
             return []
-        each = first_link + _OF_PAIR * np.count_nonzero(values[rows[-1], first_link::_OF_PAIR])
+        each = first_link + _OF_PAIR * int(np.count_nonzero(values[rows[-1], first_link::_OF_PAIR]))
         wanted = min(len(rows), max(max_numbers // each, 1))
         chosen = rows[np.linspace(len(rows) - 1, 0, wanted).round().astype(int)[::-1]]
         pairs = np.array(list(self._pairs), dtype=np.int64).reshape(-1, 2)
