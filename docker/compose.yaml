@@ -6,6 +6,7 @@
 #   HEARSAY_ARGS="--set transport.shared_memory=false" docker compose up     all payloads go over TCP
 #
 # The run's folder is in ./runs, or in $HEARSAY_RUNS, and its files belong to the owner of that folder.
+# The service `page` prints the address at which a browser on this machine shows the run.
 name: hearsay
 
 x-container: &container
@@ -15,7 +16,6 @@ x-container: &container
   cap_add: [SETUID, SETGID]
   security_opt: ["no-new-privileges:true"]
   init: true
-  networks: [air]
   stop_grace_period: 20s
 
 services:
@@ -31,10 +31,14 @@ services:
       hearsay run /experiments/${EXPERIMENT:-quickstart.toml}
       --listen tcp://0.0.0.0:5555 --as-many-as node --key /key/run
       ${HEARSAY_ARGS:-}
+    environment:
+      HEARSAY_HOLDS: /alive/coordinator
     volumes:
       - ${HEARSAY_RUNS:-./runs}:/runs
       - ../experiments:/experiments:ro
       - key:/key
+      - alive:/alive
+    networks: [air]
     healthcheck:
       test: [CMD, python3, -c, "import socket; socket.create_connection(('127.0.0.1', 5555), 2)"]
       interval: 2s  # also at the start: a shorter interval for that would need Engine 25
@@ -57,9 +61,25 @@ services:
       - ${HEARSAY_DATA:-./data}:/data:ro
       - key:/key:ro
       - payloads:/payloads
+    networks: [air]
     depends_on: [coordinator]
     deploy:
       replicas: ${NODES:-8}
+
+  page:
+    <<: *container
+    image: hearsay-coordinator
+    pull_policy: never
+    command: hearsay serve /runs --attached
+    # It listens on the host's loopback, at the first free port. A published port would be the same for all
+    # clusters, or one that the container does not know.
+    network_mode: host
+    environment:
+      HEARSAY_ENDS_WITH: /alive/coordinator
+    volumes:
+      - ${HEARSAY_RUNS:-./runs}:/runs:ro
+      - alive:/alive:ro
+    depends_on: [coordinator]
 
 networks:
   # Containers need no other network, and other hosts cannot reach them.
@@ -69,6 +89,9 @@ networks:
 volumes:
   # The key of the run, in memory: gone once no container uses it.
   key:
+    driver_opts: {type: tmpfs, device: tmpfs, o: mode=1777}
+  # The pipe by which the page ends with the coordinator, see entrypoint.py.
+  alive:
     driver_opts: {type: tmpfs, device: tmpfs, o: mode=1777}
   # Large payloads, which neighbours read in place; in memory, too.
   payloads:

@@ -2,15 +2,39 @@
 
 Files of a run then belong to the owner of that folder on the host. The image itself uses an unprivileged
 user; only compose starts it as root, with no other rights than to change the user.
+
+Two variables name a pipe in a common volume, through which one container learns that another has ended,
+however it did. A command with HEARSAY_HOLDS keeps the pipe open and never writes. One with HEARSAY_ENDS_WITH
+has it as its standard input, which then ends with the other command.
 """
 
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
+from time import monotonic, sleep
+
+APPEAR_WALL_S = 10.0
+"""A pipe that has not come by then went with its volume: the other container has ended already."""
 
 if os.getuid() == 0:
     owner = Path("/runs").stat()
     os.setgroups([])
     os.setgid(owner.st_gid)
     os.setuid(owner.st_uid)
+if held := os.environ.get("HEARSAY_HOLDS"):
+    with suppress(OSError):  # the run goes on without its page
+        draft = Path(f"{held}.new")  # without a writer, the pipe would seem to have ended
+        draft.unlink(missing_ok=True)
+        os.mkfifo(draft)
+        os.set_inheritable(os.open(draft, os.O_RDWR), True)
+        draft.rename(held)
+if awaited := os.environ.get("HEARSAY_ENDS_WITH"):
+    deadline_s = monotonic() + APPEAR_WALL_S
+    while not Path(awaited).exists():
+        if monotonic() > deadline_s:
+            sys.exit(0)
+        sleep(0.05)
+    os.dup2(os.open(awaited, os.O_RDONLY | os.O_NONBLOCK), 0)
+    os.set_blocking(0, True)
 os.execvp(sys.argv[1], sys.argv[1:])  # noqa: S606

@@ -1,7 +1,17 @@
 #!/bin/sh
-# Take out of /opt/hearsay what no run needs: the tests of other packages, the C parser of YAML, and pip.
+# Take out of /opt/hearsay what no run needs.
 set -eu
+packages=$(python -c "import sysconfig; print(sysconfig.get_path('purelib'))")
 find /opt/hearsay -type d -name tests -prune -exec rm -rf {} +
 find /opt/hearsay -name "_yaml*.so" -delete
-find /opt/hearsay -path "*/fontTools/*.c" -delete  # sources of modules that are compiled already
+find "$packages/fontTools" \( -name "*.c" -o -name "*.so" \) -delete  # each is also there in Python
+rm -rf "$packages/torch/include"  # the images have no compiler
+
+# Of plotly, the page reads one file, and imports nothing.
+gzip -9 <"$packages/plotly/package_data/plotly.min.js" >/tmp/plotly.min.js.gz
+pip uninstall --yes plotly
+mkdir -p "$packages/plotly/package_data"
+mv /tmp/plotly.min.js.gz "$packages/plotly/package_data/"
+[ -d "$packages/sklearn" ] || pip uninstall --yes narwhals  # which only plotly and scikit-learn need
+
 pip uninstall --yes pip setuptools

@@ -1,4 +1,4 @@
-"""Renders an experiment as a Compose file: a coordinator, and devices as containers with their own limits.
+"""Renders an experiment as a Compose file: a coordinator, its page, and devices with their own limits.
 
 Devices with the same frequency and files are replicas of one service. Otherwise each device is a service of
 its own and asks the coordinator for its number.
@@ -31,6 +31,8 @@ from protocol.wire.messages import Survey
 
 KEY_FILE = "/key/run"
 PAYLOADS = "/payloads"
+ALIVE = "/alive/coordinator"
+"""The pipe by which the page ends with the coordinator (docker/entrypoint.py)."""
 
 _CONTAINER: dict[str, Yaml] = {
     "user": "0:0",  # docker/entrypoint.py then becomes the owner of the runs folder
@@ -43,6 +45,16 @@ _CONTAINER: dict[str, Yaml] = {
 
 _IN_MEMORY: dict[str, Yaml] = {"type": "tmpfs", "device": "tmpfs", "o": "mode=1777"}
 """Options of the volumes with the key of the run and with payloads, so that no disk keeps them."""
+
+_PAGE: dict[str, Yaml] = {
+    **_CONTAINER,
+    "image": "hearsay-coordinator",
+    "command": ["hearsay", "serve", "/runs", "--attached"],
+    "network_mode": "host",  # for the first free port of the host's loopback, which it prints
+    "environment": {"HEARSAY_ENDS_WITH": ALIVE},
+    "volumes": ["./runs:/runs:ro", "alive:/alive:ro"],
+    "depends_on": ["coordinator"],
+}
 
 
 @dataclass(frozen=True)
@@ -74,12 +86,13 @@ def render_compose(experiment: Experiment, survey: Survey, source: Source, *, co
     groups = device_groups(experiment, footprint(experiment, survey).container_bytes, cores=cores)
     in_all = sum(group.replicas * group.cores for group in groups)
     name = experiment.name.lower().replace(".", "-")
-    volumes = ["key", "payloads"] if _shares_memory(experiment) else ["key"]
+    volumes = ["key", "alive", *(["payloads"] if _shares_memory(experiment) else [])]
     document: dict[str, Yaml] = {
         "name": f"hearsay-{name}",
         "services": {
             "coordinator": _coordinator(experiment, source),
             **{group.name: _node(experiment, group, source) for group in groups},
+            "page": _PAGE,
         },
         "networks": {"air": {"internal": True}},
         "volumes": {volume: {"driver_opts": _IN_MEMORY} for volume in volumes},
@@ -190,7 +203,7 @@ def _coordinator_mounts(experiment: Experiment, source: Source) -> list[Yaml]:
     seen = [source.folder]
     if is_per_device(experiment.data.file):
         seen = [source.folder / source.file.name, *files_copied(experiment).values(), *_code(experiment)]
-    return ["./runs:/runs", "key:/key", *_binds(seen, source)]
+    return ["./runs:/runs", "key:/key", "alive:/alive", *_binds(seen, source)]
 
 
 def _coordinator(experiment: Experiment, source: Source) -> dict[str, Yaml]:
@@ -200,6 +213,7 @@ def _coordinator(experiment: Experiment, source: Source) -> dict[str, Yaml]:
         "image": "hearsay-coordinator",
         "command": _words(coordinator_command(experiment, source)),
         "volumes": _coordinator_mounts(experiment, source),
+        "environment": {"HEARSAY_HOLDS": ALIVE},
         "healthcheck": {
             "test": ["CMD", "python3", "-c", knock],
             "interval": "2s",

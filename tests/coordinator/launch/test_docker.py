@@ -1,18 +1,23 @@
 """Runs in containers with a real Docker engine: killed nodes, disconnected nodes, GPUs."""
 
+import gzip
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
 from functools import cache
+from urllib.request import urlopen
 
 import numpy as np
+import psutil
 import pytest
 
 from protocol.errors import EXIT_BAD_INPUT
 from tests.support import ROOT
+from tests.support.pages import get_json
 from tests.support.runs import SMALL, events, parameters, wait_until
 from tests.support.sites import write_sites, write_table
 
@@ -94,6 +99,16 @@ class Cluster:
         waited = self("wait", "coordinator")
         return waited.returncode, json.loads((self.folder() / "summary.json").read_text())
 
+    def page_url(self):
+        """Wait for the address that the page prints, and return it."""
+        wait_until(lambda: "http://" in self("logs", "page").stdout, wall_s=COMMAND_WALL_S)
+        return re.search(r"http://\S+", self("logs", "page").stdout)[0]
+
+    def page_exit_code(self):
+        """Wait for the end of the page."""
+        command = ["docker", "wait", self("ps", "-aq", "page").stdout.strip()]
+        return int(subprocess.run(command, capture_output=True, check=True, timeout=COMMAND_WALL_S).stdout)
+
     def containers(self):
         """Return the ids of the nodes' containers by host name."""
         ids = self("ps", "-aq", "node").stdout.split()
@@ -156,7 +171,8 @@ def test_compose_up(images, cluster):
     owner = cluster.runs.stat().st_uid
     assert {path.stat().st_uid for path in folder.rglob("*")} == {owner}
     states = [inspect(one, "{{.State.ExitCode}}") for one in cluster("ps", "-aq").stdout.split()]
-    assert states == ["0"] * 6
+    assert states == ["0"] * 7
+    assert "live page: http://127.0.0.1:" in up.stdout
     cluster("down")
     left = ["docker", "ps", "-aq", "--filter", f"label=com.docker.compose.project={cluster.name}"]
     assert subprocess.run(left, capture_output=True, text=True, check=True).stdout == ""
@@ -182,6 +198,33 @@ def test_refused_run_stops_all_nodes(images, cluster, change, reason):
         stderr = subprocess.run(["docker", "logs", node], capture_output=True, text=True, check=True).stderr
         assert stderr.count("\n") == 1
         assert reason in stderr
+    assert cluster.page_exit_code() == 0
+
+
+def test_two_clusters_have_a_page_each(images, overriding, tmp_path):
+    """Each page ends with its coordinator, also if that is killed."""
+    for name in ("one", "two"):
+        (tmp_path / name).mkdir()
+    endless = ["rounds=1000000", "training.evaluate_every=0"]
+    with (
+        project(tmp_path / "one", COMPOSE, overriding) as one,
+        project(tmp_path / "two", COMPOSE, overriding) as two,
+    ):
+        for cluster in (one, two):
+            assert cluster("up", "-d", settings=endless, NODES="2").returncode == 0
+        for cluster in (one, two):
+            url, name = cluster.page_url(), cluster.folder().name
+            assert [run["id"] for run in get_json(f"{url}api/runs")["runs"]] == [name]
+            run = f"{url}api/run?run={name}"
+            wait_until(lambda run=run: get_json(run)["rounds"], wall_s=COMMAND_WALL_S)
+        ports = [int(cluster.page_url().rstrip("/").rpartition(":")[2]) for cluster in (one, two)]
+        listening = [c.laddr for c in psutil.net_connections() if c.status == psutil.CONN_LISTEN]
+        assert {address.ip for address in listening if address.port in ports} == {"127.0.0.1"}
+        with urlopen(f"{url}static/plotly.min.js", timeout=COMMAND_WALL_S) as library:  # noqa: S310
+            assert b"plotly.js" in gzip.decompress(library.read())[:100]
+        assert one("kill", "coordinator").returncode == 0
+        assert one.page_exit_code() == 0
+        assert get_json(run)["status"] == "running"
 
 
 LONG = ["rounds=120", "runtime.liveness_wall_s=4", "training.evaluate_every=0", "graph.kind=ring"]
@@ -367,7 +410,7 @@ def test_compose_file_for_gpus():
     assert "TORCH_INDEX is missing a value: set it to" in refused.stderr
     services = json.loads(read(TORCH_INDEX="https://wheels.invalid", NODES_PER_GPU="3").stdout)["services"]
     assert services["node"]["deploy"]["replicas"] == 0
-    assert sorted(services) == ["coordinator", "node", "node-gpu0", "node-gpu1"]
+    assert sorted(services) == ["coordinator", "node", "node-gpu0", "node-gpu1", "page"]
     for number in ("0", "1"):
         service = services[f"node-gpu{number}"]
         assert service["command"] == services["node"]["command"]

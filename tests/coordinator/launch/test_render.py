@@ -72,7 +72,7 @@ def test_equal_devices_are_replicas():
 def test_volume_for_payloads(tmp_path, transport, volumes):
     text = render(tmp_path, ALIKE | {"transport": transport})
     found = yaml.safe_load(text)
-    assert list(found["volumes"]) == volumes
+    assert [name for name in found["volumes"] if name != "alive"] == volumes
     assert {volume["driver_opts"]["type"] for volume in found["volumes"].values()} == {"tmpfs"}
     assert ("payloads" in text) == ("payloads" in volumes)
     assert "payloads" not in str(found["services"]["coordinator"])
@@ -173,7 +173,7 @@ def test_docker_compose_with_odd_names(tmp_path):
     )
     assert read_back["name"] == "hearsay-odd-name_1"
     services = read_back["services"]
-    assert list(services) == ["coordinator", "node-0", "node-1", "node-2", "node-3"]
+    assert list(services) == ["coordinator", "node-0", "node-1", "node-2", "node-3", "page"]
     coordinator = services["coordinator"]
     assert coordinator["command"][:7] == [
         "hearsay",
@@ -193,9 +193,7 @@ def test_docker_compose_with_odd_names(tmp_path):
         assert node["command"] == [*NODE, "--device", str(number)]
         assert float(node["deploy"]["resources"]["limits"]["cpus"]) == cpus
         assert node["depends_on"]["coordinator"]["condition"] == "service_healthy"
-    [alike] = [
-        s for n, s in read(render(tmp_path, ALIKE), tmp_path)["services"].items() if n != "coordinator"
-    ]
+    alike = read(render(tmp_path, ALIKE), tmp_path)["services"]["node"]
     assert alike["command"] == NODE
     assert alike["deploy"]["replicas"] == 4
 

@@ -25,7 +25,7 @@ def test_container_sees_only_its_own_file(file, tmp_path):
 
     def seen(name):
         sources = {v.split(":")[0] if isinstance(v, str) else v["source"] for v in services[name]["volumes"]}
-        return sources - {"./runs", "key"}
+        return sources - {"./runs", "key", "alive"}
 
     assert "payloads" not in str(services), "a common volume would show those of all devices"
     assert seen("coordinator") == {"./experiment.toml", "./net.py", "./layers.py"}
