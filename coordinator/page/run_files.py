@@ -13,7 +13,8 @@ from coordinator.results.log.parts import PARTS, count_parts
 from coordinator.results.run_folder import SUMMARY
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.overrides import parse_toml, with_overrides
+from protocol.experiment.overrides import with_overrides
+from protocol.experiment.toml_text import parse_toml
 from protocol.host.run_files import EXPERIMENT, PRIVACY, SAMPLE
 from protocol.stored import format1
 from protocol.stored.format1 import Object
