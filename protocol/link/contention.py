@@ -122,7 +122,8 @@ def rules_of(radio: Radio, packet_s: float) -> Rules:
     windows = [keys.window_min]
     while is_unicast and windows[-1] < keys.window_max:
         windows.append(min(2 * windows[-1], keys.window_max))
-    packet_ns = max(round(packet_s * _NS), 2)
+    gap_s = radio.phy.gap_s if radio.is_real else 0.0  # `idle_s` takes its place
+    packet_ns = max(round((packet_s - gap_s) * _NS), 2)
     slot_ns, idle_ns = round(keys.slot_s * _NS), round(keys.idle_s * _NS)
     spacing_ns = round(packet_ns / radio.duty_cycle)
     return Rules(packet_ns, slot_ns, idle_ns, ack_ns, tuple(windows), max_repeats, spacing_ns)

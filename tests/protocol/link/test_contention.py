@@ -1,6 +1,7 @@
 """Random access against closed forms, and whole runs with it against their plans."""
 
 from itertools import permutations
+from math import ceil
 
 import numpy as np
 import pytest
@@ -10,6 +11,7 @@ from coordinator.network.network import lay_out
 from coordinator.planning.work import plan_work
 from coordinator.schedule.epochs import plan_gossip
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from protocol.experiment.overrides import with_overrides
 from protocol.experiment.radio import Radio
 from protocol.link.backoff import Station, contend
 from protocol.link.channel import frame_layout
@@ -83,6 +85,22 @@ def test_hidden_terminals():
 def test_duty_cycle(access):
     medium, packet_s = medium_of(3, PATH, access=access, duty_cycle=0.01)
     assert MANY.num_packets * packet_s / medium.passage(MANY, 0, 1).took_s == pytest.approx(0.01, rel=0.05)
+
+
+def test_duty_cycle_holds_for_frames_of_one_packet():
+    medium, packet_s = medium_of(3, PATH, access="csma", duty_cycle=0.01)
+    assert medium.passage(Attempt(0, 0, 0, 1), 0, 1).took_s >= 100 * packet_s
+
+
+def test_wifi_profile_has_the_times_of_bianchis_table():
+    settings = ("radio.profile=wifi", "radio.access=csma", "radio.cast=unicast")
+    experiment = with_overrides({}, settings, source="test")
+    access = plan_access(experiment, frame_layout(experiment, 10_000), num_colours=1, max_degree=1)
+    mbps = confirmed_per_s(experiment.radio, access.packet_s, 10, 2000) * 1500 * 8 / 1e6
+    assert rules_of(experiment.radio, access.packet_s).packet_ns == 1000 * (
+        20 + 4 * ceil((22 + 8 * 1528) / 24)
+    )
+    assert mbps == pytest.approx(BIANCHI_MBPS[2072e-6, 60e-6][10], rel=0.05)
 
 
 def link_reports(run):
