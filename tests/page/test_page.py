@@ -6,6 +6,7 @@ import re
 import shutil
 import signal
 from collections import Counter
+from itertools import product
 
 import numpy as np
 import pytest
@@ -283,3 +284,39 @@ def test_runs_without_energy_links_or_valid_results(browser, serve, whole_run, t
         page.locator("#run").select_option("damaged")
         assert shown(page, "#alerts", "events.jsonl")
         assert page.locator("#content").is_hidden()
+
+
+@pytest.mark.long
+def test_of_many_devices_the_notable_ones_stand_out(browser, serve, whole_run, tmp_path):
+    """A made-up ring of 100, with one link that loses half of its packets, and one slow device."""
+    run, ring = whole_run(), range(100)
+    [started], report = run.events("started"), run.events("report")[0]
+    link = next(iter(report["links"].values())) | {"packets_sent": 10}
+    edges = [started["edges"][0] | {"devices": [k, (k + 1) % 100]} for k in ring]
+    positions_m = [divmod(k, 10) for k in ring]
+    events = [
+        started | {"pids": [1] * 100, "num_samples": [1] * 100, "positions_m": positions_m, "edges": edges}
+    ]
+    for round_, k in product(range(6), ring):
+        others = ((k - 1) % 100, (k + 1) % 100)
+        links = {other: link | {"packets_lost": 5 * ({k, other} == {40, 41})} for other in others}
+        stages = dict.fromkeys(report["stages_wall_s"], 0.0) | {"train": 1.0 if k == 77 else 0.1}
+        times = {"stages_wall_s": stages | {"wait": 1 - stages["train"]}, "wall_s": 1.0}
+        events.append(report | times | {"device": k, "round": round_, "links": links})
+    events.append(run.events("ended")[0] | {"rounds": [6] * 100})
+    (tmp_path / "events.jsonl").write_text("".join(json.dumps(event) + "\n" for event in events))
+    (tmp_path / "experiment.toml").write_text("devices = 100\nrounds = 6\n")
+
+    with open_page(browser, serve(tmp_path)[0]) as page:
+        shown(page, "#round-text", "round 6 of 6")
+        assert shown(page, "#worst-link .verdict").split()[1::2] == ["40", "41"]
+        assert page.locator("#map [data-device]").count() == 100
+        assert page.locator("#map .device text").all_text_contents() == ["40", "41", "77"]
+        assert page.locator("#map .link").count() == 1
+        assert (len(cells(page, "timeline", 1)), cells(page, "timeline", 1)[0]) == (12, "77 slowest")
+        page.locator("#device").select_option("99")
+        shown(page, "#links .note", "2 links of device 99")
+        assert cells(page, "timeline", 1)[12:] == ["99"]
+        page.locator("#all-rows").press("Enter")
+        shown(page, "#all-rows", "busiest")
+        assert len(cells(page, "timeline", 1)) == len(cells(page, "energy", 1)) == 100

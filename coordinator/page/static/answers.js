@@ -4,7 +4,8 @@ import { byId, write } from "./dom.js";
 import { count, isNumber, median, number, percent, plural, sum } from "./format.js";
 import { gradeOf, GRADES, rowsOf } from "./links.js";
 
-const LEAST_CHANGE = 0.05;
+const LEAST_CHANGE = 0.02;
+const ENOUGH_POINTS = 10;
 const STANDARD_ERRORS = 3;
 /** Median of the absolute second differences of Gaussian noise, in standard deviations. */
 const SECOND_DIFFERENCE = 0.6745 * Math.sqrt(6);
@@ -46,14 +47,14 @@ function learning({ curves, score, summary, devices }) {
       `Numbers of ${plural(diverged.length, "device")} are not finite, first in round ${count(first)}.`,
     ];
   }
-  if (scores.length < 2 && losses.length < 2) return say("", "Too early to tell");
+
   const gain = trend(scores) * (score.higher_is_better ? 1 : -1);
   if (gain > 0) return say("good", "Yes");
   if (gain < 0) return say("bad", "No, it gets worse");
   if (trend(losses) < 0) {
     return scores.length < 2 ? say("good", "The loss falls") : say("warn", "Only the loss falls");
   }
-  return say("warn", "No clear gain");
+  return losses.length < ENOUGH_POINTS ? say("", "Too early to tell") : say("warn", "No clear gain");
 }
 
 /** Return 1 if the last tenth of some values lies clearly above their start, -1 if below, else 0. */

@@ -2,13 +2,13 @@
 
 import { html, svg } from "./dom.js";
 
-const IN_ORDER_UP_TO = 12;
+export const FEW_ROWS = 12;
 
-/** Return few devices in the order of their numbers. Of many only the top is in sight, so the largest come first. */
-export function ordered(devices, size) {
-  return devices.length <= IN_ORDER_UP_TO
-    ? devices
-    : devices.toSorted((one, other) => size(other) - size(one));
+/** Return the devices that get a row: few by their numbers; of many the largest, and the chosen one. */
+export function listed(devices, size, { hasAllRows, device: chosen }) {
+  if (devices.length <= FEW_ROWS) return devices;
+  const sorted = devices.toSorted((one, other) => size(other) - size(one));
+  return sorted.filter(({ device }, place) => hasAllRows || place < FEW_ROWS || device === chosen);
 }
 
 export function deviceRow({ device, state, attack }, chosen, tags, ...cells) {

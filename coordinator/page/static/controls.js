@@ -1,5 +1,6 @@
 // The slider, the lists and the buttons that stay in place.
 
+import { FEW_ROWS } from "./bars.js";
 import { byId, fill, html, write } from "./dom.js";
 import { count } from "./format.js";
 import { roundsOf } from "./frames.js";
@@ -18,6 +19,8 @@ export function bindControls(view, choose) {
   onChange("span", (span) => ({ span }));
   onChange("stage", (stage) => ({ stage }));
   onChange("device", (value) => ({ device: value === "" ? null : Number(value) }));
+
+  byId("all-rows").addEventListener("click", () => choose({ hasAllRows: !view.hasAllRows }));
 
   let timer = null;
   const goTo = (round) => choose({ round: round >= Number(slider.max) ? null : round, span: "round" });
@@ -48,6 +51,11 @@ export function bindControls(view, choose) {
     slider.setAttribute("aria-valuetext", text);
     write(byId("round-text"), text);
     check("span", span);
+    byId("all-rows").hidden = run.devices.length <= FEW_ROWS;
+    write(
+      byId("all-rows"),
+      view.hasAllRows ? `Show the busiest ${FEW_ROWS}` : `Show all ${count(run.devices.length)} devices`,
+    );
     const devices = run.devices.map(({ device }) => [`${device}`, `device ${device}`]);
     offer("device", [["", "all devices"], ...devices], `${view.device ?? ""}`);
     offer("stage", [...run.stages, "round"].map((stage) => [stage, stage]), view.stage);

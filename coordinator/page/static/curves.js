@@ -59,6 +59,10 @@ export function drawCurves(run, compared, view, redraw) {
     const marked = view.round !== null &&
       own?.[axis][own.round.findLastIndex((round) => round <= view.round)];
     const layout = layoutOf(chart, axis, id === "score" ? 0 : decadesOf(curves), marked);
+    if (id === "consensus") layout.yaxis.rangemode = "nonnegative";
+    if (axis === "round" && curves.every(({ curve }) => curve.round.at(-1) < 2 * MOST_TICKS)) {
+      layout.xaxis.dtick = 1;
+    }
     // Zoom lasts while the run goes on, but not into another chart.
     layout.uirevision = JSON.stringify([run.id, key, axis, layout.yaxis.type]);
     if (curves.length === 0) {

@@ -1,12 +1,12 @@
 // The modelled energy of each device.
 
-import { bar, deviceRow, keyOf, ordered, stack } from "./bars.js";
+import { bar, deviceRow, FEW_ROWS, keyOf, listed, stack } from "./bars.js";
 import { byId, fill, html, write } from "./dom.js";
 import { joules, largest } from "./format.js";
 
 const PARTS = { compute: "compute", tx: "send", rx: "receive", idle: "idle" };
 
-export function drawEnergy(run, { device: chosen }) {
+export function drawEnergy(run, view) {
   const card = byId("energy");
   const devices = run.devices.filter((one) => one.joules);
   const most = largest(devices.map((one) => one.joules.total)) || 1;
@@ -16,12 +16,13 @@ export function drawEnergy(run, { device: chosen }) {
     ) => [kind, one.joules[kind] / most, `${name} ${joules(one.joules[kind])}`]);
     return deviceRow(
       one,
-      chosen,
+      view.device,
       [],
       html("td", { class: "grow" }, bar(stack(parts), parts.map((part) => part[2]).join(", "))),
       html("td", {}, joules(one.joules.total)),
     );
   };
+  const isCut = devices.length > FEW_ROWS && !view.hasAllRows;
   const isModelled = devices.length > 0;
   fill(
     card.querySelector("table"),
@@ -32,11 +33,14 @@ export function drawEnergy(run, { device: chosen }) {
           {},
           html("tr", {}, html("th", { class: "prose" }, "device"), html("td"), html("th", {}, "total")),
         ),
-        html("tbody", {}, ordered(devices, (one) => one.joules.total).map(row)),
+        html("tbody", {}, listed(devices, (one) => one.joules.total, view).map(row)),
       ]
       : html("caption", {}, 'With runtime.clock = "wall", energy is not modelled.'),
   );
-  write(card.querySelector(".note"), isModelled ? "modelled, whole run" : "");
+  write(
+    card.querySelector(".note"),
+    isModelled ? `${isCut ? `top ${FEW_ROWS}, ` : ""}modelled, whole run` : "",
+  );
   fill(
     card.querySelector(".key"),
     isModelled && Object.entries(PARTS).map(([kind, name]) => keyOf(kind, name)),

@@ -1,10 +1,13 @@
 // The frames of the run that is shown: what its devices and links did in a round, or in a span of rounds.
 
+import { count } from "./format.js";
+
 const MAX_FRAMES = 2048;
 
 export class Frames {
   #all = [];
   #fetched = null;
+  #lastFetchedRound = -1;
   #isFetching = false;
 
   /** onChange is called when frames have arrived. */
@@ -31,23 +34,22 @@ export class Frames {
     if (!all) return;
     const newest = this.#all.at(-1);
     this.#all = all;
-    if (newest && newest.round > (all.at(-1)?.round ?? 0)) this.add(newest);
+    this.#lastFetchedRound = all.at(-1)?.round ?? 0;
+    if (newest && newest.round > this.#lastFetchedRound) this.add(newest);
     this.onChange();
   }
 
-  covers(round) {
-    return this.#all.some((frame) => frame.first <= round && round <= frame.round);
+  wereFetchedUpTo(round) {
+    return round <= this.#lastFetchedRound;
   }
 
-  get wereFetched() {
-    return this.#fetched !== null;
-  }
-
-  /** Return the frames up to the one that covers a round; all of them if it is null. */
+  /** Return the frames up to the first that reaches a round; all of them if it is null. */
   upTo(round) {
     const last = round === null ? -1 : this.#all.findIndex((frame) => frame.round >= round);
     return last < 0 ? this.#all : this.#all.slice(0, last + 1);
   }
 }
 
-export const roundsOf = ({ first, round }) => (first === round ? `${round}` : `${first}–${round}`);
+export const roundsOf = (
+  { first, round },
+) => (first === round ? count(round) : `${count(first)}–${count(round)}`);

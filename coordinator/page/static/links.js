@@ -4,7 +4,7 @@ import { byId, fill, html, write } from "./dom.js";
 import { count, isNumber, percent, plural } from "./format.js";
 import { roundsOf } from "./frames.js";
 
-const MAX_ROWS = 50;
+const MAX_ROWS = 25;
 
 /** By the share that fails. Each grade has its own width and dashes on the map, besides its colour. */
 export const GRADES = [

@@ -9,9 +9,13 @@ import { Frames } from "./frames.js";
 import { drawLinks } from "./links.js";
 import { drawMap } from "./map.js";
 import { drawHeader, drawNotes, drawTotals } from "./overview.js";
-import { chooseRuns, drawRuns } from "./runs.js";
+import { chooseRuns, drawRuns, withShortLabels } from "./runs.js";
 import { openSource } from "./source.js";
 import { drawTimeline } from "./timeline.js";
+
+/** While a run goes on: share of the time for drawing map, charts and tables, and their longest pause. */
+const MAX_SHARE = 0.025;
+const MAX_PAUSE_MS = 3000;
 
 const address = new URLSearchParams(location.hash.slice(1));
 const known = { index: null, runs: new Map(), frames: null, followed: [], connection: "open" };
@@ -25,20 +29,25 @@ const view = {
   span: null,
   device: null,
   stage: "train",
+  hasAllRows: false,
 };
 let isDue = false;
+let detailsDueMs = 0;
+let timer;
 
 const source = openSource({
   index(index) {
-    known.index = index;
+    known.index = withShortLabels(index);
     follow();
     redraw();
   },
   run(run) {
+    const isOneOfMany = known.runs.get(run.id)?.frame && (run.status === "running" || run.reading !== null);
     // A server that is started again counts versions anew.
     known.runs.set(run.id, { ...run, version: `${run.version} ${run.status} ${run.rounds}` });
     if (run.id === known.frames?.id && run.frame) known.frames.add(run.frame);
-    redraw();
+    if (isOneOfMany) refresh();
+    else redraw();
   },
   connection(state) {
     known.connection = state;
@@ -73,8 +82,14 @@ function follow() {
   source.follow(ids);
 }
 
-/** Draw once before the next paint, however much has changed. A hidden tab does not paint, and so costs little. */
+/** Draw everything: the user has chosen something, or news must not wait. */
 function redraw() {
+  detailsDueMs = 0;
+  refresh();
+}
+
+/** Draw before the next paint, once however much has changed. A hidden tab does not paint, and costs little. */
+function refresh() {
   if (isDue) return;
   isDue = true;
   requestAnimationFrame(() => {
@@ -89,26 +104,38 @@ function draw() {
   drawHeader(known.index, shown, run, known.connection);
   byId("content").hidden = !run?.frame;
   if (!run?.frame) return;
-  // Frames are large. While a run goes on, they are fetched again only when the user has left the newest round.
-  const isPast = view.round !== null && !known.frames.covers(view.round);
-  if (run.reading === null && (run.status !== "running" || isPast || !known.frames.wereFetched)) {
-    known.frames.complete(run.version);
-  }
-  const frames = known.frames.upTo(view.round);
-  const span = view.span ?? (run.moves ? "round" : "run");
   drawAnswers(run);
   drawTotals(run);
   drawNotes(run);
   drawRuns(known.index, shown, compared, choose);
+
+  // The browser may share its processors with the devices, so the costly parts pause between two drawings.
+  const begunMs = performance.now();
+  clearTimeout(timer);
+  if (begunMs < detailsDueMs) {
+    timer = setTimeout(refresh, detailsDueMs - begunMs);
+    return;
+  }
+  drawDetails(run, compared);
+  detailsDueMs = performance.now() + Math.min(MAX_PAUSE_MS, (performance.now() - begunMs) / MAX_SHARE);
+}
+
+function drawDetails(run, compared) {
+  // Frames are large. While a run goes on, they are fetched again only for a round that the slider lacks.
+  if (run.reading === null && (run.status !== "running" || !known.frames.wereFetchedUpTo(view.round ?? 0))) {
+    known.frames.complete(run.version);
+  }
+  const frames = known.frames.upTo(view.round);
+  const span = view.span ?? (run.moves ? "round" : "run");
+  drawControls(run, frames.at(-1), span);
   drawMap(run, frames, { ...view, span }, choose);
-  drawLinks(run, frames.at(-1), { ...view, span });
   drawTimeline(run, frames, view);
   drawEnergy(run, view);
-  drawControls(run, frames.at(-1), span);
+  drawLinks(run, frames.at(-1), { ...view, span });
   const entries = compared.map((id) => known.index.runs.find((entry) => entry.id === id));
   drawCurves(run, entries.map(({ id, label }) => ({ label, run: known.runs.get(id) })), view, redraw);
 }
 
 const drawControls = bindControls(view, choose);
-new ResizeObserver(redraw).observe(document.body);
+addEventListener("resize", redraw);
 source.follow([]);

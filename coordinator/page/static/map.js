@@ -17,11 +17,19 @@ export function drawMap(run, frames, view, choose) {
   const frame = frames.at(-1);
   const isCrowded = run.devices.length > NUMBERS_UP_TO;
   map.classList.toggle("crowded", isCrowded);
+  const marks = run.devices.map((one) => markOf(one, frame, run.slowest.device));
+
+  // Of many links only the worst stand out; all others are one faint path.
+  const all = chosenLinks(run, frame, view);
+  const isDense = all.length > ALL_LINKS_UP_TO;
+  const links = isDense ? all.slice(0, WORST_LINKS).filter(isLossy) : all;
+  drawKey(marks, run.moves, isDense ? `marked: the worst ${links.length} of ${count(all.length)}` : "");
+
+  // The map gets the room that its key leaves.
   const { width, height } = map.getBoundingClientRect();
   const { place, pxPerM } = project(run.bounds_m, width, height - MARGIN_PX / 2);
   const placeIn = ({ x_m, y_m }, device) => place(x_m[device], y_m[device]);
   const points = run.devices.map(({ device }) => placeIn(frame, device));
-  const marks = run.devices.map((one) => markOf(one, frame, run.slowest.device));
   const trails = run.moves &&
     run.devices.map(({ device }) =>
       svg("polyline", {
@@ -29,11 +37,6 @@ export function drawMap(run, frames, view, choose) {
         points: frames.slice(-TRAIL_FRAMES).map((one) => placeIn(one, device)).join(" "),
       })
     );
-
-  // Of many links only the worst stand out; all others are one faint path.
-  const all = chosenLinks(run, frame, view);
-  const isDense = all.length > ALL_LINKS_UP_TO;
-  const links = isDense ? all.slice(0, WORST_LINKS).filter(isLossy) : all;
   const segment = ({ a, b }) => `M${points[a]}L${points[b]}`;
   const mesh = isDense &&
     svg("path", { class: "mesh", d: all.slice(links.length, MAX_MESH).map(segment).join("") });
@@ -82,7 +85,6 @@ export function drawMap(run, frames, view, choose) {
     labels(worst, points, covered, radius),
     scaleBar(pxPerM, width, height),
   );
-  drawKey(marks, run.moves, isDense ? `marked: the worst ${links.length} of ${count(all.length)}` : "");
 }
 
 const isLossy = ({ failed }) => gradeOf(failed ?? 0) > 0;

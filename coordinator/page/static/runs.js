@@ -7,6 +7,13 @@ import { MAX_LINES, sampleOf } from "./lines.js";
 const COMPARED_AT_FIRST = 6;
 let drawn = "";
 
+/** Return the list of runs without a folder that all labels begin with, such as that of a sweep's points. */
+export function withShortLabels(index) {
+  const [prefix] = index.runs[0]?.label.match(/^[^/]*\//) ?? [""];
+  if (!index.runs.every(({ label }) => label.startsWith(prefix))) return index;
+  return { ...index, runs: index.runs.map((one) => ({ ...one, label: one.label.slice(prefix.length) })) };
+}
+
 /** Return the ids of the run that the page shows, and of those in its charts: at first its namesakes. */
 export function chooseRuns(index, view) {
   const entries = index?.runs ?? [];

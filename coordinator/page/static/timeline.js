@@ -1,15 +1,16 @@
 // Where the host time of each device goes, round by round.
 
-import { bar, deviceRow, keyOf, ordered, stack } from "./bars.js";
+import { bar, deviceRow, keyOf, listed, stack } from "./bars.js";
 import { byId, fill, html } from "./dom.js";
 import { largest, seconds, sum } from "./format.js";
 import { roundsOf } from "./frames.js";
 
 const PERCENTILES = ["p50", "p95", "p99"];
-const PX_PER_ROUND = 140;
+const PX_PER_ROUND = 160;
 const GAP = 0.012;
 
-export function drawTimeline(run, allFrames, { stage, device: chosen }) {
+export function drawTimeline(run, allFrames, view) {
+  const { stage, device: chosen } = view;
   const card = byId("timeline");
   const frames = allFrames.slice(-Math.max(1, Math.floor(card.clientWidth / PX_PER_ROUND) - 1));
   // Devices have no common clock. So each round begins at a common line, and is as wide as its longest row.
@@ -42,7 +43,6 @@ export function drawTimeline(run, allFrames, { stage, device: chosen }) {
     const tick = html(
       "span",
       { title: `round ${roundsOf(frame)}: ${seconds(durations[i])}` },
-      i === 0 && "round ",
       html("b", {}, roundsOf(frame)),
       ` · ${seconds(durations[i])}`,
     );
@@ -65,7 +65,7 @@ export function drawTimeline(run, allFrames, { stage, device: chosen }) {
         PERCENTILES.map((name) => html("th", {}, name)),
       ),
     ),
-    html("tbody", {}, ordered(run.devices, busy).map(row)),
+    html("tbody", {}, listed(run.devices, busy, view).map(row)),
   );
   const used = run.stages.filter((name) =>
     name !== "checkpoint" || frames.some(({ wall_s }) => largest(wall_s[name]) * perSecond > 0.0005)
@@ -73,6 +73,6 @@ export function drawTimeline(run, allFrames, { stage, device: chosen }) {
   fill(
     card.querySelector(".key"),
     used.map((name) => keyOf(name, name)),
-    html("span", {}, "Host time of the rounds up to the slider; percentiles of the whole run"),
+    html("span", {}, "Host time; a column is a round, up to that of the slider"),
   );
 }
