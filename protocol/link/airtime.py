@@ -45,7 +45,7 @@ class Airtime:
     def each_airtime_s(self, layout: Layout, modulation: Modulation) -> Floats:
         """Return the airtime of each packet of a frame, shape (num_packets,)."""
         if not self.radio.is_real:
-            return self.packets_airtime_s(1.0, modulation) * layout.packet_bits
+            return np.multiply(self.packets_airtime_s(1.0, modulation), layout.packet_bits, dtype=np.float64)
         each_s = np.full(layout.num_packets, self.packets_airtime_s(int(layout.packet_bits[0]), modulation))
         each_s[-1] = self.packets_airtime_s(int(layout.packet_bits[-1]), modulation)
         return each_s

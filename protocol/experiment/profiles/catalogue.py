@@ -11,12 +11,14 @@ from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.inactive import flat, nested
 from protocol.experiment.own_part import is_own
-from protocol.experiment.resolve import Origins, resolve, settings_in
+from protocol.experiment.resolve import Origins, names_key, resolve, settings_in
 from protocol.experiment.toml_text import read_toml
 
 KEY = "radio.profile"
 FAMILIES = ("ieee802154", "ble", "wifi", "lora")
 SUFFIX = ".toml"
+DEFINING = ("radio.phy", "radio.bandwidth_hz", "radio.modulation", "radio.code_rate")
+"""What makes it this radio, whatever its power and its surroundings."""
 HELP = (
     f"A real radio of docs/profiles.md, whose name stands for some settings: {', '.join(FAMILIES)}, a "
     f"variant such as ble_2m, or a file FILE{SUFFIX} of your own."
@@ -53,7 +55,7 @@ class Profile(NamedTuple):
 
     def source_of(self, key: str) -> Source | None:
         """Return the last source that names a key or its section."""
-        return next((one for one in reversed(self.sources) if _is_among(key, one.keys)), None)
+        return next((one for one in reversed(self.sources) if names_key(one.keys, key)), None)
 
 
 def find_profile(name: object, folders: tuple[Path, ...], source: str) -> Profile:
@@ -83,7 +85,9 @@ def built_in() -> dict[str, Profile]:
 def _own(file: Path) -> Profile:
     where = f"{KEY}: {file}"
     try:
-        written = _File.model_validate(read_toml(file))
+        table = read_toml(file)
+        table.pop("variant", None)  # in a copy of a built-in file; only built-in names choose one
+        written = _File.model_validate(table)
     except BadInput as error:
         raise BadInput(f"{KEY}: {error}") from error
     except ValidationError as error:
@@ -102,11 +106,13 @@ def _own(file: Path) -> Profile:
         if is_own(value) or key.endswith("file"):
             raise BadInput(f"{where}: {key}: a profile names no other files; move it into the experiment")
     base = built_in().get(written.based_on, Profile("", {}))
-    # Its own keys must have an effect by themselves, and bring along the settings that they imply.
     profile = _over(base._replace(title=file.name), written)
     if not profile.settings:
         raise BadInput(f"{where}: has no settings; add [radio], [codec] or [device]")
-    offered = [key for key in base.settings if key not in own]
+    # Figures that every profile has, such as the carrier, serve only some experiments. Other keys must have
+    # an effect by themselves, and bring along the settings that they imply.
+    usual_keys = {key for one in built_in().values() for key in one.settings if not names_key(DEFINING, key)}
+    offered = [key for key in profile.settings if key not in own or key in usual_keys]
     checked = flat(resolve(nested(profile.settings), Origins(offered=offered), source=where))  # type: ignore[arg-type]
     usual = flat(Experiment())
     implied = {key: value for key, value in checked.items() if value != usual[key]}
@@ -119,7 +125,3 @@ def _over(base: Profile, file: _File) -> Profile:
     if file.based_on:  # the sources of the base say nothing about new figures
         inherited += (Source(keys=tuple(settings), text=file.title),)
     return Profile(file.title or base.title, {**base.settings, **settings}, inherited + file.source)
-
-
-def _is_among(key: str, names: tuple[str, ...]) -> bool:
-    return any(f"{key}.".startswith(f"{name}.") for name in names)

@@ -12,12 +12,11 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.inactive import flat, inactive, nested
 from protocol.experiment.own_options import Table, Value, named_parts
-from protocol.experiment.profiles.catalogue import KEY, Profile, built_in, find_profile
+from protocol.experiment.profiles.catalogue import DEFINING, KEY, Profile, built_in, find_profile
 from protocol.experiment.resolve import Origins, names_key, settings_in
 from protocol.host.own_code import read_keywords
 
-_DEFINING = ("radio.phy", "radio.bandwidth_hz", "radio.modulation", "radio.code_rate")
-"""What makes it this radio, whatever its power and its surroundings."""
+_DOUBTFUL = ("second-hand", "unverified")
 
 
 class Layered(NamedTuple):
@@ -94,9 +93,6 @@ def check_effect(experiment: Experiment, name: Value, overridden: Sequence[str],
         raise BadInput(f"{source}: {found.text}")
 
 
-_DOUBTFUL = ("second-hand", "unverified")
-
-
 def _with_status(profile: Profile, keys: Sequence[str], status: str) -> list[str]:
     return [key for key in keys if (found := profile.source_of(key)) and found.status == status]
 
@@ -113,6 +109,6 @@ def _of_former_radio(written: dict[str, object], profile: Profile) -> list[str]:
     return [
         key
         for key, value in written.items()
-        if names_key(_DEFINING, key)
+        if names_key(DEFINING, key)
         or (is_spelled_out and key in of_profiles and (had_profile or value == usual[key]))
     ]

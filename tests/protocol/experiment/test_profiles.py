@@ -1,5 +1,8 @@
 """How a profile enters an experiment: names, own files, and who gives way to whom."""
 
+import re
+from pathlib import Path
+
 import pytest
 
 from coordinator.commands.link.options import LinkOptions, set_up
@@ -8,8 +11,10 @@ from coordinator.sweep.axes import parse_axes
 from coordinator.sweep.grid import lay_out_grid
 from protocol.errors import BadInput
 from protocol.experiment.own_options import options_of
+from protocol.experiment.profiles import catalogue
 from protocol.experiment.profiles.catalogue import FAMILIES, built_in
 from protocol.experiment.toml_file import dump, is_same, load
+from tests.support import ROOT
 
 BLE = "[radio]\nprofile = 'ble'\n"
 
@@ -119,6 +124,22 @@ def test_own_profile_with_a_fault(loaded, tmp_path, text, error):
     (tmp_path / "my.toml").write_text(text)
     with pytest.raises(BadInput, match=rf"radio\.profile: .*my\.toml: .*{error}"):
         loaded("[radio]\nprofile = 'my.toml'")
+
+
+def test_own_profile_of_the_manual(loaded, tmp_path):
+    (text,) = re.findall(
+        r"```text\n(.+?)```", (ROOT / "docs/profiles.md").read_text(encoding="utf-8"), re.DOTALL
+    )
+    (tmp_path / "my.toml").write_text(text, encoding="utf-8")
+    assert loaded("[radio]\nprofile = 'my.toml'").radio.phy.max_payload_bytes == 61
+    assert loaded("[radio]\nprofile = 'my.toml'\npath_loss = 'free_space'").radio.carrier_hz == 868e6
+
+
+@pytest.mark.parametrize("name", FAMILIES)
+def test_copy_of_a_built_in_profile_is_the_same(loaded, tmp_path, name):
+    text = Path(catalogue.__file__).with_name(f"{name}.toml").read_text(encoding="utf-8")
+    (tmp_path / "my.toml").write_text(text, encoding="utf-8")
+    assert loaded("", "radio.profile=my.toml") == loaded("", f"radio.profile={name}")
 
 
 def test_profile_gives_way_to_an_option_of_an_own_part(loaded, tmp_path):
