@@ -75,9 +75,8 @@ def contend(
             return slot_ns * int(uniform() * windows[min(collisions, len(windows) - 1)])
         return slot_ns * int(log1p(-uniform()) * scales[device])
 
-    first_ns = max(
-        idle_ns, spacing_ns - packet_ns
-    )  # its last packet of the contention before needs silence, too
+    # The last packet of the contention before needs its silence, too.
+    first_ns = max(idle_ns, spacing_ns - packet_ns)
     # free: when a device's backoff continues. due: when it sends if all stays silent, or its packet ends.
     free = [s.ready_ns + first_ns if total else _NEVER for s, total in zip(stations, totals, strict=True)]
     due = [at + backoff_ns(device, 0) if at < _NEVER else at for device, at in enumerate(free)]
