@@ -221,7 +221,7 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
 def draw_graph(axes: Axes, run: History) -> None:
     """Draw devices at their positions, and links with their SNR as colour and their packet loss as dashes."""
     links = link_losses(run)
-    title = "links of all rounds, at the first positions" if run.started.links_change else "graph"
+    title = "links of all rounds" if run.started.links_change else "graph"
     dress(axes, title, "x [m]", "y [m]", aside="dashes: packets lost" if links else "")
     axes.set_aspect("equal", adjustable="datalim")
     axes.margins(0.08)
