@@ -31,7 +31,8 @@ def test_example_is_whole(name, tmp_path):
     assert "# Number of devices." in file.read_text()
     written = experiments(file)
     table, example = (tomllib.loads(one.read_text()) for one in (file, examples()[name]))
-    if not any(inactive(one, "radio.grid") for one in written):
+    has_profile = "profile" in example.get("radio", {})  # which has the fitted grid already
+    if not (has_profile or any(inactive(one, "radio.grid") for one in written)):
         example.setdefault("radio", {})["grid"] = "fitted"
     assert table == example
     assert set(tmp_path.iterdir()) == {file, *files_read(written[0]).values()}
