@@ -20,6 +20,7 @@ from coordinator.network.outer_stability import check_outer_steps
 from coordinator.network.own_parts import own_parts_of
 from coordinator.network.snr_matrix import read_snr_matrix
 from coordinator.network.tolerance import check_tolerance, tolerance_warnings
+from coordinator.network.traces.drift import snr_drifts_db
 from coordinator.network.traces.measured import Measured, measured_of
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
@@ -61,6 +62,8 @@ class Network:
     """Sender and receiver -> measured delivery, if the radio replays it. The SNRs of links are then those at
     which the radio, without fading, would lose as many full packets in the run."""
     rounds: Rounds | None = None
+    drifts_db: Mapping[tuple[int, int], Floats] = field(default_factory=dict)
+    """With traced positions on a fixed graph: edge a < b -> gain of its SNR in some rounds of the run."""
 
     @cached_property
     def usual_degrees(self) -> list[int]:
@@ -148,7 +151,10 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
     colours, noise_rise_db = _colour(experiment, graph)
     measured = measured_of(experiment)
     deliveries = measured.deliveries if measured and radio.kind == "digital" and radio.snr == "trace" else {}
-    network = Network(graph, weights, colours, measured, deliveries, rounds)
+    edges, drifts_db = list(graph.edges), {}
+    if measured and measured.replay and rounds is None and edges and radio.snr == "geometry":
+        drifts_db = dict(zip(edges, snr_drifts_db(experiment, measured.replay, edges), strict=True))
+    network = Network(graph, weights, colours, measured, deliveries, rounds, drifts_db)
     snrs_db = _mean_snrs_db(experiment, network)
     sinrs_db = snrs_db - noise_rise_db
     packet_bits = full_packet_bits(experiment)
@@ -160,6 +166,9 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
     _note(graph, "slowest", slowest.tolist())
     if deliveries:
         losses = _measured_losses(network, experiment.rounds)
+    elif drifts_db:  # rounded, so that few SNRs need a mean over fading
+        later_db = (sinrs_db + np.array(list(drifts_db.values())).T[..., None]).round(1)
+        losses = _packet_losses(experiment, later_db, tables, slowest=network.slowest).mean(axis=0)
     else:
         losses = _packet_losses(experiment, sinrs_db, tables, slowest=network.slowest)
     _note(graph, "packet_loss", losses.tolist())

@@ -190,11 +190,7 @@ def make_plan(
         setting = Setting(experiment, network, epochs, compared, run, described)
         # Consensus rate and bounds are those of the weighted mean among honest devices, and of losses
         # that are independent from round to round.
-        if (
-            experiment.aggregation.rule not in ROBUST_RULES
-            and not experiment.attack
-            and not network.deliveries
-        ):
+        if experiment.aggregation.rule not in ROBUST_RULES and not experiment.attack and not network.measured:
             theory = plan_theory(setting, tables, source=source)
     return Plan(
         name=experiment.name,

@@ -2,6 +2,7 @@
 
 from protocol.experiment.changing import is_endless
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.trace import trace_key
 from protocol.host.own_code import short
 
 
@@ -27,9 +28,8 @@ def depends_on_rounds(experiment: Experiment) -> str:
         f"aggregation.staleness_rounds = {aggregation.staleness_rounds}": aggregation.staleness_rounds > 0,
         # Schedules are priced over an epoch, or over the run if that is shorter.
         f"aggregation.epoch_rounds = {aggregation.epoch_rounds}": is_short,
-        # Trees and rings are chosen for the mean delivery of the run.
-        f"aggregation.kind = {aggregation.kind} over trace.links": (
-            aggregation.is_scheduled and experiment.radio.snr == "trace"
-        ),
+        # Trees and rings are priced over the part of a trace that the run covers.
+        f"aggregation.kind = {aggregation.kind} over a trace": aggregation.is_scheduled
+        and bool(trace_key(experiment)),
     }
     return next((setting for setting, is_so in settings.items() if is_so), "")

@@ -7,6 +7,8 @@ import numpy as np
 import pytest
 
 from coordinator.network.network import lay_out
+from coordinator.planning.plan import make_plan
+from protocol.wire.messages import Description
 from tests.support.rehearsal import rehearse
 from tests.support.runs import SMALL, parameters
 from tests.support.traces import CONTACTS, LINKS, POSITIONS, traced
@@ -58,6 +60,39 @@ def test_positions_keep_their_graph_with_an_ideal_radio(tmp_path):
         tmp_path, "positions", POSITIONS, rounds=4, graph={"radius_m": 21}, radio={"kind": "ideal"}
     )
     assert list(lay_out(experiment).graph.edges) == [(0, 1), (0, 2)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "text"),
+    [
+        ("links", "t,src,dst,pdr\n0,a,b,1\n0,b,a,1\n0,a,c,1\n0,c,a,1\n120,c,a,0\n180,a,b,1\n"),
+        ("positions", POSITIONS),
+    ],
+    ids=["links", "positions"],
+)
+def test_plan_prices_the_retransmissions_of_later_rounds(tmp_path, monkeypatch, kind, text):
+    """A link is perfect in two rounds and dead in two: neither its first nor its mean loss gives the cost."""
+    radio = {"arq": "selective_repeat"} | ({"fading": "none"} if kind == "positions" else {})
+    device = {"cycles_per_sample": 0, "idle_power_w": 0}
+    experiment = traced(tmp_path, kind, text, rounds=4, radio=radio, device=device)
+    run = rehearse(experiment)
+    size = sum(x.size for name, x in run.parameters.items()) // 3
+    described = Description(
+        num_parameters=size,
+        num_exchanged=size,
+        parameters_norm_sq=1,
+        num_train=160,
+        num_test=40,
+        data_found="",
+        samples_per_class=((32,),) * 3,
+    )
+    monkeypatch.setattr("coordinator.planning.plan.describe", lambda _: described)
+    plan = make_plan(experiment)
+    assert [one.joules for one in plan.run.devices] == pytest.approx(
+        list(map(run.joules, range(3))), rel=0.03
+    )
+    assert plan.links[1].packet_loss[0] == pytest.approx(0.5)
+    assert plan.theory is None
 
 
 @pytest.mark.processes

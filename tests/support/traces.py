@@ -1,12 +1,13 @@
 """Small traces, and the public ones, which lie outside the repository."""
 
 import os
+from copy import deepcopy
 from pathlib import Path
 
 import pytest
 
 from coordinator.network.traces.measured import measured_of
-from protocol.experiment.resolve import resolve
+from protocol.experiment.overrides import with_overrides
 from tests.support.rehearsal import SMALL
 
 HEAD = """\
@@ -36,7 +37,7 @@ def traced(folder, kind, text, *, trace=None, **sections):
     file = folder / f"{kind}.txt"
     file.write_bytes(text.encode() if isinstance(text, str) else text)
     table = SMALL | {"devices": 3, "trace": {kind: str(file)} | (trace or {})} | sections
-    return resolve(table, source="test")
+    return with_overrides(deepcopy(table), (), source="test")
 
 
 def measure(folder, kind, text, **changes):

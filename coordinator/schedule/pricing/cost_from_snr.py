@@ -87,6 +87,7 @@ class CostInputs:
             faded=True,
             attempt_s=attempt_s,
             deliveries=self.network.deliveries,
+            drifts_db=self.network.drifts_db,
         )
         return AggregationSimulation(experiment, air, frames, frames, frames)
 
@@ -133,9 +134,15 @@ class CostFromSnr:
 
     def _air(self, experiment: Experiment, frames: Frames, snrs_db: Floats, *, faded: bool) -> SimulatedLinks:
         links, attempt_s = LinkSnrs.of(snrs_db), frames.grid.of_gossip.attempt_s
-        tables, deliveries = self.inputs.tables, self.inputs.network.deliveries
+        tables, network = self.inputs.tables, self.inputs.network
         return SimulatedLinks(
-            experiment, tables, links, faded=faded, attempt_s=attempt_s, deliveries=deliveries
+            experiment,
+            tables,
+            links,
+            faded=faded,
+            attempt_s=attempt_s,
+            deliveries=network.deliveries,
+            drifts_db=network.drifts_db,
         )
 
     def _digital(self, snrs_db: Floats, cut: Segmentation, *, faded: bool) -> LinkCosts:

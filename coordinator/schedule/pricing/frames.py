@@ -126,12 +126,13 @@ class SimulatedLinks:
         faded: bool,
         attempt_s: float,
         deliveries: Mapping[tuple[int, int], Delivery] | None = None,
+        drifts_db: Mapping[tuple[int, int], Floats] | None = None,
     ) -> None:
         """Use the links as they are, or (faded) draw the fades of links with these mean SNRs.
 
         If fades end before the next attempt, a frame experiences many of them, and losses are averaged over
         fades. attempt_s: time from one attempt to the next. deliveries: those of a trace, by sender and
-        receiver; they replace the SNRs, and the draws are rounds of the run.
+        receiver; they replace the SNRs, and the draws are rounds of the run. drifts_db: as in `Network`.
         """
         radio, self._num_devices = experiment.radio, experiment.devices
         self._experiment, self._tables = experiment, tables
@@ -149,6 +150,8 @@ class SimulatedLinks:
             and not self._averaged
         ):
             self._snrs_db = links.snrs_db + self._draw_fades_db(links)
+        if faded and drifts_db:
+            self._snrs_db = self._snrs_db + self._draw_drifts_db(links, drifts_db)
 
     def send(self, hops: Hops, cut: Segmentation, access: Access, num_frames: int) -> FrameTransmission:
         """Send num_frames frames of a segmented model over every hop."""
@@ -226,6 +229,15 @@ class SimulatedLinks:
             rounds = ((rounds + within) * num_rounds / num_draws).astype(np.intp)
         ways = [deliveries[way] for way in zip(links.senders.tolist(), links.receivers.tolist(), strict=True)]
         return 1 - np.array([[way.ratio(round_) for way in ways] for round_ in rounds.tolist()])
+
+    def _draw_drifts_db(self, links: LinkSnrs, drifts_db: Mapping[tuple[int, int], Floats]) -> Floats:
+        """Return the drift of each link, shape (num_draws, num_links); they pass a short run repeatedly."""
+        num_rounds = len(next(iter(drifts_db.values())))
+        ends = np.sort(np.stack((links.senders, links.receivers), axis=1)).tolist()
+        by_round_db = np.array([drifts_db[a, b] for a, b in ends]).reshape(-1, num_rounds).T
+        drawn = (np.arange(self._num_draws) + 0.5) * max(num_rounds / self._num_draws, 1)
+        drawn_db: Floats = by_round_db[drawn.astype(np.intp) % num_rounds]
+        return drawn_db
 
     def _draw_fades_db(self, links: LinkSnrs) -> Floats:
         """Draw the fades of all links; each covers the whole distribution (Latin hypercube sampling).

@@ -69,7 +69,12 @@ class _Replay:
         self._cut, grid = Frames.of(experiment, inputs.network, (inputs.layout,), scheduled=False)
         self._access, self._turns = grid.of_gossip, ServerTurns.of(experiment)
         self._air = SimulatedLinks(
-            experiment, inputs.tables, inputs.mean_snrs(), faded=True, attempt_s=self._access.attempt_s
+            experiment,
+            inputs.tables,
+            inputs.mean_snrs(),
+            faded=True,
+            attempt_s=self._access.attempt_s,
+            drifts_db=inputs.network.drifts_db,
         )
         self._num_vectors = 2 if experiment.correction == "scaffold" else 1
         self.tx_j, self.rx_j = np.zeros(experiment.devices), np.zeros(experiment.devices)
