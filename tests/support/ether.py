@@ -39,7 +39,7 @@ class Ether:
         self._timeouts = 0
         self._rng = np.random.default_rng(seed)
         self._wires = {}
-        self._asked = SimpleQueue()
+        self._not_started, self._waiting = deque(), {}
         self._answers = [SimpleQueue() for _ in range(num_devices)]
 
     def send(self, receiver, delivery):
@@ -47,7 +47,8 @@ class Ether:
 
     def ask(self, device, timeout_s, *, deaf):
         """Let other devices run until a frame arrives or the time is up; a deaf device receives no frame."""
-        self._asked.put((device, self.wall_s + timeout_s, deaf))
+        self._waiting[device] = (self.wall_s + timeout_s, deaf)
+        self._pass_on()
         answer = self._answers[device].get(timeout=PATIENCE_S)
         if isinstance(answer, Stuck):
             raise answer
@@ -55,29 +56,29 @@ class Ether:
 
     def run(self, programs):
         """Run a program per device, device -> function without arguments; return their results."""
-        order, futures, waiting = self._rng.permutation(sorted(programs)).tolist(), {}, {}
+        self._not_started.extend(self._rng.permutation(sorted(programs)).tolist())
         with pytest.MonkeyPatch.context() as patch, ThreadPoolExecutor(len(programs)) as pool:
             patch.setattr("node.aggregation.exchange_loop.monotonic", lambda: self.wall_s)
-            for device in order:
-                futures[device] = pool.submit(self._to_the_end, device, programs[device])
-                self._let_run(waiting)
-            while waiting:
-                self._answer_one(waiting)
-                self._let_run(waiting)
-            return {device: futures[device].result(PATIENCE_S) for device in sorted(programs)}
+            futures = {one: pool.submit(self._to_the_end, one, programs[one]) for one in sorted(programs)}
+            self._pass_on()
+        return {device: future.result() for device, future in futures.items()}
 
     def _to_the_end(self, device, program):
+        self._answers[device].get()
         try:
             return program()
         except Gone:
             return None
         finally:
-            self._asked.put((device, None, False))
+            self._waiting.pop(device, None)
+            self._pass_on()
 
-    def _let_run(self, waiting):
-        device, due_s, deaf = self._asked.get(timeout=PATIENCE_S)
-        if due_s is not None:
-            waiting[device] = (due_s, deaf)
+    def _pass_on(self):
+        """Wake the next device. The one that stops does this itself, which saves a switch of threads."""
+        if self._not_started:
+            self._answers[self._not_started.popleft()].put(None)
+        elif self._waiting:
+            self._answer_one(self._waiting)
 
     def _answer_one(self, waiting):
         ready = sorted(
