@@ -232,7 +232,7 @@ def test_payload_size_of_fixed_local_steps():
     """59 float32 values in packets of 15 with a CRC; only adaptive devices append 16 bytes of statistics."""
     payload = 4 * 59 + 4 * 4
     for settings, size in (({}, payload), ({"training": {"local_steps": "adaptive"}}, payload + 16)):
-        it = rehearse(experiment_of(budget={"joules": 10.0}, rounds=2, **settings))
+        it = rehearse(experiment_of(budget={"joules": 0.3}, rounds=2, **settings))
         sizes = {len(data) for _, h, data in it.said[0] if h.kind is Kind.PARAMETERS}
         assert sizes == {size}
         assert not any(header.flags & FLAG_LEAVES for _, header, _ in it.said[0])

@@ -24,6 +24,7 @@ BASE = {
     "data.num_samples": 203,  # not the same number for each device
     "graph.kind": "star",
     "radio.tx_power_dbm": -8.0,
+    "runtime.checkpoint_every": 0,  # the last one would take a fifth of each run
 }
 OTHER = {
     "data.group": "petal_width",
