@@ -64,6 +64,7 @@ OTHER = {
     "graph.weights": "max_degree",
     "aggregation.tolerated": 0,
     "aggregation.correction_step": 0.1,
+    "aggregation.correction_scale": "common",
     "aggregation.quasi_global_momentum": 0.5,
     "aggregation.outer_momentum": 0.2,
     "aggregation.outer_rate": 0.5,
@@ -198,6 +199,7 @@ WITH = {
 CONTENDED = {"radio.access": "csma", "radio.cast": "unicast"}
 SHARE_SLOTS = {"devices": 6, "graph.kind": "ring"}
 BESIDE = {
+    "aggregation.correction_scale": {"training.local_epochs": 1, "training.batch_size": 40},
     **{f"radio.contention.{key}": CONTENDED for key in ("window_max", "ack_s", "max_repeats")},
     "training.reset_momentum": {"training.momentum": 0.5},
     "graph.weights": {"devices": 6, "graph.kind": "erdos_renyi", "graph.probability": 0.6},
