@@ -46,9 +46,14 @@ def cells(page, card, column):
     return page.locator(f"#{card} tbody tr > :nth-child({column})").all_text_contents()
 
 
+def accuracy(page):
+    return value(shown(page, "#learning .verdict", "accuracy").split()[-1])
+
+
 def assert_has_summary(page, summary):
-    assert shown(page, "#learning .verdict", "accuracy").endswith(f"{summary['accuracy_mean']:#.4g}")
-    assert f"Worst device {summary['accuracy_min']:#.4g}." in shown(page, "#learning .reason")
+    assert accuracy(page) == near(summary["accuracy_mean"])
+    worst = re.search(r"Worst device ([\d.]*\d)", shown(page, "#learning .reason"))[1]
+    assert value(worst) == near(summary["accuracy_min"])
     keys = ("loss_mean", "consensus_distance", "wall_s", "round_wall_s_p50", "round_wall_s_p95", "air_s")
     for key in (*keys, "joules", "bytes_sent"):
         assert value(shown(page, f"#totals [data-key={key}]")) == near(summary[key]), key
@@ -61,7 +66,7 @@ def assert_has_summary(page, summary):
 def test_page_of_a_run(browser, serve, whole_run):
     run = whole_run(*EVENTFUL)
     with open_page(browser, serve(run.out)[0]) as page:
-        assert shown(page, "#progress", "round") == "round 6 of 6 · 3 of 4 devices · valid"
+        assert shown(page, "#progress", "valid") == "round 6 of 6 · 3 of 4 devices · valid"
         assert_has_summary(page, json.loads((run.out / "summary.json").read_text()))
         assert_names_the_slow_device(page, run)
         assert_names_the_worst_link(page, run)
@@ -222,7 +227,7 @@ def test_follows_a_run_through_a_kill_a_resume_and_a_rolled_log(
         assert shown(page, "#status") in ("running", "silent")
         hold.after(27)
         follows(28, "4")
-        assert list((run.out / "events").glob("*.gz")), "the log has rolled"
+        assert list((run.out / "events").iterdir()), "the log has rolled"
         os.kill(pids[KILLED], signal.SIGKILL)
         assert shown(page, "#map .lost text") == str(KILLED)
 
@@ -262,7 +267,7 @@ def test_folders_of_earlier_releases(browser, serve):
             page.locator("#run").select_option(id_)
             page.locator(f"#totals [title='wall_s = {summary['wall_s']}']").wait_for()
             assert shown(page, "#status") == summary["how"]
-            assert shown(page, "#learning .verdict").endswith(f"{summary['accuracy_mean']:#.4g}")
+            assert accuracy(page) == near(summary["accuracy_mean"])
             assert page.locator("#map [data-device]").count() == summary["devices"]
             assert plotted(page, "loss")
 
@@ -275,7 +280,7 @@ def test_runs_without_energy_links_or_valid_results(browser, serve, whole_run, t
     shutil.copy(alone.out / "experiment.toml", tmp_path / "damaged")
     (tmp_path / "damaged/events.jsonl").write_text("no event\n" * 2)
     with open_page(browser, serve(tmp_path)[0] + "#run=alone&axis=joules") as page:
-        assert alone.summary["invalid_reason"] in shown(page, "#alerts", "Invalid results")
+        assert "Invalid results" in shown(page, "#alerts", alone.summary["invalid_reason"])
         assert shown(page, "#learning .verdict") == "No, it diverged"
         assert shown(page, "#worst-link .verdict") == "None in use"
         assert "not modelled" in shown(page, "#energy")

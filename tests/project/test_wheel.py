@@ -25,6 +25,8 @@ def test_example_with_a_wheel(tmp_path):
     subprocess.run(build, cwd=ROOT, check=True, capture_output=True)
     [wheel] = (tmp_path / "dist").glob("*.whl")
     ZipFile(wheel).extractall(tmp_path / "installed")
+    static = "coordinator/page/static"
+    assert all((tmp_path / "installed" / static / file.name).is_file() for file in (ROOT / static).iterdir())
     (tmp_path / "mine").mkdir()
 
     def python(*arguments):
