@@ -29,7 +29,8 @@ class Steps(NamedTuple):
 
     def at(self, times_us: Ints) -> Floats:
         """Return the ratio at each time."""
-        return self.ratios[self._steps(times_us)]
+        ratios: Floats = self.ratios[self._steps(times_us)]
+        return ratios
 
     def means(self, starts_us: Ints, length_us: int) -> Floats:
         """Return the mean ratio from each start on."""

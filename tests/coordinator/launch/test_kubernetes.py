@@ -87,3 +87,19 @@ def test_refused_experiments(tmp_path):
         file.write_bytes(b"0 1\n1 2\n2 3\n" + b"#" * 180_000)
         with pytest.raises(BadInput, match=message):
             render(experiment(graph={"kind": "edges", "file": str(file)}, **ALIKE))
+
+
+@pytest.mark.parametrize(("claim", "folder"), [("", "/experiment"), ("sets", "/data")])
+def test_the_coordinator_sees_a_trace(tmp_path, claim, folder):
+    """Most traces are too large for a ConfigMap."""
+    (tmp_path / "met.tij").write_text("20 a b\n")
+    (tmp_path / "e.toml").write_text('devices = 2\nrounds = 1\n[trace]\ncontacts = "met.tij"\n')
+    survey = SURVEY.model_copy(update={"num_samples": (1, 1)})
+    text = render_kubernetes(load(tmp_path / "e.toml"), survey, Cluster(data_claim=claim), cores=1.0)
+    objects = list(yaml.safe_load_all(text))
+    [config] = [one for one in objects if one["kind"] == "ConfigMap"]
+    assert tomllib.loads(config["data"]["experiment.toml"])["trace"]["contacts"] == f"{folder}/met.tij"
+    for job in (one for one in objects if one["kind"] == "Job"):
+        assert {folder, f"{folder}/met.tij"} & {
+            mount["mountPath"] for mount in container(job)["volumeMounts"]
+        }
