@@ -199,7 +199,12 @@ WITH = {
 CONTENDED = {"radio.access": "csma", "radio.cast": "unicast"}
 SHARE_SLOTS = {"devices": 6, "graph.kind": "ring"}
 BESIDE = {
-    "aggregation.correction_scale": {"training.local_epochs": 1, "training.batch_size": 40},
+    "aggregation.correction_scale": {
+        "aggregation.correction": "exact_diffusion",
+        "radio.tx_power_dbm": 10.0,
+        "training.local_epochs": 1,
+        "training.batch_size": 40,
+    },
     **{f"radio.contention.{key}": CONTENDED for key in ("window_max", "ack_s", "max_repeats")},
     "training.reset_momentum": {"training.momentum": 0.5},
     "graph.weights": {"devices": 6, "graph.kind": "erdos_renyi", "graph.probability": 0.6},
