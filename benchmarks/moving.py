@@ -57,6 +57,7 @@ def range_of_degree_m(*settings: str) -> float:
         rounds = lay_out(with_overrides(tomllib.loads(EXPERIMENT), ranged, source=__name__)).rounds
         assert rounds is not None
         low_m, high_m = (range_m, high_m) if rounds.degrees.mean() < DEGREE else (low_m, range_m)
+    assert rounds is not None
     used = (rounds.mean_weights.nnz - len(rounds.awake_shares)) / len(rounds.awake_shares)
     print(f"range {range_m:.1f} m: {rounds.degrees.mean():.2f} neighbours in a round, {used:.0f} in the run")
     return range_m

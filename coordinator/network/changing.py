@@ -1,6 +1,6 @@
 """What the coordinator knows in advance of a graph whose links change: a sample of its rounds."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 
@@ -41,7 +41,7 @@ class Rounds:
     def mean_weights(self) -> SparseFloats:
         """Mixing matrix of the run's mean round, with both directions of a link averaged; shape (n, n)."""
         W = mixing_of(self.of_run)
-        return csr_array((W + W.T) / 2)
+        return csr_array(W + W.T) * 0.5
 
     @cached_property
     def degrees(self) -> Ints:
@@ -59,12 +59,12 @@ class Rounds:
         """A directed graph from each device to those that it hears in the round in which it hears most."""
         n = len(self.awake_shares)
         best = np.argmax([np.bincount(links.receivers, minlength=n) for links in self.of_run], axis=0)
-        heard = {device: list(self.of_run[best[device]].row(device).weights) for device in range(n)}
+        heard: dict[int, Iterable[int]] = {k: list(self.of_run[best[k]].row(k).weights) for k in range(n)}
         return nx.from_dict_of_lists(heard, create_using=nx.DiGraph())
 
     def warnings(self) -> Iterator[str]:
         """Yield a line if some devices never hear of each other, not even through others."""
-        num_groups, groups = connected_components(self.mean_weights > 0)
+        num_groups, groups = connected_components(self.mean_weights)
         if num_groups > 1:
             yield (
                 f"graph: no link joins {num_groups} groups of devices in the first {len(self.of_run):,} "
@@ -76,8 +76,9 @@ class Rounds:
 def mixing_of(rounds: tuple[Links, ...]) -> SparseFloats:
     """Return the mean of the mixing matrices of some rounds, shape (n, n); a row belongs to a receiver."""
     n = len(rounds[0].awake)
-    ends = tuple(np.concatenate(one) for one in zip(*((k.receivers, k.senders) for k in rounds), strict=True))
-    W = csr_array((np.concatenate([links.weights for links in rounds]) / len(rounds), ends), (n, n))
+    receivers, senders = np.concatenate([(links.receivers, links.senders) for links in rounds], axis=1)
+    weights: Floats = np.concatenate([links.weights for links in rounds]) / len(rounds)
+    W: SparseFloats = csr_array((weights, (receivers, senders)), (n, n))
     return csr_array(W + diags_array(1 - W.sum(axis=1)))
 
 
@@ -116,7 +117,7 @@ def _check_repeatable(experiment: Experiment, topology: Topology, rounds: list[L
     for round_, first in enumerate(rounds):
         again = topology.at(round_)
         ways = [np.stack((one.senders, one.receivers, one.weights)) for one in (first, again)]
-        if not np.array_equal(*ways):
+        if not np.array_equal(ways[0], ways[1]):
             raise BadInput(
                 f"graph.kind = {short(experiment.graph.kind)}: gives other edges each time that it is asked "
                 f"for round {round_}, and each device asks by itself; keep no state, and draw from its "

@@ -74,7 +74,8 @@ class OwnSource(Source):
             if weight is not None and not (isinstance(weight, Real) and 0 < float(weight) <= 1):
                 raise BadInput(f"{where}: edge ({a}, {b}) has the weight {weight}; expected above 0, up to 1")
             ends = (a, b) if self._graph.directed else (min(a, b), max(a, b))
-            if a != b and weights.setdefault(ends, weight) != weight:
+            given = None if weight is None else float(weight)
+            if a != b and weights.setdefault(ends, given) != given:
                 raise BadInput(f"{where}: edge ({a}, {b}) has two weights; name it once")
         return weights
 

@@ -199,6 +199,7 @@ WITH = {
 CONTENDED = {"radio.access": "csma", "radio.cast": "unicast"}
 SHARE_SLOTS = {"devices": 6, "graph.kind": "ring"}
 BESIDE = {
+    "device.sleep_power_w": {"graph.sleep_share": 0.4},
     "aggregation.correction_scale": {
         "aggregation.correction": "exact_diffusion",
         "radio.tx_power_dbm": 10.0,
