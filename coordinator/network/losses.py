@@ -24,4 +24,5 @@ def losses_on_grid(
 def snrs_of_losses_db(radio: Radio, packet_bits: int, losses: Floats) -> Floats:
     """Return the SNR at which a radio of fixed rate has each loss, taken as at least 1e-6 from 0 and 1."""
     on_grid = packet_losses(radio, 10 ** (GRID_DB / 10), packet_bits)[0]
-    return np.interp(np.clip(losses, 1e-6, 1 - 1e-6), on_grid[::-1], GRID_DB[::-1])
+    snrs_db: Floats = np.interp(np.clip(losses, 1e-6, 1 - 1e-6), on_grid[::-1], GRID_DB[::-1])
+    return snrs_db

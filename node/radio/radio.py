@@ -88,7 +88,9 @@ class RadioState:
             for table in start.packet_errors
             if table.modulation in permitted(self.config)
         }
-        places = self.topology.places if self.topology else start.replay and Places(experiment, start.replay)
+        places = self.topology.places if self.topology else None
+        if start.replay and not self.topology:
+            places = Places(experiment, start.replay)
         self.links: dict[int, LinkChannel] = {
             n.device: LinkChannel(
                 experiment,

@@ -48,7 +48,8 @@ class Contacts:
 
     def pairs(self, round_: int) -> Ints:
         """Return the pairs a < b of a round, sorted; shape (num_pairs, 2)."""
-        return self._pairs[(self._first <= round_) & (round_ < self._after)]
+        pairs: Ints = self._pairs[(self._first <= round_) & (round_ < self._after)]
+        return pairs
 
 
 class Tracks:

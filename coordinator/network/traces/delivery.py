@@ -39,7 +39,8 @@ class Steps(NamedTuple):
         steps = self._steps(ends_us)
         first, last = self.ratios[steps] * (ends_us - self.times_us[steps])
         means = (before[steps[1]] - before[steps[0]] + last - first) / length_us
-        return np.where(steps[0] == steps[1], self.ratios[steps[0]], np.clip(means, 0, 1))
+        ratios: Floats = np.where(steps[0] == steps[1], self.ratios[steps[0]], np.clip(means, 0, 1))
+        return ratios
 
     def in_rounds(self, window: Window) -> Delivery:
         """Return the mean ratio in each round."""
