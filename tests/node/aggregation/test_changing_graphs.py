@@ -222,6 +222,10 @@ def test_devices_leave_within_their_budgets_whenever_the_news_comes():
     assert [run.rounds(device) < 8 for device in range(5)] == [True, False, True, False, False]
     assert all(run.joules(device) <= most for device, most in enumerate(joules))
     assert run.wall_s < experiment.runtime.liveness_wall_s
+    links = [link for reports in run.reports.values() for one in reports for link in one.links.values()]
+    ways = zip(lay_out(experiment).rounds.of_run, range(8), strict=True)
+    num_sent = sum(round_ < run.rounds(sender) for one, round_ in ways for sender in one.senders.tolist())
+    assert sum(link.packets_sent > 0 for link in links) == num_sent, "also to those that have left"
     for device, reports in run.reports.items():
         assert [one.links for one in reports] == [one.links for one in again.reports[device]]
 
