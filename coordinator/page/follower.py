@@ -132,7 +132,7 @@ class Follower:
             if self.record is None:
                 if isinstance(event, Started) and event.pids:
                     self._start(event)
-            elif self._tail.has_rolled and event.kind in ("started", "resumed"):
+            elif event.kind in ("started", "resumed") and self._tail.is_newer_than_parts:
                 raise Rewritten  # the resume may have changed parts that were read before it
             elif event.kind != "started":
                 self.record.apply(event)

@@ -28,8 +28,14 @@ class LogTail:
         """Closed parts that have been read."""
         self._offset = 0
         """Bytes of whole lines that have been read of the next file."""
-        self.has_rolled = False
-        """Whether the file that was the newest at the start has been closed and read."""
+        self._first_end: tuple[int, int] | None = None
+        """Closed parts, and bytes of the newest file, when this reading began."""
+
+    @property
+    def is_newer_than_parts(self) -> bool:
+        """Whether closed parts were read, and the last line may have been written after that."""
+        place = (self._num_parts, self._offset)
+        return self._num_parts > 0 and self._first_end is not None and place > self._first_end
 
     def lines(self) -> Generator[bytes | None]:
         """Yield all lines for ever, and None whenever there is no further one yet.
@@ -45,6 +51,8 @@ class LogTail:
                     descriptor = None
                 if count_parts(self._folder) != num_closed:  # it is unknown which part the open file follows
                     continue
+                if self._first_end is None:
+                    self._first_end = (num_closed, 0 if descriptor is None else os.fstat(descriptor).st_size)
                 while self._num_parts < num_closed:
                     for line in read_part(part_file(self._folder, self._num_parts + 1)):
                         self._offset += len(line)
@@ -55,7 +63,6 @@ class LogTail:
                 else:
                     yield from self._until_rolled(descriptor)
                     self._num_parts, self._offset = self._num_parts + 1, 0
-                self.has_rolled = True
 
     def progress_bytes(self) -> tuple[int, int]:
         """Return roughly how much of the log has been read, and its size."""

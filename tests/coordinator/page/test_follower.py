@@ -3,13 +3,14 @@
 import os
 import shutil
 from contextlib import closing
+from math import inf
 
 import pytest
 
 from coordinator.page.follower import Follower
 from coordinator.results.log.event_log import EventLog, drop_events
 from coordinator.results.log.events import Died, Ended, Resumed
-from coordinator.results.log.parts import count_parts
+from coordinator.results.log.parts import count_parts, write_part
 from coordinator.results.resume_point import ResumePoint
 from protocol.experiment.experiment import Log
 from tests.support.builders import make_report
@@ -103,6 +104,29 @@ def test_resume_replaces_rounds(tmp_path, follower, settings, kept, unseen):
     document = shown_by(follower)
     assert document["curves"]["loss"]["mean"] == [1] * kept + [0.5] * (9 - kept)
     assert document == shown(tmp_path)
+
+
+@pytest.mark.parametrize("kept", [0, 3])
+def test_look_in_the_middle_of_a_resume(tmp_path, follower, monkeypatch, kept):
+    """A resume cuts the newest file first, and the closed parts later."""
+
+    def write_after_a_look(part, lines):
+        shown_by(follower)
+        write_part(part, lines)
+
+    write_run(tmp_path, [STARTED], log=ROLLED)
+    append(tmp_path, rounds_of(range(7)), ROLLED)
+    monkeypatch.setattr("coordinator.results.log.event_log.write_part", write_after_a_look)
+    resume(tmp_path, kept, [], ROLLED)
+    assert shown_by(follower)["summary"]["bytes_sent"] == 300 * kept
+
+
+def test_resume_in_a_closed_part_is_read_once(tmp_path, follower):
+    write_run(tmp_path, [STARTED], log=ROLLED)
+    append(tmp_path, rounds_of(range(7)), ROLLED)
+    resume(tmp_path, 6, rounds_of(range(6, 12)), ROLLED)
+    assert not follower.advance(inf)
+    assert follower.record.rounds == 12
 
 
 def test_another_run_in_the_same_folder(tmp_path, follower):

@@ -73,7 +73,7 @@ def test_server(tmp_path, serve):
         assert any(data.get("id") == "b" for _, data in events)
         server.send_signal(signal.SIGINT)
         assert list(events)[-1] == ("end", {})
-    assert (*server.communicate(RUN_WALL_S), server.returncode) == ("", "", 0)
+    assert (*server.communicate(timeout=RUN_WALL_S), server.returncode) == ("", "", 0)
 
 
 def test_other_addresses_get_a_token(monkeypatch):
