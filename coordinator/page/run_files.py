@@ -14,6 +14,7 @@ from coordinator.results.run_folder import SUMMARY
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.overrides import with_overrides
+from protocol.experiment.profiles.layer import take_name_
 from protocol.experiment.toml_text import parse_toml
 from protocol.host.run_files import EXPERIMENT, PRIVACY, SAMPLE
 from protocol.stored import format1
@@ -67,6 +68,8 @@ def read_experiment(folder: Path) -> Experiment:
         table = parse_toml((folder / EXPERIMENT).read_text(encoding="utf-8"))
     except (ValueError, RecursionError) as error:
         raise BadInput(f"{EXPERIMENT}: not TOML: {error}") from error
+    if take_name_(table, folder) is not None:  # it may name a file anywhere
+        raise BadInput(f"{EXPERIMENT}: names a radio.profile, but a run stores its values; restore the file")
     return with_overrides(table, (), source=EXPERIMENT, folder=folder, tell=lambda _: None)
 
 

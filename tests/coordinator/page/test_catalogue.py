@@ -60,6 +60,15 @@ def test_link_that_leads_outside_is_not_read(tmp_path, name):
     assert json.loads(embedded(tmp_path))["runs"]["served/run"]["warnings"] == []
 
 
+def test_profile_outside_is_not_read(tmp_path):
+    write_run(tmp_path / "run", [STARTED])
+    (tmp_path / "run" / "experiment.toml").write_text('radio.profile = "../outside.toml"')
+    (tmp_path / "outside.toml").write_text("private = 1")
+    text = embedded(tmp_path / "run")
+    assert b"private" not in text
+    assert "radio.profile" in json.loads(text)["runs"]["."]["warnings"][0]
+
+
 def test_pipe_is_not_waited_for(tmp_path):
     write_run(tmp_path, [STARTED])
     os.mkfifo(tmp_path / "sample.txt")
