@@ -9,8 +9,11 @@ rm -rf "$packages/torch/include"  # the images have no compiler
 
 # Of plotly, the page reads one file, and imports nothing.
 gzip -9 <"$packages/plotly/package_data/plotly.min.js" >/tmp/plotly.min.js.gz
+about=$(echo "$packages"/plotly-*.dist-info)
+cp "$about/METADATA" /tmp/METADATA  # by which `hearsay doctor` knows that it is installed
 pip uninstall --yes plotly
-mkdir -p "$packages/plotly/package_data"
+mkdir -p "$packages/plotly/package_data" "$about"
+mv /tmp/METADATA "$about/"
 mv /tmp/plotly.min.js.gz "$packages/plotly/package_data/"
 [ -d "$packages/sklearn" ] || pip uninstall --yes narwhals  # which only plotly and scikit-learn need
 

@@ -158,6 +158,8 @@ def test_image_size_and_user(images):
             ["docker", "run", "--rm", name, "python", "-c", look], capture_output=True, text=True, check=True
         )
         assert result.stdout.strip() == str(torch)
+        known = "from importlib.metadata import version; version('plotly')"  # as `hearsay doctor` asks
+        subprocess.run(["docker", "run", "--rm", name, "python", "-c", known], check=True)
 
 
 def test_compose_up(images, cluster):
