@@ -110,7 +110,8 @@ def _data_folder() -> Path:
 
 
 def _rendered(wanted: Experiment, source: Source) -> str:
-    return render_compose(wanted, _survey(wanted), source, cores=parse_cores("", wanted))
+    """Return the Compose file without the page, which nobody opens, and which some engines refuse."""
+    return render_compose(wanted, _survey(wanted), source, cores=parse_cores("", wanted), has_page=False)
 
 
 def _require(words: tuple[str, ...], remedy: str, interrupt: Interrupt) -> None:

@@ -77,7 +77,9 @@ class Source:
         return self.out.parent if self.out else Path()
 
 
-def render_compose(experiment: Experiment, survey: Survey, source: Source, *, cores: float) -> str:
+def render_compose(
+    experiment: Experiment, survey: Survey, source: Source, *, cores: float, has_page: bool = True
+) -> str:
     """Return the Compose file of an experiment; cores: of the fastest device.
 
     Raises BadInput for an experiment that containers cannot run.
@@ -92,7 +94,7 @@ def render_compose(experiment: Experiment, survey: Survey, source: Source, *, co
         "services": {
             "coordinator": _coordinator(experiment, source),
             **{group.name: _node(experiment, group, source) for group in groups},
-            "page": _PAGE,
+            **({"page": _PAGE} if has_page else {}),
         },
         "networks": {"air": {"internal": True}},
         "volumes": {volume: {"driver_opts": _IN_MEMORY} for volume in volumes},

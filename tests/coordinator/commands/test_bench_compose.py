@@ -6,14 +6,16 @@ import signal
 import subprocess
 
 import pytest
+import yaml
 
 from benchmarks.compose import BUILD_WALL_S, build_images
 from coordinator.commands.bench.cases import Options, order, parse_request
-from coordinator.commands.bench.containers import require_containers
+from coordinator.commands.bench.containers import _write_cluster, require_containers
 from coordinator.commands.bench.record import over_local
 from coordinator.control.interrupt import Interrupt
 from protocol.errors import BadInput
 from tests.support.bench_records import make_case, make_measurement, make_record
+from tests.support.rendering import ALIKE, SURVEY, experiment
 from tests.support.runs import RUN_WALL_S, SMALL, end_session, new_python, wait_until
 
 REQUEST = parse_request(Options("3", "100k", "zmq", "ideal", rounds="4", repeats="2", compose=True))
@@ -27,6 +29,12 @@ def in_containers(test):
 def test_containers_are_measured_beside_local_run():
     assert (LOCAL.launcher, CONTAINED.launcher, CONTAINED.local) == ("local", "compose", LOCAL)
     assert [step.what for step in order(REQUEST)][1:5] == [LOCAL, CONTAINED, CONTAINED, LOCAL]
+
+
+def test_cluster_has_no_page(tmp_path, monkeypatch):
+    monkeypatch.setattr("coordinator.commands.bench.containers._survey", lambda _: SURVEY)
+    file = _write_cluster(experiment(**ALIKE), None, tmp_path)
+    assert list(yaml.safe_load(file.read_text())["services"]) == ["coordinator", "node"]
 
 
 def test_ratio_to_local_run():
