@@ -11,6 +11,7 @@ from coordinator.network.cells import Row
 from coordinator.network.traces.names import Roll, read_names
 from coordinator.network.traces.table import TIME_NAMES, Format, read_table
 from coordinator.network.traces.values import SECOND_US, is_time
+from protocol.errors import BadInput
 
 LINE_US = 20 * SECOND_US
 """Time before t for which a line of SocioPatterns stands."""
@@ -19,6 +20,7 @@ _I = "i a u source src from node1 id1 person1 device1 host1 user1 nodea usera"
 _J = "j b v target dst to node2 id2 person2 device2 host2 user2 nodeb userb"
 _OF_MESSAGES = {"C", "S", "DE", "A", "DR", "R"}
 _CONN = re.compile(r"^[^#%\n]*\bCONN\b", re.MULTILINE)
+_LASTING = re.compile(r"(?:t_?|time_?)?(?:duration|end|stop)(?:_?time)?(?![a-z])", re.IGNORECASE)
 _STATE = re.compile(r"\b(?:up|down)\b", re.IGNORECASE)
 
 
@@ -54,6 +56,11 @@ def read_contacts(text: str, source: str) -> ContactTrace:
 
 def _read_lines(text: str, source: str) -> ContactTrace:
     table = read_table(text, TIJ, source)
+    if lasting := next(filter(_LASTING.match, table.labels), None):
+        raise BadInput(
+            f"{source}: the column {lasting[:40]!r} would not be read, since a line stands for at most 20 s; "
+            f"write each contact as a line like {ONE.example!r} and one with down, or remove the column"
+        )
     times_us, (roll, ends) = table.times_us(), read_names(table, "i", "j")
     times_us -= times_us.min()
     step_us = int(np.gcd.reduce(times_us, initial=LINE_US))  # other sensors have a finer clock

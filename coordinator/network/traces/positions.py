@@ -1,5 +1,6 @@
 """Reads the positions of devices over time."""
 
+import re
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -12,6 +13,7 @@ from coordinator.network.traces.table import TIME_NAMES, Format, Ints, read_tabl
 from protocol.errors import BadInput
 
 MAX_M = 1e9
+_LATITUDE = re.compile(r"(?:.*[\W_])?lat(?:itude)?(?![a-z])", re.IGNORECASE)
 
 POSITIONS = Format(
     {
@@ -37,7 +39,7 @@ class PositionTrace:
 def read_positions(text: str, source: str) -> PositionTrace:
     """Read a trace; raises BadInput."""
     table = read_table(text, POSITIONS, source)
-    if any(cell.lower() in ("lat", "latitude") for row in table.titles for cell in row.cells):
+    if any(_LATITUDE.match(table.labels[table.places[axis]]) for axis in "xy" if table.labels):
         raise BadInput(f"{source}: has degrees of latitude; project them to metres, in the columns x and y")
     times_us, (roll, (names,)) = table.times_us(), read_names(table, "device")
     times_us -= times_us.min()

@@ -23,6 +23,10 @@ Ints = npt.NDArray[np.int64]
 TIME_NAMES = "t time timestamp datetime date seconds"
 _THOUSANDS = re.compile(r"-?[1-9]\d{0,2}\.\d{3}")
 _UNIT = re.compile(r"[ _]*[(\[](s|m)[)\]]$|_(s|m)$")
+_OTHER_UNIT = re.compile(
+    r"\b(?:t|time|timestamp|x|y)(?:_| ?[(\[])(?:[mnuµ]s|min|minutes|h|hours|days|[kcm]m|ft)\b[)\]]?",
+    re.IGNORECASE,
+)
 
 
 class Format(NamedTuple):
@@ -50,6 +54,8 @@ class Table:
     separator: str
     titles: list[Row]
     """Lines above the header."""
+    labels: list[str]
+    """The header; without one that names all columns, the last title or comment if it has a cell for each."""
 
     def column(self, name: str, read: Callable[[str], T]) -> list[T]:
         """Return the values of a column; read raises ValueError with what it expects, and this BadInput."""
@@ -107,7 +113,11 @@ def read_table(text: str, form: Format, source: str) -> Table:
         header = list(commented)
     first = min(next(k for k, cell in enumerate(row.cells) if cell) for row in rows) if not header else 0
     places = _places(header, form) or {name: first + k for k, name in enumerate(form.columns)}
-    table = Table(rows, places, source, separator, titles)
+    last = titles[-1].filled if titles else commented
+    if not header and (other := _OTHER_UNIT.search(" ".join(last))):
+        raise BadInput(f"{source}: {other[0]!r} has another unit; write times in seconds, places in metres")
+    labels = header or (list(last) if len(last) == usual else [])
+    table = Table(rows, places, source, separator, titles, labels)
     for title in titles if not header else ():
         _check_title(table, title, form, usual)
     needed, most = max(places.values()) + 1, inf if form.is_ragged else len(header) or usual

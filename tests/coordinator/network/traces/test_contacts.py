@@ -79,6 +79,8 @@ def test_possible_neighbours_do_not_depend_on_the_rounds(tmp_path):
         (CONTACTS.replace("1200", "1700000000000"), {}, "line 5: time is"),
         (ONE.replace("300 up\n", "300 on\n"), {}, "line 4: state is 'on'; expected up or down"),
         (ONE.replace("CONN", "LINK"), {}, "line 1: event is 'LINK'; expected CONN"),
+        ("t i j duration_s\n" + CONTACTS.replace("\n", " 300\n"), {}, "'duration_s' would not be read"),
+        ("# start i j end\n" + CONTACTS.replace("\n", " 1300\n"), {}, "'end' would not be read"),
         ("", {}, "has no line like '28820 492 938'"),
         (CONTACTS, {"rounds": 5}, "lasts 200 s, too short .* set rounds = 4"),
         (CONTACTS, {"rounds": 1, "start_s": 100}, "no two devices meet"),

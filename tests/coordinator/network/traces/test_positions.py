@@ -31,6 +31,11 @@ def test_without_header(tmp_path):
     assert (places_m(tmp_path, POSITIONS.partition("\n")[2]) == places_m(tmp_path, POSITIONS)).all()
 
 
+def test_titles_may_speak_of_other_units(tmp_path):
+    text = "Projected from latitude and longitude\nsampled by time (ms)\n" + POSITIONS
+    assert (places_m(tmp_path, text) == places_m(tmp_path, POSITIONS)).all()
+
+
 @pytest.mark.parametrize(
     ("text", "said"),
     [
@@ -38,6 +43,11 @@ def test_without_header(tmp_path):
         (POSITIONS + "9,bob,,1\n", "line 7: x is ''; expected a number"),
         (POSITIONS + "9,bob,1e300,1\n", "line 7: .* is too far"),
         (POSITIONS.replace("x,y", "lat,lon"), "has degrees of latitude"),
+        (POSITIONS.replace("x,y", "latitude_deg,longitude_deg"), "has degrees of latitude"),
+        ("# " + POSITIONS.replace("x,y", "lat,lon"), "has degrees of latitude"),
+        (POSITIONS.replace("time", "time_ms"), "'time_ms' has another unit"),
+        (POSITIONS.replace("x,y", "x (km),y (km)"), r"'x \(km\)' has another unit"),
+        ("# " + POSITIONS.replace("time", "t [min]").replace(",", " "), "has another unit"),
         (POSITIONS.replace("180", "170"), "too short for 4 rounds"),
     ],
     ids=lambda _: "",
