@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from math import inf
 from pathlib import Path
 
 from coordinator.results.energy_totals import joules_of
@@ -55,6 +56,8 @@ class _Logged:
     """First round of each device whose planned faults had not happened at an earlier interruption."""
     died: dict[int, int] = field(default_factory=dict)
     """Device -> rounds that it had reported at its first death."""
+    slowest_at_death: float = inf
+    """Fewest rounds that a living device had reported at any death."""
     lost: set[int] = field(default_factory=set)
     """Those of the dead that have not returned."""
     left: dict[int, int] = field(default_factory=dict)
@@ -70,6 +73,9 @@ class _Logged:
             case Died():
                 self.died.setdefault(event.device, event.rounds)
                 self.lost.add(event.device)
+                gone = self.lost | self.left.keys()
+                living = (rounds for device, rounds in enumerate(self.reported) if device not in gone)
+                self.slowest_at_death = min([self.slowest_at_death, *living])
             case Returned():
                 self.lost.discard(event.device)
             case Resumed():
@@ -134,6 +140,8 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
     has_reset = not experiment.transport.in_step and any(
         death < rounds + len(devices) for death in logged.died.values()
     )
+    if experiment.links_change:  # devices that seldom meet may be any number of rounds apart
+        has_reset |= not experiment.transport.in_step and logged.slowest_at_death < rounds
     starts = {}
     for device in devices:
         newest = max((own for own in saved.get(device, []) if own <= rounds), default=0)

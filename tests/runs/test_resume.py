@@ -225,11 +225,13 @@ def interrupted(tmp_path):
     (tmp_path / "checkpoints").mkdir()
     kill = Fault(kind="kill", devices=(2,), round=27)
 
-    def find(saved, *events):
+    def find(saved, *events, **sections):
         for device, rounds in saved.items():
             for done in rounds:
                 checkpoint_file(tmp_path, device, done).touch()
-        return find_resume_point(tmp_path, events, Experiment(devices=3, rounds=100, fault=(kill,)))
+        return find_resume_point(
+            tmp_path, events, Experiment(devices=3, rounds=100, fault=(kill,), **sections)
+        )
 
     return find
 
@@ -240,6 +242,19 @@ def test_all_devices_killed(interrupted):
     point = interrupted({0: [20, 40], 1: [20, 40], 2: [20, 40]}, *rounds_of(range(3), 0, 45), *deaths)
     assert (point.rounds, point.returned) == (40, (0, 1, 2))
     assert not any(start.anew or start.parameters for start in point.devices.values())
+
+
+@pytest.mark.parametrize(("slowest", "anew"), [(30, True), (41, False)])
+def test_a_death_far_ahead_on_a_changing_graph(interrupted, slowest, anew):
+    """A device that is behind resets its correction before the checkpoint, and the others after it."""
+    log = [
+        *rounds_of(range(3), 0, slowest),
+        *(make_report(k, at) for at in range(slowest, 70) for k in (1, 2)),
+    ]
+    log += [died(2, 70), *rounds_of([0], slowest, 45)]
+    point = interrupted({0: [40], 1: [40, 60], 2: [40, 60]}, *log, graph={"kind": "in_range"})
+    assert point.rounds == 40
+    assert [start.anew for start in point.devices.values()] == [anew] * 3
 
 
 def test_interrupted_soon_after_a_return(interrupted):
