@@ -37,7 +37,7 @@ def find_own(name: str, folder: Path, key: str) -> str:
     no such file or module; key: the setting that names it.
     """
     module, _, function = name.rpartition(":")
-    path = module if module.endswith(".py") else f"{module.replace('.', '/')}.py"
+    path = _path_of(module)
     if (folder / path).is_file():
         return f"{(folder / path).resolve()}:{function}"
     try:
@@ -47,6 +47,10 @@ def find_own(name: str, folder: Path, key: str) -> str:
     if not installed:
         raise BadInput(f"{key} = {name}: there is no file {folder / path}, and no installed module {module}")
     return name
+
+
+def _path_of(module: str) -> str:
+    return module if module.endswith(".py") else f"{module.replace('.', '/')}.py"
 
 
 def name_of(part: Callable[..., object], key: str) -> str:
@@ -198,12 +202,28 @@ def read_keywords(name: str, folder: Path) -> set[str]:
 
 def _sources(name: str, folder: Path) -> Iterator[ast.Module]:
     """Yield the parsed file of an own part, then the user's files that it imports, as far as they parse."""
-    with suppress(BadInput, OSError, SyntaxError, ValueError):
-        found = find_own(name, folder, "")
-        file = file_of(found)
-        yield ast.parse((file or _installed_file(found)).read_bytes())
-        for other in imported_files(file).values() if file else ():
-            yield ast.parse(other.read_bytes())
+    module = name.rpartition(":")[0]
+    with suppress(BadInput, ImportError, OSError, SyntaxError, ValueError):
+        if (file := folder / _path_of(module)).is_file():
+            yield ast.parse(file.read_bytes())
+            for other in imported_files(file.resolve()).values():
+                yield ast.parse(other.read_bytes())
+        elif not module.endswith(".py"):
+            yield ast.parse(_unimported_file(module).read_bytes())
+
+
+def _unimported_file(module: str) -> Path:
+    """Return the file of an installed module. `find_spec` would import its packages, and perhaps torch."""
+    top, _, below = module.partition(".")
+    if not below:
+        return _installed_file(f"{top}:")
+    spec = find_spec(top)
+    files = (
+        Path(place, _path_of(one))
+        for place in (spec.submodule_search_locations if spec else None) or ()
+        for one in (f"{below}.__init__", below)
+    )
+    return next((file for file in files if file.is_file()), Path())
 
 
 def load(key: str, name: str) -> Callable[..., object]:

@@ -91,6 +91,18 @@ def test_own_part_need_not_be_installed(tmp_path):
     assert shown(tmp_path)["rounds"] == 1
 
 
+def test_package_of_an_own_part_is_not_imported(tmp_path, monkeypatch):
+    """Its parameters are read all the same: `profile` is an option here."""
+    (tmp_path / "site" / "lab_radios").mkdir(parents=True)
+    (tmp_path / "site" / "lab_radios" / "__init__.py").write_text("raise RuntimeError('imported')")
+    (tmp_path / "site" / "lab_radios" / "loss.py").write_text("def build(profile): ...")
+    monkeypatch.syspath_prepend(tmp_path / "site")
+    write_run(tmp_path, [STARTED, *rounds_of([0])])
+    own = '[radio]\npath_loss = "lab_radios.loss:build"\nprofile = "indoor"\n'
+    (tmp_path / "experiment.toml").write_text(f"devices = 3\n{own}")
+    assert (shown(tmp_path)["warnings"], shown(tmp_path)["rounds"]) == ([], 1)
+
+
 def test_moving_devices(tmp_path):
     settings = {"mobility": {"kind": "random_waypoint"}}
     write_run(tmp_path, [STARTED, *rounds_of(range(5))], **settings)
