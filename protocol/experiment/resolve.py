@@ -108,6 +108,10 @@ def _sort_out(
             del settings[key]
         elif levels[key] > Level.METHOD or not _equal(written[key], usual[key]):
             without_effect[key] = found
+    for key in implied:  # else it would be checked without the dropped setting that has implied it
+        found = find_inactive(complete, key)
+        if found and any(levels.get(cause, Level.FILE) > levels[key] for cause in found.causes):
+            del settings[key]
     return settings, without_effect
 
 

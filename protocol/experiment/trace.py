@@ -82,5 +82,10 @@ def check_trace(experiment: Experiment) -> Iterator[str]:
         yield f"radio.snr = {radio.snr}: trace.links gives the losses of its links; set radio.snr = trace"
     if key == "trace.contacts" and radio.snr == "geometry":
         yield "radio.snr = geometry: needs positions, and trace.contacts has none; set radio.snr = given"
-    if key != "trace.links" and radio.snr == "trace":
+    if radio.snr == "trace" and experiment.aggregation.kind == "server":
+        yield (
+            "aggregation.kind = server: cannot replay trace.links, since it needs a link to every device; "
+            "use tree, or set radio.snr = geometry to do without the trace"
+        )
+    elif key != "trace.links" and radio.snr == "trace":
         yield "radio.snr = trace: needs trace.links, and graph.kind = trace"

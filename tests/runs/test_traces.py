@@ -8,6 +8,7 @@ import pytest
 
 from coordinator.network.network import lay_out
 from coordinator.planning.plan import make_plan
+from protocol.errors import BadInput
 from protocol.wire.messages import Description
 from tests.support.rehearsal import rehearse
 from tests.support.runs import SMALL, parameters
@@ -53,6 +54,21 @@ def test_links_follow_the_positions(tmp_path, graph, later):
     assert run.starts[2].position_m == (0, 20)
     assert heard(run, 2) == [later or [0, 1]] * 2 + [[]] * 2
     assert list(run.reports[2][3].links) == later
+
+
+@pytest.mark.parametrize(
+    ("kind", "text"),
+    [("links", LINKS), ("contacts", CONTACTS), ("positions", POSITIONS)],
+    ids=["links", "contacts", "positions"],
+)
+def test_an_override_that_ends_all_exchanges_drops_the_trace(tmp_path, kind, text):
+    assert lay_out(traced(tmp_path, kind, text, overrides=["aggregation.kind=none"])).measured is None
+
+
+def test_a_server_does_without_contacts_but_cannot_replay_links(tmp_path):
+    assert lay_out(traced(tmp_path, "contacts", CONTACTS, overrides=["method=fedavg"])).measured is None
+    with pytest.raises(BadInput, match="server: cannot replay"):
+        traced(tmp_path, "links", LINKS, overrides=["method=fedavg"])
 
 
 def test_positions_keep_their_graph_with_an_ideal_radio(tmp_path):

@@ -32,12 +32,12 @@ POSITIONS = "time,device,x,y\n0,ann,0,0\n0,bob,10,0\n0,cy,0,20\n60,cy,0,20\n180,
 """In the third minute, cy is far away."""
 
 
-def traced(folder, kind, text, *, trace=None, **sections):
+def traced(folder, kind, text, *, trace=None, overrides=(), **sections):
     """Return a small experiment of three devices over a trace with this text."""
     file = folder / f"{kind}.txt"
     file.write_bytes(text.encode() if isinstance(text, str) else text)
     table = SMALL | {"devices": 3, "trace": {kind: str(file)} | (trace or {})} | sections
-    return with_overrides(deepcopy(table), (), source="test")
+    return with_overrides(deepcopy(table), overrides, source="test")
 
 
 def measure(folder, kind, text, **changes):
