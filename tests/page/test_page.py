@@ -73,6 +73,7 @@ def test_page_of_a_run(browser, serve, whole_run):
         assert_keys_move_through_the_run(page, run)
         assert_fits_a_phone_in_the_dark(page)
         assert_judges_learning(page)
+        assert_forgets_frames_that_a_resume_replaces(page)
 
 
 def assert_names_the_slow_device(page, run):
@@ -162,6 +163,20 @@ def assert_judges_learning(page):
     assert verdict(0, loss_gain=-1) == "Only the loss falls"
     assert verdict(0.1, rounds=1) == "Too early to tell"
     assert [verdict(0) for _ in range(20)].count("No clear gain") >= 19
+
+
+def assert_forgets_frames_that_a_resume_replaces(page):
+    fetched = """async () => {
+        const {Frames} = await import("./static/frames.js");
+        const frame = (round) => ({first: round, round});
+        const frames = new Frames({frames: () => [1, 2, 3, 4].map(frame)}, ".", () => {});
+        await frames.complete(1);
+        frames.add(frame(4));
+        const before = frames.wereFetchedUpTo(4);
+        [2, 5].map(frame).forEach((one) => frames.add(one));
+        return [before, frames.wereFetchedUpTo(2), frames.wereFetchedUpTo(3)];
+    }"""
+    assert page.evaluate(fetched) == [True, True, False]
 
 
 def with_markup(run, folder):

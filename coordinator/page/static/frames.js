@@ -19,6 +19,7 @@ export class Frames {
 
   /** Take the newest frame of a run. It replaces later ones, which a resumed run does again. */
   add(frame) {
+    this.#lastFetchedRound = Math.min(this.#lastFetchedRound, frame.round);
     this.#all = [...this.#all.filter((one) => one.round > 0 && one.round < frame.first), frame].slice(
       -MAX_FRAMES,
     );
