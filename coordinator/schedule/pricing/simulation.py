@@ -141,7 +141,10 @@ class AggregationSimulation:
         if access.radio.contends:
             return self._contended(hops, gossip_steps)
         on_air = self.air.send(hops, cut, access, gossip_steps)
-        return self._cost(on_air.tx_j, on_air.rx_j, hops, gossip_ends_s(grid, access, hops, on_air))
+        ends = gossip_ends_s(grid, access, hops, on_air)
+        has_pauses = access.num_slots and has_room(self.experiment) and access.radio.attempts == 1
+        in_pauses_s = (gossip_steps - 1) * self._coding_s() if has_pauses else 0.0
+        return self._cost(on_air.tx_j, on_air.rx_j, hops, ends, in_pauses_s)
 
     def analog(self, cost: Cost, edges: Iterable[tuple[int, int]], *, gossip_steps: int) -> Cost:
         """Return the cost of this many analog gossip steps; cost: of their sending and receiving.
@@ -185,22 +188,33 @@ class AggregationSimulation:
         nothing = np.zeros(self.experiment.devices)
         return Cost(nothing, nothing, 0.0)
 
+    def _coding_s(self) -> Floats | float:
+        """Return how long each device compresses in a gossip step."""
+        if not self.experiment.codec.has_memory:
+            return 0.0
+        devices, grid = fleet(self.experiment), self.whole.grid
+        degrees = grid.network.graph.degree
+        cycles = [coding_cycles(self.experiment, grid.layout, degrees[k]) for k in range(len(devices))]
+        coding_s: Floats = np.array(cycles) / [own.cpu_hz for own in devices]
+        return coding_s
+
     def _busy_s(self) -> Floats:
         """Return how long each device computes before an aggregation."""
-        devices = fleet(self.experiment)
-        busy_s = np.array([own.local_steps * own.local_step_air_s for own in devices])
-        if self.experiment.codec.has_memory:
-            degrees, layout = self.whole.grid.network.graph.degree, self.whole.grid.layout
-            cycles = [coding_cycles(self.experiment, layout, degrees[k]) for k in range(len(devices))]
-            # A fitted grid has a pause for the compression of each further gossip step.
-            num_steps = 1 if has_room(self.experiment) else self.experiment.aggregation.gossip_steps
-            busy_s += num_steps * np.array(cycles) / [d.cpu_hz for d in devices]
-        return busy_s
+        busy_s = np.array([own.local_steps * own.local_step_air_s for own in fleet(self.experiment)])
+        # A fitted grid has a pause for the compression of each further gossip step.
+        num_steps = 1 if has_room(self.experiment) else self.experiment.aggregation.gossip_steps
+        return busy_s + num_steps * self._coding_s()
 
-    def _cost(self, tx_j: Floats, rx_j: Floats, hops: Hops, ends: Ends) -> Cost:
-        """Add the idle energy of devices from the end of their training to the end of the aggregation."""
+    def _cost(
+        self, tx_j: Floats, rx_j: Floats, hops: Hops, ends: Ends, in_pauses_s: Floats | float = 0.0
+    ) -> Cost:
+        """Add the idle energy of devices from the end of their training to the end of the aggregation.
+
+        in_pauses_s: computing between superframes, which is no part of this cost.
+        """
         devices, members = fleet(self.experiment), np.unique(hops.senders)
         moments = replay_rounds(self.experiment, ends, self._busy_s())
+        moments = moments._replace(ready_s=moments.ready_s + in_pauses_s)
         last_ready_s, last_end_s = (m[..., members].max(axis=2) for m in (moments.ready_s, moments.end_s))
         idle_w = np.array([own.idle_power_w for own in devices])
         return Cost(

@@ -61,9 +61,9 @@ CASES = {
     "unequal devices": {"device": {"cpu_hz": (4e8, 1e9, 2e9, 1e9)}},  # the slowest has the first slot
     "gossip steps": {"aggregation": {"gossip_steps": 3}},
     "compressed steps": {
-        "aggregation": {"gossip_steps": 2},
+        "aggregation": {"gossip_steps": 3},
         "codec": {"kind": "rotated", "packet_bytes": 80},
-        "device": {"flops_per_cycle": 0.001},
+        "device": {"flops_per_cycle": 0.001, "cpu_hz": 1e8, "cycles_per_sample": 1e4},  # mostly compression
     },
     "server": {"aggregation": {"kind": "server"}},
     "budget": {"budget": {"seconds": 100.0, "joules": 10.0}},
