@@ -105,6 +105,10 @@ def _own(file: Path) -> Profile:
             raise BadInput(f"{where}: {KEY}: cannot stand in a profile; write based_on at its top")
         if is_own(value) or key.endswith("file"):
             raise BadInput(f"{where}: {key}: a profile names no other files; move it into the experiment")
+        if isinstance(value, list) and not key.startswith("codec."):
+            raise BadInput(
+                f"{where}: {key}: a profile is for any number of devices; move the list into the experiment"
+            )
     base = built_in().get(written.based_on, Profile("", {}))
     profile = _over(base._replace(title=file.name), written)
     if not profile.settings:

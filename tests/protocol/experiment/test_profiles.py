@@ -114,6 +114,7 @@ def test_own_profile_is_part_of_a_run_by_content(loaded, tmp_path):
         ("rounds = 3", "a profile has title"),
         ("[radio]\nprofile = 'ble'", "write based_on"),
         ("[radio]\nsnr_file = 'x'", "names no other files"),
+        ("[device]\ncpu_hz = [1e9, 2e9]", "is for any number of devices"),
         ("[radio.phy]\nkind = 'gfsk'\ngap = 1", "did you mean 'gap_s'"),
         ("[radio.phy]\ngap_s = 1", "has no effect"),
         ("[device]\nrx_power_w = -1", "must be >= 0"),
