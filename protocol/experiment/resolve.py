@@ -11,6 +11,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.explain import explain, fields_in, invalid_keys, listed
 from protocol.experiment.inactive import Inactive, find_inactive, flat, implied_by, nested, without_inactive
 from protocol.experiment.own_options import Table
+from protocol.experiment.traits import Trait
 
 
 class Level(IntEnum):
@@ -52,11 +53,24 @@ def resolve(table: Table, origins: Origins, *, source: str) -> Experiment:
     `radio.snr = "given"`. A setting is dropped if one of a higher level disables it. Raises BadInput for
     every other setting without effect, except in `theory`, which plans read, and for invalid settings. An
     invalid setting has one line: neither it nor what it disables is also listed as without effect.
+    `radio.cast`, unless it is written, becomes unicast if each neighbour needs a frame of its own.
     """
     written, levels = _written(table, origins)
     implied = _implied(written, levels, source, origins.offered)
-    settings, refused = _sort_out(written, implied, levels, origins.offered)
-    errors, invalid = list[str](), list[str]()
+    experiment, errors = _checked(*_sort_out(written, implied, levels, origins.offered))
+    if "radio.cast" not in written and any(Trait.OWN_FRAMES.value in error for error in errors):
+        implied["radio.cast"], levels["radio.cast"] = "unicast", Level.FILE
+        experiment, errors = _checked(*_sort_out(written, implied, levels, origins.offered))
+    if errors or experiment is None:
+        raise BadInput(f"{source}: {listed(errors)}")
+    return without_inactive(experiment)
+
+
+def _checked(
+    settings: dict[str, object], refused: dict[str, Inactive]
+) -> tuple[Experiment | None, list[str]]:
+    """Return the experiment, if it is valid, and a message for each setting that is invalid or refused."""
+    experiment, errors, invalid = None, list[str](), list[str]()
     try:
         experiment = Experiment.model_validate(nested(settings))
     except ValidationError as error:
@@ -66,9 +80,7 @@ def resolve(table: Table, origins: Origins, *, source: str) -> Experiment:
         for key, found in refused.items()
         if not names_key([key], *invalid) and not names_key(invalid, *found.causes)
     )
-    if errors:
-        raise BadInput(f"{source}: {listed(errors)}")
-    return without_inactive(experiment)
+    return experiment, errors
 
 
 def resolve_leniently(

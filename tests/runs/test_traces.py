@@ -65,6 +65,11 @@ def test_an_override_that_ends_all_exchanges_drops_the_trace(tmp_path, kind, tex
     assert lay_out(traced(tmp_path, kind, text, overrides=["aggregation.kind=none"])).measured is None
 
 
+@pytest.mark.parametrize(("method", "cast"), [("two_bits", "unicast"), ("dpsgd", "broadcast")])
+def test_the_cast_follows_the_codec(tmp_path, method, cast):
+    assert traced(tmp_path, "contacts", CONTACTS, overrides=[f"method={method}"]).radio.cast == cast
+
+
 def test_a_server_does_without_contacts_but_cannot_replay_links(tmp_path):
     assert lay_out(traced(tmp_path, "contacts", CONTACTS, overrides=["method=fedavg"])).measured is None
     with pytest.raises(BadInput, match="server: cannot replay"):

@@ -167,7 +167,7 @@ def test_bad_result_is_refused_before_the_start(tmp_path, body, error):
         (("graph.kind=exponential", "aggregation.correction=exact_diffusion"), "change both ends alike"),
         (("graph.fanout=2", "codec.kind=rotated"), "links that go both ways"),
         (("graph.fanout=2", "radio.kind=analog"), "links that go both ways"),
-        (("graph.range_m=30", "codec.kind=rotated"), "set radio.cast = unicast"),
+        (("graph.range_m=30", "codec.kind=rotated", "radio.cast=broadcast"), "set radio.cast = unicast"),
         (("graph.kind=random_pairs", "aggregation.kind=tree"), "the same links in every round"),
         (("graph.sleep_share=0.1", "aggregation.staleness_rounds=1"), "the same links in every round"),
         (("graph.sleep_share=0.1", "radio.analog.payload=differences"), "the same links in every round"),
