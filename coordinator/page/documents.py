@@ -25,6 +25,7 @@ from coordinator.results.run_state import DeviceState, Presence
 from coordinator.results.summary import Summary, summarise
 from coordinator.results.thinning import Curve, Floats
 from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
 from protocol.stored.format1 import Object
 from protocol.wire.messages import Score
 
@@ -97,7 +98,7 @@ def run_document(id_: str, follower: Follower) -> Object:
         "sample": read_sample(follower.folder),
         "curves": _curves(record),
         "devices": _devices(record, figures),
-        "slowest": _slowest(record, figures),
+        "slowest": _slowest(record, figures, follower.experiment),
         "links": _links(record),
         "incidents": list(record.incidents),
         "bounds_m": record.positions.bounds_m,
@@ -199,9 +200,15 @@ def _devices(record: RunRecord, figures: Figures) -> list[Object]:
     ]
 
 
-def _slowest(record: RunRecord, figures: Figures) -> Slowest:
-    computed_s, rounds = np.array([(one.compute_air_s, one.num_rounds) for one in record.history.devices]).T
-    return find_slowest(figures, ratio(computed_s, rounds), int(rounds.max()))
+def _slowest(record: RunRecord, figures: Figures, experiment: Experiment | None) -> Slowest:
+    computed_s, rounds, steps = np.array(
+        [(one.compute_air_s, one.num_rounds, one.local_steps or 0) for one in record.history.devices]
+    ).T
+    trained = rounds
+    if experiment and (experiment.graph.sleep_share or experiment.aggregation.participation < 1):
+        # A device that chance has spared less often is not slower.
+        trained = steps / [max(experiment.training.steps_per_round(n), 1) for n in record.num_samples]
+    return find_slowest(figures, ratio(computed_s, trained), int(rounds.max()))
 
 
 def _links(record: RunRecord) -> Object:

@@ -1,5 +1,6 @@
 """The page of `--live`: `hearsay serve` as a process beside the run, which never waits for it."""
 
+import os
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -25,6 +26,7 @@ def live_page(folder: Path, port: int | None) -> Iterator[str]:
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
+        env=os.environ | {"PYTHONWARNINGS": "ignore"},  # the first line must be the address or the refusal
         text=True,
         errors="replace",
         process_group=0,  # after Ctrl-C it still shows how the run ends

@@ -17,6 +17,7 @@ class RunRecord(RunState):
     def __init__(self, started: Started, positions: Positions) -> None:
         super().__init__(len(started.pids), started.attackers)
         self.positions = positions
+        self.num_samples = started.num_samples
         self.history = History(())
         """The totals from which summaries are made, so that the page has the same numbers."""
         self.timeline = Timeline(len(started.pids), started.score.name)

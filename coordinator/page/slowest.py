@@ -58,7 +58,7 @@ class _Lead:
 def find_slowest(wall_s: Figures, compute_air_s: Floats, rounds: int) -> Slowest:
     """Return the slowest device after so many rounds.
 
-    compute_air_s: mean of a round by device, NaN without a round.
+    compute_air_s: mean of the rounds in which it trained, by device; NaN without any.
     """
     if np.isfinite(wall_s["work"]["mean"]).sum() < 2:
         return Slowest(None, "No device stands out: fewer than two have done a round.")
@@ -69,7 +69,7 @@ def find_slowest(wall_s: Figures, compute_air_s: Floats, rounds: int) -> Slowest
         )
         share = waiting_s / max(all_s, 1e-12)
         found.append((host, f"on the host: {host.told('it works')}. They wait {share:.0%} of their time."))
-    if (modelled := _Lead.of(compute_air_s)).ratio >= MODELLED_RATIO:
+    if np.isfinite(compute_air_s).sum() > 1 and (modelled := _Lead.of(compute_air_s)).ratio >= MODELLED_RATIO:
         found.append((modelled, f"in modelled time: {modelled.told('it computes')}."))
     if not found:
         told = _Lead.of(wall_s["work"]["mean"]).told("the slowest one works")

@@ -206,3 +206,14 @@ def test_slowest_device(tmp_path, extra_wall_s, compute_air_s, named):
     slowest = shown(tmp_path)["slowest"]
     assert slowest["device"] == named
     assert slowest["text"].startswith("No device stands out" if named is None else "Device 1 ")
+
+
+@pytest.mark.parametrize(("compute_air_s", "named"), [(1.0, None), (1.5, 1)])
+def test_device_that_slept_less_is_not_slower(tmp_path, compute_air_s, named):
+    events = [STARTED]
+    for round_, device in np.ndindex(4, 3):
+        is_awake = device == 1 or round_ % 2
+        cost = make_cost(compute_air_s=is_awake * (compute_air_s if device == 1 else 1.0))
+        events.append(make_report(device, round_, local_steps=5 * is_awake, cost=cost))
+    write_run(tmp_path, events, graph={"sleep_share": 0.5})
+    assert shown(tmp_path)["slowest"]["device"] == named
