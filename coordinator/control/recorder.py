@@ -2,6 +2,7 @@
 
 import signal
 import sys
+from contextlib import suppress
 from time import monotonic
 from typing import Protocol
 
@@ -21,7 +22,8 @@ from coordinator.results.log.events import (
 from coordinator.results.resume_point import find_planned_kill
 from coordinator.results.round_log import RoundLog
 from coordinator.results.run_folder import COMPARE, RunFolder
-from coordinator.results.validity import late_warnings
+from coordinator.results.validity import late_warnings, privacy_spent, spent_budgets
+from protocol.errors import BadInput
 from protocol.experiment.attacks import attackers
 from protocol.experiment.cycles import cycles_warnings
 from protocol.host.exit_codes import UNKNOWN_EXIT, how_it_ended
@@ -158,7 +160,11 @@ class Recorder:
 
     def ended(self, *, has_failed: bool) -> None:
         """Record the end of the run."""
-        for warning in late_warnings(self._folder.history, self._roster.experiment):
+        experiment = self._roster.experiment
+        warnings = late_warnings(self._folder.history, experiment)
+        with suppress(BadInput):  # the summary names a damaged record, once the end is in the log
+            warnings += spent_budgets(privacy_spent(self._folder.path, experiment), experiment)
+        for warning in warnings:
             sys.stderr.write(f"hearsay: warning: {warning}\n")
         self.note(
             Ended(

@@ -1,6 +1,7 @@
 """The plan of a run: model and data, graph and links, work, aggregation and theory."""
 
 from collections.abc import Callable, Iterator
+from math import isfinite
 from statistics import fmean
 from typing import ClassVar
 
@@ -26,6 +27,7 @@ from protocol.experiment.conflicts import MAX_PAIRED_DEVICES
 from protocol.experiment.cycles import cycles_warnings, with_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.inactive import inactive
+from protocol.experiment.participation import num_chosen
 from protocol.experiment.robust_rules import ROBUST_RULES
 from protocol.experiment.sized import with_sizes
 from protocol.former_fields import former_name
@@ -240,6 +242,7 @@ def make_plan(
         warnings=(
             *(_warnings(experiment, access, described) if links else ()),
             *_collision_warnings(experiment, collided),
+            *_privacy_warnings(experiment, described),
             *network.warnings(experiment),
             *cycles_warnings(experiment, described.flops_per_sample),
         ),
@@ -274,6 +277,20 @@ def _collision_warnings(experiment: Experiment, collided: float | None) -> Itera
         )
         lost = f"collisions destroy {collided:.0%} of the packets"
         yield f"radio.access = {radio.access}: {lost}; {again}, or {rarer}"
+
+
+def _privacy_warnings(experiment: Experiment, described: Description) -> Iterator[str]:
+    share = num_chosen(experiment) / experiment.devices if experiment.aggregation.kind == "server" else 1
+    rounds = [
+        most / (share * max(own.local_steps, 1))
+        for most, own in zip(described.private_steps, fleet(experiment), strict=False)
+    ]
+    if isfinite(experiment.privacy.max_epsilon) and rounds and min(rounds) < experiment.rounds:
+        yield (
+            f"privacy.max_epsilon = {experiment.privacy.max_epsilon:g} ends the training of the first device "
+            f"in round {int(min(rounds)) + 1} of {experiment.rounds}; later rounds only mix, and may be "
+            f"shorter than planned"
+        )
 
 
 def _warnings(experiment: Experiment, access: Access, described: Description) -> Iterator[str]:

@@ -159,7 +159,8 @@ def _work(state: SimulatedDevice, most: LocalSteps, best: LocalSteps | None) -> 
 
 def _cut_by(state: SimulatedDevice) -> Binding | None:
     """Return the budget that cut the configured local steps; None if they were not cut."""
-    if state.last >= state.wanted:
+    is_private = state.most_steps is not None and state.most_steps - state.num_local_steps < state.wanted
+    if state.last >= state.wanted or is_private:  # the plan warns of a privacy budget
         return None
     shares = (
         _share(state.joules, state.hardware.budget_j),

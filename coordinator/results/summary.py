@@ -14,10 +14,8 @@ from coordinator.results.energy_totals import by_device, by_link
 from coordinator.results.history import LOSS, History
 from coordinator.results.log.totals import LinkTotals
 from coordinator.results.means import mean_over_devices
-from coordinator.results.validity import invalid_reasons, late_warnings, spent_budgets
+from coordinator.results.validity import invalid_reasons, late_warnings, privacy_spent, spent_budgets
 from protocol.experiment.experiment import Experiment
-from protocol.host.run_files import privacy_file
-from protocol.stored.privacy_spent import read_privacy_spent
 from protocol.wire.messages import Score, Way
 
 
@@ -169,8 +167,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
     stayed = set(run.stayed)
     reasons = invalid_reasons(run, experiment)
     final = [path for path in parameters if int(path.stem.rpartition("-")[2]) in stayed]
-    private = range(experiment.devices if experiment.privacy.is_on else 0)
-    spent = [read_privacy_spent(run_dir / privacy_file(device)) for device in private]
+    spent = privacy_spent(run_dir, experiment)
     return Summary(
         run_id=run.started.run_id,
         run_dir=str(run_dir),

@@ -4,11 +4,13 @@ Each kind of reason has one function, and `invalid_reasons` lists all of them.
 """
 
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 
 from coordinator.results.history import History
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.learning import EQUAL_REWARDS
-from protocol.stored.privacy_spent import PrivacySpent
+from protocol.host.run_files import privacy_file
+from protocol.stored.privacy_spent import PrivacySpent, read_privacy_spent
 
 MAX_MISSED = 0.01
 """Share of deadlines that a valid run with a paced clock may miss."""
@@ -37,6 +39,12 @@ def late_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
         "all completions of each prompt had the same reward, so GRPO had nothing to learn from; begin with "
         "task.kind = solutions, or let task.reward pay for parts of an answer",
     )
+
+
+def privacy_spent(run_dir: Path, experiment: Experiment) -> list[PrivacySpent]:
+    """Return what each device has spent; nothing without `[privacy]`. Raises BadInput."""
+    private = range(experiment.devices if experiment.privacy.is_on else 0)
+    return [read_privacy_spent(run_dir / privacy_file(device)) for device in private]
 
 
 def spent_budgets(spent: Sequence[PrivacySpent], experiment: Experiment) -> tuple[str, ...]:

@@ -41,9 +41,20 @@ def test_steps_before_a_death_count(hold, hearsay, small):
     assert json.loads(stdout)["private_steps_per_device"][1] == 2 * 4 + sum(later)
 
 
+def test_terminal_says_that_the_budget_ended_training(whole_run):
+    assert (
+        "max_epsilon = 4 ended the training of 2 of 2" in whole_run(*PRIVATE, "privacy.max_epsilon=4").table
+    )
+
+
 def test_plan_counts_only_steps_within_the_budget():
     file = ROOT / "experiments/private.toml"
     limited, free = (make_plan(load(file, settings)) for settings in ((), ("privacy.max_epsilon=inf",)))
     assert 3.9 < limited.epsilon <= 4 < free.epsilon
     assert limited.run.joules < 0.95 * free.run.joules
+    assert [any("max_epsilon = 4 ends" in line for line in one.warnings) for one in (limited, free)] == [
+        True,
+        False,
+    ]
+    assert {work.binding for work in limited.run.devices} == {None}
     assert limited.theory.unknown.startswith("privacy.noise_multiplier")
