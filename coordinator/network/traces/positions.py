@@ -11,6 +11,7 @@ from coordinator.network.mixing_matrix import Floats
 from coordinator.network.traces.names import Roll, read_names
 from coordinator.network.traces.table import TIME_NAMES, Format, Ints, read_table
 from protocol.errors import BadInput
+from protocol.host.notes import note
 
 MAX_M = 1e9
 _LATITUDE = re.compile(r"(?:.*[\W_])?lat(?:itude)?(?![a-z])", re.IGNORECASE)
@@ -54,4 +55,15 @@ def read_positions(text: str, source: str) -> PositionTrace:
         name: (np.array(sorted(places)), np.array([places[at_us] for at_us in sorted(places)]))
         for name, places in found.items()
     }
+    _warn_of_degrees(np.concatenate([places for _, places in tracks.values()]), source)
     return PositionTrace(roll, tracks, int(times_us.max()))
+
+
+def _warn_of_degrees(places: Floats, source: str) -> None:
+    """Warn if all places, shape (num_rows, 2), are valid degrees and nearly the same."""
+    smaller, larger = np.sort(np.abs(places).max(axis=0))
+    if smaller <= 90 and 1 < larger <= 360 and 0 < (span := np.ptp(places, axis=0).max()) < 1:
+        note(
+            f"warning: {source}: x and y look like degrees, but are read as metres, so all devices stay "
+            f"within {span:.2g} m; project degrees to metres"
+        )

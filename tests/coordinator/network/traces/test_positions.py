@@ -55,3 +55,12 @@ def test_titles_may_speak_of_other_units(tmp_path):
 def test_bad_input(tmp_path, text, said):
     with pytest.raises(BadInput, match=said):
         places_m(tmp_path, text)
+
+
+@pytest.mark.parametrize(
+    ("x", "y", "step", "warns"),
+    [(8.54, 47.37, 1e-4, True), (-33.9, 151.2, 0.1, True), (8.54, 47.37, 2, False), (0, 0, 0.2, False)],
+)
+def test_degrees_get_a_warning(tmp_path, capsys, x, y, step, warns):
+    places_m(tmp_path, "".join(f"0,n{k},{x + k * step},{y}\n" for k in range(3)))
+    assert ("look like degrees" in capsys.readouterr().err) == warns
