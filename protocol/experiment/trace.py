@@ -30,8 +30,8 @@ class Trace(Section):
     """File in the format k7, with the delivery ratios of links over time. It gives the graph and its
     losses."""
     contacts: str = ""
-    """File with lines `t i j`, or with events of the ONE simulator. Devices that meet in a round are its
-    neighbours."""
+    """File with lines `t i j`, with intervals, or with events of the ONE simulator. Devices that meet in a
+    round are its neighbours."""
     positions: str = ""
     """File with the columns time, device, x and y, in seconds and metres. Devices move along them."""
     round_s: Annotated[float, Field(ge=1e-3, le=1e9)] = 60.0

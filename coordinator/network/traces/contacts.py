@@ -1,16 +1,17 @@
-"""Reads contact traces: the lines `t i j` of SocioPatterns, and the events of the ONE simulator."""
+"""Reads contact traces: lines `t i j` of SocioPatterns, intervals, and events of the ONE simulator."""
 
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from functools import partial
 
 import numpy as np
 
 from coordinator.network.cells import Row
 from coordinator.network.traces.names import Roll, read_names
-from coordinator.network.traces.table import TIME_NAMES, Format, read_table
-from coordinator.network.traces.values import SECOND_US, is_time
+from coordinator.network.traces.table import TIME_NAMES, Format, Ints, Table, has_header, read_table
+from coordinator.network.traces.values import SECOND_US, is_time, read_time_us
 from protocol.errors import BadInput
 
 LINE_US = 20 * SECOND_US
@@ -18,6 +19,9 @@ LINE_US = 20 * SECOND_US
 
 _I = "i a u source src from node1 id1 person1 device1 host1 user1 nodea usera"
 _J = "j b v target dst to node2 id2 person2 device2 host2 user2 nodeb userb"
+_START = f"start starttime timestart tstart begin begintime tbegin {TIME_NAMES}"
+_END = "end endtime timeend tend stop stoptime tstop"
+_MINUTES = re.compile(r"[_(\[]m[)\]]?$", re.IGNORECASE)
 _OF_MESSAGES = {"C", "S", "DE", "A", "DR", "R"}
 _CONN = re.compile(r"^[^#%\n]*\bCONN\b", re.MULTILINE)
 _LASTING = re.compile(r"(?:t_?|time_?)?(?:duration|end|stop)(?:_?time)?(?![a-z])", re.IGNORECASE)
@@ -30,6 +34,10 @@ def _is_of_message(row: Row) -> bool:
 
 
 TIJ = Format({"time": TIME_NAMES, "i": _I, "j": _J}, "28820 492 938")
+INTERVALS = (
+    Format({"time": _START, "end": _END, "i": _I, "j": _J}, "28800,28900,492,938"),
+    Format({"time": _START, "i": _I, "j": _J, "duration": "duration"}, "28800,492,938,100"),
+)
 ONE = Format(
     {"time": TIME_NAMES, "event": "event action type conn", "i": _I, "j": _J, "state": "state status updown"},
     "28800 CONN 63 89 up",
@@ -49,9 +57,33 @@ class ContactTrace:
 
 
 def read_contacts(text: str, source: str) -> ContactTrace:
-    """Read a trace in either format; raises BadInput."""
+    """Read a trace in any of the formats; raises BadInput."""
     has_events = _CONN.search(text) or 2 * len(_STATE.findall(text)) > len(re.findall(r"\S.*", text))
-    return _read_events(text, source) if has_events else _read_lines(text, source)
+    if has_events:
+        return _read_events(text, source)
+    form = next((form for form in INTERVALS if has_header(text, form)), None)
+    return _read_intervals(read_table(text, form, source)) if form else _read_lines(text, source)
+
+
+def _read_intervals(table: Table) -> ContactTrace:
+    if minutes := next(filter(_MINUTES.search, filter(_LASTING.match, table.labels)), None):
+        raise BadInput(f"{table.source}: {minutes[:40]!r} has another unit; write times in seconds")
+    begins_us, (roll, ends) = table.times_us(), read_names(table, "i", "j")
+    lengths_us = table.times_us("end") - begins_us if "end" in table.places else _durations_us(table)
+    if lengths_us.min() < 0:
+        raise table.error(
+            table.rows[int(np.argmax(lengths_us < 0))], "the contact ends before it begins; mend its times"
+        )
+    begins_us -= begins_us.min()
+    ends_us = begins_us + np.maximum(lengths_us, 1)  # a contact of a moment counts, too
+    found = list(zip(ends[0], ends[1], begins_us.tolist(), ends_us.tolist(), strict=True))
+    return ContactTrace(roll, found, int(ends_us.max()))
+
+
+def _durations_us(table: Table) -> Ints:
+    table.numbers("duration")  # for its message: a duration is no date
+    read = partial(read_time_us, as_date=False, separator=table.separator)
+    return np.array(table.column("duration", read))
 
 
 def _read_lines(text: str, source: str) -> ContactTrace:
@@ -59,7 +91,7 @@ def _read_lines(text: str, source: str) -> ContactTrace:
     if lasting := next(filter(_LASTING.match, table.labels), None):
         raise BadInput(
             f"{source}: the column {lasting[:40]!r} would not be read, since a line stands for at most 20 s; "
-            f"write each contact as a line like {ONE.example!r} and one with down, or remove the column"
+            "name the columns start, end, i, j or start, i, j, duration, in seconds, or remove the column"
         )
     times_us, (roll, ends) = table.times_us(), read_names(table, "i", "j")
     times_us -= times_us.min()

@@ -9,7 +9,7 @@ import numpy as np
 
 from coordinator.network.mixing_matrix import Floats
 from coordinator.network.traces.names import Roll, read_names
-from coordinator.network.traces.table import TIME_NAMES, Format, Ints, read_table
+from coordinator.network.traces.table import TIME_NAMES, Format, Ints, Table, has_header, read_table
 from protocol.errors import BadInput
 from protocol.host.notes import note
 
@@ -25,6 +25,7 @@ POSITIONS = Format(
     },
     "0,alice,12.5,40",
 )
+FLOOR_PLAN = Format({name: POSITIONS.columns[name] for name in ("device", "x", "y")}, "alice,12.5,40")
 
 
 @dataclass(frozen=True)
@@ -39,10 +40,11 @@ class PositionTrace:
 
 def read_positions(text: str, source: str) -> PositionTrace:
     """Read a trace; raises BadInput."""
-    table = read_table(text, POSITIONS, source)
+    table = _floor_plan(text, source) or read_table(text, POSITIONS, source)
     if any(_LATITUDE.match(table.labels[table.places[axis]]) for axis in "xy" if table.labels):
         raise BadInput(f"{source}: has degrees of latitude; project them to metres, in the columns x and y")
-    times_us, (roll, (names,)) = table.times_us(), read_names(table, "device")
+    times_us = table.times_us() if "time" in table.places else np.zeros(len(table.rows), np.int64)
+    roll, (names,) = read_names(table, "device")
     times_us -= times_us.min()
     found = defaultdict[str, dict[int, tuple[float, float]]](dict)
     places_m = zip(table.numbers("x"), table.numbers("y"), strict=True)
@@ -57,6 +59,15 @@ def read_positions(text: str, source: str) -> PositionTrace:
     }
     _warn_of_degrees(np.concatenate([places for _, places in tracks.values()]), source)
     return PositionTrace(roll, tracks, int(times_us.max()))
+
+
+def _floor_plan(text: str, source: str) -> Table | None:
+    """Return the table if it has no times. If devices recur, another column may have them under any name."""
+    if has_header(text, POSITIONS) or not has_header(text, FLOOR_PLAN):
+        return None
+    table = read_table(text, FLOOR_PLAN, source)
+    recur = len(set(table.column("device", str))) < len(table.rows)
+    return None if recur and len(table.labels) > len(table.places) else table
 
 
 def _warn_of_degrees(places: Floats, source: str) -> None:

@@ -21,6 +21,7 @@ T = TypeVar("T")
 Ints = npt.NDArray[np.int64]
 
 TIME_NAMES = "t time timestamp datetime date seconds"
+_NUM_HEAD_LINES = 100
 _THOUSANDS = re.compile(r"-?[1-9]\d{0,2}\.\d{3}")
 _UNIT = re.compile(r"[ _]*[(\[](s|m)[)\]]$|_(s|m)$")
 _OTHER_UNIT = re.compile(
@@ -73,18 +74,18 @@ class Table:
         self._check_points(name)
         return self.column(name, partial(read_number, separator=self.separator))
 
-    def times_us(self) -> Ints:
-        """Return the time of each row, shape (num_rows,); raises BadInput."""
-        self._check_points("time")
+    def times_us(self, name: str = "time") -> Ints:
+        """Return a column in the notation of the column `time`, shape (num_rows,); raises BadInput."""
+        self._check_points(name)
         as_date = is_date(self.rows[0].cells[self.places["time"]])
-        return np.array(self.column("time", partial(read_time_us, as_date=as_date, separator=self.separator)))
+        return np.array(self.column(name, partial(read_time_us, as_date=as_date, separator=self.separator)))
 
     def _check_points(self, name: str) -> None:
         """Raise BadInput if all points in a column may separate thousands, as is usual beside semicolons."""
         place = self.places[name]
         rows = [row for row in self.rows if "." in row.cells[place]] if self.separator == ";" else []
         may_be_grouped = rows and all(_THOUSANDS.fullmatch(row.cells[place]) for row in rows)
-        if may_be_grouped and (name == "time" or len(rows) < len(self.rows)):
+        if may_be_grouped and (name in ("time", "end", "duration") or len(rows) < len(self.rows)):
             raise self.error(
                 rows[0],
                 f"the point in {rows[0].cells[place]} may separate thousands; write numbers without such "
@@ -128,6 +129,17 @@ def read_table(text: str, form: Format, source: str) -> Table:
                 row, f"{_shown(row)} has {_width(row)} cells; expected {fewest}, as in {form.example!r}"
             )
     return table
+
+
+def has_header(text: str, form: Format) -> bool:
+    """Say whether a line at the beginning names all columns of a format."""
+    head = "\n".join(text.split("\n", _NUM_HEAD_LINES)[:_NUM_HEAD_LINES]) + "\n"
+    separator = separator_of(head)
+    try:
+        rows = split_rows(head, separator, "")
+    except BadInput:  # `read_table` reports it
+        return False
+    return bool(_find_start(rows, form)[1] or _places(_last_comment(head, separator), form))
 
 
 def _last_comment(text: str, separator: str) -> list[str]:

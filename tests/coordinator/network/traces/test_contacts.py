@@ -30,6 +30,12 @@ def pairs(folder, text, rounds=4, devices=3, **trace):
     [
         CONTACTS,
         ONE,
+        "start,end,a,b\n1000,1040,7,10\n1040,1080,10,300\n1180,1180,7,300\n",
+        "# i j time duration_s\n7 10 1000 60\n10 300 1040 40\n7 300 1180 20\n",
+        (
+            "a,b,start,end\n7,10,2026-03-01 10:00,2026-03-01 10:01\n"
+            "10,300,2026-03-01 10:00,2026-03-01 10:02\n7,300,2026-03-01 10:03,2026-03-01 10:04\n"
+        ),
         "".join(reversed(ONE.splitlines(True))),
         ONE + "1020 CONN 7 10 up\n1020 CONN 7 10 down\n",
         "".join(reversed(CONTACTS.splitlines(True))) + CONTACTS,
@@ -79,8 +85,9 @@ def test_possible_neighbours_do_not_depend_on_the_rounds(tmp_path):
         (CONTACTS.replace("1200", "1700000000000"), {}, "line 5: time is"),
         (ONE.replace("300 up\n", "300 on\n"), {}, "line 4: state is 'on'; expected up or down"),
         (ONE.replace("CONN", "LINK"), {}, "line 1: event is 'LINK'; expected CONN"),
-        ("t i j duration_s\n" + CONTACTS.replace("\n", " 300\n"), {}, "'duration_s' would not be read"),
-        ("# start i j end\n" + CONTACTS.replace("\n", " 1300\n"), {}, "'end' would not be read"),
+        ("t i j duration_ms\n" + CONTACTS.replace("\n", " 300\n"), {}, "'duration_ms' would not be read"),
+        ("t i j duration_m\n" + CONTACTS.replace("\n", " 3\n"), {}, "'duration_m' has another unit"),
+        ("# start i j end\n" + CONTACTS.replace("\n", " 1100\n"), {}, "line 6: .* ends before it begins"),
         ("", {}, "has no line like '28820 492 938'"),
         (CONTACTS, {"rounds": 5}, "lasts 200 s, too short .* set rounds = 4"),
         (CONTACTS, {"rounds": 1, "start_s": 100}, "no two devices meet"),

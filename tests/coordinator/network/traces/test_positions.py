@@ -64,3 +64,20 @@ def test_bad_input(tmp_path, text, said):
 def test_degrees_get_a_warning(tmp_path, capsys, x, y, step, warns):
     places_m(tmp_path, "".join(f"0,n{k},{x + k * step},{y}\n" for k in range(3)))
     assert ("look like degrees" in capsys.readouterr().err) == warns
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "device,x,y\nann,0,0\nbob,10,0\ncy,0,20\n",
+        ",device,x,y\n0,ann,0,0\n1,bob,10,0\n2,cy,0,20\n",
+        "x y id\n0 0 1\n10 0 2\n0 20 3\n",
+    ],
+    ids=["names", "index", "numbers"],
+)
+def test_devices_of_a_floor_plan_stand_still(tmp_path, text):
+    assert places_m(tmp_path, text).tolist() == [[[0, 0], [10, 0], [0, 20]]] * 4
+
+
+def test_times_under_another_name_make_no_floor_plan(tmp_path):
+    assert (places_m(tmp_path, POSITIONS.replace("time", "when")) == places_m(tmp_path, POSITIONS)).all()
