@@ -19,6 +19,8 @@ class Roll:
     """In ascending order."""
     rarest: str
     """The name with the fewest rows and its line, for messages: a slip of the pen makes a new device."""
+    assumed: tuple[str, ...] = ()
+    """The columns in the order in which they were read, if no header gave it."""
 
     def choose(self, chosen: Sequence[str], num_devices: int, source: str) -> tuple[str, ...]:
         """Return the name of each device of a run; raises BadInput."""
@@ -29,8 +31,13 @@ class Roll:
         if chosen or size == num_devices:
             return tuple(chosen) or self.names
         fewer = f", or name {num_devices} of them in trace.devices (the rarest is {self.rarest})"
+        order = (
+            f"without a header its columns are read as {', '.join(self.assumed)}: name them in a first line "
+            "if their order is another, or else "
+        )
         raise BadInput(
             f"{source}: has {size} devices ({self._some}), and the run has {num_devices}; "
+            f"{order if self.assumed else ''}"
             f"set devices = {size}{fewer if size > num_devices else ''}"
         )
 
@@ -49,4 +56,6 @@ def read_names(table: Table, *columns: str) -> tuple[Roll, list[list[str]]]:
     counts = Counter(name for names in found for name in names)
     rarest = counts.most_common()[-1][0]
     line = table.rows[min(names.index(rarest) for names in found if rarest in names)].line
-    return Roll(tuple(sorted(counts, key=in_order)), f"{rarest[:40]!r}, in line {line}"), found
+    is_certain = table.labels or "event" in table.places  # the word CONN shows the order
+    assumed = () if is_certain else tuple(table.places)
+    return Roll(tuple(sorted(counts, key=in_order)), f"{rarest[:40]!r}, in line {line}", assumed), found

@@ -39,6 +39,8 @@ class Format(NamedTuple):
     """A line of it."""
     optional: tuple[str, ...] = ()
     needs_header: bool = False
+    advice: str = ""
+    """What to do about a header that lacks a column."""
     is_ragged: bool = False
     """Whether some lines may have more cells than others."""
     is_skipped: Callable[[Row], bool] = lambda _: False
@@ -106,7 +108,7 @@ def read_table(text: str, form: Format, source: str) -> Table:
     titles, rows = rows[:above], rows[above + bool(header) :]
     rows = [row for row in rows if row.cells != header]  # files that were joined repeat it
     if not header and form.needs_header and (rows or titles) and not _places(commented, form):
-        raise BadInput(f"{source}: has no line that names its columns; add one, as {','.join(form.columns)}")
+        raise BadInput(f"{source}: {_lack_of_header(titles, form)}")
     if not rows:
         raise BadInput(f"{source}: has no line like {form.example!r}; name a file with such lines")
     usual = Counter(map(_width, rows)).most_common(1)[0][0]
@@ -171,6 +173,15 @@ def _named(header: Sequence[str], form: Format) -> dict[str, int]:
         if name := next((name for name in known.split() if name in names), None):
             found[column] = names.index(name)
     return found
+
+
+def _lack_of_header(titles: Sequence[Row], form: Format) -> str:
+    """Say which columns the line that is most like a header lacks."""
+    best = max(titles, key=lambda row: len(_named(row.cells, form)), default=None)
+    if best is None or len(named := _named(best.cells, form)) < 2:
+        return f"has no line that names its columns; add one, as {','.join(form.columns)}"
+    lacking = [name for name in form.columns if name not in named and name not in form.optional]
+    return f"line {best.line}: {_shown(best)} has no column {' and no '.join(lacking)}; {form.advice}"
 
 
 def _check_title(table: Table, title: Row, form: Format, usual: int) -> None:

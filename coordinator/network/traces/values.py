@@ -52,6 +52,9 @@ def read_time_us(cell: str, *, as_date: bool, separator: str) -> int:
         if _GROUPED.fullmatch(cell):
             raise
         seconds = _MAX_S
+    else:
+        if abs(seconds) >= _MAX_S and not is_date(cell):
+            raise ValueError("seconds; if these are milliseconds since 1970, divide them by 1000")
     if abs(seconds) >= _MAX_S or as_date != is_date(cell):
         raise ValueError("seconds like 28820.5 in all lines, or dates like 2018-01-11T16:32:22 in all")
     return round(seconds * SECOND_US)
