@@ -17,6 +17,7 @@ from coordinator.control.roster import Roster
 from coordinator.control.server import Server, control_socket
 from coordinator.launch.fork_server import server_socket
 from coordinator.launch.launcher import Launcher, LocalLauncher, Prepared
+from coordinator.launch.memory import require_memory_for_trace
 from coordinator.launch.same_data import refuse_other_data
 from coordinator.launch.takeover import (
     CoordinatorState,
@@ -186,6 +187,8 @@ def _run(
     check_sinks(experiment)
     data = experiment.data
     check_split(data.num_train, experiment.devices, data, seed=experiment.seed)  # before any device starts
+    if takeover is None:
+        require_memory_for_trace(experiment)
     try:
         prepared = (takeover or launcher).prepare(experiment, interrupt)
     except HearsayError as error:

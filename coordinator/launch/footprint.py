@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from coordinator.network.network import links_of
 from coordinator.network.own_parts import own_parts_of
+from coordinator.network.traces.measured import replay_of
 from protocol.experiment.changing import has_link_memories
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.horizon import keeps_last_checkpoint
@@ -128,6 +129,12 @@ def footprint(experiment: Experiment, survey: Survey | None) -> Footprint:
     )
 
 
+def trace_bytes(experiment: Experiment) -> int:
+    """Return the memory of a device for the contacts or positions of all, as message and as arrays."""
+    replay = replay_of(experiment)
+    return 2 * (len(replay.contacts) + len(replay.waypoints)) if replay else 0
+
+
 def memory_limit_bytes(container_bytes: int) -> int:
     """Return the memory limit of a device in a container of its own, or of a task on a cluster."""
     return -(-HEADROOM * container_bytes // MEMORY_STEP) * MEMORY_STEP
@@ -160,13 +167,14 @@ def _degrees(experiment: Experiment, *, all_possible: bool = False) -> list[int]
 def _device_bytes(experiment: Experiment, survey: Survey, degrees: Sequence[int]) -> tuple[int, ...]:
     """Return the memory of the data of each device, without its process."""
     frame = frame_layout(experiment, survey.num_parameters).payload_bytes
-    batch = experiment.training.batch_size
+    batch, trace = experiment.training.batch_size, trace_bytes(experiment)
     return tuple(
         FLOAT32_BYTES * survey.num_parameters * _num_vectors(experiment, degree)
         + survey.local_bytes * num_kept_vectors(experiment, 0)
         + frame * _num_frames(experiment, degree)
         + survey.sample_bytes * (num_samples + _num_common_samples(experiment, survey))
         + ACTIVATIONS * survey.activation_bytes * min(batch, num_samples)
+        + trace
         for degree, num_samples in zip(degrees, survey.num_samples, strict=True)
     )
 

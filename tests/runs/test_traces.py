@@ -6,6 +6,7 @@ import shutil
 import numpy as np
 import pytest
 
+from coordinator.launch.memory import require_memory_for_trace
 from coordinator.network.network import lay_out
 from coordinator.planning.plan import make_plan
 from protocol.errors import BadInput
@@ -68,6 +69,14 @@ def test_an_override_that_ends_all_exchanges_drops_the_trace(tmp_path, kind, tex
 @pytest.mark.parametrize(("method", "cast"), [("two_bits", "unicast"), ("dpsgd", "broadcast")])
 def test_the_cast_follows_the_codec(tmp_path, method, cast):
     assert traced(tmp_path, "contacts", CONTACTS, overrides=[f"method={method}"]).radio.cast == cast
+
+
+def test_copies_of_a_trace_must_fit_into_memory(tmp_path, monkeypatch):
+    text = "".join(f"{60 * round_},n{k},{round_},{9 * k}\n" for round_ in range(100) for k in range(3))
+    monkeypatch.setattr("coordinator.launch.memory.free_memory_bytes", lambda: 3 * 3 * 50 * 64)
+    require_memory_for_trace(traced(tmp_path, "positions", text, rounds=50))
+    with pytest.raises(BadInput, match=r"gets the trace of all.* use fewer rounds"):
+        require_memory_for_trace(traced(tmp_path, "positions", text, rounds=100))
 
 
 def test_a_server_does_without_contacts_but_cannot_replay_links(tmp_path):
