@@ -50,6 +50,8 @@ def plan(
     with report_errors():
         from coordinator.calibration import parse_calibration_rounds, run_calibration, with_constants_from
         from coordinator.control.interrupt import Interrupt
+        from coordinator.network.traces.measured import measured_of
+        from coordinator.network.traces.names import numbering
         from coordinator.planning.overview import plan_tables
         from coordinator.planning.profiles import parse_battery_wh, plan_with_profiles, profiles_named
         from coordinator.terminal.console import open_console
@@ -84,4 +86,6 @@ def plan(
             typer.echo(made.model_dump_json())
         else:
             console.print(*plan_tables(made), sep="\n")
+        if measured := measured_of(experiment):
+            note(f"note: devices of the trace: {numbering(measured.names)}")
         load(file, overrides or (), shows_method=True)  # last, so that an error is the only line

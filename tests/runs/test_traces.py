@@ -8,6 +8,7 @@ import pytest
 
 from coordinator.launch.memory import require_memory_for_trace
 from coordinator.network.network import lay_out
+from coordinator.network.traces.names import numbering
 from coordinator.planning.plan import make_plan
 from protocol.errors import BadInput
 from protocol.wire.messages import Description
@@ -77,6 +78,11 @@ def test_copies_of_a_trace_must_fit_into_memory(tmp_path, monkeypatch):
     require_memory_for_trace(traced(tmp_path, "positions", text, rounds=50))
     with pytest.raises(BadInput, match=r"gets the trace of all.* use fewer rounds"):
         require_memory_for_trace(traced(tmp_path, "positions", text, rounds=100))
+
+
+def test_many_names_are_shortened():
+    assert numbering(["ann", "bob"]) == "0 = 'ann', 1 = 'bob'"
+    assert numbering([f"n{k + 1}" for k in range(92)]).endswith("9 = 'n10', ..., 91 = 'n92'")
 
 
 def test_a_server_does_without_contacts_but_cannot_replay_links(tmp_path):

@@ -9,6 +9,7 @@ from coordinator.network.traces.values import in_order, read_name
 from protocol.errors import BadInput
 
 _NUM_SHOWN = 4
+_NUM_NUMBERED = 12
 
 
 @dataclass(frozen=True)
@@ -45,6 +46,14 @@ class Roll:
     def _some(self) -> str:
         shown = [repr(name[:40]) for name in self.names]
         return ", ".join(shown if len(shown) <= _NUM_SHOWN else [*shown[: _NUM_SHOWN - 1], "...", shown[-1]])
+
+
+def numbering(names: Sequence[str]) -> str:
+    """Return the number and name of each device, or of the first ones and the last."""
+    pairs = [f"{device} = {name[:40]!r}" for device, name in enumerate(names)]
+    return ", ".join(
+        pairs if len(pairs) <= _NUM_NUMBERED else [*pairs[: _NUM_NUMBERED - 2], "...", pairs[-1]]
+    )
 
 
 def read_names(table: Table, *columns: str) -> tuple[Roll, list[list[str]]]:
