@@ -25,6 +25,7 @@ class ProfileCosts(BaseModel):
     rounds_per_battery: float | None = None
     """Rounds until the battery of that device is empty."""
     packet_loss_mean: float | None = None
+    """In one attempt and direction, by noise or collisions."""
     refused: str = ""
     """Why the run cannot start."""
 

@@ -83,6 +83,7 @@ def _costs(
         plan = make_plan(experiment, describer=describer, costs_only=True)
     except BadInput as error:
         return ProfileCosts(name=name, refused=str(error).removeprefix(f"{file} with --set: "))
-    return ProfileCosts.of(
-        name, plan.run, rounds=plan.rounds, loss=plan.packet_loss_mean, battery_wh=battery_wh
-    )
+    loss = plan.packet_loss_mean
+    if loss is not None and plan.collided:
+        loss += (1 - loss) * plan.collided
+    return ProfileCosts.of(name, plan.run, rounds=plan.rounds, loss=loss, battery_wh=battery_wh)

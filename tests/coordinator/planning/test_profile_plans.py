@@ -103,3 +103,20 @@ def test_which_profiles_are_compared():
 def test_battery_is_a_positive_number(text):
     with pytest.raises(BadInput, match="--battery-wh"):
         profiles.parse_battery_wh(text)
+
+
+def compared(file, name, *overrides):
+    plan = profiles.plan_with_profiles(load(file, overrides), file, overrides, [name], battery_wh=1)
+    return plan.profiles.costs[0]
+
+
+@pytest.mark.parametrize(
+    ("overrides", "least", "most"),
+    [
+        # Each of three others sends in a slot with probability 2 / (1 + window), less once it has finished.
+        (["radio.access=csma"], 0.8 * (1 - (15 / 17) ** 3), 1 - (15 / 17) ** 3 + 0.02),
+        (["radio.access=csma", "graph.kind=ring"], 0.85, 1),  # hidden devices
+    ],
+)
+def test_loss_of_a_profile_includes_collisions(file, overrides, least, most):
+    assert least < compared(file, "ble", *overrides).packet_loss_mean <= most
