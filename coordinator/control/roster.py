@@ -553,6 +553,10 @@ class Roster:
             for m in self.members
         ]
 
+    def warnings(self) -> tuple[str, ...]:
+        """Return what network and expected costs say against the settings of a run that has begun."""
+        return (*self.network.warnings(self.experiment), *self._scheduler.warnings)
+
     def _begin_with(self, num_samples: Sequence[int], flops_per_sample: float) -> None:
         self._data.has_begun = True
         experiment = with_sizes(with_flops(self.experiment, flops_per_sample), num_samples)

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from coordinator.control.member import Member, OutgoingMessage
 from coordinator.network.network import Network
 from coordinator.results.log.events import Scheduled
+from coordinator.schedule.collisions import collision_warnings
 from coordinator.schedule.cost_estimate import estimate_costs
 from coordinator.schedule.epochs import Epochs, Reports, SchedulePosition, plan_gossip
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
@@ -28,6 +29,8 @@ class Scheduler:
     planned: list[Scheduled] = field(default_factory=list)
     """Schedules of new epochs that are not in the event log yet."""
     cost_estimates: dict[int, CostEstimate] = field(default_factory=dict)
+    warnings: tuple[str, ...] = ()
+    """What the expected costs say against the settings."""
     _epochs: Epochs | None = None
 
     def begin(self, num_exchanged: int) -> Mapping[int, SchedulePosition]:
@@ -43,7 +46,9 @@ class Scheduler:
         layout = frame_layout(self.experiment, num_exchanged)
         inputs = CostInputs(self.experiment, layout, self.network, self.packet_errors)
         if not self.experiment.aggregation.is_scheduled:
-            self.cost_estimates.update(estimate_costs(self.experiment, plan_gossip(inputs).cost))
+            cost = plan_gossip(inputs).cost
+            self.cost_estimates.update(estimate_costs(self.experiment, cost))
+            self.warnings = tuple(collision_warnings(self.experiment, cost.collided))
             return {}
         self._epochs = Epochs(self.experiment, self.network, inputs)
         plan = self._epochs.first()

@@ -19,6 +19,7 @@ from coordinator.planning.setting import Setting
 from coordinator.planning.theory import PlannedTheory, plan_theory
 from coordinator.planning.work import PlannedRun, plan_work
 from coordinator.results.sinks import check_sinks
+from coordinator.schedule.collisions import collision_warnings
 from coordinator.schedule.epochs import Epochs, plan_gossip
 from coordinator.schedule.pricing.changing import fullest_access
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
@@ -40,8 +41,6 @@ from protocol.wire.messages import Description
 
 UNEQUAL = 5
 """Ratio between the samples of two devices from which a plan warns that both have the same weight."""
-MANY_COLLISIONS = 0.5
-"""Share of collided packets above which a plan warns."""
 
 
 class PlannedLink(BaseModel):
@@ -241,7 +240,7 @@ def make_plan(
         links=links,
         warnings=(
             *(_warnings(experiment, access, described) if links else ()),
-            *_collision_warnings(experiment, collided),
+            *collision_warnings(experiment, collided),
             *_privacy_warnings(experiment, described),
             *network.warnings(experiment),
             *cycles_warnings(experiment, described.flops_per_sample),
@@ -262,21 +261,6 @@ def _device_weights(experiment: Experiment, described: Description) -> tuple[flo
         return (1.0,) * experiment.devices
     samples = [sum(row) for row in described.samples_per_class]
     return tuple(own / fmean(samples) for own in samples)
-
-
-def _collision_warnings(experiment: Experiment, collided: float | None) -> Iterator[str]:
-    radio = experiment.radio
-    if collided is not None and collided > MANY_COLLISIONS:
-        rarer = (
-            "lower radio.contention.send_probability"
-            if radio.access == "aloha"
-            else "raise radio.contention.window_min"
-        )
-        again = (
-            "set radio.cast = unicast" if radio.cast == "broadcast" else "raise radio.contention.max_repeats"
-        )
-        lost = f"collisions destroy {collided:.0%} of the packets"
-        yield f"radio.access = {radio.access}: {lost}; {again}, or {rarer}"
 
 
 def _privacy_warnings(experiment: Experiment, described: Description) -> Iterator[str]:
