@@ -16,6 +16,7 @@ from coordinator.planning.aggregation import PlannedAggregation, plan_aggregatio
 from coordinator.planning.profile_costs import ComparedProfiles
 from coordinator.planning.server import plan_server
 from coordinator.planning.setting import Setting
+from coordinator.planning.sustained import sustained_round_s, sustained_server_round_s
 from coordinator.planning.theory import PlannedTheory, plan_theory
 from coordinator.planning.work import PlannedRun, plan_work
 from coordinator.results.sinks import check_sinks
@@ -94,6 +95,8 @@ class Plan(BaseModel):
     """0 if devices do not wait for slots."""
     duty_wait_air_s: float = 0.0
     """Silence after each superframe that `radio.duty_cycle` forces."""
+    sustained_round_air_s: float = 0.0
+    """Shortest mean round that `radio.duty_cycle` permits in the long run; 0 without one."""
     round_air_s: float
     """Modelled seconds of a round that needs every attempt, on the slowest device."""
     num_train: int
@@ -178,12 +181,14 @@ def make_plan(
     epochs = Epochs(experiment, network, inputs) if compares and not experiment.radio.contends else None
     compared = epochs.first() if epochs else None
     aggregation, theory, collided = None, None, None
+    silence_s = duty_wait_s(experiment, access, int(degrees.max())) if links else 0.0
     if has_server:
         run, aggregation = plan_server(inputs, described.private_steps)
+        sustained_s = sustained_server_round_s(experiment, run, silence_s)
     else:
         first = compared or plan_gossip(inputs)
         run = plan_work(experiment, network, first, described.private_steps)
-        collided = first.cost.collided
+        collided, sustained_s = first.cost.collided, sustained_round_s(experiment, first.cost)
         if links and (network.rounds or experiment.radio.contends):
             aggregation = plan_only_gossip(experiment, first)
     if links and epochs and compared and not costs_only:
@@ -204,7 +209,8 @@ def make_plan(
         num_slots=access.num_slots if links else 0,
         num_graph_colours=1 if has_server else max(distance_two_colouring(network.graph)) + 1,
         superframe_s=access.superframe_s if links else 0.0,
-        duty_wait_air_s=duty_wait_s(experiment, access, int(degrees.max())) if links else 0.0,
+        duty_wait_air_s=silence_s,
+        sustained_round_air_s=sustained_s,
         round_air_s=planned_round_s(experiment, grid.of_gossip) if links else planned_compute_s(experiment),
         num_train=described.num_train,
         num_test=described.num_test,

@@ -7,6 +7,8 @@ from rich.table import Table
 from rich.text import Text
 
 from coordinator.planning.work import PlannedRun
+from protocol.experiment.experiment import Experiment
+from protocol.radio.hardware import fleet
 
 JOULES_PER_WH = 3600
 
@@ -31,14 +33,29 @@ class ProfileCosts(BaseModel):
 
     @classmethod
     def of(
-        cls, name: str, run: PlannedRun, *, rounds: int, loss: float | None, battery_wh: float
+        cls,
+        name: str,
+        run: PlannedRun,
+        experiment: Experiment,
+        *,
+        sustained_s: float,
+        loss: float | None,
+        battery_wh: float,
     ) -> "ProfileCosts":
-        """Divide the costs of a run by its rounds; budgets may end it early for some devices."""
-        taken = [max(work.rounds, 1) if work.stopped_by else rounds for work in run.devices]
-        joules = [work.joules / number for work, number in zip(run.devices, taken, strict=True)]
+        """Divide the costs of a run by its rounds; budgets may end it early for some devices.
+
+        sustained_s: the shortest round under the duty cycle; devices idle for what the run's rounds lack.
+        """
+        taken = [max(work.rounds, 1) if work.stopped_by else experiment.rounds for work in run.devices]
+        mean_s = run.air_s / max(taken)
+        silence_s = max(sustained_s - mean_s, 0.0)
+        joules = [
+            work.joules / number + own.idle_power_w * silence_s
+            for work, number, own in zip(run.devices, taken, fleet(experiment), strict=True)
+        ]
         return cls(
             name=name,
-            round_air_s=run.air_s / max(taken),
+            round_air_s=mean_s + silence_s,
             round_j=sum(joules),
             device_round_j=max(joules),
             rounds_per_battery=floor(JOULES_PER_WH * battery_wh / max(joules)) if max(joules) else inf,
@@ -58,7 +75,7 @@ class ComparedProfiles(BaseModel):
 def profiles_table(compared: ComparedProfiles) -> Table:
     """Return a table with a row for each profile."""
     notes = [
-        "each row is this plan with --set radio.profile=NAME, computing included",
+        "each row is this plan with --set radio.profile=NAME, computing and duty cycle included",
         *(f"{one.name}: {one.refused}" for one in compared.costs if one.refused),
     ]
     table = Table(

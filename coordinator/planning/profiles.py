@@ -86,4 +86,6 @@ def _costs(
     loss = plan.packet_loss_mean
     if loss is not None and plan.collided:
         loss += (1 - loss) * plan.collided
-    return ProfileCosts.of(name, plan.run, rounds=plan.rounds, loss=loss, battery_wh=battery_wh)
+    return ProfileCosts.of(
+        name, plan.run, experiment, sustained_s=plan.sustained_round_air_s, loss=loss, battery_wh=battery_wh
+    )

@@ -120,3 +120,12 @@ def compared(file, name, *overrides):
 )
 def test_loss_of_a_profile_includes_collisions(file, overrides, least, most):
     assert least < compared(file, "ble", *overrides).packet_loss_mean <= most
+
+
+@pytest.mark.parametrize("way", ["gossip", "server"])
+def test_round_under_a_duty_cycle_is_that_of_the_long_run(file, way):
+    settings = [*WAYS[way], "device.idle_power_w=0.001"]
+    one, many = (compared(file, "lora", *settings, f"rounds={rounds}") for rounds in (1, 60))
+    assert (one.round_air_s, one.round_j) == pytest.approx((many.round_air_s, many.round_j), rel=0.01)
+    short, longer = (spent(load(file, [*settings, "radio.profile=lora", f"rounds={n}"]))[0] for n in (2, 3))
+    assert one.round_air_s == pytest.approx(longer - short, rel=0.02)
