@@ -96,6 +96,8 @@ def with_overrides(
         check_effect(experiment, profile, keys + axes, source)
         if layered.replaced or shows_method:
             tell(f"note: {layered.note}")
+        for warning in layered.warnings(experiment):
+            tell(f"warning: {warning}")
     if not renamed:
         return experiment
     # The points of a sweep differ in what has an effect, and get one note together.

@@ -52,6 +52,8 @@ class Profile(NamedTuple):
     title: str
     settings: Mapping[str, object]
     sources: tuple[Source, ...] = ()
+    own_keys: tuple[str, ...] = ()
+    """Those that the file of a user sets itself."""
 
     def source_of(self, key: str) -> Source | None:
         """Return the last source that names a key or its section."""
@@ -101,6 +103,10 @@ def _own(file: Path) -> Profile:
         raise BadInput(f"{where}: based_on = {written.based_on}: {nearest(written.based_on, built_in())}")
     own = _over(Profile("", {}), written).settings
     for key, value in own.items():
+        if inner := next((other for other in own if other.startswith(f"{key}.")), None):
+            raise BadInput(
+                f"{where}: {key} = {value}: cannot be a value and the section of {inner}; keep one"
+            )
         if key == KEY:
             raise BadInput(f"{where}: {KEY}: cannot stand in a profile; write based_on at its top")
         if is_own(value) or key.endswith("file"):
@@ -120,7 +126,7 @@ def _own(file: Path) -> Profile:
     checked = flat(resolve(nested(profile.settings), Origins(offered=offered), source=where))  # type: ignore[arg-type]
     usual = flat(Experiment())
     implied = {key: value for key, value in checked.items() if value != usual[key]}
-    return profile._replace(settings=implied | dict(profile.settings))
+    return profile._replace(settings=implied | dict(profile.settings), own_keys=tuple(own))
 
 
 def _over(base: Profile, file: _File) -> Profile:

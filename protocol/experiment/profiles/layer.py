@@ -3,20 +3,22 @@
 The experiment keeps the values and not the name, so a run folder depends on no profile.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from pathlib import Path
 from typing import NamedTuple
 
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.inactive import flat, inactive, nested
+from protocol.experiment.inactive import flat, inactive, nested, value_of
 from protocol.experiment.own_options import Table, Value, named_parts
 from protocol.experiment.profiles.catalogue import DEFINING, KEY, Profile, built_in, find_profile
 from protocol.experiment.resolve import Origins, names_key, settings_in
 from protocol.host.own_code import read_keywords
 
 _DOUBTFUL = ("second-hand", "unverified")
+_BAND = ("radio.carrier_hz", "radio.reference_loss_db")
+"""Each law of path loss reads only one of them."""
 
 
 class Layered(NamedTuple):
@@ -28,6 +30,18 @@ class Layered(NamedTuple):
     replaced: Sequence[str] = ()
     """Settings of the file that have given way."""
     note: str = ""
+    chosen: Sequence[str] = ()
+    """Keys that the user has written: in the experiment, or in a profile file."""
+
+    def warnings(self, experiment: Experiment) -> Iterator[str]:
+        """Yield a warning if a user's profile sets its band only by the key that the path loss ignores."""
+        for key, read in (_BAND, _BAND[::-1]):
+            is_alone = key in self.offered and key in self.chosen and read not in self.chosen
+            if is_alone and inactive(experiment, key) and not inactive(experiment, read):
+                yield (
+                    f"{KEY}: its {key} has no effect with radio.path_loss = {experiment.radio.path_loss}, "
+                    f"which reads {read} (now {value_of(experiment, read):g}); set that in the profile, too"
+                )
 
     def origins(self, overridden: Sequence[str], swept: Sequence[str], named: Sequence[str]) -> Origins:
         """Return the origins of its keys; those of the profile count for as much as its name."""
@@ -81,7 +95,8 @@ def with_profile(
         *((f"{status}:", _with_status(profile, list(offered), status)) for status in _DOUBTFUL),
     ):
         parts += [f"{words} {', '.join(some)}"] if some else []
-    return Layered(nested(written | offered), list(offered), replaced, "; ".join(parts))  # type: ignore[arg-type]
+    chosen = [*written, *profile.own_keys]
+    return Layered(nested(written | offered), list(offered), replaced, "; ".join(parts), chosen)  # type: ignore[arg-type]
 
 
 def check_effect(experiment: Experiment, name: Value, overridden: Sequence[str], source: str) -> None:

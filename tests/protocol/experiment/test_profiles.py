@@ -116,6 +116,7 @@ def test_own_profile_is_part_of_a_run_by_content(loaded, tmp_path):
         ("[radio]\nsnr_file = 'x'", "names no other files"),
         ("[device]\ncpu_hz = [1e9, 2e9]", "is for any number of devices"),
         ("[radio.phy]\nkind = 'gfsk'\ngap = 1", "did you mean 'gap_s'"),
+        ("[radio]\nphy = 1\n'phy.kind' = 'gfsk'", "cannot be a value and the section of radio.phy.kind"),
         ("[radio.phy]\ngap_s = 1", "has no effect"),
         ("[device]\nrx_power_w = -1", "must be >= 0"),
         ("[[source]]\nkeys = []\ntext = ''\nstatus = 'hm'", "source.0.status"),
@@ -186,3 +187,21 @@ def test_link_has_the_curve_of_the_profile(name, snr_db, label):
 def test_link_refuses_another_modulation():
     with pytest.raises(BadInput, match="has its own"):
         set_up(LinkOptions(None, ("radio.profile=ble",), modulation="qam16"))
+
+
+@pytest.mark.parametrize(
+    ("keys", "overrides", "named"),
+    [
+        ("carrier_hz = 868e6", [], ["radio.reference_loss_db"]),
+        ("reference_loss_db = 31.2", ["radio.path_loss=free_space"], ["radio.carrier_hz"]),
+        ("carrier_hz = 868e6\nreference_loss_db = 31.2", [], []),
+        ("carrier_hz = 868e6", ["radio.reference_loss_db=31.2"], []),
+        ("carrier_hz = 868e6", ["radio.path_loss=free_space"], []),
+        ("carrier_hz = 868e6", ["radio.snr_db=10"], []),
+        ("tx_power_dbm = 4", [], []),
+    ],
+)
+def test_band_without_effect_gets_a_warning(loaded, tmp_path, capsys, keys, overrides, named):
+    (tmp_path / "my.toml").write_text(f"based_on = 'ble'\n[radio]\n{keys}")
+    loaded("[radio]\nprofile = 'my.toml'", *overrides)
+    assert re.findall(r"warning: .* has no effect .* reads (\S+)", capsys.readouterr().err) == named
