@@ -151,7 +151,9 @@ def _simulate_rounds(plan: EpochPlan, active: list[SimulatedDevice], *, round_: 
     slowest_s = max(state.busy_s for state in active)
     round_s = slowest_s + plan.event.air_s
     for state in active:
-        state.exchange = ExchangeCost(state.exchange.joules, plan.event.air_s, slowest_s - state.busy_s)
+        # A device measures its compression as part of the exchange, and reserves time for both.
+        exchange_s = state.hardware.compute_air_s(state.coding_cycles) + plan.event.air_s
+        state.exchange = ExchangeCost(state.exchange.joules, exchange_s, slowest_s - state.busy_s)
         spent_j = state.joules + times * (state.exchange.joules + state.idle_power_w * round_s)
         state.joules = min(spent_j, state.hardware.budget_j)  # no device sends or waits beyond its budget
         state.air_s += times * round_s

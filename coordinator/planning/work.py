@@ -42,7 +42,7 @@ class PlannedWork(BaseModel):
     exchange_j: float
     """Energy of one exchange, idling included."""
     exchange_air_s: float
-    """Duration of one exchange, waiting for slower devices included."""
+    """Duration of one exchange, compression and waiting for slower devices included."""
     local_steps_affordable: int | None
     """Most local steps per round within its budgets, without waiting for other devices; None: no limit."""
     local_steps_best: int | None

@@ -129,3 +129,12 @@ def test_round_under_a_duty_cycle_is_that_of_the_long_run(file, way):
     assert (one.round_air_s, one.round_j) == pytest.approx((many.round_air_s, many.round_j), rel=0.01)
     short, longer = (spent(load(file, [*settings, "radio.profile=lora", f"rounds={n}"]))[0] for n in (2, 3))
     assert one.round_air_s == pytest.approx(longer - short, rel=0.02)
+
+
+@pytest.mark.parametrize("budget_s", [6, 10])
+def test_compression_counts_for_the_rounds_that_fit_a_budget(file, budget_s):
+    slow = ["method=two_bits", "radio.profile=ble", "device.cpu_hz=1e6", f"budget.seconds={budget_s}"]
+    experiment = load(file, slow)
+    planned_s = make_plan(experiment, describer=describe).run.air_s
+    assert planned_s <= budget_s
+    assert planned_s == pytest.approx(spent(experiment)[0], rel=0.05)
