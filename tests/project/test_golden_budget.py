@@ -193,7 +193,7 @@ def test_documented_keys():
             assert {default, range_} == {str(value).lower(), "true, false"}, name
         elif isinstance(value, str):
             assert default == value, name
-        elif isinstance(value, tuple) and get_args(kind)[0] is str:
+        elif isinstance(value, tuple) and (get_args(kind)[0] is str or name.startswith("trace.")):
             assert (default, range_) == (json.dumps(value), "list: names"), name
         elif name == "data.missing":  # numbers count as words
             assert (default, range_) == (json.dumps(value), "list: words"), name
