@@ -126,7 +126,8 @@ def _calibration_experiment(experiment: Experiment, num_rounds: int) -> Experime
     table["device"] |= {"frequency": "fixed"}
     table["budget"] = {}
     table["mobility"] = {}
-    if trace_key(experiment):  # which may be too short, or in pieces
+    graph = experiment.graph  # a tree needs links that stay, and a trace may be too short
+    if trace_key(experiment) or graph.has_edges_by_round or graph.sleep_share:
         table["graph"] = {}
     table["log"] = {}
     table["runtime"] |= {"clock": "virtual"}

@@ -70,7 +70,7 @@ def test_missing_rendezvous_times_out():
 
 def test_device_without_neighbours():
     with TorchTransport.open(experiment_over("gloo"), 0, HERE, frame_bytes=99) as transport:
-        transport.meet(make_start(), tuple)
+        transport.meet(make_start(max_degree=0), tuple)
         assert not dist.is_initialized()
         assert not transport.send(1, b"h", SendBuffer(np.empty(0, dtype=np.uint8)))
         transport.settle()
