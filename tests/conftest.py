@@ -44,6 +44,11 @@ def pytest_collection():
     gc.disable()
 
 
+def pytest_collection_modifyitems(items):
+    """Give whole runs to the first worker: it shares their results, and the others compute while it waits."""
+    items.sort(key=lambda item: not item.nodeid.startswith("tests/runs/"))
+
+
 def pytest_collection_finish():
     """Spare the garbage collector the modules and tests, which stay to the end."""
     gc.freeze()
