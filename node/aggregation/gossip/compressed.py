@@ -1,5 +1,7 @@
 """Digital gossip whose frames carry compressed differences; protocol/link/memory.py has the rules."""
 
+from abc import ABC, abstractmethod
+
 import numpy as np
 import torch
 
@@ -10,7 +12,7 @@ from node.host.checkpoint import State
 from node.host.processor import bring
 from node.host.stopwatch import Stopwatch
 from node.radio.link_layer import Inbound, LinkLayer, Outbound, Reader
-from protocol.arrays import Bytes
+from protocol.arrays import Bytes, Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.link.bit_errors import Mask
 from protocol.link.coding_cost import coding_cycles
@@ -22,8 +24,8 @@ from protocol.wire.differences import DifferenceLayout
 from protocol.wire.frame import Header
 
 
-class CompressedExchange(DigitalExchange):
-    """Keeps this device's memory and a copy of each neighbour's on the host, throughout the run."""
+class DifferenceExchange(DigitalExchange, ABC):
+    """An exchange of differences to memories, which lie on the host throughout the run."""
 
     def __init__(
         self,
@@ -38,13 +40,40 @@ class CompressedExchange(DigitalExchange):
         super().__init__(
             link_layer, grid, layout, arrived, experiment.aggregation, adaptive=adaptive, needs_acks=True
         )
-        neighbours, first = self._peers.neighbours, initial.cpu().numpy()
-        self._draw = layout.draw
-        self.sender = Sender(layout, first, neighbours)
-        self.copies = {device: Copy(layout, first) for device in neighbours}
-        self._incarnations = {device: neighbour.incarnation for device, neighbour in neighbours.items()}
-        self._experiment = experiment
+        self._experiment, self._differences = experiment, layout
         self._step = Step(0, np.empty(0))
+        self._begin_memories(initial.cpu().numpy())
+
+    @abstractmethod
+    def _begin_memories(self, initial: Float32s) -> None:
+        """Begin the memories; initial may change after this call."""
+
+    @abstractmethod
+    def _read(self, header: Header, sent: Selection, intact: Mask) -> tuple[torch.Tensor, Mask]:
+        """Return the values to mix of a neighbour's packets, and which packets could be read."""
+
+    @property
+    def _reader(self) -> Reader:
+        return self._read
+
+    def _coding_cycles(self) -> float:
+        return coding_cycles(self._experiment, self._layout, len(self._radio.row.shares))
+
+    def _begin_step(self, round_: int, gossip_step: int) -> None:
+        """Draw what all devices share in a gossip step, and charge its compression."""
+        rng = stream(self._radio.seed, Purpose.QUANTISATION, round_=round_, attempt=gossip_step)
+        self._step = Step(round_ * self._aggregation.gossip_steps + gossip_step, self._differences.draw(rng))
+        self._radio.charge_coding(self._coding_cycles())
+
+
+class CompressedExchange(DifferenceExchange):
+    """Keeps one memory for all neighbours, and a copy of each neighbour's."""
+
+    def _begin_memories(self, initial: Float32s) -> None:
+        neighbours = self._peers.neighbours
+        self.sender = Sender(self._differences, initial, neighbours)
+        self.copies = {device: Copy(self._differences, initial) for device in neighbours}
+        self._incarnations = {device: neighbour.incarnation for device, neighbour in neighbours.items()}
 
     def state_dict(self) -> State:
         """Return all memories."""
@@ -76,18 +105,9 @@ class CompressedExchange(DigitalExchange):
             self.sender.conclude(receipts)
         return True
 
-    def _coding_cycles(self) -> float:
-        return coding_cycles(self._experiment, self._layout, len(self._radio.row.shares))
-
     def _write(self, x: torch.Tensor, round_: int, gossip_step: int, payload: Bytes) -> torch.Tensor:
-        rng = stream(self._radio.seed, Purpose.QUANTISATION, round_=round_, attempt=gossip_step)
-        self._step = Step(round_ * self._aggregation.gossip_steps + gossip_step, self._draw(rng))
-        self._radio.charge_coding(self._coding_cycles())
+        self._begin_step(round_, gossip_step)
         return bring(self.sender.write(x.cpu().numpy(), self._step, payload), x.device)
-
-    @property
-    def _reader(self) -> Reader:
-        return self._read
 
     def _read(self, header: Header, sent: Selection, intact: Mask) -> tuple[torch.Tensor, Mask]:
         copy = self.copies[header.sender]

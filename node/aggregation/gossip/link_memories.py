@@ -10,21 +10,17 @@ from dataclasses import dataclass
 import numpy as np
 import torch
 
-from node.aggregation.gossip.digital import DigitalExchange
+from node.aggregation.gossip.compressed import DifferenceExchange
 from node.aggregation.gossip.gossip import Encoded
-from node.aggregation.mixing import WeightedSum
 from node.host.checkpoint import State
 from node.host.processor import bring
 from node.host.stopwatch import Stopwatch
-from node.radio.link_layer import Inbound, LinkLayer, Outbound, Reader
+from node.radio.link_layer import Inbound, Outbound
 from node.transport.payloads import SendBuffer
-from protocol.experiment.experiment import Experiment
+from protocol.arrays import Float32s
 from protocol.link.bit_errors import Mask
-from protocol.link.coding_cost import coding_cycles
-from protocol.link.memory import Copy, Receipt, Sender, Step
-from protocol.random_streams import Purpose, stream
+from protocol.link.memory import Copy, Receipt, Sender
 from protocol.wire.codec import Selection
-from protocol.wire.differences import DifferenceLayout
 from protocol.wire.frame import Header
 
 
@@ -36,26 +32,13 @@ class _Link:
     incarnation: int
 
 
-class LinkMemoryExchange(DigitalExchange):
-    """Keeps the memories of each link that has been in use, on the host."""
+class LinkMemoryExchange(DifferenceExchange):
+    """Keeps the memories of each link that has been in use."""
 
-    def __init__(
-        self,
-        link_layer: LinkLayer,
-        layout: DifferenceLayout,
-        arrived: WeightedSum,
-        initial: torch.Tensor,
-        experiment: Experiment,
-    ) -> None:
-        """Begin all memories at initial, the message before any training, shape (num_values,)."""
-        grid, adaptive = link_layer.radio.grid, experiment.training.is_adaptive
-        super().__init__(
-            link_layer, grid, layout, arrived, experiment.aggregation, adaptive=adaptive, needs_acks=True
-        )
-        self._experiment, self._differences = experiment, layout
-        self._initial = initial.cpu().numpy().copy()
+    def _begin_memories(self, initial: Float32s) -> None:
+        layout = self._differences
+        self._initial = initial.copy()
         self._links: dict[int, _Link] = {}
-        self._step = Step(0, np.empty(0))
         self._message = np.zeros((layout.num_packets, layout.values_per_packet), dtype=np.float32)
 
     def state_dict(self) -> State:
@@ -80,13 +63,8 @@ class LinkMemoryExchange(DigitalExchange):
             self._links[device].sender.conclude({device: receipt})
         return True
 
-    def _coding_cycles(self) -> float:
-        return coding_cycles(self._experiment, self._layout, len(self._radio.row.shares))
-
     def _encode(self, x: torch.Tensor, round_: int, gossip_step: int, side_bytes: int) -> Encoded:
-        rng = stream(self._radio.seed, Purpose.QUANTISATION, round_=round_, attempt=gossip_step)
-        self._step = Step(round_ * self._aggregation.gossip_steps + gossip_step, self._differences.draw(rng))
-        self._radio.charge_coding(self._coding_cycles())
+        self._begin_step(round_, gossip_step)
         message, receivers = x.cpu().numpy(), self._radio.row.shares
         self._message.reshape(-1)[: len(message)] = message
         outgoing: dict[int, SendBuffer] = dict(
@@ -106,10 +84,6 @@ class LinkMemoryExchange(DigitalExchange):
             )
             link.sender.keep_first_memory()
         return link
-
-    @property
-    def _reader(self) -> Reader:
-        return self._read
 
     def _read(self, header: Header, sent: Selection, intact: Mask) -> tuple[torch.Tensor, Mask]:
         """Return this device's message plus the difference of both proposals, which is what mixing adds."""
