@@ -15,6 +15,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.own_part import BUILT_IN
 from protocol.experiment.per_device import PerDevice
 from protocol.experiment.section import Section
+from protocol.experiment.trace import Name
 from protocol.link.channel import frame_layout
 from protocol.link.energy_ledger import Ledger
 from protocol.link.medium_access import NORM_BITS, plan_access
@@ -193,7 +194,7 @@ def test_documented_keys():
             assert {default, range_} == {str(value).lower(), "true, false"}, name
         elif isinstance(value, str):
             assert default == value, name
-        elif isinstance(value, tuple) and (get_args(kind)[0] is str or name.startswith("trace.")):
+        elif isinstance(value, tuple) and get_args(kind)[0] in (str, Name):
             assert (default, range_) == (json.dumps(value), "list: names"), name
         elif name == "data.missing":  # numbers count as words
             assert (default, range_) == (json.dumps(value), "list: words"), name

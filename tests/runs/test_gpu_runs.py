@@ -46,7 +46,6 @@ LEFT_OUT = {
     "data.kind": {"python", "shakespeare", "fashion_mnist", "cifar10"},  # as `text` and `image_folder`
     # On the stand-in in tests/node/aggregation/test_attacks.py.
     "aggregation.rule": {"trimmed_mean", "krum", "clipping", "nearest_neighbours"},
-    "aggregation.correction_scale": {"common"},  # another number to divide by
     "codec.bits": {1, 4},  # compressed on the host, as 2
     "model.size": {"small", "50m"},
     "training.allow_divergence": {True},  # for the coordinator

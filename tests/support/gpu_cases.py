@@ -48,6 +48,8 @@ CASES = {
     "outer": f"{VECTORS} aggregation.correction=outer aggregation.outer_nesterov=true",
     "private": f"{VECTORS} privacy.noise_multiplier=1 training.batch_size=1",
     "two bits": f"{VECTORS} codec.kind=rotated aggregation.method=gradient_tracking",
+    "pairs": f"{VECTORS} graph.kind=random_pairs codec.kind=rotated training.local_epochs=1 "
+    "aggregation.correction=exact_diffusion aggregation.correction_scale=common",
     "own method": f"{VECTORS} codec.kind=random_k aggregation.step=0.1 aggregation.method=method:Wary",
     "top-k": f"{VECTORS} codec.kind=top_k aggregation.step=0.2 radio.arq=selective_repeat",
     "push-sum": f"{VECTORS} aggregation.method=push_sum",
