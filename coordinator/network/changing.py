@@ -33,9 +33,9 @@ class Rounds:
     """The first rounds of a changing graph."""
 
     typical: tuple[Links, ...]
-    """Those that stand for the graph."""
+    """Sampled rounds that stand for the graph."""
     of_run: tuple[Links, ...]
-    """Those that stand for this run."""
+    """Sampled rounds that stand for this run."""
 
     @cached_property
     def mean_weights(self) -> SparseFloats:
@@ -56,7 +56,7 @@ class Rounds:
 
     @cached_property
     def most_heard(self) -> DeviceGraph:
-        """A directed graph from each device to those that it hears in the round in which it hears most."""
+        """A directed graph from each device to its senders in the round with most of them."""
         n = len(self.awake_shares)
         best = np.argmax([np.bincount(links.receivers, minlength=n) for links in self.of_run], axis=0)
         heard: dict[int, Iterable[int]] = {k: list(self.of_run[best[k]].row(k).weights) for k in range(n)}

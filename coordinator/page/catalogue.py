@@ -40,7 +40,7 @@ class _Entry:
     status: Status
     facts: Object
     settings: dict[str, str]
-    """Those that are not the default."""
+    """Settings that differ from their defaults."""
 
 
 class Catalogue:
