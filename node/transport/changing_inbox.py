@@ -29,6 +29,11 @@ class ChangingInbox(SyncInbox):
         self._untold: set[int] = set()
         self._has_given_up = False
 
+    @property
+    def may_be_awaited(self) -> bool:
+        """False: the notices at the end of each round end such waits."""
+        return False
+
     def begin(self, round_: int, gossip_step: int = 0) -> None:
         """Enter a gossip step of a round; drop earlier frames."""
         super().begin(round_, gossip_step)

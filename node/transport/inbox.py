@@ -38,6 +38,10 @@ class Inbox(Protocol):
     def round(self) -> int:
         """The round this device is in."""
 
+    @property
+    def may_be_awaited(self) -> bool:
+        """Whether a neighbour may still wait for this device in a round that this device has finished."""
+
     def feed(self, frame: Frame) -> FrameStatus:
         """Store a frame, or drop and count it."""
 
@@ -119,7 +123,17 @@ class SyncInbox:
         """Consecutive rounds that began with all neighbours silent."""
         self._followed = -1
         """The latest round in which this device followed the schedule, at least in part."""
+        self._has_had_fault = False
+        """Whether a neighbour was ever given up or has returned, or this device has joined."""
         self.dropped: Counter[tuple[int, FrameStatus]] = Counter()
+
+    @property
+    def may_be_awaited(self) -> bool:
+        """Whether a neighbour may still wait for this device in a round that this device has finished.
+
+        After a fault one end of a link may await the other, which does not await it and so sends no ACK.
+        """
+        return self._has_had_fault
 
     def expect(self, scheduled: Mapping[int, PartFormat], *, since: int = 0) -> None:
         """Set the parts of the current schedule, valid from round `since` on; replaces all earlier parts."""
@@ -213,10 +227,12 @@ class SyncInbox:
     def returned(self, device: int, incarnation: int) -> None:
         """Accept frames of a dead neighbour's new process; it is awaited a round after its first one."""
         self._senders[device] = Sender(incarnation, silent=True, has_returned=True)
+        self._has_had_fault = True
 
     def join(self, round_: int) -> None:
         """Begin in the middle of a run."""
         self.round, self._position = round_, (round_, SCHEDULED)
+        self._has_had_fault = True
 
     def is_dead(self, device: int) -> bool:
         """Say whether a neighbour is known to be dead, or to have left in an earlier round."""
@@ -266,7 +282,7 @@ class SyncInbox:
         """
         late = self.waiting_for()
         for device in late:
-            self._senders[device].silent = True
+            self._senders[device].silent = self._has_had_fault = True
         return late
 
     def waiting_for(self) -> list[int]:

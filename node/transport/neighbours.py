@@ -139,6 +139,11 @@ class Peers(Generic[InboxT_co]):
         header = self._header(Kind.ROUND_PASSED, NOTHING, Stamp(air_s), round_, leaves=self.leaves)
         self._send(self.neighbours, header, NOTHING)
 
+    def end_waits(self, round_: int, air_s: float, *, always: bool) -> None:
+        """Announce a round without sending its frames, if a neighbour may otherwise wait in vain."""
+        if always or self.inbox.may_be_awaited:
+            self.send_round_passed(round_, air_s)
+
     def send_not_before(self, devices: Iterable[int], round_: int, air_s: float) -> list[int]:
         """Announce that this device's next frame belongs to round_ and starts no earlier than air_s.
 

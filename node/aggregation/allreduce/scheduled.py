@@ -77,8 +77,7 @@ class Scheduled:
         """Before an epoch's first round, report the neighbours' SNRs and follow the new schedule."""
         if not round_ or not starts_epoch(self._aggregation, round_):
             return
-        if self._allreduce is not None:
-            self._peers.send_round_passed(round_, self._radio.air_s)
+        self._peers.end_waits(round_, self._radio.air_s, always=self._allreduce is not None)
         gains = Gains(round=round_, snr_db=self._radio.snrs_db(round_ - 1))
         self.follow(self._loop.ask_for_schedule(gains))
 
@@ -132,5 +131,4 @@ class Scheduled:
     def end(self, num_rounds: int, *, leaves: bool) -> None:
         """Tell neighbours, which may wait in the schedule, that this device sends nothing more."""
         self._peers.leaves = leaves
-        if leaves or self._allreduce is not None:
-            self._peers.send_round_passed(num_rounds, self._radio.air_s)
+        self._peers.end_waits(num_rounds, self._radio.air_s, always=leaves or self._allreduce is not None)

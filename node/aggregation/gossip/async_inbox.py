@@ -97,6 +97,11 @@ class AsyncInbox:
             for device, sender in self._senders.items()
         )
 
+    @property
+    def may_be_awaited(self) -> bool:
+        """False: no frame is answered, so none is awaited because a neighbour was not."""
+        return False
+
     def begin(self, round_: int) -> None:
         """Start a round."""
         self._round = round_

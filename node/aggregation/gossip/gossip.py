@@ -146,7 +146,6 @@ class Gossip:
         return sent.xhat, self._arrived
 
     def end(self, num_rounds: int, *, leaves: bool) -> None:
-        """Tell the neighbours if this device leaves before the end of the run."""
+        """Tell the neighbours if this device leaves before the end of the run, or if they may wait for it."""
         self._peers.leaves = leaves
-        if leaves:
-            self._peers.send_round_passed(num_rounds, self._radio.air_s)
+        self._peers.end_waits(num_rounds, self._radio.air_s, always=leaves)
