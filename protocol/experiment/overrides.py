@@ -1,6 +1,6 @@
 """Applies `section.key=value` overrides, of `--set` and of sweeps, to the settings of a file."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from copy import deepcopy
 from os.path import isdir, isfile
 from pathlib import Path
@@ -14,14 +14,14 @@ from protocol.experiment.former import (
     rename_,
     rename_in_file_,
 )
-from protocol.experiment.inactive import inactive
+from protocol.experiment.inactive import inactive, value_of
 from protocol.experiment.methods import apply_method_, split_method
 from protocol.experiment.own_options import Table, Value, drop_options, gather_options, named_parts
 from protocol.experiment.own_part import PART_KEYS, is_own
 from protocol.experiment.profiles.layer import Layered, check_effect, put_name_, take_name_, with_profile
-from protocol.experiment.resolve import resolve, resolve_leniently
+from protocol.experiment.resolve import resolve, resolve_leniently, settings_in
 from protocol.experiment.toml_text import parse_toml
-from protocol.experiment.trace import TRACE_KINDS
+from protocol.experiment.trace import TRACE_KINDS, trace_key
 from protocol.host.notes import note
 from protocol.host.own_code import find_own
 
@@ -98,6 +98,8 @@ def with_overrides(
             tell(f"note: {layered.note}")
         for warning in layered.warnings(experiment):
             tell(f"warning: {warning}")
+    for warning in _other_networks(layered.table, experiment, is_swept=bool(swept) or of_axis is not None):
+        tell(f"warning: {warning}")
     if not renamed:
         return experiment
     # The points of a sweep differ in what has an effect, and get one note together.
@@ -109,6 +111,20 @@ def with_overrides(
     for key in sorted(ignored.keys() - added):
         tell(f"warning: {ignored[key].text}")
     return experiment
+
+
+def _other_networks(table: Table, experiment: Experiment, *, is_swept: bool) -> Iterator[str]:
+    """Yield what a method or an override has changed in the network without naming it."""
+    written = dict(settings_in(table))
+    for key, (setting, _) in TRACE_KINDS.items():
+        if written.get(key) and key != trace_key(experiment):
+            cause = found.causes[0] if (found := inactive(experiment, setting)) else setting
+            yield f"{key} is not replayed with {cause} = {value_of(experiment, cause)}"
+    if is_swept and "radio.cast" not in written and experiment.radio.cast == "unicast":
+        yield (
+            f"codec.kind = {experiment.codec.kind} needs radio.cast = unicast on this graph; "
+            "to compare with the same cast, set it for all"
+        )
 
 
 def names_folder(name: str, beside: Path) -> bool:

@@ -67,3 +67,22 @@ def test_short_step_of_a_sparse_codec_goes_with_it(text):
     assert steps == [0.3, 1, 1]
     assert build(text, ["aggregation.step=0.5"], ["method=dpsgd"]).aggregation.step == 0.5
     assert build("aggregation.step = 0.3", swept=["method=dpsgd"]).aggregation.step == 0.3
+
+
+@pytest.mark.parametrize(
+    ("name", "cause"),
+    [("dpsgd", None), ("noloco", "graph.kind = random_pairs"), ("fedavg", "aggregation.kind = server")],
+)
+def test_name_that_drops_a_trace_says_so(name, cause):
+    build('trace.contacts = "office.txt"', swept=[f"method={name}"], notes=(notes := []))
+    warnings = [note for note in notes if note.startswith("warning")]
+    assert warnings == ([f"warning: trace.contacts is not replayed with {cause}"] if cause else [])
+
+
+@pytest.mark.parametrize(
+    ("name", "overrides", "is_told"),
+    [("two_bits", [], True), ("dpsgd", [], False), ("two_bits", ["radio.cast=unicast"], False)],
+)
+def test_sweep_tells_of_another_cast(name, overrides, is_told):
+    build('graph.kind = "in_range"', overrides, [f"method={name}"], notes := [])
+    assert any("needs radio.cast = unicast" in note for note in notes) == is_told
