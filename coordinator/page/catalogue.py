@@ -87,7 +87,7 @@ class Catalogue:
 
     def _entry(self, folder: Path) -> _Entry:
         changed, known = changed_ns(folder, EXPERIMENT, SUMMARY, EVENTS), self._entries.get(folder)
-        if known and known.changed_ns == changed and known.status != "running":
+        if known and known.changed_ns == changed and known.status not in ("starting", "running"):
             return known
         try:
             check_inside(folder, self.root)

@@ -28,6 +28,8 @@ SILENT_WALL_S = 30.0
 """A log without an end that has not grown for so long may have lost its coordinator."""
 SILENT_ROUNDS = 5
 """Nor must it have grown for so many times the longest of its last rounds."""
+START_WALL_S = 600.0
+"""A run whose log is still empty after so long may have failed before its start."""
 END_BYTES = 2**16
 """Room for the last line of a log that has ended."""
 MAX_SAMPLE_BYTES = 2**16
@@ -89,7 +91,7 @@ def read_status(folder: Path) -> Status:
     if has_begun and not end and read_stored_summary(folder).get("how") == "finished":
         return "finished"  # the log rolled after its last event
     if not has_begun:
-        return "starting"
+        return "silent" if time() - file.st_mtime > START_WALL_S else "starting"
     silent_wall_s = max([SILENT_WALL_S, *(SILENT_ROUNDS * float(one) for one in _ROUND_WALL_S.findall(end))])
     return "silent" if time() - file.st_mtime > silent_wall_s else "running"
 

@@ -11,7 +11,7 @@ const CONNECTION = {
   ended: "The server has ended. The page shows what it last heard.",
 };
 const SILENT =
-  "The log has no end, and nothing new for long. If the coordinator was killed, hearsay resume continues the run.";
+  "The log has no end, and nothing new for long. If the coordinator has ended, hearsay resume continues the run.";
 
 export function drawHeader(index, shown, run, connection) {
   const entries = index?.runs ?? [];

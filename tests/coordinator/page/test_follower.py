@@ -41,6 +41,8 @@ def resume(folder, rounds, later, settings=None):
 def test_status(tmp_path, follower):
     write_run(tmp_path)
     assert (shown_by(follower)["status"], shown_by(follower)["frame"]) == ("starting", None)
+    os.utime(tmp_path / "events.jsonl", (0, 0))
+    assert shown_by(follower)["status"] == "silent", "it has failed before its start"
     append(tmp_path, [STARTED])
     assert (shown_by(follower)["status"], shown_by(follower)["frame"]["links"]["b"]) == ("running", [1])
     os.utime(tmp_path / "events.jsonl", (0, 0))
