@@ -44,6 +44,8 @@ KEYED_CHECK_WALL_S = 0.5
 devices on one host add up."""
 MAX_CHECK_SHARE = 0.01
 """Share of the processor time that these looks take: thousands of connections take long."""
+KEYED_CHECK_SHARE = 0.001
+"""The same with keys: a device that moves has a connection from each neighbour that it has ever met."""
 MAX_CHECK_WALL_S = 2.0
 """Time between two looks, at most."""
 _ZAP = "inproc://zeromq.zap.01"
@@ -164,6 +166,7 @@ class _Guard:
         """Guard the socket until it is no longer monitored."""
         poller, next_check_s = zmq.Poller(), 0.0
         least_s = KEYED_CHECK_WALL_S if self._keys else CHECK_WALL_S
+        share = KEYED_CHECK_SHARE if self._keys else MAX_CHECK_SHARE
         poller.register(self._monitor, zmq.POLLIN)
         poller.register(self._questions, zmq.POLLIN)
         with self._monitor, self._questions:
@@ -185,7 +188,7 @@ class _Guard:
                     for descriptor, connection in list(self._connections.items()):
                         if not self._check(descriptor, connection):
                             del self._connections[descriptor]
-                    pause_s = (thread_time() - begun_s) / MAX_CHECK_SHARE
+                    pause_s = (thread_time() - begun_s) / share
                     next_check_s = monotonic() + min(max(least_s, pause_s), MAX_CHECK_WALL_S)
             if self._keys:
                 self._questions.unbind(_ZAP)  # closing it would free the address only later
