@@ -18,20 +18,23 @@ kind = "digits"
 [model]
 kind = "cnn"
 [training]
-batch_size = 8
-local_steps = 1
 evaluate_every = 0
 [runtime]
 join_wall_s = 600
 liveness_wall_s = 600
 checkpoint_every = 0
 """
+TRAININGS = {
+    "default training": (),
+    "one step of batch 8": ("training.local_steps=1", "training.batch_size=8"),
+}
+"""The second one leaves hardly anything but the exchange."""
 FIXED = ("graph.kind=expander", f"graph.degree={DEGREE}")
 MOVING = ("graph.kind=in_range", "mobility.round_s=5")
 
 
 def main() -> None:
-    """Measure and print the ratio; exit with 1 if it exceeds its limit."""
+    """Measure and print the ratios; exit with 1 if one exceeds its limit."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.moving", description=__doc__)
     parser.add_argument("--devices", type=int, default=64, help="(default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=100, help="(default: %(default)s)")
@@ -40,12 +43,17 @@ def main() -> None:
     print(environment())
     size = (f"devices={chosen.devices}", f"rounds={chosen.rounds}")
     moving = (*MOVING, f"graph.range_m={range_of_degree_m(*size, *MOVING)}")
-    ratios = []
-    for _ in range(chosen.repeats):
-        fixed_s, moving_s = (run(EXPERIMENT, *size, *graph)["wall_s"] for graph in (FIXED, moving))
-        print(f"all rounds: fixed {fixed_s:.1f} s, moving {moving_s:.1f} s")
-        ratios.append(moving_s / fixed_s)
-    judge([Goal(f"{chosen.devices} moving devices against a fixed graph", median(ratios), LIMIT)])
+    goals = []
+    for name, training in TRAININGS.items():
+        ratios = []
+        for _ in range(chosen.repeats):
+            fixed_s, moving_s = (run(EXPERIMENT, *size, *training, *one)["wall_s"] for one in (FIXED, moving))
+            print(f"all rounds, {name}: fixed {fixed_s:.1f} s, moving {moving_s:.1f} s")
+            ratios.append(moving_s / fixed_s)
+        goals.append(
+            Goal(f"{chosen.devices} moving devices over a fixed graph, {name}", median(ratios), LIMIT)
+        )
+    judge(goals)
 
 
 def range_of_degree_m(*settings: str) -> float:
