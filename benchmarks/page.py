@@ -11,8 +11,8 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from statistics import median, quantiles
 from time import monotonic, sleep, time
@@ -34,6 +34,14 @@ PATIENCE_WALL_S = 600
 LOOK_WALL_S = 0.02
 SETTLE_WALL_S = 5.0
 """Time for a new page to load and to catch up, which is not measured."""
+NOTE_PICTURE = """
+new MutationObserver((_, observer) => {
+  if (!document.querySelector("#map [data-device]") || !document.querySelector("#chart-loss path")) return;
+  observer.disconnect();
+  requestAnimationFrame(() => window.drawnMs = performance.now());
+}).observe(document, { childList: true, subtree: true });
+"""
+"""Notes the time of the frame after the first one with map and curves, which has then been painted."""
 NOTE_ROUNDS = """
 window.shown = [];
 const progress = document.querySelector("#progress");
@@ -65,30 +73,30 @@ def main() -> None:
         write_run(long, args.devices, 10 * args.rounds)
         first_wall_s = median(first_picture_wall_s(browser, short) for _ in range(args.repeats))
         short_bytes, long_bytes = peak_bytes(short), peak_bytes(long)
-        delay_wall_s, of_server, of_both = beside_a_run(
-            browser, live, args.devices, args.repeats, args.wall_s
-        )
+        beside = beside_a_run(browser, live, args.devices, args.repeats, args.wall_s)
     judge(
         [
             Goal("first picture, seconds", first_wall_s, 2),
             Goal("memory of the server, MB", short_bytes / 1e6, 300),
             Goal("memory with ten times the rounds, ratio", long_bytes / short_bytes, 2),
-            Goal("a new round shows, seconds, 95th percentile", delay_wall_s, 1),
-            Goal("round with an open page over one without, browser elsewhere", of_server, 1.05),
-            Goal("the same with the browser on this host", of_both, 1.05),
+            *beside,
         ]
     )
 
 
 def first_picture_wall_s(browser: Browser, folder: Path) -> float:
-    """Return the time from opening the address that a new server prints until map and curves are drawn."""
+    """Return the time from opening the address that a new server prints until map and curves are drawn.
+
+    The chart library adds axes and zoom later; that time is printed, too.
+    """
     with browser.new_page() as page:
         started_s = monotonic()
         with _served(folder) as (url, _):
             opened_s = monotonic()
             _open(page, url)
-            wall_s = monotonic() - opened_s
-    print(f"address after {opened_s - started_s:.2f} s, first picture {wall_s:.2f} s later")
+            wall_s = page.evaluate("drawnMs") / 1000
+            whole_s = monotonic() - opened_s
+    print(f"address after {opened_s - started_s:.2f} s, picture {wall_s:.2f} s later, axes {whole_s:.2f} s")
     return wall_s
 
 
@@ -106,16 +114,16 @@ def peak_bytes(folder: Path) -> int:
     return peak
 
 
-def beside_a_run(
-    browser: Browser, folder: Path, num_devices: int, repeats: int, wall_s: float
-) -> tuple[float, float, float]:
+def beside_a_run(browser: Browser, folder: Path, num_devices: int, repeats: int, wall_s: float) -> list[Goal]:
     """Return how late the page shows rounds, and the time of a round over that without a page, in one run.
 
-    The first ratio is with a reader that discards what the page gets, the second with the browser.
+    The first ratio is with a reader that discards what the page gets, the second with the browser. Both vary
+    by more than their goal. The third is steadier: it follows from the processor time of server and browser,
+    if the devices would have used all of that.
     """
     settings = (f"devices={num_devices}", "rounds=1000000", "graph.kind=ring", "data.partition=iid")
     options = [part for setting in settings for part in ("--set", setting)]
-    delays_wall_s, of_server, of_both = list[float](), list[float](), list[float]()
+    delays_wall_s, of_server, of_both, of_shares = (list[float]() for _ in range(4))
     with (
         _running("run", str(QUICKSTART), *options, "--no-figure", "--out", str(folder), quiet=True) as run,
         closing(LogTail(folder, Log().roll_bytes).lines()) as lines,
@@ -124,7 +132,7 @@ def beside_a_run(
             if run.poll() is not None:
                 raise SystemExit(f"the run ended with exit code {run.returncode}")
             sleep(LOOK_WALL_S)
-        with _served(folder) as (url, _):
+        with _served(folder) as (url, server):
             for _repeat in range(repeats):
                 _watch(lines, SETTLE_WALL_S)
                 alone_s = _round_wall_s(_watch(lines, wall_s))
@@ -135,14 +143,37 @@ def beside_a_run(
                     _open(page, url)
                     page.evaluate(NOTE_ROUNDS)
                     _watch(lines, SETTLE_WALL_S)
+                    processes = [psutil.Process(server.pid), *_browser_processes()]
+                    before_s, begun_s = _processor_s(processes), monotonic()
                     watched = _watch(lines, wall_s)
+                    used_s = sum(now_s - before_s[pid] for pid, now_s in _processor_s(processes).items())
+                    of_shares.append(1 / (1 - used_s / (monotonic() - begun_s) / (os.cpu_count() or 1)))
                     page.wait_for_function(f"() => shown.at(-1)?.[0] >= {max(watched, default=0)}")
                     shown = page.evaluate("shown")
                 for round_, logged_s in watched.items():
                     delays_wall_s.append(next(s for rounds, s in shown if rounds >= round_) - logged_s)
                 of_both.append(_round_wall_s(watched) / alone_s)
-                print(f"a round takes {alone_s * 1e3:.0f} ms; ratios {of_server[-1]:.3f}, {of_both[-1]:.3f}")
-    return quantiles(delays_wall_s, n=20, method="inclusive")[-1], median(of_server), median(of_both)
+                ratios = ", ".join(f"{one[-1]:.3f}" for one in (of_server, of_both, of_shares))
+                print(f"a round takes {alone_s * 1e3:.0f} ms; ratios {ratios}")
+    delay_wall_s = quantiles(delays_wall_s, n=20, method="inclusive")[-1]
+    return [
+        Goal("a new round shows, seconds, 95th percentile", delay_wall_s, 1),
+        Goal("round with an open page over one without, browser elsewhere", median(of_server), 1.05),
+        Goal("the same with the browser on this host", median(of_both), 1.05),
+        Goal("the same by the processor time of server and browser", median(of_shares), 1.05),
+    ]
+
+
+def _browser_processes() -> list[psutil.Process]:
+    return [one for one in psutil.Process().children(recursive=True) if "chrom" in one.name()]
+
+
+def _processor_s(processes: Iterable[psutil.Process]) -> dict[int, float]:
+    used_s = {}
+    for process in processes:
+        with suppress(psutil.NoSuchProcess):  # the browser ends processes that it no longer needs
+            used_s[process.pid] = sum(process.cpu_times()[:2])
+    return used_s
 
 
 def _watch(lines: Iterator[bytes | None], wall_s: float) -> dict[int, float]:
@@ -166,9 +197,9 @@ def _round_wall_s(came: dict[int, float]) -> float:
 
 def _open(page: Page, url: str) -> None:
     page.set_default_timeout(PATIENCE_WALL_S * 1000)
+    page.add_init_script(NOTE_PICTURE)
     page.goto(url, wait_until="commit")
-    for drawn in ("#map [data-device]", "#chart-loss .js-line"):
-        page.wait_for_function(f"() => document.querySelector('{drawn}') !== null")
+    page.wait_for_function("() => window.drawnMs && document.querySelector('#chart-loss .js-line')")
 
 
 def _get(url: str) -> bytes:

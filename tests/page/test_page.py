@@ -76,6 +76,20 @@ def test_page_of_a_run(browser, serve, whole_run):
         assert_forgets_frames_that_a_resume_replaces(page)
 
 
+def test_curves_show_before_the_chart_library(browser, serve, whole_run):
+    held = []
+    browser.route("**/plotly.min.js", lambda route: held.append(route), times=1)
+    with open_page(browser, serve(whole_run(*EVENTFUL).out)[0]) as page:
+        line = page.locator("#chart-loss .sketch path").get_attribute("d")
+        while not held:
+            page.evaluate("new Promise(requestAnimationFrame)")
+        held[0].continue_()
+        [[_, losses]] = plotted(page, "loss")
+        downs_px = [float(point.split(",")[1]) for point in line.split("L")]
+        assert np.corrcoef(downs_px, losses)[0, 1] == pytest.approx(-1)
+        assert page.locator(".sketch").count() == 0
+
+
 def assert_names_the_slow_device(page, run):
     assert shown(page, "#slowest .verdict") == f"Device {SLOW}"
     assert cells(page, "timeline", 1) == ["0", "1 attacker", "2 slowest", "3 lost"]

@@ -5,6 +5,7 @@ import { byId, fill, html, svg } from "./dom.js";
 import { isNumber, largest, number, smallest } from "./format.js";
 import { literal, loadPlotly } from "./library.js";
 import { lineOf, sampleOf } from "./lines.js";
+import { drawSketch } from "./sketch.js";
 
 const AXES = {
   round: "round",
@@ -44,7 +45,6 @@ export function drawCurves(run, compared, view, redraw) {
     library = loaded;
     redraw();
   });
-  if (!library) return;
   for (
     const [id, key, name] of [["score", METRICS + metric, metric], ["loss", "loss", "training loss"], [
       "consensus",
@@ -56,6 +56,11 @@ export function drawCurves(run, compared, view, redraw) {
       .filter(({ curve }) => curve?.[axis]);
     const own = run.curves[key];
     const chart = byId(`chart-${id}`);
+    if (!library) {
+      drawSketch(chart, curves, axis);
+      continue;
+    }
+    chart.querySelector(".sketch")?.remove();
     const marked = view.round !== null &&
       own?.[axis][own.round.findLastIndex((round) => round <= view.round)];
     const layout = layoutOf(chart, axis, id === "score" ? 0 : decadesOf(curves), marked);

@@ -26,14 +26,14 @@ export function lineOf(place) {
   return { color: COLOURS[place % COLOURS.length], dash: place === 0 ? "solid" : dash, width: 2 };
 }
 
+export const pathOf = (place, d) =>
+  svg("path", {
+    d,
+    fill: "none",
+    stroke: lineOf(place).color,
+    "stroke-width": 2,
+    "stroke-dasharray": DASHES[place] || null,
+  });
+
 export const sampleOf = (place) =>
-  svg(
-    "svg",
-    { width: 32, height: 12, "aria-hidden": "true" },
-    svg("path", {
-      d: "M0,6H32",
-      stroke: lineOf(place).color,
-      "stroke-width": 2,
-      "stroke-dasharray": DASHES[place] || null,
-    }),
-  );
+  svg("svg", { width: 32, height: 12, "aria-hidden": "true" }, pathOf(place, "M0,6H32"));
