@@ -98,9 +98,9 @@ def with_overrides(
             tell(f"note: {layered.note}")
         for warning in layered.warnings(experiment):
             tell(f"warning: {warning}")
-    for warning in _other_networks(layered.table, experiment, is_swept=bool(swept) or of_axis is not None):
-        tell(f"warning: {warning}")
     if not renamed:
+        for warning in _unused_traces(layered.table, experiment):
+            tell(f"warning: {warning}")
         return experiment
     # The points of a sweep differ in what has an effect, and get one note together.
     kept = [
@@ -113,18 +113,14 @@ def with_overrides(
     return experiment
 
 
-def _other_networks(table: Table, experiment: Experiment, *, is_swept: bool) -> Iterator[str]:
-    """Yield what a method or an override has changed in the network without naming it."""
+def _unused_traces(table: Table, experiment: Experiment) -> Iterator[str]:
+    """Yield a line for each trace that a method or an override has replaced."""
     written = dict(settings_in(table))
     for key, (setting, _) in TRACE_KINDS.items():
         if written.get(key) and key != trace_key(experiment):
-            cause = found.causes[0] if (found := inactive(experiment, setting)) else setting
-            yield f"{key} is not replayed with {cause} = {value_of(experiment, cause)}"
-    if is_swept and "radio.cast" not in written and experiment.radio.cast == "unicast":
-        yield (
-            f"codec.kind = {experiment.codec.kind} needs radio.cast = unicast on this graph; "
-            "to compare with the same cast, set it for all"
-        )
+            causes = found.causes if (found := inactive(experiment, setting)) else (setting,)
+            so = " and ".join(f"{cause} = {value_of(experiment, cause)}" for cause in causes)
+            yield f"{key} is not replayed with {so}"
 
 
 def names_folder(name: str, beside: Path) -> bool:

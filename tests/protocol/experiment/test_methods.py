@@ -77,12 +77,3 @@ def test_name_that_drops_a_trace_says_so(name, cause):
     build('trace.contacts = "office.txt"', swept=[f"method={name}"], notes=(notes := []))
     warnings = [note for note in notes if note.startswith("warning")]
     assert warnings == ([f"warning: trace.contacts is not replayed with {cause}"] if cause else [])
-
-
-@pytest.mark.parametrize(
-    ("name", "overrides", "is_told"),
-    [("two_bits", [], True), ("dpsgd", [], False), ("two_bits", ["radio.cast=unicast"], False)],
-)
-def test_sweep_tells_of_another_cast(name, overrides, is_told):
-    build('graph.kind = "in_range"', overrides, [f"method={name}"], notes := [])
-    assert any("needs radio.cast = unicast" in note for note in notes) == is_told
