@@ -3,6 +3,7 @@
 import os
 import re
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from time import time
 from typing import Literal, TypeAlias
@@ -29,7 +30,7 @@ SILENT_WALL_S = 30.0
 SILENT_ROUNDS = 5
 """Nor must it have grown for so many times the longest of its last rounds."""
 START_WALL_S = 600.0
-"""A run whose log is still empty after so long may have failed before its start."""
+"""A run whose log is still empty so long after `runtime.join_wall_s` may have failed before its start."""
 END_BYTES = 2**16
 """Room for the last line of a log that has ended."""
 MAX_SAMPLE_BYTES = 2**16
@@ -91,9 +92,15 @@ def read_status(folder: Path) -> Status:
     if has_begun and not end and read_stored_summary(folder).get("how") == "finished":
         return "finished"  # the log rolled after its last event
     if not has_begun:
-        return "silent" if time() - file.st_mtime > START_WALL_S else "starting"
+        beyond_s = time() - file.st_mtime - START_WALL_S
+        return "silent" if beyond_s > 0 and beyond_s > _join_wall_s(folder, file.st_mtime_ns) else "starting"
     silent_wall_s = max([SILENT_WALL_S, *(SILENT_ROUNDS * float(one) for one in _ROUND_WALL_S.findall(end))])
     return "silent" if time() - file.st_mtime > silent_wall_s else "running"
+
+
+@lru_cache(maxsize=1024)
+def _join_wall_s(folder: Path, _changed_ns: int) -> float:
+    return read_experiment(folder).runtime.join_wall_s
 
 
 def read_stored_summary(folder: Path) -> Object:
