@@ -27,6 +27,7 @@ from benchmarks.runs import environment
 from coordinator.page.log_tail import LogTail
 from coordinator.results.log.event_log import has_log
 from protocol.experiment.experiment import Log
+from protocol.host.system import num_cores
 
 HEARSAY = (sys.executable, "-m", "coordinator")
 QUICKSTART = Path(__file__).parents[1] / "experiments" / "quickstart.toml"
@@ -94,7 +95,7 @@ def first_picture_wall_s(browser: Browser, folder: Path) -> float:
         with _served(folder) as (url, _):
             opened_s = monotonic()
             _open(page, url)
-            wall_s = page.evaluate("drawnMs") / 1000
+            wall_s = float(page.evaluate("drawnMs")) / 1000
             whole_s = monotonic() - opened_s
     print(f"address after {opened_s - started_s:.2f} s, picture {wall_s:.2f} s later, axes {whole_s:.2f} s")
     return wall_s
@@ -147,7 +148,7 @@ def beside_a_run(browser: Browser, folder: Path, num_devices: int, repeats: int,
                     before_s, begun_s = _processor_s(processes), monotonic()
                     watched = _watch(lines, wall_s)
                     used_s = sum(now_s - before_s[pid] for pid, now_s in _processor_s(processes).items())
-                    of_shares.append(1 / (1 - used_s / (monotonic() - begun_s) / (os.cpu_count() or 1)))
+                    of_shares.append(1 / (1 - used_s / (monotonic() - begun_s) / num_cores()))
                     page.wait_for_function(f"() => shown.at(-1)?.[0] >= {max(watched, default=0)}")
                     shown = page.evaluate("shown")
                 for round_, logged_s in watched.items():
@@ -165,7 +166,8 @@ def beside_a_run(browser: Browser, folder: Path, num_devices: int, repeats: int,
 
 
 def _browser_processes() -> list[psutil.Process]:
-    return [one for one in psutil.Process().children(recursive=True) if "chrom" in one.name()]
+    [driver] = (one for one in psutil.Process().children() if "playwright" in one.exe())
+    return driver.children(recursive=True)
 
 
 def _processor_s(processes: Iterable[psutil.Process]) -> dict[int, float]:

@@ -80,6 +80,7 @@ def test_curves_show_before_the_chart_library(browser, serve, whole_run):
     held = []
     browser.route("**/plotly.min.js", lambda route: held.append(route), times=1)
     with open_page(browser, serve(whole_run(*EVENTFUL).out)[0]) as page:
+        shown(page, "#round-text", "round 6 of 6")
         line = page.locator("#chart-loss .sketch path").get_attribute("d")
         while not held:
             page.evaluate("new Promise(requestAnimationFrame)")

@@ -56,14 +56,18 @@ export function drawCurves(run, compared, view, redraw) {
       .filter(({ curve }) => curve?.[axis]);
     const own = run.curves[key];
     const chart = byId(`chart-${id}`);
+    chart.ariaLabel = `${name} over ${AXES[axis]}${
+      own ? `, from ${number(own.mean[0])} to ${number(own.mean.at(-1))}` : ": no values"
+    }`;
+    const decades = id === "score" ? 0 : decadesOf(curves);
     if (!library) {
-      drawSketch(chart, curves, axis);
+      drawSketch(chart, curves, axis, decades >= LOG_FROM_DECADES);
       continue;
     }
     chart.querySelector(".sketch")?.remove();
     const marked = view.round !== null &&
       own?.[axis][own.round.findLastIndex((round) => round <= view.round)];
-    const layout = layoutOf(chart, axis, id === "score" ? 0 : decadesOf(curves), marked);
+    const layout = layoutOf(chart, axis, decades, marked);
     if (id === "consensus") layout.yaxis.rangemode = "nonnegative";
     if (axis === "round" && curves.every(({ curve }) => curve.round.at(-1) < 2 * MOST_TICKS)) {
       layout.xaxis.dtick = 1;
@@ -87,9 +91,6 @@ export function drawCurves(run, compared, view, redraw) {
     ]);
     if (chart.drawn === state) continue;
     chart.drawn = state;
-    chart.ariaLabel = `${name} over ${AXES[axis]}${
-      own ? `, from ${number(own.mean[0])} to ${number(own.mean.at(-1))}` : ": no values"
-    }`;
     const band = compared.length === 1 && id !== "consensus"
       ? curves.flatMap(({ curve }) => bandOf(curve, axis))
       : [];

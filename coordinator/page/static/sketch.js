@@ -7,7 +7,7 @@ import { pathOf } from "./lines.js";
 const MARGIN_PX = { left: 52, right: 10, top: 10, bottom: 38 };
 
 /** curves: {place, curve} of each line. */
-export function drawSketch(chart, curves, axis) {
+export function drawSketch(chart, curves, axis, isLog) {
   const lines = curves.map(({ curve }) =>
     curve.mean.map((y, i) => [curve[axis][i], y]).filter((point) => point.every(isNumber))
   );
@@ -16,7 +16,8 @@ export function drawSketch(chart, curves, axis) {
   const { left, right, top, bottom } = MARGIN_PX;
   const { clientWidth: width, clientHeight: height } = chart;
   const across = (x) => left + (width - left - right) * x / (end || 1);
-  const down = (y) => top + (height - top - bottom) * (high - y) / (high - low || 1);
+  const below = (y) => (isLog ? Math.log(high / y) : high - y);
+  const down = (y) => top + (height - top - bottom) * below(y) / (below(low) || 1);
   const label = (y) =>
     svg("text", { x: left - 4, y: down(y) + 4, "text-anchor": "end", "font-size": 11 }, number(y, 3));
   fill(
