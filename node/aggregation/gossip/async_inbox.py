@@ -99,7 +99,7 @@ class AsyncInbox:
 
     @property
     def may_be_awaited(self) -> bool:
-        """False: no frame is answered, so none is awaited because a neighbour was not."""
+        """False: there are no ACKs to wait for."""
         return False
 
     def begin(self, round_: int) -> None:
