@@ -4,7 +4,7 @@ import gc
 import json
 import os
 import signal
-from functools import cache
+from functools import cache, partial
 from itertools import count
 from pathlib import Path
 
@@ -121,9 +121,9 @@ def hearsay(commands, tmp_path):
     """Return a function that starts `hearsay run` in the background; its processes end with the test."""
     runs = []
 
-    def start(file, *overrides, out="run", options=(), preloaded=True):
+    def start(file, *overrides, out="run", options=(), preloaded=True, before=""):
         settings = [part for setting in overrides for part in ("--set", setting)]
-        command = commands.start if preloaded else new_python
+        command = partial(commands.start, before=before) if preloaded else new_python
         runs.append(Run(command, [str(file), *settings, *options], Path(tmp_path) / out))
         return runs[-1]
 
