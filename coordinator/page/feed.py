@@ -29,6 +29,8 @@ FIRST_WALL_S = 0.25
 """How long a log is read before a page gets its beginning."""
 PAUSE_WALL_S = 0.6
 """Least time between two searches for runs, and between two documents of a run."""
+AMID_ROUND_WALL_S = 5.0
+"""Further pause before a document that has neither a new round nor an incident."""
 MAX_SHARE = 0.1
 """Share of a processor that either may take; with very many runs or links the pauses are longer."""
 
@@ -38,6 +40,8 @@ class _Document:
     text: bytes = b""
     version: int = 0
     """Of the follower that it was made of."""
+    headline: object = None
+    """Likewise."""
     due_s: float = -inf
     """When the next one may be made."""
 
@@ -111,11 +115,13 @@ class Feed:
         if (follower := self._follower(id_)) is None:
             return b"", False
         has_more, document = follower.advance(LAST_WALL_S if is_last else STEP_WALL_S), self._runs[id_][1]
-        is_due = is_last or monotonic() >= document.due_s or not (has_more or document.text)
+        due_s = document.due_s + (AMID_ROUND_WALL_S if document.headline == follower.headline else 0)
+        is_due = is_last or monotonic() >= due_s or not (has_more or document.text)
         is_between_readings = has_more and not follower.is_readable
         if is_due and document.version != follower.version and not is_between_readings:
             with _paced(document):
                 document.text, document.version = encode(run_document(id_, follower)), follower.version
+            document.headline = follower.headline
         return document.text, has_more
 
     async def _caught_up(self, id_: str) -> Follower | None:

@@ -64,6 +64,14 @@ class Follower:
         """Whether the files of the run could be read at the last step."""
         return self._lines is not None
 
+    @property
+    def headline(self) -> object:
+        """Changes with each round and incident of a run that goes on, and with anything in other runs."""
+        record = self.record
+        if record is None or self.status != "running" or self.reading is not None:
+            return self.version
+        return record.rounds, record.incidents[-1] if record.incidents else None, self.fault
+
     def advance(self, wall_s: float) -> bool:
         """Read on for about so long; return whether there is more to read at once."""
         if monotonic() < self._retry_s:

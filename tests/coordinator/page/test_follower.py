@@ -7,6 +7,8 @@ from math import inf
 
 import pytest
 
+from coordinator.page.catalogue import Catalogue
+from coordinator.page.feed import AMID_ROUND_WALL_S, Feed
 from coordinator.page.follower import Follower
 from coordinator.results.log.event_log import EventLog, drop_events
 from coordinator.results.log.events import Died, Ended, Resumed
@@ -52,6 +54,28 @@ def test_status(tmp_path, follower):
     assert shown_by(follower)["status"] == "running", "its rounds take that long"
     append(tmp_path, [Ended(how="failed", rounds=(0, 0, 0), wall_s=1)])
     assert shown_by(follower)["status"] == "failed"
+
+
+def test_only_rounds_and_incidents_are_sent_at_once(tmp_path, monkeypatch):
+    write_run(tmp_path, [STARTED, *rounds_of([0])])
+    feed, clock_s = Feed(Catalogue(tmp_path)), [0.0]
+    monkeypatch.setattr("coordinator.page.feed.monotonic", lambda: clock_s[0])
+    monkeypatch.setattr("coordinator.page.feed.process_time", lambda: 0.0)
+    monkeypatch.setattr("coordinator.page.feed.STEP_WALL_S", inf)
+
+    def is_sent(events, after_s):
+        before = feed._step(".", is_last=False)
+        append(tmp_path, events)
+        clock_s[0] += after_s
+        return feed._step(".", is_last=False) != before
+
+    with closing(feed):
+        feed.index()
+        assert not is_sent([make_report(0, 1)], after_s=1)
+        assert is_sent([], after_s=AMID_ROUND_WALL_S)
+        assert is_sent([make_report(1, 1), make_report(2, 1)], after_s=1)
+        assert is_sent([Died(device=2, rounds=2, reason="killed", wall_s=1)], after_s=1)
+        assert is_sent([Ended(how="failed", rounds=(2, 2, 2), wall_s=1)], after_s=1)
 
 
 @pytest.mark.parametrize("look_every", [1, 7])
