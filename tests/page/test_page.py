@@ -13,7 +13,7 @@ import pytest
 
 from tests.support import ROOT
 from tests.support.browser import open_page, plotted, shown
-from tests.support.runs import RUN_WALL_S, end_session
+from tests.support.runs import RUN_WALL_S, end_session, wait_until
 
 pytestmark = pytest.mark.processes
 
@@ -82,8 +82,7 @@ def test_curves_show_before_the_chart_library(browser, serve, whole_run):
     with open_page(browser, serve(whole_run(*EVENTFUL).out)[0]) as page:
         shown(page, "#round-text", "round 6 of 6")
         line = page.locator("#chart-loss .sketch path").get_attribute("d")
-        while not held:
-            page.evaluate("new Promise(requestAnimationFrame)")
+        wait_until(lambda: page.title() and held)  # Playwright calls handlers only within its own calls
         held[0].continue_()
         [[_, losses]] = plotted(page, "loss")
         downs_px = [float(point.split(",")[1]) for point in line.split("L")]

@@ -3,6 +3,7 @@
 import pytest
 
 from node.aggregation.allreduce.scheduled import Scheduled
+from node.transport.inbox import SyncInbox
 from protocol.wire.frame import Kind
 from tests.support.rehearsal import experiment_of, rehearse
 
@@ -29,3 +30,11 @@ def test_wait_ends_without_a_later_frame(end, monkeypatch):
         run = rehearse(experiment, seed=seed, lets_through=lets_through)
         assert run.reports[1][2].links[0].missing == "wall"
         assert run.wall_s < 2 * experiment.runtime.liveness_wall_s
+
+
+@pytest.mark.parametrize("fault", [lambda inbox: inbox.returned(1, 1), lambda inbox: inbox.join(5)])
+def test_both_ends_of_a_return_may_be_awaited(fault):
+    inbox = SyncInbox(None, {1: 0})
+    assert not inbox.may_be_awaited
+    fault(inbox)
+    assert inbox.may_be_awaited
