@@ -157,12 +157,12 @@ def ring_ends_s(grid: SlotGrid, access: Access, hops: Hops, on_air: FrameTransmi
     slots, before = grid.colours[hops.senders], np.arange(len(hops.senders)) - 1
     clock = _Clock(access, hops, on_air, turns=slots, ack_turns=grid.colours[hops.receivers])
     delays_s = clock.delays_s(before, before + 1)
+    steps = list(zip(delays_s.swapaxes(0, 1), clock.occupies_s.swapaxes(0, 1), strict=True))[:-1]
 
     def ends_s(ready_s: Floats) -> Floats:
         starts_s = clock.starts_s(ready_s)
-        for step in range(delays_s.shape[1] - 1):
-            heard_s = starts_s[:, before] + delays_s[:, step]
-            starts_s = np.maximum(starts_s + clock.occupies_s[:, step], heard_s)
+        for delay_s, occupies_s in steps:
+            starts_s = np.maximum(starts_s + occupies_s, starts_s.take(before, axis=1) + delay_s)
         return clock.ends_s(ready_s, starts_s)
 
     return ends_s

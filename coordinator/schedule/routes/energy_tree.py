@@ -111,13 +111,8 @@ class _Descent:
 
 def _largest(values: Floats) -> tuple[float, Floats]:
     """Return the largest value, 0 if there are none, and for each value the largest of the others."""
-    if not len(values):
-        return 0.0, values
-    top = int(values.argmax())
-    largest = float(values[top])
-    others = np.full(len(values), largest)
-    others[top] = max(values[:top].max(initial=0.0), values[top + 1 :].max(initial=0.0))
-    return largest, others
+    *_, second, largest = 0.0, 0.0, *sorted(values.tolist())
+    return largest, np.where(values == largest, second, largest)
 
 
 def _ancestors(parents: Ints) -> Bools:

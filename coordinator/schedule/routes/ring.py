@@ -89,9 +89,11 @@ def _improved(tour: Ints, joules: Floats) -> Ints:
     """Reverse and move pieces, always with the best change, until no change saves energy."""
     while True:
         # Costs by position: hop[i, j] is from the i-th to the j-th device of the tour.
-        hop = joules[np.ix_(tour, tour)]
+        closed = np.append(tour, tour[0])
+        around = joules.take(closed, axis=0).take(closed, axis=1)
+        hop = around[:-1, :-1]
         saves_least = -_ROUNDING * np.trace(hop, offset=1)
-        change_j, i, j = _best_turn(hop)
+        change_j, i, j = _best_turn(around)
         if change_j < saves_least:
             tour = np.concatenate((tour[: i + 1], tour[j:i:-1], tour[j + 1 :]))
             continue
@@ -101,17 +103,17 @@ def _improved(tour: Ints, joules: Floats) -> Ints:
         tour = tour[moved]
 
 
-def _best_turn(hop: Floats) -> tuple[float, int, int]:
-    """Return the added cost of reversing positions i + 1 to j, for the best i < j, and i and j."""
-    k = len(hop)
-    after = np.roll(hop, -1, axis=(0, 1))  # after[i, j]: from i + 1 to j + 1
-    ahead = hop[np.arange(k), np.arange(1, k + 1) % k]
+def _best_turn(around: Floats) -> tuple[float, int, int]:
+    """Return the added cost of reversing positions i + 1 to j, for the best i < j, and i and j.
+
+    around: costs by position, with the first device once more at the end.
+    """
+    hop, ahead = around[:-1, :-1], around.diagonal(1)
     # Added cost of the inner hops in the other direction, cumulative from the start.
-    back = np.concatenate(([0.0], np.cumsum(np.diagonal(hop, -1) - np.diagonal(hop, 1))))
-    turned = back[None, :] - np.roll(back, -1)[:, None]
-    change = hop + after - ahead[:, None] - ahead[None, :] + turned
-    change[np.tril_indices(k)] = 0.0
-    i, j = divmod(int(change.argmin()), k)
+    back = np.concatenate(([0.0], np.cumsum(around.diagonal(-1) - ahead)))
+    change = hop + around[1:, 1:] - ahead[:, None] - ahead + (back[:-1] - back[1:, None])
+    change[np.tri(len(hop), dtype=bool)] = 0.0
+    i, j = divmod(int(change.argmin()), len(hop))
     return float(change[i, j]), i, j
 
 
@@ -119,7 +121,8 @@ def _best_move(hop: Floats) -> tuple[float, Ints]:
     """Return the added cost of moving one piece, reversed or not, and the best order of positions."""
     k = len(hop)
     at = np.arange(k)
-    ahead = hop[at, (at + 1) % k]
+    to_next = np.roll(hop, -1, axis=1)  # to_next[i, j]: from i to j + 1
+    ahead = to_next.diagonal()
     best: tuple[float, Ints] = (0.0, at)
     for length in range(1, min(_LONGEST_PIECE, k - 2) + 1):
         last = (at + length - 1) % k  # of the piece that begins at each position
@@ -128,11 +131,10 @@ def _best_move(hop: Floats) -> tuple[float, Ints]:
         inside = (at[:, None] + np.arange(length)) % k
         more_back = (hop[inside[:, 1:], inside[:, :-1]] - hop[inside[:, :-1], inside[:, 1:]]).sum(axis=1)
         # Row s: the piece that begins at s; column t: inserted between t and t + 1.
-        forth = hop[:, at].T + hop[np.ix_(last, (at + 1) % k)] - ahead
-        turned = hop[:, last].T + hop[np.ix_(at, (at + 1) % k)] - ahead + more_back[:, None]
+        forth = hop.T + to_next[last] - ahead
+        turned = hop.T[last] + to_next - ahead + more_back[:, None]
         change = closed[:, None] + np.minimum(forth, turned)
-        impossible = (at[None, :] - before[:, None]) % k <= length
-        change[impossible] = 0.0
+        change[at, before] = change[at[:, None], inside] = 0.0  # there the piece is already
         s, t = divmod(int(change.argmin()), k)
         if change[s, t] < best[0]:
             piece = inside[s] if forth[s, t] <= turned[s, t] else inside[s][::-1]
