@@ -23,7 +23,7 @@ from node.host.process_info import ProcessInfo
 from node.host.processor import prepare_cuda, select_processor
 from node.host.run_folder import sees_run_folder
 from node.host.stopwatch import Stopwatch
-from node.learning.data.datasets import open_data
+from node.learning.data.datasets import forget_data, open_data
 from node.learning.data.flipped import as_attacked
 from node.learning.model.flat_model import as_begun
 from node.learning.model.passes import advance_with
@@ -58,7 +58,7 @@ from protocol.host.connections import Keys
 from protocol.host.own_code import code_hash
 from protocol.host.progress import on_progress
 from protocol.host.run_files import EXPERIMENT
-from protocol.host.system import network_namespace
+from protocol.host.system import network_namespace, return_free_memory
 from protocol.link.channel import frame_layout
 from protocol.random_streams import Purpose, sub_seed
 from protocol.wire.frame import PARAMETER_BYTES
@@ -95,6 +95,9 @@ def _run_device(
     summary = data.summary
     schema = agree_on_data(control, welcome, summary)
     mine = as_attacked(data.share(schema), experiment, schema.labels, device)
+    del data  # a device keeps its share, and not those of the others
+    if experiment.transport.kind != "memory":  # threads open common data once
+        forget_data()
     is_untried = summary.is_local or (experiment.data.is_users and not device_parts(experiment))
     flops_per_sample = try_step(experiment, mine.train, schema, device, checks=is_untried)
     model = as_begun(build_model(experiment, schema, device), welcome.num_parameters)
@@ -113,6 +116,7 @@ def _run_device(
         averages_exactly=averages_exactly(experiment),
         private=private,
     )
+    return_free_memory()  # of reading the data, and of the trial
     part = exchanged_part(model, experiment.codec, experiment.seed)
     layout = frame_layout(experiment, len(part.values))
     ready = Ready(

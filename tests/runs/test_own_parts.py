@@ -257,6 +257,44 @@ def test_run_with_own_parts(shell, study, tmp_path):
     assert all(np.array_equal(first[name], second[name]) for name in first)
 
 
+WATCHED = """
+import weakref
+import numpy as np
+from torch import nn
+import hearsay
+
+opened = []
+
+def data():
+    x = np.random.default_rng(0).standard_normal((160, 3), dtype=np.float32)
+    opened.append(weakref.ref(x))
+    return hearsay.Dataset(x, x[:, 0] > 0)
+
+class Model(nn.Linear):
+    def __init__(self, log):
+        super().__init__(3, 2)
+        self.log = log
+    def forward(self, x):
+        with open(self.log, "a") as file:
+            print([one() is not None for one in opened], file=file)
+        return super().forward(x)
+"""
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(("transport", "held"), [("zmq", "[False]"), ("memory", "[True]")])
+def test_device_keeps_only_its_share(shell, tmp_path, transport, held):
+    """Threads of one process share one copy of all samples instead."""
+    (tmp_path / "watched.py").write_text(WATCHED)
+    (tmp_path / "e.toml").write_text(
+        f'devices = 2\nrounds = 2\ndata.kind = "watched:data"\nmodel.kind = "watched:Model"\n'
+        f'model.log = "{tmp_path}/held.txt"\ntransport.kind = "{transport}"\n'
+    )
+    code, _, stderr = shell("run", tmp_path / "e.toml", "--no-figure", "--out", tmp_path / "run")
+    assert code == 0, stderr
+    assert (tmp_path / "held.txt").read_text().splitlines()[-1] == held
+
+
 @pytest.mark.processes
 def test_error_in_a_round(shell, study, tmp_path):
     overrides = ("--set", "task.kind=lab:Failing", "--set", "data.labels=numbers")
