@@ -95,12 +95,13 @@ def _run_device(
     summary = data.summary
     schema = agree_on_data(control, welcome, summary)
     mine = as_attacked(data.share(schema), experiment, schema.labels, device)
-    del data  # a device keeps its share, and not those of the others
-    if experiment.transport.kind != "memory":  # threads open common data once
-        forget_data()
     is_untried = summary.is_local or (experiment.data.is_users and not device_parts(experiment))
     flops_per_sample = try_step(experiment, mine.train, schema, device, checks=is_untried)
     model = as_begun(build_model(experiment, schema, device), welcome.num_parameters)
+    # A device keeps its share, and not those of the others. Building the model may still have read them.
+    del data
+    if experiment.transport.kind != "memory":  # threads open common data once
+        forget_data()
     mine, model = mine.on(processor), model.on(processor)
     advance_with(model.module)
     introduce(task, model.module, mine)

@@ -229,7 +229,7 @@ def _num_frames(experiment: Experiment, degree: int) -> int:
 
 
 def _num_common_samples(experiment: Experiment, survey: Survey) -> int:
-    """Return how many samples besides its own each process holds; samples from files are memory-mapped."""
+    """Return how many samples besides its own a process holds at its start; files are memory-mapped."""
     whole = sum(survey.num_samples) + survey.num_test
     return 0 if experiment.data.is_files or experiment.transport.kind == "memory" else whole
 

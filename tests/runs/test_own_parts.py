@@ -278,16 +278,33 @@ class Model(nn.Linear):
         with open(self.log, "a") as file:
             print([one() is not None for one in opened], file=file)
         return super().forward(x)
+
+def named():
+    alive = data()
+    return hearsay.Dataset([{"x": x, "z": x, "label": int(x[0] > 0)} for x in opened[-1]()])
+
+class Normed(Model):
+    def __init__(self, log):
+        super().__init__(log)
+        self.norm = nn.BatchNorm1d(3)
+    def forward(self, x, z):
+        return super().forward(self.norm(x + z))
 """
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize(("transport", "held"), [("zmq", "[False]"), ("memory", "[True]")])
-def test_device_keeps_only_its_share(shell, tmp_path, transport, held):
-    """Threads of one process share one copy of all samples instead."""
+@pytest.mark.parametrize(
+    ("data", "model", "transport", "held"),
+    [
+        ("data", "Model", "zmq", "[False]"),
+        ("data", "Model", "memory", "[True]"),  # threads share one copy
+        ("named", "Normed", "zmq", "[True]"),  # items are read on demand, also to find running statistics
+    ],
+)
+def test_device_opens_data_once_and_keeps_its_share(shell, tmp_path, data, model, transport, held):
     (tmp_path / "watched.py").write_text(WATCHED)
     (tmp_path / "e.toml").write_text(
-        f'devices = 2\nrounds = 2\ndata.kind = "watched:data"\nmodel.kind = "watched:Model"\n'
+        f'devices = 2\nrounds = 2\ndata.kind = "watched:{data}"\nmodel.kind = "watched:{model}"\n'
         f'model.log = "{tmp_path}/held.txt"\ntransport.kind = "{transport}"\n'
     )
     code, _, stderr = shell("run", tmp_path / "e.toml", "--no-figure", "--out", tmp_path / "run")

@@ -33,7 +33,7 @@ SURVEY = Survey(
     torch="2.13.0",
 )
 ALL = 107 * 100
-"""Bytes of all samples, which every process holds."""
+"""Bytes of all samples, which every process holds at its start."""
 
 
 def of(**settings):
