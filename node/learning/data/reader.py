@@ -104,7 +104,7 @@ def fingerprint(*values: object) -> str:
                 dense = value.detach().to_dense()
                 part = fingerprint((dense.float() if dense.is_floating_point() else dense).numpy())
             case np.ndarray():
-                digest.update(np.ascontiguousarray(value))
+                digest.update(np.ascontiguousarray(value))  # type: ignore[arg-type]  # a buffer
                 part = str(value.shape)
             case Mapping():
                 part = fingerprint(*sorted(value.items()))
