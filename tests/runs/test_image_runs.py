@@ -36,6 +36,7 @@ def test_devices_share_unpacked_images(images, hearsay, small):
         "model.kind=cnn",
         "model.channels=[4,8]",
         *SETTINGS,
+        "data.max_test_samples=0",  # of a part, a device keeps a copy, and lets go of the files
         "rounds=1000000",
     )
     pids = run.wait_for_round(0)
