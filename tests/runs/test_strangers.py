@@ -1,5 +1,6 @@
 """Strangers at the sockets of a run: peers without its keys are refused, and its results stay the same."""
 
+import re
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -121,6 +122,30 @@ def test_stranger_is_refused_by_device(two, stranger, key):
     assert not outcome(monitor)
     send(two[1], 0, b"real")
     assert receive(two[0]) == ("1", b"real")
+
+
+@pytest.mark.parametrize(
+    ("key", "reason"),
+    [("unknown", "with an unknown key from 127.0.0.1"), ("wrong server", "with an invalid handshake")],
+)
+def test_refusal_is_counted(stranger, capsys, key, reason):
+    with device(0) as zero:
+        zero.admit({})
+        server = zero.public_key if key == "unknown" else new_key_pair().public
+        _, monitor = stranger(zero.address, new_key_pair(), server)
+        assert not outcome(monitor)
+    assert re.fullmatch(rf"hearsay: refused connections: \d+ {reason}\n", capsys.readouterr().err)
+
+
+def test_health_check_is_not_counted(capsys):
+    """Compose connects and hangs up, to see whether the port is open."""
+    with device(0) as zero:
+        port = int(zero.address.rpartition(":")[2])
+        with socket.create_connection(("127.0.0.1", port), timeout=TIMEOUT_S) as knock:
+            knock.shutdown(socket.SHUT_WR)
+            while knock.recv(65536):
+                pass
+    assert not capsys.readouterr().err
 
 
 def test_parameters_of_largest_size():
@@ -268,9 +293,11 @@ def test_run_with_strangers_at_all_ports(hold, hearsay, whole_run, small, strang
                 if connection.status == psutil.CONN_LISTEN and port not in ports:
                     assert host == "127.0.0.1"
                     ports.add(port)
-                    dealer, monitor = stranger(f"tcp://127.0.0.1:{port}")
-                    offer(dealer, pack(Hello(pid=1, host="stranger", world_size=99)))
-                    monitors.append(monitor)
+                    # Only the second is surely counted: the first may hang up before it has shown its lack.
+                    for keys in ((), (new_key_pair(), new_key_pair().public)):
+                        dealer, monitor = stranger(f"tcp://127.0.0.1:{port}", *keys)
+                        offer(dealer, pack(Hello(pid=1, host="stranger", world_size=99)))
+                        monitors.append(monitor)
         return len(ports) == 5
 
     wait_until(attack, run.process)
