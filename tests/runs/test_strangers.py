@@ -1,6 +1,5 @@
 """Strangers at the sockets of a run: peers without its keys are refused, and its results stay the same."""
 
-import re
 import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -62,6 +61,8 @@ def stranger():
         def connect(url, own=None, server=None, name=b"1"):
             dealer = stack.enter_context(context.socket(zmq.DEALER))
             dealer.set(zmq.LINGER, 0)
+            # One attempt: the unread events of more would fill the monitor, which then blocks for ever.
+            dealer.set(zmq.RECONNECT_IVL, -1)
             dealer.set(zmq.ROUTING_ID, name)
             if own is not None:
                 use_key(dealer, own, server)
@@ -134,7 +135,7 @@ def test_refusal_is_counted(stranger, capsys, key, reason):
         server = zero.public_key if key == "unknown" else new_key_pair().public
         _, monitor = stranger(zero.address, new_key_pair(), server)
         assert not outcome(monitor)
-    assert re.fullmatch(rf"hearsay: refused connections: \d+ {reason}\n", capsys.readouterr().err)
+    assert capsys.readouterr().err == f"hearsay: refused connections: 1 {reason}\n"
 
 
 def test_health_check_is_not_counted(capsys):
@@ -293,7 +294,7 @@ def test_run_with_strangers_at_all_ports(hold, hearsay, whole_run, small, strang
                 if connection.status == psutil.CONN_LISTEN and port not in ports:
                     assert host == "127.0.0.1"
                     ports.add(port)
-                    # Only the second is surely counted: the first may hang up before it has shown its lack.
+                    # Only the second is surely counted: the first may hang up before it sends its greeting.
                     for keys in ((), (new_key_pair(), new_key_pair().public)):
                         dealer, monitor = stranger(f"tcp://127.0.0.1:{port}", *keys)
                         offer(dealer, pack(Hello(pid=1, host="stranger", world_size=99)))
