@@ -161,13 +161,17 @@ class Control:
     @property
     def absent(self) -> bool:
         """Whether the coordinator is disconnected right now: it is dead or unreachable."""
+        self._read_events()
+        return self._absent_since is not None
+
+    def _read_events(self) -> None:
+        """Note whether the connection holds; ZeroMQ stops all sockets once 2,000 events are unread."""
         while self._has_event(0):
             event = recv_monitor_message(self._monitor)["event"]
             if event == zmq.Event.HANDSHAKE_SUCCEEDED:
                 self._absent_since = None
             elif self._absent_since is None:
                 self._absent_since, self._was_away = self._clock(), True
-        return self._absent_since is not None
 
     def join(
         self, wait_wall_s: float, torchrun: TorchrunEnv | None = None, *, device: int | None = None
@@ -454,6 +458,7 @@ class Control:
             if not self._has_message(round(min(left_s, SLICE_WALL_S) * 1000)):
                 if left_s <= SLICE_WALL_S or self._terminated.is_set():
                     return None
+                self._read_events()
                 continue
             try:
                 return from_coordinator(self.socket.recv_multipart()[0])
