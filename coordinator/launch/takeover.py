@@ -21,7 +21,7 @@ from coordinator.launch.local import LocalProcesses
 from coordinator.results.run_folder import find_run_id, has_living_devices
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.host.connections import Keys
+from protocol.host.connections import Keys, monitored
 from protocol.host.keys import JoinKey, KeyPair, key_file
 from protocol.host.own_runs import OwnRun, this_process
 from protocol.host.user_folders import state_folder
@@ -99,16 +99,13 @@ class TakeoverLauncher:
             if self.state.own_key:
                 router.set(zmq.CURVE_SERVER, 1)
                 router.set(zmq.CURVE_SECRETKEY, bytes.fromhex(self.state.own_key.secret))
-            monitor = router.get_monitor_socket(zmq.Event.HANDSHAKE_SUCCEEDED)
-            try:
-                router.set(zmq.IPV6, "[" in self.bind)
-                router.bind(self.bind)
-                return monitor.poll(round(1000 * RECONNECT_WALL_S)) > 0
-            except zmq.ZMQError:  # another process uses the address
-                return False
-            finally:
-                router.disable_monitor()
-                monitor.close(linger=0)
+            with monitored(router, zmq.Event.HANDSHAKE_SUCCEEDED) as monitor:
+                try:
+                    router.set(zmq.IPV6, "[" in self.bind)
+                    router.bind(self.bind)
+                    return monitor.poll(round(1000 * RECONNECT_WALL_S)) > 0
+                except zmq.ZMQError:  # another process uses the address
+                    return False
 
     @property
     def bind(self) -> str:

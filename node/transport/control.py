@@ -28,7 +28,7 @@ from node.host.run_folder import sees_run_folder
 from node.transport.outbox import MAX_KEPT_BYTES, Outbox
 from protocol.data.schema import DataSummary, Schema
 from protocol.errors import BadInput, FrameError, HearsayError, RunError
-from protocol.host.connections import CONNECT_TIMEOUT_MS, use_key
+from protocol.host.connections import CONNECT_TIMEOUT_MS, monitored, use_key
 from protocol.host.keys import JoinKey
 from protocol.host.running_clock import MAX_GAP_S, RunningClock
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
@@ -134,18 +134,15 @@ class Control:
         dealer, lifeline = _kept_alive(context, key), _kept_alive(context, key)
         # A routing id of its own, by which the coordinator recognises the device after a reconnect.
         dealer.set(zmq.ROUTING_ID, _random_id())
-        monitor = lifeline.get_monitor_socket(zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED)
-        control = cls(dealer, monitor, url, terminated, key)
-        try:
-            _connect(dealer, url)
-            _connect(lifeline, url)
-            yield control
-        finally:
-            linger_s = 0.0 if control.absent else FLUSH_WALL_S
-            lifeline.disable_monitor()
-            monitor.close(linger=0)
-            lifeline.close(linger=0)
-            dealer.close(linger=round(linger_s * 1000))
+        lifeline.set(zmq.LINGER, 0)
+        with lifeline, monitored(lifeline, zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED) as monitor:
+            control = cls(dealer, monitor, url, terminated, key)
+            try:
+                _connect(dealer, url)
+                _connect(lifeline, url)
+                yield control
+            finally:
+                dealer.close(linger=0 if control.absent else round(FLUSH_WALL_S * 1000))
 
     @contextmanager
     def connect_again(self) -> Iterator[Socket]:
@@ -161,17 +158,13 @@ class Control:
     @property
     def absent(self) -> bool:
         """Whether the coordinator is disconnected right now: it is dead or unreachable."""
-        self._read_events()
-        return self._absent_since is not None
-
-    def _read_events(self) -> None:
-        """Note whether the connection holds; ZeroMQ stops all sockets once 2,000 events are unread."""
         while self._has_event(0):
             event = recv_monitor_message(self._monitor)["event"]
             if event == zmq.Event.HANDSHAKE_SUCCEEDED:
                 self._absent_since = None
             elif self._absent_since is None:
                 self._absent_since, self._was_away = self._clock(), True
+        return self._absent_since is not None
 
     def join(
         self, wait_wall_s: float, torchrun: TorchrunEnv | None = None, *, device: int | None = None
@@ -458,7 +451,6 @@ class Control:
             if not self._has_message(round(min(left_s, SLICE_WALL_S) * 1000)):
                 if left_s <= SLICE_WALL_S or self._terminated.is_set():
                     return None
-                self._read_events()
                 continue
             try:
                 return from_coordinator(self.socket.recv_multipart()[0])

@@ -1,11 +1,11 @@
 """Round-trip times of the connections to neighbours on other hosts, as the kernel measures them."""
 
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import zmq
 from zmq.utils.monitor import recv_monitor_message
 
-from protocol.host.connections import borrowed
+from protocol.host.connections import borrowed, monitored
 from protocol.host.system import round_trip_wall_s
 
 
@@ -15,16 +15,20 @@ class RoundTrips:
     def __init__(self) -> None:
         self._monitors: dict[int, zmq.Socket[bytes]] = {}
         """Sockets on which ZeroMQ tells of new and of closed connections, by neighbour."""
+        self._watches: dict[int, ExitStack] = {}
         self._descriptors: dict[int, int] = {}
 
     def watch(self, device: int, dealer: "zmq.Socket[bytes]") -> None:
         """Watch a socket that is about to connect to a neighbour."""
-        self._monitors[device] = dealer.get_monitor_socket(zmq.Event.CONNECTED | zmq.Event.DISCONNECTED)
+        watch = self._watches[device] = ExitStack()
+        events = zmq.Event.CONNECTED | zmq.Event.DISCONNECTED
+        self._monitors[device] = watch.enter_context(monitored(dealer, events))
 
     def forget(self, device: int) -> None:
-        """Stop watching, once the socket is closed."""
-        if monitor := self._monitors.pop(device, None):
-            monitor.close(linger=0)
+        """Stop watching, before the socket is closed."""
+        if watch := self._watches.pop(device, None):
+            watch.close()
+        self._monitors.pop(device, None)
         self._descriptors.pop(device, None)
 
     def wall_s(self) -> dict[int, float]:

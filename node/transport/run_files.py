@@ -21,6 +21,7 @@ from node.host.run_folder import sees_run_folder
 from node.transport.control import SLICE_WALL_S, Control
 from node.transport.zmq import Socket
 from protocol.errors import RunError
+from protocol.host.connections import monitored
 from protocol.host.files import atomic_file, shared_lock
 from protocol.host.run_files import EXPERIMENT, PRIVACY
 from protocol.wire.file_transfer import PIECE_BYTES, PieceDone, ReadPiece, WritePiece
@@ -188,8 +189,7 @@ class RemoteFolder:
         """Exchange a file; if the connection is lost, or the coordinator is a new one, begin anew."""
         num_unknown = 0
         while num_unknown < MAX_UNKNOWN:
-            with self._control.connect_again() as dealer:
-                lost = dealer.get_monitor_socket(zmq.Event.DISCONNECTED)
+            with self._control.connect_again() as dealer, monitored(dealer, zmq.Event.DISCONNECTED) as lost:
                 try:
                     exchange(partial(self._ask, dealer, lost))
                     return
@@ -198,9 +198,6 @@ class RemoteFolder:
                     self._is_closed.wait(SLICE_WALL_S)
                 except ConnectionResetError:
                     pass
-                finally:
-                    dealer.disable_monitor()
-                    lost.close(linger=0)
         raise OSError("the coordinator does not know this device")
 
     def _ask(

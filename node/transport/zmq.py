@@ -345,8 +345,8 @@ class ZmqTransport:
             self._keys.admitted.pop(str(device), None)
         dealer = self._dealers.pop(device, None)
         if dealer is not None:
-            dealer.close(linger=0)
             self._round_trips.forget(device)
+            dealer.close(linger=0)
 
     def readmit(self, neighbour: Neighbour) -> None:
         """Connect to the new process of a neighbour that died."""
@@ -361,8 +361,8 @@ class ZmqTransport:
     def flush(self, linger_s: float) -> None:
         """Close all connections to neighbours; queued frames are still sent for up to linger_s."""
         for device, dealer in self._dealers.items():
-            dealer.close(linger=round(linger_s * 1000))
             self._round_trips.forget(device)
+            dealer.close(linger=round(linger_s * 1000))
         self._dealers.clear()
         if self._outgoing:
             self._outgoing.close(linger_s)

@@ -20,6 +20,7 @@ from termios import FIONREAD
 from threading import Event
 from time import monotonic, thread_time
 from typing import TypeAlias
+from uuid import uuid4
 
 import zmq
 from zmq.utils import z85
@@ -107,6 +108,24 @@ def protected(
     finally:
         server.disable_monitor()
         thread.join()
+
+
+@contextmanager
+def monitored(watched: Socket, events: int) -> Iterator[Socket]:
+    """Yield a socket that receives events of another one, which must stay open until the context ends.
+
+    An event that ZeroMQ cannot deliver stops all sockets of its context. So the queue has no limit, unlike
+    that of `get_monitor_socket`, and the events end before their reader does.
+    """
+    address = f"inproc://monitor-{uuid4()}"
+    with watched.context.socket(zmq.PAIR) as reader:
+        reader.set(zmq.RCVHWM, 0)
+        watched.monitor(address, events)
+        try:
+            reader.connect(address)
+            yield reader
+        finally:
+            watched.disable_monitor()
 
 
 @contextmanager

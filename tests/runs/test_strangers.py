@@ -61,7 +61,7 @@ def stranger():
         def connect(url, own=None, server=None, name=b"1"):
             dealer = stack.enter_context(context.socket(zmq.DEALER))
             dealer.set(zmq.LINGER, 0)
-            # One attempt: the unread events of more would fill the monitor, which then blocks for ever.
+            # One attempt only: retries would fill the unread monitor, and block ZeroMQ.
             dealer.set(zmq.RECONNECT_IVL, -1)
             dealer.set(zmq.ROUTING_ID, name)
             if own is not None:

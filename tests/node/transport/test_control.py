@@ -1,7 +1,6 @@
 """The connection to the coordinator, against a real ROUTER socket: joining, messages and disconnects."""
 
 import os
-import socket
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -33,6 +32,7 @@ from protocol.wire.messages import (
 )
 from tests.support.builders import make_neighbour, make_ready, make_report, make_start
 from tests.support.devices import membership_of
+from tests.support.tunnel import open_tunnel
 
 TIMEOUT_S = 20.0
 """Deadline of every wait that is expected to end by itself."""
@@ -207,24 +207,22 @@ def test_join_with_silent_coordinator(coordinator, control):
 
 
 def test_join_after_a_long_wait_behind_a_tunnel(context, terminated, monkeypatch):
-    """A tunnel ends each connection until the coordinator is there; a monitor holds 2,000 such events."""
+    """A plain monitor holds the events of 2,000 lost connections."""
     monkeypatch.setattr("node.transport.control.NAME_WALL_S", 0.0)
-    context.setsockopt(zmq.RECONNECT_IVL, 1)
-    with socket.create_server(("127.0.0.1", 0)) as tunnel, ThreadPoolExecutor(1) as pool:
-        tunnel.settimeout(TIMEOUT_S)
-        url = f"tcp://127.0.0.1:{tunnel.getsockname()[1]}"
-        with Control.open(context, url, terminated) as control, context.socket(zmq.ROUTER) as router:
-            welcome = pool.submit(control.join, 10 * TIMEOUT_S)
-            try:
-                for _ in range(5000):  # of two sockets, one of which is monitored
-                    tunnel.accept()[0].close()
-                router.set(zmq.USE_FD, os.dup(tunnel.fileno()))
-                router.bind(url)
-                FakeCoordinator(router).answer(WELCOME)
-                assert welcome.result(TIMEOUT_S) == WELCOME
-            finally:
-                terminated.set()
-                welcome.exception()  # its thread must leave the sockets before they close
+    with (
+        open_tunnel(context) as tunnel,
+        context.socket(zmq.ROUTER) as router,
+        Control.open(context, tunnel.url, terminated) as control,
+        ThreadPoolExecutor(1) as pool,
+    ):
+        welcome = pool.submit(control.join, 10 * TIMEOUT_S)
+        try:
+            tunnel.hang_up(5000)  # two sockets connect in turn, so the monitored one has 2,500
+            tunnel.lead_to(router)
+            FakeCoordinator(router).answer(WELCOME)
+            assert welcome.result(TIMEOUT_S) == WELCOME
+        finally:
+            terminated.set()
 
 
 def test_unknown_host_is_refused_early(monkeypatch):
