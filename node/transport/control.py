@@ -192,9 +192,9 @@ class Control:
             case None:
                 self.check()
                 raise BadInput(
-                    f"no coordinator answered at {self._url} within {wait_wall_s:g} s (protocol "
-                    f"{PROTOCOL_VERSION}); is `hearsay run` running there, with this "
-                    f"{'key file' if self.has_key else '--insecure'}?"
+                    f"no coordinator answered at {self._url} within {wait_wall_s:g} s (--connect-wall-s; "
+                    f"protocol {PROTOCOL_VERSION}); is `hearsay run` running there, with this "
+                    f"{'key file or secret' if self.has_key else '--insecure'}?"
                 )
             case _:
                 raise RunError(f"the coordinator at {self._url} answered Hello with {answer.kind}")

@@ -269,7 +269,7 @@ def test_device_without_valid_key(coordinator, key):
     other = new_key_pair()
     changed = {"coordinator": other.public} if key == "wrong coordinator" else other.model_dump()
     with pytest.raises(
-        BadInput, match=r"with this --insecure\?$" if key == "none" else r"with this key file\?$"
+        BadInput, match=r"with this --insecure\?$" if key == "none" else r"with this key file or secret\?$"
     ):
         join(url, None if key == "none" else valid.model_copy(update=changed), 0.5)
     assert not router.poll(0)
