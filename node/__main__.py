@@ -101,7 +101,7 @@ def main(arguments: list[str] | None = None) -> int:
         type=float,
         default=30.0,
         metavar="S",
-        help="seconds to wait for the coordinator (default: %(default)g)",
+        help="seconds to wait for the key, and for the coordinator (default: %(default)g)",
     )
     parser.add_argument(
         "--device",

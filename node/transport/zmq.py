@@ -204,10 +204,10 @@ class ZmqTransport:
         else:
             dealer.set_string(zmq.ROUTING_ID, self._name)
         dealer.set(zmq.IPV6, needs_ipv6(address))
+        self._dealers[device] = dealer  # first, so that it is closed also if the address is invalid
         if address.startswith("tcp:") and not is_local(_host(address)):
             self._round_trips.watch(device, dealer)
         dealer.connect(address)
-        self._dealers[device] = dealer
 
     def allocate(self, num_bytes: int) -> SendBuffer:
         """Return a new payload buffer, in shared memory if it is large and that is possible."""

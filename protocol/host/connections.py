@@ -115,7 +115,8 @@ def monitored(watched: Socket, events: int) -> Iterator[Socket]:
     """Yield a socket that receives events of another one, which must stay open until the context ends.
 
     An event that ZeroMQ cannot deliver stops all sockets of its context. So the queue has no limit, unlike
-    that of `get_monitor_socket`, and the events end before their reader does.
+    that of `get_monitor_socket`, and monitoring stops before the reader closes. Not for events that strangers
+    can cause without end: they would fill the memory.
     """
     address = f"inproc://monitor-{uuid4()}"
     with watched.context.socket(zmq.PAIR) as reader:
