@@ -17,6 +17,7 @@ from node.transport.own_key import find_own_key
 from protocol.errors import EXIT_BAD_INPUT, EXIT_FAILED, BadInput, HearsayError, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.toml_file import load
+from protocol.host.addresses import is_host
 from protocol.host.extras import explain_missing
 from protocol.host.output import require_output, tolerate_lost_output
 from protocol.host.own_code import explain_own_error
@@ -149,6 +150,11 @@ def main(arguments: list[str] | None = None) -> int:
             return _print(tables.decode())
         if args.device is not None and args.device < 0:
             raise BadInput(f"--device {args.device}: not a device number; use 0 or more")
+        if args.advertise and not is_host(args.advertise):
+            raise BadInput(
+                f"--advertise {args.advertise!r}: not a host; use a name or an address alone, such as beta, "
+                f"10.0.0.2 or fd00::2; the system chooses the port"
+            )
         replaces_key = args.secret is not None or args.insecure  # also if the variable names a key file
         terminated, key = _until_terminated(), None
         if args.key is None and not replaces_key:

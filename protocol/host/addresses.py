@@ -1,11 +1,21 @@
 """Network addresses: their form in URLs, and whether other hosts can reach them."""
 
+import re
 from ipaddress import IPv6Address, ip_address
 
 
 def tcp_url(host: str, port: int | str) -> str:
     """Return the TCP URL of a host (name or address) and port; IPv6 addresses are put in brackets."""
     return f"tcp://[{host}]:{port}" if ":" in host else f"tcp://{host}:{port}"
+
+
+def is_host(text: str) -> bool:
+    """Return whether a text looks like a host name or an address, without scheme, port or brackets."""
+    try:
+        ip_address(text)
+    except ValueError:
+        return bool(re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]*", text))
+    return True
 
 
 def is_local(host: str) -> bool:

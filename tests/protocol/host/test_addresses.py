@@ -7,10 +7,11 @@ from pathlib import Path
 import pytest
 
 from coordinator.control.reachability import find_address_changes
+from node.__main__ import main
 from node.host.addresses import interface_of, needs_ipv6, own_address
 from node.host.process_info import ProcessInfo
 from protocol.errors import BadInput, RunError
-from protocol.host.addresses import is_local, tcp_url
+from protocol.host.addresses import is_host, is_local, tcp_url
 from protocol.host.system import network_namespace
 from tests.support.builders import make_ready
 
@@ -117,3 +118,16 @@ def test_advertised_host_binds_all_interfaces():
     assert (own.advertised_host, own.listens_at) == ("10.0.0.1", "10.0.0.1")
     assert (named.advertised_host, named.listens_at) == ("alpha", "0.0.0.0")  # noqa: S104
     assert ProcessInfo("10.0.0.1", advertised="fd00::1").listens_at == "::"
+
+
+@pytest.mark.parametrize("host", ["beta", "gpu_3.lab-2.example.", "10.0.0.2", "fd00::2", "fe80::1%eth0"])
+def test_hosts(host):
+    assert is_host(host)
+
+
+@pytest.mark.parametrize("text", ["beta:5555", "10.0.0.2:5555", "tcp://beta", "[fd00::2]", "beta ", "*"])
+def test_advertised_text_that_is_no_host(capsys, text):
+    """Otherwise the neighbours would fail at this address, on other hosts."""
+    assert main(["--coordinator", "tcp://127.0.0.1:9", "--insecure", "--advertise", text]) == 2
+    [line] = capsys.readouterr().err.splitlines()
+    assert line.startswith(f"node: --advertise {text!r}: not a host; use a name or an address alone")
