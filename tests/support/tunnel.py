@@ -1,4 +1,4 @@
-"""A port as a tunnel or a proxy has it: it ends each connection while nobody listens behind it."""
+"""The port of a tunnel or a proxy, which ends each connection until its target listens."""
 
 import os
 import socket

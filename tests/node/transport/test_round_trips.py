@@ -11,7 +11,7 @@ from tests.support.tunnel import TIMEOUT_S, open_tunnel
 
 @pytest.mark.parametrize("has_ended", [False, True])
 def test_frame_arrives_after_lost_connections(monkeypatch, has_ended):
-    """Nobody reads the events of these connections: a device trains, or has sent its last frame."""
+    """The events of these connections stay unread: a device trains, or has sent its last frame."""
     monkeypatch.setattr("node.transport.zmq.is_local", lambda host: False)
     with (
         zmq.Context() as context,
@@ -27,3 +27,13 @@ def test_frame_arrives_after_lost_connections(monkeypatch, has_ended):
         tunnel.lead_to(neighbour)
         assert neighbour.poll(1000 * TIMEOUT_S)
         assert neighbour.recv_multipart()[:2] == [b"0", b"last"]
+
+
+def test_invalid_address_leaves_no_socket_open():
+    with zmq.Context() as context:
+        with (
+            pytest.raises(zmq.ZMQError),
+            ZmqTransport.open(context, "tcp://127.0.0.1:*", name="0", frame_bytes=1, queue_bytes=1) as zero,
+        ):
+            zero.connect(1, "tcp://no host:5555")
+        assert all(socket.closed for socket in context._sockets)
