@@ -4,11 +4,13 @@ import json
 import os
 import re
 import shlex
+import signal
 import subprocess
 import sys
 import threading
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
+from multiprocessing.connection import wait
 from pathlib import Path
 from select import select
 from time import monotonic
@@ -207,10 +209,19 @@ def _session_of(pid):
 
 
 def end_session(process):
-    """Kill all processes in the session of a process."""
-    for pid in session(process):
-        with suppress(ProcessLookupError):
-            os.kill(pid, 9)
+    """Kill all processes in the session of a process, and wait until they have given up locks and ports.
+
+    The process itself goes first, so that it sees none of the others die.
+    """
+    with ExitStack() as opened:
+        ends = []
+        for pid in sorted(session(process), key=lambda pid: pid != process.pid):
+            with suppress(ProcessLookupError):
+                ends.append(os.pidfd_open(pid))  # readable once its last thread has ended
+                opened.callback(os.close, ends[-1])
+                signal.pidfd_send_signal(ends[-1], signal.SIGKILL)
+        for end in ends:
+            assert wait([end], RUN_WALL_S), "a killed process has not ended"
     process.communicate(timeout=RUN_WALL_S)
 
 
