@@ -1,10 +1,12 @@
 """Finds the round from which an interrupted run can continue: the newest one that all devices have saved."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 from math import inf
 from pathlib import Path
+from typing import NamedTuple
 
 from coordinator.results.energy_totals import joules_of
 from coordinator.results.log.events import Consensus, Died, Event, Left, Resumed, Returned, Scheduled, Thinned
@@ -47,6 +49,29 @@ class ResumePoint:
 
 
 @dataclass
+class _Trouble:
+    """A death, or a frame that the host did not deliver: biases may no longer sum to zero after it."""
+
+    slowest: int
+    """Fewest rounds that a living device had reported; checkpoints up to these were written before."""
+    death: int | None = None
+    """Rounds that the device had reported, if one died."""
+    resumed_at: float = inf
+    """Rounds after which the run has continued since; later checkpoints are free of the trouble."""
+
+    def may_be_in(self, rounds: int, experiment: Experiment) -> bool:
+        """Say whether some device may have met the trouble before its checkpoint of so many rounds."""
+        if not self.slowest < rounds <= self.resumed_at:
+            return False
+        if self.death is None:
+            return True
+        # A death resets corrections, on distant devices up to so many rounds before those next to it.
+        # Devices that seldom meet may be any number of rounds apart.
+        is_near = experiment.links_change or self.death < rounds + experiment.devices
+        return is_near and not experiment.transport.in_step
+
+
+@dataclass
 class _Logged:
     """What the log of an interrupted run says about its devices."""
 
@@ -54,38 +79,47 @@ class _Logged:
     """Rounds that each device has reported."""
     faults_from: list[int]
     """First round of each device whose planned faults had not happened at an earlier interruption."""
-    died: dict[int, int] = field(default_factory=dict)
-    """Device -> rounds that it had reported at its first death."""
-    slowest_at_death: float = inf
-    """Fewest rounds that a living device had reported at any death."""
+    died: set[int] = field(default_factory=set)
     lost: set[int] = field(default_factory=set)
     """Those of the dead that have not returned."""
     left: dict[int, int] = field(default_factory=dict)
     """Device -> after how many rounds it left."""
+    troubles: list[_Trouble] = field(default_factory=list)
     was_out_of_step: bool = False
-    """Whether frames were missing on the host, so that biases may not sum to zero."""
+    """Whether frames were missing on the host since the last resume; only the first time is a trouble."""
+    resumed_at: int = 0
+    """Rounds after which the run has continued last."""
     measured: set[int] = field(default_factory=set)
     """Numbers of rounds that all living devices have reported."""
+
+    @property
+    def living(self) -> list[int]:
+        """Rounds that each living device has reported."""
+        gone = self.lost | self.left.keys()
+        return [rounds for device, rounds in enumerate(self.reported) if device not in gone]
 
     def add(self, event: Event) -> None:
         """Add an event."""
         match event:
             case Died():
-                self.died.setdefault(event.device, event.rounds)
+                self.troubles.append(_Trouble(min([event.rounds, *self.living]), death=event.rounds))
+                self.died.add(event.device)
                 self.lost.add(event.device)
-                gone = self.lost | self.left.keys()
-                living = (rounds for device, rounds in enumerate(self.reported) if device not in gone)
-                self.slowest_at_death = min([self.slowest_at_death, *living])
             case Returned():
                 self.lost.discard(event.device)
             case Resumed():
                 self.lost -= set(event.returned)
                 self.faults_from = list(event.faults_from)
+                self.resumed_at, self.was_out_of_step = event.round, False
+                for trouble in self.troubles:
+                    trouble.resumed_at = min(trouble.resumed_at, event.round)
             case Left():
                 self.left[event.device] = event.rounds
             case Report():
+                if event.is_out_of_step and not self.was_out_of_step:
+                    self.troubles.append(_Trouble(min([event.round, *self.living])))
+                    self.was_out_of_step = True
                 self.reported[event.device] = event.round + 1
-                self.was_out_of_step |= event.is_out_of_step
             case Thinned():  # its sums cannot be divided
                 self.reported[event.device] = event.totals.last_round + 1
                 self.measured = {rounds for rounds in self.measured if rounds > event.totals.last_round}
@@ -93,18 +127,24 @@ class _Logged:
                 self.measured.add(event.round + 1)
 
 
-def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experiment) -> ResumePoint:
-    """Return the newest round that all devices have saved, and that the log has whole.
+class _Cut(NamedTuple):
+    """The checkpoints of all devices after so many rounds."""
 
-    A device that died may lack it, and then continues with the parameters of another one. A server may not,
-    and its control variates never begin anew.
-    """
-    saved, devices = find_checkpoints(folder), range(experiment.devices)
-    logged = _Logged([0] * len(devices), [0] * len(devices))
-    for event in events:
-        logged.add(event)
+    rounds: int
+    absent: set[int]
+    """Devices that have died and lack theirs; they take the parameters of the donor."""
+    donor: int
+    gone: dict[int, int]
+    """Device -> after how many rounds it had left."""
+    is_exact: bool
+    """Whether no device is absent, and no trouble may be in any checkpoint."""
 
-    has_server = experiment.aggregation.kind == "server"
+
+def _usable_cuts(
+    saved: Mapping[int, Sequence[int]], logged: _Logged, experiment: Experiment
+) -> Iterator[_Cut]:
+    """Yield the cuts from which a run can continue, the newest first; saved: rounds of each device."""
+    devices, has_server = range(experiment.devices), experiment.aggregation.kind == "server"
 
     def has(device: int, rounds: int) -> bool:
         own, gone = saved.get(device, []), logged.left.get(device, rounds + 1)
@@ -115,14 +155,31 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
         )  # a death costs the last reports
         return rounds in own and is_logged
 
-    for rounds in sorted(logged.measured, reverse=True):
+    for rounds in sorted(logged.measured.intersection(chain(*saved.values())), reverse=True):
         absent = {device for device in devices if not has(device, rounds)}
         gone = {device: after for device, after in logged.left.items() if after <= rounds}
         donor = next((device for device in devices if device not in absent | gone.keys()), None)
-        if absent <= logged.died.keys() and donor is not None and not (has_server and SERVER in absent):
-            break
-    else:
+        if absent <= logged.died and donor is not None and not (has_server and SERVER in absent):
+            is_troubled = any(trouble.may_be_in(rounds, experiment) for trouble in logged.troubles)
+            yield _Cut(rounds, absent, donor, gone, is_exact=not (absent or is_troubled))
+
+
+def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experiment) -> ResumePoint:
+    """Return the newest round that all devices have saved, and that the log has whole.
+
+    A device that died may lack it, and then continues with the parameters of another one. A server may not,
+    and its control variates never begin anew. If all devices died, an older exact round goes first.
+    """
+    saved, devices = find_checkpoints(folder), range(experiment.devices)
+    logged = _Logged([0] * len(devices), [0] * len(devices))
+    for event in events:
+        logged.add(event)
+    cuts = list(_usable_cuts(saved, logged, experiment))
+    if not cuts:
         return ResumePoint(0)
+    # Not the round of the last resume: a run that makes no progress is not started again.
+    exact = [cut for cut in cuts if cut.is_exact and cut.rounds > logged.resumed_at]
+    rounds, absent, donor, gone, is_exact = exact[0] if exact and not logged.living else cuts[0]
 
     spent_j, wall_s, air_s = defaultdict[int, float](float), defaultdict[int, float](float), 0.0
     scheduled = None
@@ -136,12 +193,6 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
             wall_s[event.device] += event.totals.wall_s
         elif isinstance(event, Scheduled) and event.round < rounds:
             scheduled = event
-    # A death resets corrections, on distant devices up to so many rounds before those next to it.
-    has_reset = not experiment.transport.in_step and any(
-        death < rounds + len(devices) for death in logged.died.values()
-    )
-    if experiment.links_change:  # devices that seldom meet may be any number of rounds apart
-        has_reset |= not experiment.transport.in_step and logged.slowest_at_death < rounds
     starts = {}
     for device in devices:
         newest = max((own for own in saved.get(device, []) if own <= rounds), default=0)
@@ -154,7 +205,7 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
                 after_faults(experiment, device, logged.reported[device], died=device in logged.lost),
             ),
             air_s=air_s,
-            anew=not has_server and (bool(absent) or logged.was_out_of_step or has_reset),
+            anew=not is_exact and experiment.aggregation.kind != "server",
         )
     returned = tuple(sorted(logged.lost | absent))
     return ResumePoint(rounds, starts, returned, spent_j, scheduled, max(wall_s.values()))

@@ -1,6 +1,8 @@
 """Interrupted runs continue from their folder, and end as if nothing had happened."""
 
 import json
+import os
+import signal
 
 import numpy as np
 import pytest
@@ -12,7 +14,7 @@ from node.radio.real_time_clock import RealTimeClock
 from protocol.experiment.experiment import Experiment, Runtime
 from protocol.experiment.faults import Fault
 from protocol.host.run_files import checkpoint_file, find_checkpoints
-from tests.support.builders import make_report, make_stages
+from tests.support.builders import make_link, make_report, make_stages
 from tests.support.runs import RUN_WALL_S, end_session, events, parameters, wait_until
 
 pytestmark = pytest.mark.processes
@@ -106,9 +108,53 @@ def test_killed_at_every_tenth_round(hold, commands, hearsay, small):
     assert process.returncode == 0, stderr
     assert json.loads(stdout)["how"] == "finished"
     assert len(events(run.out, "resumed")) == 120 // 10 - 1
+    assert_same_results(run, whole)
+
+
+def assert_same_results(run, whole):
     (expected, x), (found, resumed) = results(whole.out), results(run.out)
     assert found == expected
     assert all(np.array_equal(resumed[name], values) for name, values in x.items())
+
+
+def test_devices_killed_before_their_coordinator(hold, hearsay, shell, small, whole_run):
+    """As by a scheduler. The deaths are in the log, right after a checkpoint and long before a later one."""
+    settings = (*COMMON, "rounds=60")
+    hold.after(20)
+    run = hearsay(small, *settings, "runtime.restarts=0")
+    for pid in run.wait_for_round(20):
+        os.kill(pid, signal.SIGKILL)
+    assert run.finish()[0] == 1
+    hold.after(44)
+    second = hearsay(small, *settings, "runtime.restarts=0", options=("--resume",))
+    second.wait_for_round(44)
+    end_session(second.process)
+    code, _, stderr = shell("resume", run.out, "--no-figure")
+    assert code == 0, stderr
+    assert [event["rounds"] for event in run.events("died")] == [21] * 4
+    assert [event["round"] for event in run.events("resumed")] == [20, 40]
+    assert_same_results(run, whole_run(*settings))
+
+
+def test_devices_killed_after_a_takeover(hold, hearsay, small, whole_run):
+    """As when a resume begins while killed devices still hold their locks: it starts them all again."""
+    settings = (*COMMON, "rounds=60")
+    hold.after(19)
+    run = hearsay(small, *settings)
+    run.wait_for_round(19)
+    run.process.kill()
+    run.process.wait()
+    hold.after(20)
+    second = hearsay(small, *settings, options=("--resume",))
+    second.wait_for_round(20)
+    second.process.send_signal(signal.SIGSTOP)  # or the first dead device might return to a living one
+    end_session(run.process)
+    hold.release()
+    second.process.send_signal(signal.SIGCONT)
+    code, _, stderr = second.finish()
+    assert code == 0, stderr
+    assert len(run.events("died")) == 4
+    assert_same_results(run, whole_run(*settings))
 
 
 def test_thinned_run_is_resumed(hold, hearsay, shell, small, whole_run):
@@ -236,12 +282,52 @@ def interrupted(tmp_path):
     return find
 
 
-def test_all_devices_killed(interrupted):
+def is_exact(point):
+    return not any(start.anew or start.parameters for start in point.devices.values())
+
+
+@pytest.mark.parametrize("rounds", [40, 41, 45])
+def test_all_devices_killed(interrupted, rounds):
     """As by a second Ctrl-C: each continues with its own checkpoint, as if none had died."""
-    deaths = [died(device, 45) for device in range(3)]
-    point = interrupted({0: [20, 40], 1: [20, 40], 2: [20, 40]}, *rounds_of(range(3), 0, 45), *deaths)
-    assert (point.rounds, point.returned) == (40, (0, 1, 2))
-    assert not any(start.anew or start.parameters for start in point.devices.values())
+    deaths = [died(device, rounds) for device in range(3)]
+    point = interrupted({0: [20, 40], 1: [20, 40], 2: [20, 40]}, *rounds_of(range(3), 0, rounds), *deaths)
+    assert (point.rounds, point.returned, is_exact(point)) == (40, (0, 1, 2), True)
+
+
+@pytest.mark.parametrize("saved", [[20], [20, 40]])
+@pytest.mark.parametrize(
+    ("dead", "resumed_at", "expected"),
+    [((0, 1, 2), 0, (20, True)), ((2,), 0, (40, False)), ((0, 1, 2), 20, (40, False))],
+    ids=["all", "one", "all again"],
+)
+def test_killed_amid_a_checkpoint(interrupted, saved, dead, resumed_at, expected):
+    """Device 2 has not reported round 40. The checkpoint before is whole, if that is not where it began."""
+    resumed = [Resumed(round=20, pids=(1, 2, 3), returned=(), faults_from=(20,) * 3)] if resumed_at else []
+    log = [*rounds_of(range(3), 0, 20), *resumed, *rounds_of(range(3), 20, 39), *rounds_of((0, 1), 39, 40)]
+    deaths = [died(device, 39 if device == 2 else 40) for device in dead]
+    point = interrupted({0: [20, 40], 1: [20, 40], 2: saved}, *log, *deaths)
+    assert (point.rounds, is_exact(point)) == expected
+
+
+@pytest.mark.parametrize(("slowest", "exact"), [(39, False), (40, True)])
+@pytest.mark.parametrize("what", ["death", "missing frame"])
+def test_trouble_just_after_a_checkpoint(interrupted, what, slowest, exact):
+    """It resets corrections, and so is in the checkpoint of a device that had not written it yet."""
+    log = [
+        *rounds_of(range(3), 0, slowest),
+        *(make_report(k, at) for at in range(slowest, 41) for k in (1, 2)),
+    ]
+    log += [died(2, 41) if what == "death" else make_report(2, 41, links={1: make_link(missing="wall")})]
+    point = interrupted({0: [40], 1: [40], 2: [40]}, *log, *rounds_of([0], slowest, 41))
+    assert (point.rounds, is_exact(point)) == (40, exact)
+
+
+def test_death_before_an_earlier_resume(interrupted):
+    """That resume has begun corrections anew, so later checkpoints agree with each other."""
+    log = [*rounds_of(range(3), 0, 15), died(2, 15), *rounds_of((0, 1), 15, 20)]
+    log += [Resumed(round=20, pids=(1, 2, 3), returned=(2,), faults_from=(20,) * 3)]
+    point = interrupted({0: [40], 1: [40], 2: [40]}, *log, *rounds_of(range(3), 20, 45))
+    assert (point.rounds, is_exact(point)) == (40, True)
 
 
 @pytest.mark.parametrize(("slowest", "anew"), [(30, True), (41, False)])
@@ -267,5 +353,5 @@ def test_interrupted_soon_after_a_return(interrupted):
     resumed = Resumed(round=40, pids=(1, 2, 3), returned=(2,), faults_from=(45, 45, 28))
     log = [event for event in log if getattr(event, "round", 0) < 40]
     second = interrupted({}, *log, resumed, *rounds_of(range(3), 40, 43))
-    assert (second.rounds, second.returned) == (40, (2,))
+    assert (second.rounds, second.returned, is_exact(second)) == (40, (2,), False)
     assert [start.faults_from for start in second.devices.values()] == [45, 45, 43]
