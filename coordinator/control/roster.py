@@ -434,6 +434,8 @@ class Roster:
                 ]
             member = Member(wanted, peer, hello.pid, hello.host, now_s)
             member.spent_j = self.resumes_at.spent_j.get(wanted, 0.0)
+            if resume := self.resumes_at.devices.get(wanted):
+                member.rounds = resume.rounds
             insort(self.members, member, key=lambda m: m.device)
         self._connect(member, peer, hello.pid, hello.host)
         member.has_summarised = False

@@ -57,18 +57,18 @@ class _Trouble:
     death: int | None = None
     """Rounds that the device had reported, if one died."""
     resumed_at: float = inf
-    """Rounds after which the run has continued since; later checkpoints are free of the trouble."""
+    """Rounds after which the run has continued since a death; later checkpoints are free of it."""
 
     def may_be_in(self, rounds: int, experiment: Experiment) -> bool:
         """Say whether some device may have met the trouble before its checkpoint of so many rounds."""
-        if not self.slowest < rounds <= self.resumed_at:
+        if rounds <= self.slowest:
             return False
-        if self.death is None:
+        if self.death is None:  # also after a resume: each takeover resets corrections for it
             return True
         # A death resets corrections, on distant devices up to so many rounds before those next to it.
         # Devices that seldom meet may be any number of rounds apart.
         is_near = experiment.links_change or self.death < rounds + experiment.devices
-        return is_near and not experiment.transport.in_step
+        return is_near and rounds <= self.resumed_at and not experiment.transport.in_step
 
 
 @dataclass
@@ -86,9 +86,11 @@ class _Logged:
     """Device -> after how many rounds it left."""
     troubles: list[_Trouble] = field(default_factory=list)
     was_out_of_step: bool = False
-    """Whether frames were missing on the host since the last resume; only the first time is a trouble."""
+    """Whether frames were missing on the host; only the first time is a trouble."""
     resumed_at: int = 0
     """Rounds after which the run has continued last."""
+    checkpointed: set[int] = field(default_factory=set)
+    """Numbers of rounds after which some device wrote a checkpoint; it may be removed by now."""
     measured: set[int] = field(default_factory=set)
     """Numbers of rounds that all living devices have reported."""
 
@@ -110,7 +112,7 @@ class _Logged:
             case Resumed():
                 self.lost -= set(event.returned)
                 self.faults_from = list(event.faults_from)
-                self.resumed_at, self.was_out_of_step = event.round, False
+                self.resumed_at = event.round
                 for trouble in self.troubles:
                     trouble.resumed_at = min(trouble.resumed_at, event.round)
             case Left():
@@ -119,6 +121,8 @@ class _Logged:
                 if event.is_out_of_step and not self.was_out_of_step:
                     self.troubles.append(_Trouble(min([event.round, *self.living])))
                     self.was_out_of_step = True
+                if event.stages_wall_s.checkpoint:
+                    self.checkpointed.add(event.round + 1)
                 self.reported[event.device] = event.round + 1
             case Thinned():  # its sums cannot be divided
                 self.reported[event.device] = event.totals.last_round + 1
@@ -164,11 +168,24 @@ def _usable_cuts(
             yield _Cut(rounds, absent, donor, gone, is_exact=not (absent or is_troubled))
 
 
+def _choose(cuts: Sequence[_Cut], logged: _Logged, experiment: Experiment) -> _Cut:
+    """Return the newest cut; or the one before, if only that is exact and no device went on."""
+    newest, before = cuts[0], cuts[min(1, len(cuts) - 1)]
+    have_ended = not logged.living or experiment.transport.in_step
+    is_next = not any(before.rounds < rounds < newest.rounds for rounds in logged.checkpointed)
+    is_progress = before.rounds > logged.resumed_at  # without any, devices are not started again
+    return (
+        before
+        if before.is_exact and not newest.is_exact and have_ended and is_next and is_progress
+        else newest
+    )
+
+
 def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experiment) -> ResumePoint:
     """Return the newest round that all devices have saved, and that the log has whole.
 
     A device that died may lack it, and then continues with the parameters of another one. A server may not,
-    and its control variates never begin anew. If all devices died, an older exact round goes first.
+    and its control variates never begin anew.
     """
     saved, devices = find_checkpoints(folder), range(experiment.devices)
     logged = _Logged([0] * len(devices), [0] * len(devices))
@@ -177,9 +194,7 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
     cuts = list(_usable_cuts(saved, logged, experiment))
     if not cuts:
         return ResumePoint(0)
-    # Not the round of the last resume: a run that makes no progress is not started again.
-    exact = [cut for cut in cuts if cut.is_exact and cut.rounds > logged.resumed_at]
-    rounds, absent, donor, gone, is_exact = exact[0] if exact and not logged.living else cuts[0]
+    rounds, absent, donor, gone, is_exact = _choose(cuts, logged, experiment)
 
     spent_j, wall_s, air_s = defaultdict[int, float](float), defaultdict[int, float](float), 0.0
     scheduled = None

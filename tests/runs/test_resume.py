@@ -118,21 +118,27 @@ def assert_same_results(run, whole):
 
 
 def test_devices_killed_before_their_coordinator(hold, hearsay, shell, small, whole_run):
-    """As by a scheduler. The deaths are in the log, right after a checkpoint and long before a later one."""
+    """As by a scheduler: right after a checkpoint, and again before the first report of the resumed run."""
     settings = (*COMMON, "rounds=60")
     hold.after(20)
     run = hearsay(small, *settings, "runtime.restarts=0")
     for pid in run.wait_for_round(20):
         os.kill(pid, signal.SIGKILL)
     assert run.finish()[0] == 1
-    hold.after(44)
+    hold.after(19)
     second = hearsay(small, *settings, "runtime.restarts=0", options=("--resume",))
-    second.wait_for_round(44)
-    end_session(second.process)
+    second.wait_until(lambda: run.events("resumed"))
+    for pid in run.events("resumed")[0]["pids"]:
+        os.kill(pid, signal.SIGKILL)
+    assert second.finish()[0] == 1
+    hold.after(44)
+    third = hearsay(small, *settings, "runtime.restarts=0", options=("--resume",))
+    third.wait_for_round(44)
+    end_session(third.process)
     code, _, stderr = shell("resume", run.out, "--no-figure")
     assert code == 0, stderr
-    assert [event["rounds"] for event in run.events("died")] == [21] * 4
-    assert [event["round"] for event in run.events("resumed")] == [20, 40]
+    assert [event["rounds"] for event in run.events("died")] == [21] * 4 + [20] * 4
+    assert [event["round"] for event in run.events("resumed")] == [20, 20, 40]
     assert_same_results(run, whole_run(*settings))
 
 
@@ -265,6 +271,10 @@ def died(device, rounds):
     return Died(device=device, rounds=rounds, reason="killed by SIGKILL", wall_s=1.0)
 
 
+def out_of_step(device, round_):
+    return make_report(device, round_, links={1: make_link(missing="wall")})
+
+
 @pytest.fixture
 def interrupted(tmp_path):
     """Return a function that finds where a run of three devices continues; saved: device -> rounds."""
@@ -309,6 +319,19 @@ def test_killed_amid_a_checkpoint(interrupted, saved, dead, resumed_at, expected
     assert (point.rounds, is_exact(point)) == expected
 
 
+def test_one_death_amid_a_checkpoint_ends_all_in_lockstep(interrupted):
+    log = [*rounds_of(range(3), 0, 39), *rounds_of((0, 1), 39, 40), died(2, 39)]
+    point = interrupted({0: [20, 40], 1: [20, 40], 2: [20]}, *log, transport={"kind": "gloo"})
+    assert (point.rounds, is_exact(point)) == (20, True)
+
+
+def test_goes_back_at_most_one_checkpoint(interrupted):
+    """Without a coordinator, two devices have gone on for long, and kept their last common checkpoint."""
+    log = [*rounds_of(range(3), 0, 22), *rounds_of((0, 1), 22, 39), checkpointed(0, 40, 0.1)]
+    log += [*rounds_of((0, 1), 40, 80), died(2, 22), died(0, 80), died(1, 80)]
+    assert interrupted({0: [20, 80], 1: [20, 80], 2: [20]}, *log).rounds == 80
+
+
 @pytest.mark.parametrize(("slowest", "exact"), [(39, False), (40, True)])
 @pytest.mark.parametrize("what", ["death", "missing frame"])
 def test_trouble_just_after_a_checkpoint(interrupted, what, slowest, exact):
@@ -317,17 +340,18 @@ def test_trouble_just_after_a_checkpoint(interrupted, what, slowest, exact):
         *rounds_of(range(3), 0, slowest),
         *(make_report(k, at) for at in range(slowest, 41) for k in (1, 2)),
     ]
-    log += [died(2, 41) if what == "death" else make_report(2, 41, links={1: make_link(missing="wall")})]
+    log += [died(2, 41) if what == "death" else out_of_step(2, 41)]
     point = interrupted({0: [40], 1: [40], 2: [40]}, *log, *rounds_of([0], slowest, 41))
     assert (point.rounds, is_exact(point)) == (40, exact)
 
 
-def test_death_before_an_earlier_resume(interrupted):
-    """That resume has begun corrections anew, so later checkpoints agree with each other."""
-    log = [*rounds_of(range(3), 0, 15), died(2, 15), *rounds_of((0, 1), 15, 20)]
+@pytest.mark.parametrize(("trouble", "exact"), [(died(2, 15), True), (out_of_step(2, 15), False)])
+def test_trouble_before_an_earlier_resume(interrupted, trouble, exact):
+    """That resume has begun corrections anew. But for a missing frame, any later takeover does so, too."""
+    log = [*rounds_of(range(3), 0, 15), trouble, *rounds_of((0, 1), 15, 20)]
     log += [Resumed(round=20, pids=(1, 2, 3), returned=(2,), faults_from=(20,) * 3)]
     point = interrupted({0: [40], 1: [40], 2: [40]}, *log, *rounds_of(range(3), 20, 45))
-    assert (point.rounds, is_exact(point)) == (40, True)
+    assert (point.rounds, is_exact(point)) == (40, exact)
 
 
 @pytest.mark.parametrize(("slowest", "anew"), [(30, True), (41, False)])
