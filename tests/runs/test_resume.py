@@ -325,6 +325,18 @@ def test_one_death_amid_a_checkpoint_ends_all_in_lockstep(interrupted):
     assert (point.rounds, is_exact(point)) == (20, True)
 
 
+def test_goes_back_only_to_an_exact_checkpoint(interrupted):
+    log = [*rounds_of(range(3), 0, 15), died(2, 15), *rounds_of((0, 1), 15, 45), died(0, 45), died(1, 45)]
+    assert interrupted({0: [20, 40], 1: [20, 40]}, *log).rounds == 40
+
+
+def test_late_reports_on_a_fixed_graph(interrupted):
+    """Device 0 cannot be eight rounds behind; only its reports are."""
+    log = [*rounds_of(range(3), 0, 37), *(make_report(k, at) for at in range(37, 45) for k in (1, 2))]
+    point = interrupted({0: [40], 1: [40], 2: [40]}, *log, died(2, 45), *rounds_of([0], 37, 45))
+    assert (point.rounds, is_exact(point)) == (40, True)
+
+
 def test_goes_back_at_most_one_checkpoint(interrupted):
     """Without a coordinator, two devices have gone on for long, and kept their last common checkpoint."""
     log = [*rounds_of(range(3), 0, 22), *rounds_of((0, 1), 22, 39), checkpointed(0, 40, 0.1)]
