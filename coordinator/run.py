@@ -247,7 +247,8 @@ def _serve(
             packet_errors=prepared.packet_errors,
             gpus=prepared.gpus,
             fork_socket=server_socket(),  # known only after the launch
-        ).kept(folder.run_id),
+            is_gathering=not folder.is_taken_over,
+        ).kept(folder.run_id) as on_start,
     ):
         roster = Roster(
             folder.experiment,
@@ -260,7 +261,9 @@ def _serve(
             folder.data,
             num_parameters=folder.history.started.num_parameters if folder.resumes_at.rounds else 0,
         )
-        Server(socket, roster, folder, view, launched_s=launched_s).serve(processes, interrupt)
+        Server(socket, roster, folder, view, launched_s=launched_s, on_start=on_start).serve(
+            processes, interrupt
+        )
 
 
 def variant(experiment: Experiment, name: str) -> Experiment:

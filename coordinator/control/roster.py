@@ -485,6 +485,8 @@ class Roster:
             self.members.append(member)
         if lost or any(link.missing["wall"] for link in run.links.values()):  # perhaps a reset was due
             self._balance.disturb(m.device for m in self.members if m.active)
+        if all(m.lost for m in self.members):
+            self.phase = Phase.OVER
 
     def _rejoin(self, peer: bytes, rejoin: Rejoin, now_s: float) -> list[OutgoingMessage]:
         """Take a device back that has been without a coordinator; tell it who died meanwhile."""

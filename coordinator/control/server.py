@@ -4,7 +4,7 @@ No parameters pass through it.
 """
 
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from time import monotonic
 from typing import Protocol, TypeAlias
@@ -90,15 +90,26 @@ class Processes(Protocol):
 
 
 class Server:
-    """Serves one run, from the first Hello to the last Bye; `launched_s`: start of its first process."""
+    """Serves one run, from the first Hello to the last Bye.
+
+    launched_s: start of its first process. on_start: called just before devices are told to begin.
+    """
 
     def __init__(
-        self, socket: Socket, roster: Roster, folder: RunFolder, view: View, *, launched_s: float
+        self,
+        socket: Socket,
+        roster: Roster,
+        folder: RunFolder,
+        view: View,
+        *,
+        launched_s: float,
+        on_start: Callable[[], None] = lambda: None,
     ) -> None:
         self._socket = socket
         self._roster = roster
         self._folder = folder
         self._view = view
+        self._on_start = on_start
         self._clock = RunningClock(monotonic)
         """Clock for the timeouts of joining, liveness and stopping."""
         self._recorder = Recorder(roster, folder, view, launched_s=launched_s)
@@ -246,6 +257,7 @@ class Server:
             raise
         if gathering and self._roster.phase is Phase.RUNNING:
             self._recorder.started()
+            self._on_start()
         self._send(messages)
         self._note_changes()
         if member is not None and member.left and not had_left:

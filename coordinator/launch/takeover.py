@@ -4,7 +4,7 @@ Devices connect again by themselves if a coordinator has the same address and th
 """
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -42,19 +42,31 @@ class CoordinatorState(OwnRun):
     gpus: tuple[GpuAssignment, ...]
     fork_socket: str = ""
     """Socket of the fork server, which stays behind if all processes are killed at once."""
+    is_gathering: bool = False
+    """Whether devices wait for their start. They cannot join another coordinator then, and leave."""
 
     @contextmanager
-    def kept(self, run_id: str) -> Iterator[None]:
-        """Keep the state on the disk until the run ends."""
-        with ExitStack() as stack:
+    def kept(self, run_id: str) -> Iterator[Callable[[], None]]:
+        """Keep the state on the disk until the run ends; yield a function to call when the rounds begin."""
+
+        def write(*, is_gathering: bool) -> bool:
             try:
-                remove_fork_socket(run_id)
                 state_file(run_id).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-                state = self.model_copy(update={"process": this_process()})
+                state = self.model_copy(update={"process": this_process(), "is_gathering": is_gathering})
                 stack.enter_context(key_file(state, state_file(run_id)))
             except (OSError, BadInput) as error:
                 sys.stderr.write(f"hearsay: {error}; if this coordinator dies, no other can take its place\n")
-            yield
+                return False
+            return True
+
+        def begin() -> None:
+            if is_kept:
+                write(is_gathering=False)
+
+        remove_fork_socket(run_id)
+        with ExitStack() as stack:
+            is_kept = write(is_gathering=self.is_gathering)
+            yield begin
 
 
 def state_file(run_id: str) -> Path:
@@ -69,11 +81,11 @@ def remove_fork_socket(run_id: str) -> None:
 
 
 def some_devices_live(path: Path) -> bool:
-    """Say whether devices of a run live without their coordinator; raises BadInput if that lives, too."""
-    if has_living_devices(path):
-        return True
-    takeover = TakeoverLauncher.of(find_run_id(path))
-    return takeover is not None and takeover.hears_devices()
+    """Say whether devices of a run go on without their coordinator; raises BadInput if that lives, too."""
+    hold_lock, takeover = has_living_devices(path), TakeoverLauncher.of(find_run_id(path))
+    if takeover is None:
+        return hold_lock
+    return takeover.had_begun and (hold_lock or takeover.hears_devices())
 
 
 @dataclass(frozen=True)
@@ -90,6 +102,11 @@ class TakeoverLauncher:
             return cls(CoordinatorState.model_validate_json(state_file(run_id).read_bytes()))
         except (OSError, BadInput, ValidationError):
             return None
+
+    @property
+    def had_begun(self) -> bool:
+        """Whether the dead coordinator had begun the rounds."""
+        return not self.state.is_gathering
 
     def hears_devices(self) -> bool:
         """Listen for devices that hold no lock in the run folder, since they do not see it."""

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from coordinator.control.roster import Roster
+from coordinator.control.roster import Phase, Roster
 from coordinator.launch.local import LocalProcesses
 from coordinator.network.network import lay_out
 from coordinator.results.history import History
@@ -101,6 +101,31 @@ def test_devices_die_without_coordinator(hold, hearsay, shell, small, whole_run)
     assert all((x == expected[name]).all() for name, x in run.parameters().items())
 
 
+DIES_AT_THE_START = """\
+import os
+from coordinator.control.recorder import Recorder
+Recorder.started = lambda recorder: os.kill(os.getpid(), 9)
+"""
+
+
+@pytest.mark.processes
+def test_coordinator_dies_before_its_devices_begin(hold, hearsay, small, whole_run):
+    """They are ready and hold their locks, but cannot join a new one. It waits until they have left."""
+    settings = ("rounds=20", "runtime.checkpoint_every=10", "runtime.coordinator_grace_s=60")
+    hold.after(10)
+    run = hearsay(small, *settings)
+    run.wait_for_round(10)
+    end_session(run.process)
+    hold.release()
+    second = hearsay(small, *settings, options=("--resume",), before=DIES_AT_THE_START)
+    assert second.process.wait(RUN_WALL_S) == -9
+    code, _, stderr = hearsay(small, *settings, options=("--resume",)).finish()
+    assert code == 0, stderr
+    assert (run.events("died"), [event["round"] for event in run.events("resumed")]) == ([], [10])
+    expected = whole_run("rounds=20").parameters()
+    assert all((x == expected[name]).all() for name, x in run.parameters().items())
+
+
 @pytest.mark.processes
 def test_stop(hearsay, shell, small):
     """The devices of a dead coordinator write their parameters; one of them was killed meanwhile."""
@@ -161,6 +186,12 @@ def told(replies):
         (reply.peer, type(reply.message), getattr(reply.message, "neighbour", reply.message).device)
         for reply in replies
     }
+
+
+@pytest.mark.parametrize(("died", "phase"), [((0, 1, 2), Phase.RUNNING), ((0, 1, 2, 3), Phase.OVER)])
+def test_all_devices_were_lost_before(died, phase):
+    """No device could return without a neighbour; once the run is over, all start from checkpoints."""
+    assert taken_over(*died).phase is phase
 
 
 def test_peers_before_devices_rejoin():
