@@ -485,8 +485,13 @@ class Roster:
             self.members.append(member)
         if lost or any(link.missing["wall"] for link in run.links.values()):  # perhaps a reset was due
             self._balance.disturb(m.device for m in self.members if m.active)
-        if all(m.lost for m in self.members):
-            self.phase = Phase.OVER
+
+    def end_if_none_rejoins(self, now_s: float) -> list[OutgoingMessage]:
+        """End a run that was taken over without an active device; those that were only silent get time."""
+        earliest_s = now_s - self.silence_timeout_s
+        if any(m.lost and m.last_heard_s >= earliest_s and self._was_only_silent(m) for m in self.members):
+            return []
+        return self._end_if_none_is_active()
 
     def _rejoin(self, peer: bytes, rejoin: Rejoin, now_s: float) -> list[OutgoingMessage]:
         """Take a device back that has been without a coordinator; tell it who died meanwhile."""

@@ -177,7 +177,7 @@ class Server:
                 for device in self._roster.overdue(now_s):
                     self._lose(device, self._roster.silence)
                     processes.kill(device)
-                self._send(self._roster.end_search(now_s))
+                self._send(self._roster.end_search(now_s) + self._roster.end_if_none_rejoins(now_s))
             if interrupt.count and self._roster.phase is Phase.GATHERING:
                 raise Interrupted
             if interrupt.count and now_s >= next_stop_s:

@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 
@@ -11,8 +12,9 @@ from coordinator.control.roster import Phase, Roster
 from coordinator.launch.local import LocalProcesses
 from coordinator.network.network import lay_out
 from coordinator.results.history import History
-from coordinator.results.log.events import Died, Started
+from coordinator.results.log.events import Died, Left, Started
 from protocol.experiment.experiment import Experiment, Graph
+from protocol.host.files import shared_lock
 from protocol.host.run_files import find_checkpoints
 from protocol.host.unsent import UnsentFile, take_unsent
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
@@ -101,11 +103,12 @@ def test_devices_die_without_coordinator(hold, hearsay, shell, small, whole_run)
     assert all((x == expected[name]).all() for name, x in run.parameters().items())
 
 
-DIES_AT_THE_START = """\
-import os
-from coordinator.control.recorder import Recorder
-Recorder.started = lambda recorder: os.kill(os.getpid(), 9)
-"""
+def dies_before(event):
+    """Return code that makes a coordinator kill itself instead of recording the start or the end."""
+    return (
+        "import os\nfrom coordinator.control.recorder import Recorder\n"
+        f"Recorder.{event} = lambda *_, **__: os.kill(os.getpid(), 9)"
+    )
 
 
 @pytest.mark.processes
@@ -117,13 +120,36 @@ def test_coordinator_dies_before_its_devices_begin(hold, hearsay, small, whole_r
     run.wait_for_round(10)
     end_session(run.process)
     hold.release()
-    second = hearsay(small, *settings, options=("--resume",), before=DIES_AT_THE_START)
+    second = hearsay(small, *settings, options=("--resume",), before=dies_before("started"))
     assert second.process.wait(RUN_WALL_S) == -9
     code, _, stderr = hearsay(small, *settings, options=("--resume",)).finish()
     assert code == 0, stderr
     assert (run.events("died"), [event["round"] for event in run.events("resumed")]) == ([], [10])
     expected = whole_run("rounds=20").parameters()
     assert all((x == expected[name]).all() for name, x in run.parameters().items())
+
+
+@pytest.mark.processes
+def test_coordinator_dies_after_its_last_device(hold, hearsay, small):
+    """A device that is still ending holds its lock, so the run is taken over; it must not wait for any."""
+    settings = ("rounds=20", "runtime.checkpoint_every=10", "graph.kind=complete")
+    hold.after(10)
+    run = hearsay(small, *settings, before=dies_before("ended"))
+    pids = run.wait_for_round(10)
+    run.process.send_signal(signal.SIGSTOP)  # or the first dead device might return to a living one
+    for pid in pids:
+        os.kill(pid, 9)
+    wait_until(lambda: not alive(pids))
+    run.process.send_signal(signal.SIGCONT)
+    assert run.process.wait(RUN_WALL_S) == -9
+    end_session(run.process)
+    hold.release()
+    with shared_lock(run.out / "experiment.toml"):
+        second = hearsay(small, *settings, options=("--resume",))
+        assert any("all devices start again" in line for line in second.process.stderr)
+    code, stdout, stderr = second.finish()
+    assert code == 0, stderr
+    assert (json.loads(stdout)["rounds"], run.events("resumed")[0]["round"]) == (20, 10)
 
 
 @pytest.mark.processes
@@ -144,7 +170,7 @@ def test_stop(hearsay, shell, small):
     assert (code, "no device of this run lives" in stderr) == (2, True), stderr
 
 
-def taken_over(*died, devices=4, **sections):
+def taken_over(*died, devices=4, reason="killed", left=(), **sections):
     """Return the roster of a new coordinator after three rounds, with the devices at their new peers."""
     experiment = Experiment(devices=devices, rounds=9, graph=Graph(kind="ring"), **sections)
     started = Started(
@@ -157,11 +183,12 @@ def taken_over(*died, devices=4, **sections):
         edges=(),
         startup_wall_s=1.0,
     )
-    deaths = [Died(device=device, rounds=2, reason="killed", wall_s=1.0) for device in died]
+    deaths = [Died(device=device, rounds=2, reason=reason, wall_s=1.0) for device in died]
     log = [
         started,
         *(make_report(device, round_) for round_ in range(3) for device in range(devices)),
         *deaths,
+        *(Left(device=device, rounds=3, reason="budget") for device in left),
     ]
     roster = Roster(experiment, "run-1", "/nowhere", lay_out(experiment))
     roster.take_over(History(log), 0.0)
@@ -188,10 +215,26 @@ def told(replies):
     }
 
 
-@pytest.mark.parametrize(("died", "phase"), [((0, 1, 2), Phase.RUNNING), ((0, 1, 2, 3), Phase.OVER)])
-def test_all_devices_were_lost_before(died, phase):
-    """No device could return without a neighbour; once the run is over, all start from checkpoints."""
-    assert taken_over(*died).phase is phase
+@pytest.mark.parametrize(
+    ("died", "left", "phase"),
+    [((0, 1, 2), (), Phase.RUNNING), ((0, 1, 2, 3), (), Phase.OVER), ((0, 1, 2), (3,), Phase.OVER)],
+)
+def test_no_device_was_left_before(died, left, phase):
+    """None could return without a neighbour."""
+    roster = taken_over(*died, left=left)
+    roster.end_if_none_rejoins(0.0)
+    assert roster.phase is phase
+
+
+@pytest.mark.parametrize(("rejoins", "phase"), [(True, Phase.RUNNING), (False, Phase.OVER)])
+def test_all_devices_were_only_silent(rejoins, phase):
+    roster = taken_over(0, 1, 2, 3, reason=taken_over().silence)
+    roster.end_if_none_rejoins(roster.silence_timeout_s)
+    assert roster.phase is Phase.RUNNING
+    if rejoins:
+        roster.receive(b"new", rejoin(1), roster.silence_timeout_s)
+    roster.end_if_none_rejoins(roster.silence_timeout_s + 1)
+    assert roster.phase is phase
 
 
 def test_peers_before_devices_rejoin():
