@@ -487,7 +487,7 @@ class Roster:
             self._balance.disturb(m.device for m in self.members if m.active)
 
     def end_if_none_rejoins(self, now_s: float) -> list[OutgoingMessage]:
-        """End a run that was taken over without an active device; those that were only silent get time."""
+        """End a run that was taken over without an active device; silent devices get time to rejoin."""
         earliest_s = now_s - self.silence_timeout_s
         if any(m.lost and m.last_heard_s >= earliest_s and self._was_only_silent(m) for m in self.members):
             return []

@@ -21,6 +21,7 @@ import pytest
 from safetensors.numpy import load_file
 
 from coordinator.results.log.event_log import has_log, read_lines
+from protocol.host.system import watch_process
 
 RUN_WALL_S = 300
 """Ends a wait that would last for ever; a busy host may take twenty times as long as an idle one."""
@@ -217,9 +218,9 @@ def end_session(process):
         ends = []
         for pid in sorted(session(process), key=lambda pid: pid != process.pid):
             with suppress(ProcessLookupError):
-                ends.append(os.pidfd_open(pid))  # readable once its last thread has ended
+                ends.append(watch_process(pid))
                 opened.callback(os.close, ends[-1])
-                signal.pidfd_send_signal(ends[-1], signal.SIGKILL)
+                os.kill(pid, signal.SIGKILL)
         for end in ends:
             assert wait([end], RUN_WALL_S), "a killed process has not ended"
     process.communicate(timeout=RUN_WALL_S)
