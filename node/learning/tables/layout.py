@@ -11,8 +11,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from node.learning.tables.cells import Cells, numbered_names, refuse_wide
-from node.learning.tables.dates import is_date
 from node.learning.tables.notation import NO_NUMBER, decimal_marks
+from protocol.data.dates import is_date
 from protocol.data.spelling import listed, match_names, name_key
 from protocol.errors import BadInput
 from protocol.experiment.learning import Data

@@ -11,11 +11,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from node.learning.tables.cells import CellFault
-from node.learning.tables.dates import read_dates
 from node.learning.tables.notation import MISSING, NO_NUMBER, UNIT, decimal_marks, is_code, number
 from node.learning.tables.store import Array, as_array
 from node.learning.tables.values import FEW_CATEGORIES, Values
 from protocol.data.columns import MAX_CATEGORIES, Column
+from protocol.data.dates import AmbiguousDate, read_dates
 from protocol.data.spelling import shown
 from protocol.experiment.learning import Data
 
@@ -224,9 +224,9 @@ class ColumnParser:
     def _dates(self, form: str) -> tuple[Floats, str]:
         try:
             days, form = read_dates(self._texts, form)
-        except CellFault as fault:
-            fault.row = int((self._codes == fault.row).argmax())
-            raise
+        except AmbiguousDate as error:
+            remedy = 'set data.date_format = "{}" or "{}", or write the year first'.format(*error.formats)
+            raise CellFault(int((self._codes == error.index).argmax()), str(error), remedy) from error
         return np.where(self._is_gap, np.nan, days), form
 
     def _date_values(self, name: str, days: Floats, form: str) -> Values:

@@ -7,7 +7,6 @@ import numpy as np
 import numpy.typing as npt
 import pandas as pd
 
-from node.learning.tables.cells import CellFault
 from protocol.data.spelling import shown
 from protocol.errors import BadInput
 
@@ -22,6 +21,15 @@ _DATE = re.compile(
 )
 
 
+class AmbiguousDate(ValueError):
+    """A date that may begin with the day or with the month."""
+
+    def __init__(self, index: int, text: str, formats: Sequence[str]) -> None:
+        """Take the index of the text in its column, and the formats with the day and the month first."""
+        super().__init__(f"{shown(text)} may begin with the day or the month")
+        self.index, self.formats = index, formats
+
+
 def is_date(text: str) -> bool:
     """Return whether a text has the form of a date."""
     return bool(_DATE.fullmatch(text))
@@ -30,7 +38,7 @@ def is_date(text: str) -> bool:
 def read_dates(texts: Sequence[str], given: str) -> tuple[npt.NDArray[np.float64], str]:
     """Return the days since 1970 of each text, NaN if it is no date, and the format if the order needed one.
 
-    given: the format to try first. Raises CellFault, with the index of a text, if both orders fit.
+    given: the format to try first. Raises AmbiguousDate if both orders fit.
     """
     try:
         fits = bool(given) and not np.isnan(_days(texts[:100], given)).all()
@@ -58,11 +66,7 @@ def read_dates(texts: Sequence[str], given: str) -> tuple[npt.NDArray[np.float64
         misfits[0] == misfits[1] and first["mark"] != "." and (differ := abs(orders[0] - orders[1]) > 0).any()
     ):
         k = unclear[int(differ.argmax())]
-        raise CellFault(
-            k,
-            f"{shown(texts[k])} may begin with the day or the month",
-            f'set data.date_format = "{formats[1]}" or "{formats[0]}", or write the year first',
-        )
+        raise AmbiguousDate(k, texts[k], formats[::-1])
     days[unclear] = orders[day_first]
     return days, formats[day_first]
 
