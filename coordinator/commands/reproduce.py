@@ -40,11 +40,11 @@ def reproduce(
         from coordinator.results.machine import describe_machine, describe_versions
         from coordinator.sweep.sweep import parse_jobs
         from coordinator.terminal.console import open_console
-        from experiments.papers.page.folder import Mark, page_folder
-        from experiments.papers.page.page import Call, write_page
-        from experiments.papers.page.table import print_page
-        from experiments.papers.papers import find_paper
-        from experiments.papers.reproduce import reproduce as reproduce_all
+        from hearsay.papers.page.folder import Mark, page_folder
+        from hearsay.papers.page.page import Call, write_page
+        from hearsay.papers.page.table import print_page
+        from hearsay.papers.papers import find_paper
+        from hearsay.papers.reproduce import reproduce as reproduce_all
         from protocol.host.extras import require_torch
 
         num_jobs, found = parse_jobs(jobs), find_paper(paper)

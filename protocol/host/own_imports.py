@@ -16,6 +16,8 @@ from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
 
+from protocol.host.bundled import IS_CHECKOUT, PACKAGES
+
 PREFIX = "hearsay_own_"
 """Prefix of the packages of folders in `sys.modules`."""
 
@@ -60,26 +62,39 @@ def _imports(root: Path, file: Path) -> Iterator[tuple[Path, Sequence[str]]]:
             for module in (f"{start}.{alias.name}".lstrip(".").split(".") for alias in node.names):
                 if level:
                     yield root, [*here[:-level], *module]
-                elif folder := _folder_of(module[0], root):
+                elif folder := _folder_of(module, root):
                     yield folder, module
 
 
-def _folder_of(name: str, folder: Path) -> Path | None:
+def _folder_of(module: Sequence[str], folder: Path) -> Path | None:
     """Return where the user has a module or package: in a folder, or beside a package that this lies in."""
+    name = module[0]
     above = [one for one in (folder, *folder.parents) if one.name == name or (one / "__init__.py").is_file()]
     for root in (folder, *(one.parent for one in above)):
         if (root / f"{name}.py").is_file() or (root / name).is_dir():
-            return None if _is_installed(name) else root
+            return None if _is_installed(module, root) else root
     return None
 
 
-def _is_installed(name: str) -> bool:
-    """Say whether Python finds a module without the folder of a script or notebook, which devices lack."""
+def _is_installed(module: Sequence[str], root: Path) -> bool:
+    """Say whether a dotted name refers to an installed module, and not to the user's in the folder `root`.
+
+    The folder of a script or notebook does not count, because devices do not have it on their path.
+    """
+    name = module[0]
+    if name in ("hearsay", "protocol", "node", "coordinator"):
+        return True
     script = getattr(sys.modules["__main__"], "__file__", None)
     path = [one for one in sys.path if one and not (script and Path(one) == Path(script).parent)]
-    return name in ("hearsay", "protocol", "node", "coordinator") or any(
-        finder.find_spec(name, path if finder is PathFinder else None) for finder in sys.meta_path
-    )
+    if IS_CHECKOUT and root != PACKAGES:  # an editable install also exposes `tests`, `benchmarks` and others
+        path = [one for one in path if Path(one) != PACKAGES]
+    specs = (finder.find_spec(name, path if finder is PathFinder else None) for finder in sys.meta_path)
+    spec = next(filter(None, specs), None)
+    if spec is None or spec.origin is not None or spec.submodule_search_locations is None:
+        return spec is not None
+    # Any folder on the path is a namespace package. As in Python, it does not hide the user's modules.
+    inner = [place for one in module[1:2] for place in (f"{name}/{one}.py", f"{name}/{one}")]
+    return not any((root / place).exists() for place in (f"{name}.py", f"{name}/__init__.py", *inner))
 
 
 def _package(folder: Path) -> str:
@@ -101,8 +116,10 @@ def _import(
     level: int = 0,
 ) -> ModuleType:
     """Carry out an import statement in a user's file; folders: where the user's modules lie."""
-    top = name.partition(".")[0]
-    if not level and top in folders and not _is_installed(top):  # the file may have extended `sys.path`
+    module = [*name.split("."), *(fromlist or ())]
+    top = module[0]
+    # Checked again, because the file may have extended `sys.path`.
+    if not level and top in folders and not _is_installed(module, folders[top]):
         scope, level = {"__package__": _package(folders[top])}, 1
     return __import__(name, scope, inner_scope, fromlist, level)
 

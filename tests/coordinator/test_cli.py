@@ -295,7 +295,7 @@ def test_run_does_not_import_torch():
     )
 
 
-@pytest.mark.parametrize("package", ["node", "coordinator", "protocol", "experiments"])
+@pytest.mark.parametrize("package", ["node", "coordinator", "protocol", "hearsay"])
 def test_packages_are_from_this_tree(package):
     root = __file__.rpartition("/tests/")[0]
     assert import_module(package).__file__ == f"{root}/{package}/__init__.py"

@@ -11,10 +11,10 @@ from coordinator.results.log.event_log import EVENTS
 from coordinator.results.log.events import Ended, Left, Started
 from coordinator.results.run_folder import SUMMARY, write_whole
 from coordinator.results.summary import summarise
-from experiments.papers.comparison import EXPERIMENTS, Measured
-from experiments.papers.comparisons.adaptive import adaptive_against_fixed
-from experiments.papers.comparisons.bounds import gradient, gradients_against_bounds
-from experiments.papers.reproduce import RUNS, reproduce
+from hearsay.papers.comparison import EXPERIMENTS, Measured
+from hearsay.papers.comparisons.adaptive import adaptive_against_fixed
+from hearsay.papers.comparisons.bounds import gradient, gradients_against_bounds
+from hearsay.papers.reproduce import RUNS, reproduce
 from protocol.experiment.toml_file import dump, load
 from protocol.host.run_files import EXPERIMENT
 from protocol.wire.messages import SKETCH_SIZE, Calibration

@@ -14,16 +14,16 @@ pytestmark = pytest.mark.processes
 # Both papers' comparisons, with few rounds, few seeds and few arms.
 TINY = """\
 from dataclasses import replace
-from experiments.papers import papers
-from experiments.papers.comparisons.adaptive import adaptive_against_fixed, adaptive_over_schemes
-from experiments.papers.comparisons.analog import analog_over_snr
-from experiments.papers.comparisons.bounds import gradients_against_bounds
-from experiments.papers.comparison import EXPERIMENTS as files, Arm
-from experiments.papers.comparisons.contraction import measured_contraction
-from experiments.papers.comparisons.energy import aggregation_energy
-from experiments.papers.comparisons.loss_threshold import loss_threshold
-from experiments.papers.comparisons.split import local_steps_at_equal_joules
-from experiments.papers.comparisons.success import accuracy_over_success
+from hearsay.papers import papers
+from hearsay.papers.comparisons.adaptive import adaptive_against_fixed, adaptive_over_schemes
+from hearsay.papers.comparisons.analog import analog_over_snr
+from hearsay.papers.comparisons.bounds import gradients_against_bounds
+from hearsay.papers.comparison import EXPERIMENTS as files, Arm
+from hearsay.papers.comparisons.contraction import measured_contraction
+from hearsay.papers.comparisons.energy import aggregation_energy
+from hearsay.papers.comparisons.loss_threshold import loss_threshold
+from hearsay.papers.comparisons.split import local_steps_at_equal_joules
+from hearsay.papers.comparisons.success import accuracy_over_success
 
 seeds = (1, 2)
 softmax, digits, joules = (files / f"p2-digits{end}.toml" for end in ("-softmax", "", "-joules"))

@@ -5,7 +5,7 @@ from math import inf, nan
 import numpy as np
 import pytest
 
-from experiments.papers.verdicts import Case, judge, judge_count
+from hearsay.papers.verdicts import Case, judge, judge_count
 
 # Mean 1, standard deviation 0.1, four values: Student's 3.182 for three degrees of freedom, so +- 0.159.
 AROUND_ONE = (0.9, 1.1, 1.0 - 0.1 / 2**0.5, 1.0 + 0.1 / 2**0.5)

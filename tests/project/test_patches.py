@@ -7,7 +7,7 @@ from pkgutil import resolve_name
 
 from tests.support import ROOT
 
-OURS = ("coordinator", "experiments", "hearsay", "node", "protocol", "torch")
+OURS = ("coordinator", "hearsay", "node", "protocol", "torch")
 ASSIGNMENT = re.compile(r"(?<![\w.])(?!self\.)\w+\.[\w.]+(, [\w.]+)* = ")
 """Spares the parser most files."""
 

@@ -1,4 +1,4 @@
-"""The wheel has all packages: an example runs with it from a folder outside of the project."""
+"""The wheel has all packages and files, and hides none of the user's."""
 
 import os
 import subprocess
@@ -6,41 +6,55 @@ import sys
 from zipfile import ZipFile
 
 import pytest
+from hatchling.builders.wheel import WheelBuilder
 
+from coordinator.commands.init.examples import examples
 from tests.support import ROOT
+
+BUNDLED = """\
+import experiments.mine
+from coordinator.commands.doctor.doctor import QUICKSTART
+from coordinator.commands.init.examples import examples
+from hearsay.papers.papers import PAPERS
+
+files = [one.file for paper in PAPERS.values() for one in paper.quick()]
+print(QUICKSTART, *examples().values(), *files, sep="\\n")
+"""
+
+
+def build(version, folder):
+    [wheel] = WheelBuilder(str(ROOT)).build(directory=str(folder), versions=[version])
+    return ZipFile(wheel)
+
+
+def test_editable_install_copies_no_files(tmp_path):
+    with build("editable", tmp_path) as wheel:
+        assert [name for name in wheel.namelist() if ".dist-info/" not in name and name[-4:] != ".pth"] == []
 
 
 @pytest.mark.processes
 def test_example_with_a_wheel(tmp_path):
-    build = [
-        sys.executable,
-        "-m",
-        "hatchling",
-        "build",
-        "--target",
-        "wheel",
-        "--directory",
-        tmp_path / "dist",
-    ]
-    subprocess.run(build, cwd=ROOT, check=True, capture_output=True)
-    [wheel] = (tmp_path / "dist").glob("*.whl")
-    ZipFile(wheel).extractall(tmp_path / "installed")
+    installed, mine = tmp_path / "installed", tmp_path / "mine"
+    with build("standard", tmp_path) as wheel:
+        wheel.extractall(installed)
+    packages = {one.name for one in installed.iterdir() if one.suffix != ".dist-info"}
+    assert packages == {"hearsay", "node", "coordinator", "protocol"}
     static = "coordinator/page/static"
-    assert all((tmp_path / "installed" / static / file.name).is_file() for file in (ROOT / static).iterdir())
-    (tmp_path / "mine").mkdir()
+    assert all((installed / static / file.name).is_file() for file in (ROOT / static).iterdir())
+    (mine / "experiments").mkdir(parents=True)
+    (mine / "experiments" / "mine.py").touch()
 
     def python(*arguments):
-        return subprocess.run(
-            [sys.executable, "-P", *arguments],
-            cwd=tmp_path / "mine",
-            env=os.environ | {"PYTHONPATH": str(tmp_path / "installed")},
-            capture_output=True,
-            text=True,
-            check=False,
+        environment = os.environ | {"PYTHONPATH": str(installed)}
+        done = subprocess.run(
+            [sys.executable, *arguments], cwd=mine, env=environment, capture_output=True, text=True
         )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
 
-    assert str(tmp_path / "installed") in python("-c", "import hearsay; print(hearsay.__file__)").stdout
-    assert python("-m", "coordinator", "init", "--example", "har").returncode == 0
-    done = python("-m", "coordinator", "run", "experiment.toml", "--set", "rounds=1", "--no-figure")
-    assert done.returncode == 0, done.stderr
-    assert "test accuracy" in done.stdout
+    files = python("-c", BUNDLED).splitlines()
+    assert len(files) > len(examples()) + 1
+    assert all(file.startswith(str(installed)) and os.path.isfile(file) for file in files)  # noqa: PTH113
+    python("-P", "-m", "coordinator", "init", "--example", "har")
+    shown = python("-P", "-m", "coordinator", "run", "experiment.toml", "--set", "rounds=1", "--no-figure")
+    assert "test accuracy" in shown

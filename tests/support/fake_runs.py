@@ -2,7 +2,7 @@
 
 import hearsay
 from coordinator.results.summary import Summary
-from experiments.papers.comparison import Run
+from hearsay.papers.comparison import Run
 
 
 def experiments_of(comparison):

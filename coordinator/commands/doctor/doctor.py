@@ -2,7 +2,6 @@
 
 import os
 from collections.abc import Iterable, Iterator
-from importlib.resources import files
 from pathlib import Path
 
 from pydantic import BaseModel, ConfigDict
@@ -21,8 +20,9 @@ from coordinator.launch.launcher import require_zmq
 from coordinator.network.network import lay_out
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.toml_file import load
+from protocol.host.bundled import EXPERIMENTS
 
-QUICKSTART = Path(str(files("experiments"))) / "quickstart.toml"
+QUICKSTART = EXPERIMENTS / "quickstart.toml"
 
 
 class Diagnosis(BaseModel):

@@ -3,17 +3,15 @@
 from pathlib import Path
 
 from protocol.errors import BadInput, nearest
+from protocol.host.bundled import EXAMPLES, EXPERIMENTS
 
 DEFAULT = "quickstart"
-_ROOT = Path(__file__).parents[3]
 
 
 def examples() -> dict[str, Path]:
     """Return the file of each example by its name."""
-    in_wheel = _ROOT / "experiments" / "examples"
-    own = in_wheel if in_wheel.is_dir() else _ROOT / "examples"
-    files = {file.stem: file for folder in (_ROOT / "experiments", own) for file in folder.glob("*.toml")}
-    files |= {f"lab-{file.stem}": file for file in own.glob("lab/*.toml")}
+    files = {file.stem: file for folder in (EXPERIMENTS, EXAMPLES) for file in folder.glob("*.toml")}
+    files |= {f"lab-{file.stem}": file for file in EXAMPLES.glob("lab/*.toml")}
     files.pop("repeats", None)  # the former name of retransmissions
     return dict(sorted(files.items()))
 

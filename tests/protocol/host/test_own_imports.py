@@ -70,3 +70,13 @@ def test_run_without_copies_of_imported_files_is_recognised(tmp_path):
     assert is_same(ran, study)
     write(tmp_path / "run", {"blocks.py": "WIDTH = 2"})
     assert not is_same(ran, study)
+
+
+@pytest.mark.parametrize("init", [(), ("__init__.py",)], ids=["namespace", "regular"])
+@pytest.mark.parametrize("package", ["experiments", "tests", "plots"])
+def test_user_package_is_not_hidden_by_a_folder_on_the_path(tmp_path, monkeypatch, package, init):
+    monkeypatch.syspath_prepend(write(tmp_path / "other", {"plots/theirs.py": "WIDTH = 1"}))
+    files = {f"{package}/{name}": "WIDTH = 8" for name in ("mine.py", *init)}
+    net = write(tmp_path / "study", files | {"net.py": f"from {package}.mine import WIDTH"}) / "net.py"
+    assert import_file(net).WIDTH == 8
+    assert imported_files(net).keys() == files.keys()

@@ -36,7 +36,7 @@ def test_optional_features_are_used_in_one_place():
         r"\b(Thread|Timer)\(": "threads.py",
         r"\.home\(\)|\.expanduser\(\)": "user_folders.py",
     }
-    packages = ("protocol", "node", "coordinator", "hearsay", "experiments")
+    packages = ("protocol", "node", "coordinator", "hearsay")
     texts = {file: file.read_text() for name in packages for file in (ROOT / name).rglob("*.py")}
     for use, place in places.items():
         assert [file for file in texts if re.search(use, texts[file])] == [ROOT / "protocol/host" / place]

@@ -15,10 +15,10 @@ from safetensors import SafetensorError
 from safetensors.numpy import load_file
 
 import hearsay
-from experiments.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown, Table, written
-from experiments.papers.comparisons.links import equal_weights, snr_db_for
-from experiments.papers.comparisons.success import P_AXIS, training_of
-from experiments.papers.curves import (
+from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown, Table, written
+from hearsay.papers.comparisons.links import equal_weights, snr_db_for
+from hearsay.papers.comparisons.success import P_AXIS, training_of
+from hearsay.papers.curves import (
     PALE,
     RED,
     Curve,
@@ -29,7 +29,7 @@ from experiments.papers.curves import (
     panels,
     ticks_at,
 )
-from experiments.papers.verdicts import Case, judge
+from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
 from protocol.radio.analog import mean_noise_energy
 from protocol.theory.bounds import analog_bound, gossip_bound

@@ -6,7 +6,7 @@ from math import fsum, isnan
 from pathlib import Path
 
 import hearsay
-from experiments.papers.comparison import (
+from hearsay.papers.comparison import (
     Arm,
     Comparison,
     Measured,
@@ -17,8 +17,8 @@ from experiments.papers.comparison import (
     accuracy,
     written,
 )
-from experiments.papers.curves import bars, dots, dress, panels
-from experiments.papers.verdicts import Case, Verdict, judge, judge_count
+from hearsay.papers.curves import bars, dots, dress, panels
+from hearsay.papers.verdicts import Case, Verdict, judge, judge_count
 from hearsay.settings import Settings
 from protocol.radio.hardware import fleet
 

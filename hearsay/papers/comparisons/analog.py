@@ -5,7 +5,7 @@ from functools import partial
 from pathlib import Path
 
 import hearsay
-from experiments.papers.comparison import (
+from hearsay.papers.comparison import (
     Arm,
     Comparison,
     Measured,
@@ -15,8 +15,8 @@ from experiments.papers.comparison import (
     consensus_distance,
     written,
 )
-from experiments.papers.curves import Curve, draw_curves, dress, legend, panels, ticks_at
-from experiments.papers.verdicts import Case, judge
+from hearsay.papers.curves import Curve, draw_curves, dress, legend, panels, ticks_at
+from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
 
 TOLERANCE = 0.02

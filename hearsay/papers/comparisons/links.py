@@ -4,7 +4,7 @@ import numpy as np
 from scipy.optimize import brentq
 
 import hearsay
-from experiments.papers.curves import Floats
+from hearsay.papers.curves import Floats
 from protocol.link.channel import frame_layout
 from protocol.radio.link_budget import packet_loss_probability
 from protocol.theory.fading_distributions import equally_likely_gains

@@ -7,8 +7,8 @@ from time import time
 from warnings import catch_warnings
 
 import hearsay
-from experiments.papers.comparison import Comparison, Measured, Run, Shown
-from experiments.papers.curves import page_style
+from hearsay.papers.comparison import Comparison, Measured, Run, Shown
+from hearsay.papers.curves import page_style
 
 RUNS = "points"
 

@@ -8,9 +8,9 @@ from itertools import islice
 from pathlib import Path
 
 import hearsay
-from experiments.papers.comparison import Comparison, Table
-from experiments.papers.curves import page_style
-from experiments.papers.page.blocks import (
+from hearsay.papers.comparison import Comparison, Table
+from hearsay.papers.curves import page_style
+from hearsay.papers.page.blocks import (
     Block,
     Bullets,
     Details,
@@ -20,9 +20,9 @@ from experiments.papers.page.blocks import (
     to_html,
     to_markdown,
 )
-from experiments.papers.papers import CUT, Paper
-from experiments.papers.reproduce import Reproduced, Section
-from experiments.papers.verdicts import ERROR, count
+from hearsay.papers.papers import CUT, Paper
+from hearsay.papers.reproduce import Reproduced, Section
+from hearsay.papers.verdicts import ERROR, count
 from hearsay.settings import overrides
 
 HTML, MARKDOWN = "index.html", "page.md"

@@ -5,15 +5,15 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import hearsay
-from experiments.papers.comparison import EXPERIMENTS, Comparison
-from experiments.papers.comparisons.adaptive import adaptive_against_fixed, adaptive_over_schemes
-from experiments.papers.comparisons.analog import analog_over_snr
-from experiments.papers.comparisons.bounds import gradients_against_bounds
-from experiments.papers.comparisons.contraction import measured_contraction
-from experiments.papers.comparisons.energy import aggregation_energy
-from experiments.papers.comparisons.loss_threshold import loss_threshold
-from experiments.papers.comparisons.split import local_steps_at_equal_joules
-from experiments.papers.comparisons.success import SUCCESSES, accuracy_over_success
+from hearsay.papers.comparison import EXPERIMENTS, Comparison
+from hearsay.papers.comparisons.adaptive import adaptive_against_fixed, adaptive_over_schemes
+from hearsay.papers.comparisons.analog import analog_over_snr
+from hearsay.papers.comparisons.bounds import gradients_against_bounds
+from hearsay.papers.comparisons.contraction import measured_contraction
+from hearsay.papers.comparisons.energy import aggregation_energy
+from hearsay.papers.comparisons.loss_threshold import loss_threshold
+from hearsay.papers.comparisons.split import local_steps_at_equal_joules
+from hearsay.papers.comparisons.success import SUCCESSES, accuracy_over_success
 from hearsay.settings import Settings
 
 SEEDS = (1, 2, 3, 4, 5)

@@ -10,10 +10,11 @@ from typing import TypeAlias
 from matplotlib.figure import Figure
 
 import hearsay
-from experiments.papers.verdicts import Verdict
+from hearsay.papers.verdicts import Verdict
 from hearsay.settings import Settings
+from protocol.host import bundled
 
-EXPERIMENTS = Path(__file__).parent / "settings"
+EXPERIMENTS = bundled.EXPERIMENTS / "papers" / "settings"
 
 
 @dataclass(frozen=True)

@@ -8,7 +8,7 @@ from html import escape
 from pathlib import Path
 from typing import TypeAlias
 
-from experiments.papers.comparison import Table
+from hearsay.papers.comparison import Table
 
 
 @dataclass(frozen=True)

@@ -7,9 +7,9 @@ from pathlib import Path
 import numpy as np
 
 import hearsay
-from experiments.papers.comparison import Arm, Comparison, Measured, Run, Shown, Table, written
-from experiments.papers.curves import Floats, bars, dress, panels
-from experiments.papers.verdicts import Case, judge
+from hearsay.papers.comparison import Arm, Comparison, Measured, Run, Shown, Table, written
+from hearsay.papers.curves import Floats, bars, dress, panels
+from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
 from protocol.theory.gossip.contraction import contraction
 

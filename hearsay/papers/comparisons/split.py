@@ -6,10 +6,10 @@ from math import fsum
 from pathlib import Path
 
 import hearsay
-from experiments.papers.comparison import Arm, Comparison, Measured, Run, Shown, Table, accuracy, written
-from experiments.papers.comparisons.links import equal_weights
-from experiments.papers.curves import RED, Curve, draw_curves, dress, legend, mark, panels, ticks_at
-from experiments.papers.verdicts import Case, Verdict, judge
+from hearsay.papers.comparison import Arm, Comparison, Measured, Run, Shown, Table, accuracy, written
+from hearsay.papers.comparisons.links import equal_weights
+from hearsay.papers.curves import RED, Curve, draw_curves, dress, legend, mark, panels, ticks_at
+from hearsay.papers.verdicts import Case, Verdict, judge
 from protocol.radio.hardware import fleet
 from protocol.theory.gossip.contraction import contraction
 from protocol.theory.gossip.split import Split, SplitCosts, best_split

@@ -5,7 +5,7 @@ from functools import partial
 from pathlib import Path
 
 import hearsay
-from experiments.papers.comparison import (
+from hearsay.papers.comparison import (
     Arm,
     Comparison,
     Measured,
@@ -16,16 +16,16 @@ from experiments.papers.comparison import (
     packet_success,
     written,
 )
-from experiments.papers.comparisons.links import snr_db_for
-from experiments.papers.comparisons.success import (
+from hearsay.papers.comparisons.links import snr_db_for
+from hearsay.papers.comparisons.success import (
     P_AXIS,
     TOLERANCE,
     arm_name,
     losses_of_accuracy,
     most_with_losses,
 )
-from experiments.papers.curves import INK, Curve, draw_curves, dress, legend, mark, panels, ticks_at
-from experiments.papers.verdicts import Case, Verdict, judge
+from hearsay.papers.curves import INK, Curve, draw_curves, dress, legend, mark, panels, ticks_at
+from hearsay.papers.verdicts import Case, Verdict, judge
 from hearsay.settings import Settings
 
 

@@ -7,8 +7,8 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from experiments.papers.page.page import claims_table
-from experiments.papers.reproduce import Reproduced
+from hearsay.papers.page.page import claims_table
+from hearsay.papers.reproduce import Reproduced
 
 STYLES = {"shows": "green", "does not show": "red", "not decided": "yellow"}
 

@@ -13,7 +13,7 @@ from statistics import fmean
 import numpy as np
 
 import hearsay
-from experiments.papers.comparison import (
+from hearsay.papers.comparison import (
     Arm,
     Comparison,
     Measured,
@@ -23,9 +23,9 @@ from experiments.papers.comparison import (
     packet_success,
     written,
 )
-from experiments.papers.comparisons.links import equal_weights, snr_db_for
-from experiments.papers.curves import Curve, Floats, draw_curves, dress, legend, panels, ticks_at
-from experiments.papers.verdicts import Case, judge
+from hearsay.papers.comparisons.links import equal_weights, snr_db_for
+from hearsay.papers.curves import Curve, Floats, draw_curves, dress, legend, panels, ticks_at
+from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
 from protocol.theory.gossip.contraction import contraction
 

@@ -11,7 +11,7 @@ from math import inf, sqrt
 from pathlib import Path
 
 import hearsay
-from experiments.papers.comparison import (
+from hearsay.papers.comparison import (
     Arm,
     Comparison,
     Measured,
@@ -22,8 +22,8 @@ from experiments.papers.comparison import (
     packet_success,
     written,
 )
-from experiments.papers.comparisons.links import equal_weights, snr_db_for
-from experiments.papers.curves import (
+from hearsay.papers.comparisons.links import equal_weights, snr_db_for
+from hearsay.papers.curves import (
     RED,
     Curve,
     Floats,
@@ -36,7 +36,7 @@ from experiments.papers.curves import (
     panels,
     ticks_at,
 )
-from experiments.papers.verdicts import Case, judge
+from hearsay.papers.verdicts import Case, judge
 from protocol.theory.bounds import GOSSIP_STEP_LIMIT, drift_power
 from protocol.theory.constants import Constants, Training
 from protocol.theory.gossip.communication import communication_complexity

@@ -1,1 +1,0 @@
-"""Experiments: `*.toml` files for `hearsay run`, and the comparisons of two papers."""
