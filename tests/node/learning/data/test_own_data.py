@@ -56,8 +56,8 @@ def test_images(own, dataset, wanted):
 
 
 def test_hugging_face_dataset(own, tmp_path):
-    """Skipped without the package `datasets`, which Hearsay does not need."""
-    datasets = pytest.importorskip("datasets", exc_type=ImportError)
+    import datasets  # slow to import, and only this test needs it
+
     images = [Image.fromarray(image) for image in PIXELS]
     features = datasets.Features({"img": datasets.Image(), "label": datasets.ClassLabel(names=list("abc"))})
     datasets.Dataset.from_dict({"img": images, "label": LABELS}, features).save_to_disk(tmp_path)
