@@ -7,6 +7,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import FailFast, Field, FiniteFloat, NonNegativeInt, PositiveInt
 
+from protocol.data.precision import Moments, needs_float64, pooled
 from protocol.data.record import Record
 from protocol.data.spelling import as_setting, listed, match_names, name_key, shown, usual_spellings
 from protocol.errors import BadInput
@@ -30,12 +31,19 @@ class ColumnCounts(Record):
     total: FiniteFloat = 0.0
     squares: Annotated[FiniteFloat, Field(ge=0)] = 0.0
     """Sum of squared distances from the site's mean; plain squares would cancel for large numbers."""
+    unrounded: Moments | None = None
+    """`total` and `squares` are those of numbers as float32; these are given if that may lose too much."""
     has_clock: bool = False
     """Whether dates have a time of day."""
     date_format: str = ""
     unit: str = ""
     categories: Annotated[tuple[tuple[str, PositiveInt], ...], FailFast()] = ()
     """Cells with each text, apart from what looks like identifiers or free text."""
+
+    @property
+    def moments(self) -> Moments:
+        """The most exact moments that are known of a column with filled cells."""
+        return self.unrounded or Moments(mean=self.total / self.num_filled, squares=self.squares)
 
 
 class Column(Record):
@@ -48,6 +56,8 @@ class Column(Record):
     mean: float = 0.0
     deviation: float = 1.0
     """A number x becomes (x - mean) / deviation."""
+    is_float64: bool = False
+    """Whether x keeps all its digits until then; otherwise it is rounded to float32 first."""
     periods_days: Annotated[tuple[float, ...], FailFast()] = ()
     """A date also gives a sine and a cosine of each period."""
     date_format: str = ""
@@ -142,9 +152,19 @@ def _column(counts: Sequence[ColumnCounts], data: Data) -> Column:
     shifts = [(one, one.total / one.num_filled - mean) for one in filled]
     deviation = sqrt(sum(one.squares + one.num_filled * shift * shift for one, shift in shifts) / number) or 1
     if filled[0].kind == "numbers":
+        exact = _unrounded(filled) if data.standardise else None
+        mean, deviation = exact or (mean, deviation)
         centre, scale = (mean, deviation) if data.standardise else (0, 1)
         unit = max(one.unit for one in counts)
-        return Column(name=name, kind="numbers", fill=mean, mean=centre, deviation=scale, unit=unit)
+        return Column(
+            name=name,
+            kind="numbers",
+            fill=mean,
+            mean=centre,
+            deviation=scale,
+            is_float64=bool(exact),
+            unit=unit,
+        )
     formats = {one.date_format for one in filled}
     return Column(
         name=name,
@@ -155,6 +175,14 @@ def _column(counts: Sequence[ColumnCounts], data: Data) -> Column:
         periods_days=(DAYS_PER_YEAR, 7, 1) if any(one.has_clock for one in filled) else (DAYS_PER_YEAR, 7),
         date_format=formats.pop() if len(formats) == 1 else "",
     )
+
+
+def _unrounded(filled: Sequence[ColumnCounts]) -> tuple[float, float] | None:
+    """Return mean and deviation of numbers that float32 would blur; None for all others."""
+    if not any(one.unrounded for one in filled):
+        return None
+    mean, deviation = pooled([(one.num_filled, one.moments) for one in filled])
+    return (mean, deviation) if deviation and needs_float64(mean, deviation) else None
 
 
 def _texts(counts: Sequence[ColumnCounts]) -> Counter[str]:
@@ -188,8 +216,8 @@ def are_unlike(counts: Sequence[ColumnCounts]) -> bool:
     shares = [abs(one.total) / one.num_filled for one in sites if one.unit == "%"]
     if shares and any(abs(one.total) / one.num_filled > max(1, 10 * max(shares)) for one in sites):
         return True
-    if len(numbers := [one for one in sites if one.kind == "numbers" and one.squares]) > 1:
-        spans = [(one.total / one.num_filled, 3 * sqrt(one.squares / one.num_filled)) for one in numbers]
+    if len(numbers := [one for one in sites if one.kind == "numbers" and one.moments.squares]) > 1:
+        spans = [(one.moments.mean, 3 * sqrt(one.moments.squares / one.num_filled)) for one in numbers]
         return max(mean - reach for mean, reach in spans) > min(mean + reach for mean, reach in spans)
     texts = [{name_key(text) for text, _ in one.categories} for one in sites if len(one.categories) > 1]
     return any(one.isdisjoint(texts[0]) for one in texts)

@@ -30,6 +30,16 @@ def read(file, content=None, *, numeric=False, rows=slice(None), **settings):
     )
 
 
+def sites(file, *texts, rows=slice(None), **settings):
+    """Return the features of all sites, and the warnings."""
+    data, tables = Data(kind="table", file=f"{file}{{device}}", **settings), []
+    for device, text in enumerate(texts):
+        file.with_name(f"{file.name}{device}").write_text(text)
+        tables.append(read_table(f"{file}{device}", data, numeric_labels=False))
+    columns, _, warnings = agree_on_columns([table.count(rows) for table in tables], data)
+    return np.concatenate([table.features(columns) for table in tables]), warnings
+
+
 def column_of(*cells, name="a", separator=","):
     """Return a CSV with these cells in one column, and labels."""
     return f"{name}{separator}label\n" + "".join(f'"{c}"{separator}{k % 2}\n' for k, c in enumerate(cells))

@@ -50,7 +50,7 @@ class ColumnParser:
             self._refuse(too_many, f"is one more than {MAX_CATEGORIES:,} categories", "use data.ignore")
             return self._categories(name)
         if not self._may_be_compact_dates and (self._plain is not None or self._is_mostly(self._numbers)):
-            return Values(name, "numbers", self.numbers().astype(np.float32), unit=self.unit)
+            return Values(name, "numbers", _compact(self.numbers()), unit=self.unit)
         days, form = self._dates(self._data.date_format)
         return self._date_values(name, days, form) if self._is_mostly(days) else self._categories(name)
 
@@ -65,7 +65,7 @@ class ColumnParser:
             x = self.numbers("correct or empty it")
             if column.unit and self.unit:
                 self._refuse_units(column.unit, "use the unit of the training rows")
-            return Values(column.name, "numbers", x.astype(np.float32))
+            return Values(column.name, "numbers", x)
         if column.kind == "dates":
             return self._date_values(column.name, *self._dates(column.date_format or self._data.date_format))
         return self._categories(column.name, known=column.categories)
@@ -256,3 +256,9 @@ class ColumnParser:
             k = int(wrong.argmax())
             text = shown(self._texts[k]) or "the cell"
             raise CellFault(int((self._codes == k).argmax()), f"{text} {problem}", remedy)
+
+
+def _compact(x: Floats) -> npt.NDArray[np.floating]:
+    """Return numbers as float32 if that loses nothing, which halves their size in the cache."""
+    rounded = x.astype(np.float32)
+    return rounded if np.array_equal(x, rounded, equal_nan=True) else x

@@ -260,7 +260,7 @@ def _counts_lines(values: Values) -> bool:
     if values.kind != "numbers" or len(x) < 10 or (x[:100] % 1).any():
         return False
     if IDENTIFIER.search(values.name):
-        return bool(len(np.unique(x)) > 0.9 * len(x) or x.min() > 2**24)  # float32 merges long ones
+        return bool(len(np.unique(x)) > 0.9 * len(x) or x.min() > 2**53)  # float64 merges long ones
     if len(np.unique(x[:100])) < len(x[:100]):
         return False
     steps = np.diff(np.sort(x))

@@ -10,6 +10,7 @@ import numpy.typing as npt
 
 from node.learning.tables.store import Array, as_array
 from protocol.data.columns import Column, ColumnCounts, ColumnKind
+from protocol.data.precision import Moments, needs_float64, pooled
 from protocol.data.spelling import listed, name_key, shown
 from protocol.errors import BadInput
 from protocol.host.progress import advanced
@@ -33,7 +34,7 @@ class Values:
     name: str
     kind: ColumnKind
     array: npt.NDArray[np.floating]
-    """For each row a number (float32), the days since 1970, or the index of a text; NaN if missing."""
+    """For each row a number, the days since 1970, or the index of a text; NaN if missing."""
     packed_texts: Array = field(default_factory=lambda: as_array(b"[]"))
     """JSON, which only the process that counts or encodes has to unpack."""
     date_format: str = ""
@@ -57,12 +58,13 @@ class Values:
             return counts
         if self.kind == "categories":
             return counts.model_copy(update={"categories": self._categories(np.bincount(x.astype(np.int64)))})
+        exact, x = x, _rounded(x) if self.kind == "numbers" else x
         # cumsum adds row by row, as numpy does for the mean and deviation of a matrix; sum rounds otherwise.
         total = float(x.cumsum()[-1])
         squares = float(np.square(x - total / len(x)).cumsum()[-1])
         has_clock = self.kind == "dates" and bool((x % 1).any())
         sums = {"total": total, "squares": squares, "has_clock": has_clock, "date_format": self.date_format}
-        return counts.model_copy(update=sums)
+        return counts.model_copy(update={**sums, "unrounded": _unrounded(exact, x)})
 
     def _categories(self, cells: npt.NDArray[np.int64]) -> tuple[tuple[str, int], ...]:
         """Return the texts that may leave the device; cells: how many have each text."""
@@ -75,6 +77,25 @@ class Values:
         least = 2 if np.count_nonzero(cells == 1) > min(FEW_SINGLE_TEXTS, cells.sum() / 2) else 1
         short = ((text, n) for text, n in found if n >= least and len(text) <= MAX_CATEGORY_CHARACTERS)
         return tuple((text, n) for text, n in short if n > 1 or len(text.split()) <= FEW_WORDS)
+
+
+def moments_of(x: npt.NDArray[np.float64]) -> Moments:
+    """Return the moments of some numbers; sums of their distances from the first lose no digits."""
+    distances = x - x[0]
+    shift = distances.mean()
+    return Moments(mean=x[0] + shift, squares=np.square(distances - shift).sum())
+
+
+def _rounded(x: npt.NDArray[np.float64]) -> npt.NDArray[np.float64]:
+    return x.astype(np.float32).astype(np.float64)
+
+
+def _unrounded(x: npt.NDArray[np.float64], rounded: npt.NDArray[np.float64]) -> Moments | None:
+    """Return the moments of numbers if rounding may blur them, which the rows of all sites decide."""
+    if np.array_equal(x, rounded):
+        return None
+    moments = moments_of(x)
+    return moments if needs_float64(*pooled([(len(x), moments)])) else None
 
 
 def encode(
@@ -106,6 +127,8 @@ def encode(
 
 
 def _scale(column: Column, x: npt.NDArray[np.float64], out: npt.NDArray[np.float32]) -> None:
+    if column.kind == "numbers" and not column.is_float64:
+        x = _rounded(x)
     out[:, 0] = (np.where(np.isnan(x), column.fill, x) - column.mean) / column.deviation
     for k, period in enumerate(column.periods_days):
         angle = 2 * np.pi * (x % period) / period

@@ -7,24 +7,12 @@ from sklearn.impute import SimpleImputer
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import OneHotEncoder, StandardScaler
 
-from node.learning.tables.table import encode_rows, read_table
-from protocol.data.columns import agree_on_columns
+from node.learning.tables.table import encode_rows
 from protocol.errors import BadInput
-from protocol.experiment.learning import Data
 from protocol.host.progress import on_progress
-from tests.support.tables import column_of, read
+from tests.support.tables import column_of, read, sites
 
 TRAINING = "size,colour,label\n" + "1,red,0\n3,green,1\n" * 2
-
-
-def sites(file, *texts, rows=slice(None), **settings):
-    """Return the features of all sites, and the warnings."""
-    data, tables = Data(kind="table", file=f"{file}{{device}}", **settings), []
-    for device, text in enumerate(texts):
-        file.with_name(f"{file.name}{device}").write_text(text)
-        tables.append(read_table(f"{file}{device}", data, numeric_labels=False))
-    columns, _, warnings = agree_on_columns([table.count(rows) for table in tables], data)
-    return np.concatenate([table.features(columns) for table in tables]), warnings
 
 
 def test_sites_agree_as_scikit_learn_fits_pooled_training_rows(file):
