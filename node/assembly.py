@@ -248,7 +248,8 @@ def agree_on_data(control: Control, welcome: Welcome, summary: DataSummary) -> S
         control.send_summary(summary)
     if summary.is_local:
         return control.wait_for_schema(experiment.runtime.join_wall_s)
-    return agree([summary], experiment.data)
+    schema = agree([summary], experiment.data)
+    return schema if welcome.follows_pretrained else schema.model_copy(update={"pretrained": None})
 
 
 @contextmanager

@@ -449,6 +449,7 @@ class Roster:
             folder_id=folder_id(self.run_dir),
             gpu=self.gpus[member.device] if self.gpus else None,
             num_parameters=self.num_parameters,
+            follows_pretrained=self.data is None or self.data.encoding.pretrained is not None,
         )
         return [*messages, OutgoingMessage(peer, welcome)]
 

@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 from pydantic import FailFast
 
 from protocol.data.columns import Column, ColumnCounts, agree_on_columns
+from protocol.data.head import PretrainedUse, SavedHead, match_head
 from protocol.data.labels import LabelCode, LabelCounts, LabelKind, add_counts, agree_on_labels
 from protocol.data.record import Record
 from protocol.data.spelling import value_key
@@ -55,6 +56,8 @@ class DataSummary(Record):
     warnings: Annotated[tuple[str, ...], FailFast()] = ()
     model_revision: str = ""
     """Commit of a pretrained model of the hub."""
+    saved_head: SavedHead | None = None
+    """None unless the model is a pretrained classifier."""
 
 
 class Schema(Record):
@@ -74,6 +77,8 @@ class Schema(Record):
     warnings: tuple[str, ...] = ()
     model_revision: str = ""
     """Commit of a pretrained model of the hub."""
+    pretrained: PretrainedUse | None = None
+    """None for other models, and in runs of release 0.3, which keep their way of preparing inputs."""
 
 
 def agree(summaries: Sequence[DataSummary], data: Data) -> Schema:
@@ -103,12 +108,19 @@ def agree(summaries: Sequence[DataSummary], data: Data) -> Schema:
         warnings.append("each device has data of its own, but all have the same content")
     if first.model_revision:
         notes.append(f"pretrained model: revision {first.model_revision}")
+    pretrained = None
+    if first.saved_head:
+        pretrained, head_notes, head_warnings = match_head(
+            first.saved_head, labels, names[: labels.num_outputs]
+        )
+        notes, warnings = [*notes, *head_notes], [*warnings, *head_warnings]
     return Schema(
         form=SampleForm(shape=(sum(column.num_features for column in columns),)) if columns else form,
         labels=labels,
         num_train=sum(one.num_train for one in summaries),
         columns=columns,
         model_revision=first.model_revision,
+        pretrained=pretrained,
         input_names=first.input_names,
         output_names=names[: labels.num_outputs],
         notes=(*dict.fromkeys(line for one in summaries for line in one.notes), *notes),

@@ -77,6 +77,8 @@ class Welcome(Message):
     gpu: GpuAssignment = None
     num_parameters: NonNegativeInt = 0
     """Length of x in the rounds so far; 0 before the first."""
+    follows_pretrained: bool = True
+    """False if the run began with a schema without `pretrained`, which a device must then leave out."""
 
 
 class Refuse(Message):
