@@ -6,6 +6,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 
+from coordinator.results.choices import Choices
 from coordinator.results.chosen_model import choose_devices
 from coordinator.results.history import History, history
 from coordinator.results.log.event_log import read_events
@@ -13,7 +14,7 @@ from coordinator.results.outcome import read_summary
 from coordinator.results.run_folder import SUMMARY
 from coordinator.results.summary import Summary
 from coordinator.sweep.folder import RECORD, read_record
-from coordinator.sweep.record import SweepRecord
+from coordinator.sweep.record import Numbers, SweepRecord, numbers_of
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.stages import stage_folders
@@ -142,10 +143,30 @@ class Run:
 class Runs(dict[str, Run]):
     """Finished runs by name."""
 
-    def __init__(self, finished: Mapping[str, Run], failed: Mapping[str, str]) -> None:
+    def __init__(
+        self,
+        finished: Mapping[str, Run],
+        failed: Mapping[str, str],
+        choices: Mapping[str, Choices] | None = None,
+    ) -> None:
         super().__init__(finished)
         self.failed = failed
         """Why each of the others failed, by name."""
+        self.choices = choices or {}
+        """For each name: its values of the automatic choices that differ between the runs, by key."""
+
+    @cached_property
+    def table(self) -> "pd.DataFrame":
+        """One row per finished run, by name: automatic choices that differ, and results as of a sweep."""
+        with needing_node():
+            import pandas as pd
+        rows = [
+            self.choices.get(name, {})
+            | numbers_of(run.summary, digital=run.experiment.radio.kind == "digital").model_dump()
+            for name, run in self.items()
+        ]
+        chosen = sorted({key for choices in self.choices.values() for key in choices})
+        return pd.DataFrame(rows, index=list(self), columns=[*chosen, *Numbers.model_fields])
 
 
 class Sweep:
@@ -172,11 +193,16 @@ class Sweep:
 
     @cached_property
     def table(self) -> "pd.DataFrame":
-        """One row per run: values of the swept keys, how it ended, and its results."""
+        """One row per run: swept keys, automatic choices that differ, how it ended, and its results.
+
+        The column of a choice is named like its key; "KEY (chosen)" if that is swept, too.
+        """
         with needing_node():
             import pandas as pd
+        chosen = sorted({key for point in self.record.points for key in point.choices})
         return pd.DataFrame(
             point.settings
+            | {f"{key} (chosen)" if key in point.settings else key: point.choices.get(key) for key in chosen}
             | {"state": point.state, "reason": point.reason}
             | (point.numbers.model_dump() if point.numbers else {})
             for point in self.record.points

@@ -1,5 +1,6 @@
 """Starts runs, sweeps and plans from scripts and notebooks."""
 
+import json
 import signal
 import sys
 import warnings
@@ -13,6 +14,8 @@ from rich.console import Console
 from coordinator.control.interrupt import Interrupt
 from coordinator.planning.plan import Plan
 from coordinator.planning.profiles import parse_battery_wh, plan_with_profiles, profiles_named
+from coordinator.results.choices import Choices
+from coordinator.results.differences import find_differences
 from coordinator.results.run_folder import REPORT
 from coordinator.results.summary import Summary
 from coordinator.run import continue_run, run_and_compare
@@ -20,7 +23,8 @@ from coordinator.stages import run_stages
 from coordinator.sweep.folder import locked_folder
 from coordinator.sweep.grid import lay_out_grid
 from coordinator.sweep.progress import SweepView
-from coordinator.sweep.runner import Point, Result
+from coordinator.sweep.request import Request
+from coordinator.sweep.runner import Point, Result, with_results
 from coordinator.sweep.runner import run_all as run_points
 from coordinator.sweep.sweep import parse_jobs
 from coordinator.sweep.sweep import sweep as sweep_grid
@@ -120,11 +124,14 @@ def run_all(
     experiment has changed. jobs: runs in parallel.
 
     Raises BadInput before the first run if an experiment is invalid. Runs that fail give a warning, and have
-    their reason in `failed` of the result. Repeat the call after Ctrl-C to resume.
+    their reason in `failed` of the result. Repeat the call after Ctrl-C to resume. Automatic choices that
+    differ between the runs give a warning, and are in `choices` and `table` of the result.
     """
     _refuse_own_file("run_all")
     num_jobs, folder = parse_jobs(str(jobs)), Path(out).absolute()
-    points = [_named(name, experiment, folder) for name, experiment in experiments.items()]
+    requests = {name: _request(name, experiment) for name, experiment in experiments.items()}
+    points = [Point(name, load(one.file, one.overrides), folder / name) for name, one in requests.items()]
+    compared = [requests[point.title].compared(point.title, point.experiment) for point in points]
     view = SweepView(_console(progress), folder.name, len(points))
     results: dict[int, Result] = {}
 
@@ -141,7 +148,11 @@ def run_all(
     if bad := failed | invalid:
         reasons = "; ".join(f"{name}: {reason}" for name, reason in bad.items())
         warnings.warn(f"runs that failed or are not valid: {reasons}", stacklevel=2)
-    return Runs({name: Run(folder / name) for name in finished}, failed)
+    differences = find_differences(with_results(compared, results), _as_settings)
+    for warning in differences.warnings:
+        warnings.warn(warning, stacklevel=2)
+    choices = dict(zip(requests, differences.values, strict=True))
+    return Runs({name: Run(folder / name) for name in finished}, failed, choices)
 
 
 def sweep(
@@ -179,6 +190,8 @@ def sweep(
         )
     if bad := len(done.record.failed) + len(done.record.invalid):
         warnings.warn(f"runs that failed or are not valid: {bad}; see `reason` in the table", stacklevel=2)
+    for warning in done.record.warnings:
+        warnings.warn(warning, stacklevel=2)
     return Sweep(done.folder)
 
 
@@ -212,12 +225,16 @@ def load_experiment(file: str | Path, settings: Settings | None = None) -> Exper
     return load(Path(file), overrides(settings))
 
 
-def _named(name: str, experiment: str | Path | tuple[str | Path, Settings], folder: Path) -> Point:
-    """Return a run with its folder; raises BadInput."""
+def _request(name: str, experiment: str | Path | tuple[str | Path, Settings]) -> Request:
+    """Return the file and the overrides of a named run; raises BadInput."""
     if not name or Path(name).name != name or name.startswith("."):
         raise BadInput(f"{name!r}: must be the name of a folder, without a slash, and without a dot in front")
     file, settings = experiment if isinstance(experiment, tuple) else (experiment, None)
-    return Point(name, load_experiment(file, settings), folder / name)
+    return Request(Path(file), overrides(settings))
+
+
+def _as_settings(settings: Choices) -> str:
+    return f"add {json.dumps(settings)} to the settings of each run"
 
 
 def _refuse_own_file(name: str) -> None:

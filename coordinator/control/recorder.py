@@ -71,7 +71,7 @@ class Recorder:
     def started(self) -> None:
         """Record the start of the rounds, or that an interrupted run continues."""
         self._started_s = monotonic() - self._folder.resumes_at.wall_s
-        members, graph = self._roster.members, self._roster.network.graph
+        members, graph, gpus = self._roster.members, self._roster.network.graph, self._roster.gpus
         ready = [m.ready for m in members if m.ready is not None]
         edges = [
             Edge(
@@ -96,6 +96,8 @@ class Recorder:
             attackers={device: one.kind for device, one in attackers(self._roster.experiment).items()},
             score=ready[0].score,
             flops_per_sample=ready[0].flops_per_sample,
+            correction_step=self._roster.correction_step,
+            uses_gpus=None if "seen" in gpus else any(gpu is not None for gpu in gpus),
             positions_m=tuple(graph.nodes[m.device]["position_m"] for m in members),
             edges=tuple(edges),
             has_measured_links=bool(self._roster.network.deliveries),

@@ -563,6 +563,11 @@ class Roster:
             for m in self.members
         ]
 
+    @property
+    def correction_step(self) -> float:
+        """Step size of exact diffusion in a run that has begun; 0 without."""
+        return self._starts.correction_step
+
     def warnings(self) -> tuple[str, ...]:
         """Return what network and expected costs say against the settings of a run that has begun."""
         return (*self.network.warnings(self.experiment), *self._scheduler.warnings)

@@ -42,7 +42,7 @@ class StartMessages:
             packet_errors=self.packet_errors,
             schedule=Schedule(round=0, place=place) if place is not None else None,
             cost_estimate=self.cost_estimates[device],
-            correction_step=self._correction_step,
+            correction_step=self.correction_step,
             flops_per_sample=self.flops_per_sample,
             rendezvous=first.address if first is not None and self.experiment.transport.in_step else "",
             resume=resume,
@@ -73,7 +73,7 @@ class StartMessages:
         return tuple(m.ready.num_samples for m in self.members if m.ready is not None)
 
     @cached_property
-    def _correction_step(self) -> float:
+    def correction_step(self) -> float:
         """Step size of exact diffusion; 0 without."""
         if self.experiment.correction != "exact_diffusion":
             return 0.0

@@ -37,6 +37,8 @@ class History:
         self.incarnations = Counter[int]()
         """Incarnation of each device, 0 for the first."""
         self.left: list[Left] = []
+        self.aggregations = set[str]()
+        """Kinds of aggregation that schedules have had."""
         self.devices: list[DeviceTotals] = []
         self.curves: dict[str, ThinnedSeries] = {}
         """Training loss and metrics of the task."""
@@ -72,6 +74,8 @@ class History:
                     if event.round in rounds:
                         for earlier in [round_ for round_ in rounds if round_ < event.round]:
                             del rounds[earlier]
+            case Scheduled():
+                self.aggregations.add(event.aggregation)
             case Died():
                 self.died.append(event)
                 if event.fault is not None:

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
+from coordinator.results.choices import run_choices
+from coordinator.results.differences import find_differences, repeated
 from coordinator.results.history import History, history
 from coordinator.results.late_reports import add_late_reports
 from coordinator.results.log.event_log import has_log, is_written, read_events
@@ -30,6 +32,7 @@ class Outcome:
     summary: Summary
     history: History
     folder: Path
+    experiment: Experiment
     is_archived: bool = False
     """Whether an earlier version wrote the final results. They stay as they are, so that it can read them."""
 
@@ -58,7 +61,7 @@ def write_summary(run: History, experiment: Experiment, folder: Path) -> Outcome
     """Summarise a run, and write the summary into its folder."""
     summary = summarise(run, experiment, parameter_files(folder), folder)
     _write(summary, folder)
-    return Outcome(summary, run, folder)
+    return Outcome(summary, run, folder, experiment)
 
 
 def write_report(outcomes: Mapping[str, Outcome], *, draws: bool) -> Summary:
@@ -68,7 +71,12 @@ def write_report(outcomes: Mapping[str, Outcome], *, draws: bool) -> Summary:
     """
     first = outcomes["run"]
     others = {name: outcome.summary for name, outcome in outcomes.items() if outcome is not first}
-    summary = first.summary.model_copy(update={"compare": others})
+    compared = [repeated(name, one.experiment, one.summary.choices) for name, one in outcomes.items()]
+    differing = find_differences(compared).warnings
+    for warning in differing:
+        sys.stderr.write(f"hearsay: warning: {warning}\n")
+    warnings = tuple(dict.fromkeys((*first.summary.warnings, *differing)))
+    summary = first.summary.model_copy(update={"compare": others, "warnings": warnings})
     is_archived = all(outcome.is_archived for outcome in outcomes.values())
     if others and not is_archived:
         _write(summary, first.folder)
@@ -105,8 +113,8 @@ def report(folder: Path, *, draws: bool) -> Summary:
 
 def read_outcome(folder: Path) -> Outcome:
     """Summarise a run from its log."""
-    run = history(read_events(folder))
-    outcome = _archived(run, folder) or write_summary(run, stored_experiment(folder), folder)
+    run, experiment = history(read_events(folder)), stored_experiment(folder)
+    outcome = _archived(run, experiment, folder) or write_summary(run, experiment, folder)
     written = {file.stem for file in parameter_files(folder)}
     unwritten = [device for device in outcome.history.survivors if f"device-{device}" not in written]
     if not outcome.history.has_ended:
@@ -116,7 +124,7 @@ def read_outcome(folder: Path) -> Outcome:
     return outcome
 
 
-def _archived(run: History, folder: Path) -> Outcome | None:
+def _archived(run: History, experiment: Experiment, folder: Path) -> Outcome | None:
     """Return the results that an earlier version wrote, unless the log has more than they do."""
     if run_format(folder) == FORMAT:
         return None
@@ -126,7 +134,8 @@ def _archived(run: History, folder: Path) -> Outcome | None:
         return None
     if (summary.how, summary.wall_s) != (run.ended.how, run.ended.wall_s):
         return None
-    return Outcome(summary.model_copy(update={"run_dir": str(folder)}), run, folder, is_archived=True)
+    summary = summary.model_copy(update={"run_dir": str(folder), "choices": run_choices(run, experiment)})
+    return Outcome(summary, run, folder, experiment, is_archived=True)
 
 
 def _write(summary: Summary, folder: Path) -> None:

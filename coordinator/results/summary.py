@@ -9,6 +9,7 @@ from typing import Literal
 import numpy as np
 from pydantic import BaseModel, ConfigDict
 
+from coordinator.results.choices import Choices, run_choices
 from coordinator.results.consensus import exact_distance
 from coordinator.results.energy_totals import by_device, by_link
 from coordinator.results.history import LOSS, History
@@ -69,6 +70,8 @@ class Summary(Modelled):
     """Why the results are not valid; empty for a valid run."""
     warnings: tuple[str, ...] = ()
     """What may be wrong with data or settings, though the run is valid."""
+    choices: Choices = {}
+    """Key -> the value that the run has chosen for a setting such as `aggregation.correction = "auto"`."""
     transport: str
     """Transport of the frames; host seconds over `memory` are bound by the interpreter lock."""
     devices: int
@@ -175,6 +178,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         valid=not reasons,
         invalid_reason="; ".join(reasons),
         warnings=(*run.started.warnings, *late_warnings(run, experiment), *spent_budgets(spent, experiment)),
+        choices=run_choices(run, experiment),
         transport=experiment.transport.kind,
         devices=experiment.devices,
         devices_lost=tuple(sorted(e.device for e in run.died)),

@@ -6,6 +6,7 @@ from pathlib import Path
 from rich.console import Console
 from rich.table import Table
 
+from coordinator.results.differences import shown
 from coordinator.results.summary import Summary
 from protocol.host.run_files import SAMPLE
 from protocol.wire.messages import Way
@@ -89,6 +90,9 @@ def summary_table(summary: Summary) -> Table:
         rows["packets with non-finite numbers"] = lambda s: _share(s.packets_not_finite, s.packets_sent)
     for name, value in rows.items():
         table.add_row(name, *(value(s) for s in columns.values()))
+    for key in sorted({key for s in columns.values() for key in s.choices}):
+        if len({s.choices[key] for s in columns.values() if key in s.choices}) > 1:
+            table.add_row(f"{key}, chosen", *(shown(s.choices.get(key, "-")) for s in columns.values()))
     return table
 
 

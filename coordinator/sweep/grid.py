@@ -8,16 +8,15 @@ from typing import TypeAlias
 from urllib.parse import quote
 
 from coordinator.sweep.axes import SEED, Axis
+from coordinator.sweep.request import Request
 from protocol.errors import BadInput
 from protocol.experiment import methods
-from protocol.experiment.changing import has_link_memories
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.former import RENAMED_KEYS, RENAMED_VALUES
 from protocol.experiment.inactive import value_of
 from protocol.experiment.own_options import options_of
 from protocol.experiment.profiles import catalogue
 from protocol.experiment.toml_file import load
-from protocol.host.notes import note
 
 Value: TypeAlias = bool | int | float | str
 Settings: TypeAlias = Mapping[str, Value]
@@ -33,6 +32,7 @@ class GridPoint:
 
     settings: Settings
     experiment: Experiment
+    request: Request
 
     @property
     def name(self) -> str:
@@ -71,20 +71,7 @@ def lay_out_grid(file: Path, overrides: Sequence[str], axes: Sequence[Axis]) -> 
             raise BadInput(f"{point.title} occurs twice; list each value once")
         points[point.name] = point
     first = next(iter(points.values()))
-    if "radio.cast" not in first.settings:
-        _warn_of_unlike_casts([point.experiment for point in points.values()])
     return SweepGrid(first.experiment.name, tuple(first.settings), tuple(points.values()))
-
-
-def _warn_of_unlike_casts(experiments: Sequence[Experiment]) -> None:
-    """Warn if only some points send by unicast, for their codec: that costs more, whatever the codec."""
-    on_air = [one for one in experiments if one.radio.kind == "digital"]
-    forced = [one for one in on_air if has_link_memories(one) and one.radio.cast == "unicast"]
-    if forced and any(one.radio.cast == "broadcast" for one in on_air):
-        note(
-            f"warning: points with codec.kind = {forced[0].codec.kind} send by unicast on this graph, others "
-            "by broadcast; to compare alike, add --set radio.cast=unicast"
-        )
 
 
 def label(value: Value) -> str:
@@ -126,7 +113,7 @@ def _point(file: Path, overrides: Sequence[str], texts: Mapping[str, str]) -> Gr
     for override in overrides:
         if _key(experiment, override.partition("=")[0].strip()) in settings:
             raise BadInput(f"--set {override}: this key is also swept; remove one of the two")
-    return GridPoint(settings, experiment)
+    return GridPoint(settings, experiment, Request(file, overrides, laid_over))
 
 
 def _key(experiment: Experiment, typed: str) -> str:

@@ -5,6 +5,7 @@ from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, JsonValue, TypeAdapter
 
+from coordinator.results.differences import Differences
 from coordinator.results.summary import Summary
 from coordinator.sweep.axes import SEED
 from coordinator.sweep.grid import GridPoint, SweepGrid, Value, describe
@@ -61,6 +62,8 @@ class PointRecord(_Part):
     numbers: Numbers | None = None
     attackers: tuple[int, ...] = ()
     """Devices that scores, loss and consensus distance leave out."""
+    choices: dict[str, Value] = {}
+    """Its values of the automatic choices that differ between the points, by key."""
 
 
 class Cell(_Part):
@@ -71,6 +74,8 @@ class Cell(_Part):
     num_finished: int
     estimates: dict[str, Estimate]
     """Estimate of each number that any of these points has."""
+    choices: dict[str, tuple[Value, ...]] = {}
+    """The different values of each of their `choices`."""
 
 
 class SweepRecord(_Part):
@@ -85,6 +90,8 @@ class SweepRecord(_Part):
     """The metric of the task in the table and the figure."""
     target: float | None = None
     """The score whose costs the points have."""
+    warnings: tuple[str, ...] = ()
+    """A line with a remedy for each automatic choice that differs unintentionally."""
     points: tuple[PointRecord, ...]
     cells: tuple[Cell, ...]
 
@@ -110,6 +117,7 @@ def make_record(
     folders: Sequence[str],
     target: float | None = None,
     reached: Mapping[int, ToTarget | None] = {},
+    differences: Differences | None = None,
 ) -> SweepRecord:
     """Return the record of a grid; points without a result are `waiting`.
 
@@ -119,6 +127,9 @@ def make_record(
         _point(point, folder, results.get(number), reached.get(number))
         for number, (point, folder) in enumerate(zip(grid.points, folders, strict=True))
     )
+    if differences is not None:
+        pairs = zip(points, differences.values, strict=True)
+        points = tuple(point.model_copy(update={"choices": choices}) for point, choices in pairs)
     scores = [result.summary.score for result in results.values() if result.summary is not None]
     return SweepRecord(
         name=grid.name,
@@ -126,6 +137,7 @@ def make_record(
         keys=grid.keys,
         score=scores[0] if scores else Score(),
         target=target,
+        warnings=differences.warnings if differences else (),
         points=points,
         cells=tuple(_cells(points)),
     )
@@ -181,11 +193,12 @@ def _point(point: GridPoint, folder: str, result: Result | None, costs: ToTarget
         reason=summary.invalid_reason,
         sound=summary.valid and not summary.devices_lost and not summary.frames_missing_wall,
         attackers=tuple(summary.attackers),
-        numbers=_numbers(summary, digital=point.experiment.radio.kind == "digital", costs=costs),
+        numbers=numbers_of(summary, digital=point.experiment.radio.kind == "digital", costs=costs),
     )
 
 
-def _numbers(summary: Summary, *, digital: bool, costs: ToTarget | None) -> Numbers:
+def numbers_of(summary: Summary, *, digital: bool, costs: ToTarget | None = None) -> Numbers:
+    """Return the compared numbers of a run; digital: whether its radio has packets that can be lost."""
     return Numbers(
         score_mean=summary.score_mean,
         score_worst=summary.score_worst,
@@ -223,6 +236,10 @@ def _cell(members: Sequence[PointRecord]) -> Cell:
         num_points=len(members),
         num_finished=len(numbers),
         estimates=estimates,
+        choices={
+            key: tuple(dict.fromkeys(point.choices[key] for point in members if key in point.choices))
+            for key in sorted({key for point in members for key in point.choices})
+        },
     )
 
 

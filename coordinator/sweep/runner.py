@@ -7,10 +7,10 @@ then write into that folder, and never into that of the repeated run.
 
 import secrets
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
-from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass, replace
 from glob import escape
 from pathlib import Path
 from typing import Protocol
@@ -19,6 +19,10 @@ from coordinator.control.interrupt import Interrupt
 from coordinator.control.recorder import View
 from coordinator.launch.fork_server import warm_up
 from coordinator.launch.same_data import CurrentData, may_change
+from coordinator.results.choices import run_choices
+from coordinator.results.differences import Compared
+from coordinator.results.history import history
+from coordinator.results.log.event_log import read_events
 from coordinator.results.outcome import read_summary
 from coordinator.results.run_folder import SUMMARY, write_whole
 from coordinator.results.summary import Summary
@@ -115,14 +119,29 @@ def run_all(
             raise
 
 
+def with_results(runs: Sequence[Compared], results: Mapping[int, Result]) -> list[Compared]:
+    """Return compared runs with the automatic choices that the finished ones have made meanwhile."""
+    made = {number: result.summary.choices for number, result in results.items() if result.summary}
+    return [replace(run, choices=run.choices | made.get(number, {})) for number, run in enumerate(runs)]
+
+
 def finished(point: Point, data: CurrentData) -> Summary | None:
     """Return the summary of a point if an earlier call finished exactly this experiment, on the same data."""
     try:
         summary = read_summary(point.folder)
         fits = is_same(stored_experiment(point.folder), point.experiment)
-        return summary if fits and _has_same_data(point, data) else None
+        return _with_choices(summary, point) if fits and _has_same_data(point, data) else None
     except (OSError, ValueError, HearsayError):
         return None
+
+
+def _with_choices(summary: Summary, point: Point) -> Summary:
+    """Return a summary with the automatic choices, which those of earlier releases lack."""
+    if not summary.choices:
+        with suppress(HearsayError):  # without its log, the run is still finished
+            choices = run_choices(history(read_events(point.folder)), point.experiment)
+            return summary.model_copy(update={"choices": choices})
+    return summary
 
 
 def _has_same_data(point: Point, data: CurrentData) -> bool:

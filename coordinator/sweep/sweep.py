@@ -5,14 +5,16 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from coordinator.control.interrupt import Interrupt
+from coordinator.results.differences import find_differences
 from coordinator.sweep.folder import PICTURE, SweepFolder
 from coordinator.sweep.grid import SweepGrid
 from coordinator.sweep.progress import SweepView
 from coordinator.sweep.record import SweepRecord, make_record
-from coordinator.sweep.runner import Point, Result, run_all
+from coordinator.sweep.runner import Point, Result, run_all, with_results
 from coordinator.sweep.target import ToTarget, check_target, costs_to
 from protocol.errors import BadInput, RunError
 from protocol.host.extras import require_torch
+from protocol.host.notes import note as say_once
 
 MAX_JOBS = 256
 
@@ -48,6 +50,10 @@ def sweep(
             Point(point.title, point.experiment, folder.path / name)
             for point, name in zip(grid.points, names, strict=True)
         ]
+        compared = [point.request.compared(point.title, point.experiment) for point in grid.points]
+        planned = find_differences(compared)
+        for warning in planned.warnings:  # before the runs, which may take hours
+            say_once(f"warning: {warning}")
         results: dict[int, Result] = {}
         reached: dict[int, ToTarget | None] = {}
 
@@ -60,11 +66,12 @@ def sweep(
                 with suppress(
                     RunError
                 ):  # a full disk must not end the runs; the record is written again at the end
-                    folder.write(make_record(grid, results, names, target, reached))
+                    folder.write(make_record(grid, results, names, target, reached, planned))
 
-        folder.write(make_record(grid, results, names, target, reached))
+        folder.write(make_record(grid, results, names, target, reached, planned))
         run_all(points, jobs=jobs, interrupt=interrupt, watcher=view, note=note)
-        record = make_record(grid, results, names, target, reached)
+        differences = find_differences(with_results(compared, results))
+        record = make_record(grid, results, names, target, reached, differences)
         folder.write(record)
         return SweepResult(record, folder.path, _draw(record, folder.path / PICTURE))
 

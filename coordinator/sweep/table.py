@@ -2,7 +2,9 @@
 
 from rich.console import Console
 from rich.table import Table
+from rich.text import Text
 
+from coordinator.results.differences import shown as shown_choice
 from coordinator.sweep.folder import PICTURE, RECORD
 from coordinator.sweep.grid import describe, label
 from coordinator.sweep.intervals import interval_text
@@ -21,6 +23,7 @@ def print_results(swept: SweepResult, console: Console) -> None:
     console.print(results_table(record))
     picture = f"no picture: {swept.no_picture}" if swept.no_picture else f"picture: {swept.folder / PICTURE}"
     lines = [*_reasons("FAILED", record.failed), *_reasons("INVALID", record.invalid)]
+    lines += [f"warning: {warning}" for warning in record.warnings]
     lines += [picture, f"sweep folder: {swept.folder}"]
     if record.num_finished < len(record.points):
         lines.append(f"to resume, repeat the command with --out {swept.folder}")
@@ -48,6 +51,9 @@ def results_table(record: SweepRecord) -> Table:
     for key in keys:
         words = any(isinstance(cell.settings[key], str) for cell in record.cells)
         table.add_column(key, justify="left" if words else "right", overflow="fold")
+    has_choices = any(cell.choices for cell in record.cells)
+    if has_choices:
+        table.add_column("differing choices", overflow="fold")
     costs = {} if record.target is None else TO_TARGET
     to_target = (f"{unit} to {record.target:g}" for unit in costs.values())
     for name in ("n", *(quantity.column for quantity in shown), *to_target):
@@ -55,6 +61,7 @@ def results_table(record: SweepRecord) -> Table:
     for cell in record.cells:
         table.add_row(
             *(label(cell.settings[key]) for key in keys),
+            *[_choices(cell)] * has_choices,
             _count(cell),
             *(interval_text(cell.estimates.get(quantity.name), quantity.form) for quantity in shown),
             *(interval_text(cell.estimates.get(name), ".4g") for name in costs),
@@ -76,6 +83,11 @@ def _captions(record: SweepRecord) -> list[str]:
     if faulty := sum(not point.sound for point in record.points):
         captions.append(f"finished with lost devices, undelivered frames or invalid results: {faulty}")
     return captions
+
+
+def _choices(cell: Cell) -> Text:
+    lines = (f"{key}={','.join(map(shown_choice, values))}" for key, values in cell.choices.items())
+    return Text("\n".join(lines) or "-")
 
 
 def _count(cell: Cell) -> str:

@@ -82,7 +82,7 @@ def run_in_containers(
     finally:
         _docker((*compose, "down", "--volumes", "--timeout", "0"), patient)
     [summary] = place.glob(f"runs/*/{SUMMARY}")
-    return Outcome(read_summary(summary.parent), history(read_events(summary.parent)), summary.parent)
+    return Outcome(read_summary(summary.parent), history(read_events(summary.parent)), summary.parent, wanted)
 
 
 def _write_cluster(wanted: Experiment, source: Source | None, place: Path) -> Path:

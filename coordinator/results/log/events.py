@@ -61,6 +61,10 @@ class Started(Message):
     """The metric of the task in tables and curves."""
     flops_per_sample: float = 0.0
     """Operations of a local step per sample; 0: not counted."""
+    correction_step: float = 0.0
+    """Step size of exact diffusion; 0 without it, and in logs of earlier releases."""
+    uses_gpus: bool | None = None
+    """Whether the coordinator has placed devices on GPUs; None if devices choose, and in earlier logs."""
     startup_wall_s: float
     """Host seconds from the start of the first process to this event."""
 
