@@ -16,7 +16,7 @@ from coordinator.commands.bench.record import read as read_bench
 from coordinator.results.outcome import report
 from node.host.checkpoint import read_checkpoint, write_checkpoint
 from protocol.stored.version import FORMAT, check_format
-from tests.support.runs import events, parameters
+from tests.support.runs import contents, events, parameters
 
 RUNS = ("format1/run", "format1/tree", "format2/run", "format2/interrupted")
 RELEASES = ("format1", "format2")
@@ -29,15 +29,13 @@ def edit(file, old, new):
 
 @pytest.fixture
 def stored(tmp_path):
-    """Return a copy of all folders, in which runs find their table."""
-    copy = shutil.copytree(Path(__file__).with_name("stored"), tmp_path / "stored")
+    """Return a copy of the folders of formats 1 and 2, in which runs find their table."""
+    copy = shutil.copytree(
+        Path(__file__).with_name("stored"), tmp_path / "stored", ignore=shutil.ignore_patterns("format3")
+    )
     for name in ("run", "interrupted"):
         edit(copy / "format2" / name / "experiment.toml", '"/tmp/study', f'"{copy}/format2')
     return copy
-
-
-def contents(folder):
-    return {file: file.read_bytes() for file in folder.rglob("*") if file.is_file()}
 
 
 @pytest.mark.parametrize("name", RUNS)

@@ -175,6 +175,11 @@ def parameters(out):
     }
 
 
+def contents(folder):
+    """Return path -> bytes of all files in a folder, without Python's cached bytecode."""
+    return {file: file.read_bytes() for file in folder.rglob("*") if file.is_file() and file.suffix != ".pyc"}
+
+
 def wait_until(condition, process=None, wall_s=RUN_WALL_S):
     """Poll a condition, for at most wall_s or until a process exits."""
     deadline = monotonic() + wall_s

@@ -1,0 +1,87 @@
+"""Runs that release 0.3 has written open, predict and resume as they did in it."""
+
+import json
+import shutil
+import warnings
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+import torch
+from safetensors.torch import load_file
+
+import hearsay
+from tests.support.runs import contents, events, parameters
+
+NAMES = ("table", "two-bits", "server", "privacy", "lora")
+
+
+@pytest.fixture
+def study(tmp_path):
+    """Return a copy of the folders, in which runs find their tables and their pretrained model."""
+    copy = shutil.copytree(Path(__file__).with_name("stored") / "format3", tmp_path / "study")
+    for file in copy.rglob("experiment.toml"):
+        file.write_text(file.read_text().replace('"/tmp/study', f'"{copy}'))
+    return copy
+
+
+def written_summary(folder):
+    return json.loads((folder / "summary.json").read_text())
+
+
+@pytest.mark.parametrize("name", NAMES)
+def test_run_has_the_numbers_and_parameters_that_it_wrote(study, name):
+    before, run = contents(study), hearsay.load(study / name / "run")
+    written = written_summary(run.folder)
+    assert run.summary.model_dump(mode="json", include=set(written)) == written
+    assert len(run.rounds) == written["devices"] * written["rounds"]
+    assert list(run.devices["joules"]) == pytest.approx(written["joules_per_device"])
+    saved, state = load_file(run.folder / "device-1.safetensors"), run.model(1).state_dict()
+    for key, values in saved.items():
+        (found,) = (state[one] for one in state if one.endswith(key))
+        torch.testing.assert_close(found, values, rtol=0, atol=0)
+    assert contents(study) == before
+
+
+@pytest.mark.parametrize(
+    ("name", "table"), [("table", "machines.csv"), ("two-bits", "machines.csv"), ("lora", "reviews.csv")]
+)
+def test_run_predicts_as_it_did(study, name, table):
+    run, expected = hearsay.load(study / name / "run"), pd.read_csv(study / name / "probabilities.csv")
+    with warnings.catch_warnings(action="ignore", category=UserWarning):  # of empty cells and long texts
+        found = run.predict_proba(study / table)
+    pd.testing.assert_frame_equal(found, expected, check_dtype=False, atol=1e-5)
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("name", NAMES)
+def test_interrupted_run_ends_as_it_did(shell, study, name):
+    folder, finished = study / name / "interrupted", study / name / "run"
+    code, _, stderr = shell("resume", folder, "--no-figure")
+    assert code == 0, stderr
+    assert [event["round"] for event in events(folder, "resumed")] == [2]
+    for file, values in parameters(finished).items():  # processors round differently
+        np.testing.assert_allclose(parameters(folder)[file], values, atol=1e-4)
+    for key in ("epsilon", "joules", "packets_sent"):
+        assert written_summary(folder)[key] == pytest.approx(written_summary(finished)[key])
+
+
+@pytest.mark.processes
+def test_finished_run_gets_more_rounds(shell, study):
+    folder = study / "privacy/run"
+    spent = written_summary(folder)["epsilon"]
+    code, _, stderr = shell("resume", folder, "--rounds", "5", "--no-figure")
+    assert code == 0, stderr
+    assert [event["round"] for event in events(folder, "resumed")] == [4]
+    assert written_summary(folder)["epsilon"] > spent
+
+
+def test_sweep_opens_and_keeps_its_runs_when_it_is_repeated(study):
+    folder = study / "sweep"
+    before, file = contents(folder / "points"), next(folder.glob("points/*gossip*/experiment.toml"))
+    scores = [written_summary(point)["accuracy_mean"] for point in sorted(folder.glob("points/*"))]
+    assert list(hearsay.load_sweep(folder).table["score_mean"]) == scores
+    swept = {"aggregation.kind": ["gossip", "none"], "training.local_steps": [1]}
+    assert list(hearsay.sweep(file, swept, out=folder, progress=False).table["score_mean"]) == scores
+    assert contents(folder / "points") == before
