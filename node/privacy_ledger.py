@@ -17,9 +17,9 @@ class PrivacyLedger:
     """Grants the private steps of one device within its budget."""
 
     def __init__(self, privacy: Privacy, steps: PrivateSteps, files: RunFiles, device: int) -> None:
-        self._accountant = Accountant(privacy, steps.rate)
+        self._privacy = privacy
         self._steps, self._files, self._name = steps, files, privacy_file(device)
-        self._taken = 0
+        self._spent = PrivacySpent(steps=0, epsilon=0)
 
     def spend(self, round_: int, wanted: int) -> int:
         """Return how many local steps of a round the budget allows, once they are on the disk.
@@ -29,13 +29,19 @@ class PrivacyLedger:
         # Read each time: a process that was taken for dead may have added steps since this one began.
         with self._files.reading(self._name) as file:
             before = read_privacy_spent(file, self._name)
-        self._taken = max(self._taken, before.steps)
-        granted = self._accountant.allowed_steps(wanted, taken=self._taken)
+        if before.steps > self._spent.steps:
+            self._spent = before
+        accountant = Accountant(self._privacy, self._steps.rate, self._spent)
+        granted = accountant.allowed_steps(wanted)
         ended = round_ if granted < wanted and before.ended_in_round is None else before.ended_in_round
+        self._spent = PrivacySpent(
+            steps=self._spent.steps + granted,
+            epsilon=accountant.epsilon(granted),
+            ended_in_round=ended,
+            phases=accountant.phases(granted),
+        )
         if granted or ended != before.ended_in_round:
-            self._taken += granted
-            epsilon = self._accountant.epsilon(self._taken)
-            self._record(PrivacySpent(steps=self._taken, epsilon=epsilon, ended_in_round=ended))
+            self._record(self._spent)
         self._steps.begin_round(round_)
         return granted
 

@@ -17,7 +17,8 @@ from protocol.wire.messages import pack
 
 SAMPLE_BYTES = 2**20
 """Largest text that shows what a model does."""
-PRIVACY_BYTES = 256
+PRIVACY_BYTES = 2**16
+"""Room for several hundred changes of the sampling rate."""
 OTHER_BYTES = 16 * 2**20
 """What files may contain besides numbers of parameters: names, settings, random states."""
 MAX_COPIES = 256

@@ -1,10 +1,30 @@
 """The file in which a device records the privacy that it has spent in a run."""
 
 from pathlib import Path
+from typing import Annotated
 
-from pydantic import BaseModel, ConfigDict, NonNegativeFloat, NonNegativeInt, ValidationError
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Field,
+    NonNegativeFloat,
+    NonNegativeInt,
+    PositiveInt,
+    ValidationError,
+    model_validator,
+)
 
 from protocol.errors import BadInput
+
+
+class Phase(BaseModel):
+    """Private steps with one sampling rate and one noise multiplier."""
+
+    model_config = ConfigDict(frozen=True)
+
+    sampling_rate: Annotated[float, Field(gt=0, le=1)]
+    noise_multiplier: Annotated[float, Field(gt=0, allow_inf_nan=False)]
+    steps: PositiveInt
 
 
 class PrivacySpent(BaseModel):
@@ -16,6 +36,14 @@ class PrivacySpent(BaseModel):
     epsilon: NonNegativeFloat
     ended_in_round: NonNegativeInt | None = None
     """First round, counted from 0, in which the budget refused a step."""
+    phases: tuple[Phase, ...] = ()
+    """The steps in order; records of release 0.3 have only their number."""
+
+    @model_validator(mode="after")
+    def _check_steps(self) -> "PrivacySpent":
+        if self.phases and sum(phase.steps for phase in self.phases) != self.steps:
+            raise ValueError("the steps of the phases do not add up")
+        return self
 
 
 def read_privacy_spent(file: Path, name: str = "") -> PrivacySpent:

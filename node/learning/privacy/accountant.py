@@ -4,18 +4,24 @@ Source: Mironov, Talwar and Zhang, "Rényi differential privacy of the sampled G
 """
 
 from bisect import bisect_right
+from collections.abc import Sequence
 from functools import lru_cache
+from math import exp, isclose
 
 import numpy as np
 import numpy.typing as npt
+from scipy.optimize import brentq
 
 from node.learning.privacy.library import opacus
 from protocol.errors import BadInput
 from protocol.experiment.learning import Training
 from protocol.experiment.privacy import Privacy
+from protocol.stored.privacy_spent import Phase, PrivacySpent
 
 ORDERS = (*(1 + tenths / 10 for tenths in range(1, 100)), *range(12, 64), 128, 256, 512)
 """Those of Opacus, and three more, without which epsilon never is below 0.1."""
+LOG_RANGE, LOG_TOLERANCE = 20.0, 1e-4
+"""Of the search for the logarithm of a sampling rate that was not recorded."""
 
 
 def sampling_rate(training: Training, num_samples: int) -> float:
@@ -26,26 +32,33 @@ def sampling_rate(training: Training, num_samples: int) -> float:
 
 
 class Accountant:
-    """Epsilon and budget of a device whose batches are drawn at one rate."""
+    """Epsilon and budget of a device that now draws batches at one rate, after what it has spent before."""
 
-    def __init__(self, privacy: Privacy, rate: float) -> None:
-        self._privacy = privacy
-        self._of_step = _divergences(rate, privacy.noise_multiplier)
-        self._convert = opacus("accountants.analysis.rdp").get_privacy_spent
+    def __init__(self, privacy: Privacy, rate: float, spent: PrivacySpent | None = None) -> None:
+        self._privacy, self._rate = privacy, rate
+        self._earlier = spent.phases if spent else ()
+        if spent and spent.steps and not spent.phases:
+            self._earlier = (self._equivalent_phase(spent),)
+
+    def phases(self, num_steps: int) -> tuple[Phase, ...]:
+        """Return the earlier steps and so many further ones."""
+        if not num_steps:
+            return self._earlier
+        noise, earlier = self._privacy.noise_multiplier, self._earlier
+        if earlier and (earlier[-1].sampling_rate, earlier[-1].noise_multiplier) == (self._rate, noise):
+            earlier, num_steps = earlier[:-1], earlier[-1].steps + num_steps
+        return (*earlier, Phase(sampling_rate=self._rate, noise_multiplier=noise, steps=num_steps))
 
     def epsilon(self, num_steps: int) -> float:
-        """Return an upper bound of epsilon after so many steps."""
-        if not num_steps:
-            return 0.0
-        epsilon, _ = self._convert(orders=ORDERS, rdp=num_steps * self._of_step, delta=self._privacy.delta)
-        return max(0.0, float(epsilon))
+        """Return an upper bound of epsilon after so many further steps."""
+        return _epsilon(self.phases(num_steps), self._privacy.delta)
 
-    def allowed_steps(self, wanted: int, *, taken: int = 0) -> int:
+    def allowed_steps(self, wanted: int) -> int:
         """Return how many of some further steps are within the budget."""
         most = self._privacy.max_epsilon
-        if self.epsilon(taken + wanted) <= most:
+        if self.epsilon(wanted) <= most:
             return wanted
-        return bisect_right(range(taken + 1, taken + wanted + 1), most, key=self.epsilon)
+        return bisect_right(range(1, wanted + 1), most, key=self.epsilon)
 
     def require_a_step(self, device: int) -> None:
         """Raise BadInput if the budget does not allow a single step."""
@@ -55,6 +68,34 @@ class Accountant:
                 f"epsilon of {self.epsilon(1):.3g}; raise it or privacy.noise_multiplier, or lower "
                 f"training.batch_size"
             )
+
+    def _equivalent_phase(self, spent: PrivacySpent) -> Phase:
+        """Return a phase with the steps and the epsilon of a record that does not name its sampling rate.
+
+        Epsilon grows with the rate, so a root search finds it. If a rate of 1 is too low, the noise was less.
+        """
+
+        def phase(load: float) -> Phase:
+            noise = self._privacy.noise_multiplier / max(1, load)
+            return Phase(sampling_rate=min(1, load), noise_multiplier=noise, steps=spent.steps)
+
+        def excess(log_load: float) -> float:
+            return _epsilon([phase(exp(log_load))], self._privacy.delta) - spent.epsilon
+
+        if isclose(_epsilon([phase(self._rate)], self._privacy.delta), spent.epsilon, rel_tol=1e-9):
+            return phase(self._rate)
+        low, high = (-LOG_RANGE, 0.0) if excess(0) > 0 else (0.0, LOG_RANGE)
+        if excess(low) >= 0 or excess(high) <= 0:
+            return phase(exp(low if excess(low) >= 0 else high))
+        return phase(exp(brentq(excess, low, high, xtol=LOG_TOLERANCE) + LOG_TOLERANCE))
+
+
+def _epsilon(phases: Sequence[Phase], delta: float) -> float:
+    if not phases:
+        return 0.0
+    total = sum(one.steps * _divergences(one.sampling_rate, one.noise_multiplier) for one in phases)
+    epsilon, _ = opacus("accountants.analysis.rdp").get_privacy_spent(orders=ORDERS, rdp=total, delta=delta)
+    return max(0.0, float(epsilon))
 
 
 @lru_cache(maxsize=256)
