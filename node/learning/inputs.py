@@ -1,6 +1,6 @@
 """Inputs of a model: one tensor, tensors by name or in order, or whatever a collate function makes."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, TypeAlias
 
 import torch
@@ -14,6 +14,22 @@ def forward(model: nn.Module, x: Inputs) -> torch.Tensor:
     outputs = model(**x) if isinstance(x, Mapping) else model(*x) if type(x) is tuple else model(x)
     logits: torch.Tensor = getattr(outputs, "logits", outputs)
     return logits
+
+
+def leaves(x: Inputs) -> list[Any]:
+    """Return the tensors and other values in nested dicts, tuples and lists, in order."""
+    if isinstance(x, Mapping) or type(x) in (tuple, list):
+        return [leaf for one in (x.values() if isinstance(x, Mapping) else x) for leaf in leaves(one)]
+    return [x]
+
+
+def map_tensors(function: Callable[[torch.Tensor], torch.Tensor], x: Inputs) -> Inputs:
+    """Return inputs with a function applied to each tensor, in the order of `leaves`."""
+    if isinstance(x, Mapping):
+        return {name: map_tensors(function, one) for name, one in x.items()}
+    if type(x) in (tuple, list):
+        return type(x)(map_tensors(function, one) for one in x)
+    return function(x) if isinstance(x, torch.Tensor) else x
 
 
 def moved(x: Inputs, processor: torch.device) -> Inputs:

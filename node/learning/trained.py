@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 from node.learning.data.datasets import forget_data, open_all, open_data
-from node.learning.inputs import Inputs
+from node.learning.inputs import Inputs, map_tensors
 from node.learning.model.flat_model import FlatModel, build
 from node.learning.model.model_file import average_, load_model_
 from node.learning.pretrained.build import build_pretrained
@@ -65,7 +65,13 @@ def build_untrained(experiment: Experiment, schema: Schema, device: int = 0) -> 
     """Build a model with the parameters of the seed; data are opened only to try several inputs on it."""
 
     def example() -> Inputs:
-        return open_data(experiment, create_task(experiment.task).label_kind, device).example(schema)
+        x = open_data(experiment, create_task(experiment.task).label_kind, device).example(schema)
+        # A layer may initialise itself from its first inputs, without noise.
+        return map_tensors(blank, x) if experiment.privacy.is_on else x
+
+    def blank(x: torch.Tensor) -> torch.Tensor:
+        """Return ones; integers of a user's collate function stay, since they may be offsets or lengths."""
+        return torch.ones_like(x) if x.is_floating_point() or not schema.form.is_collated else x
 
     if experiment.model.is_pretrained:
         return build_pretrained(experiment, schema)

@@ -19,7 +19,7 @@ from node.learning.gradients import add_bias_, add_proximal_, dense_gradient, re
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.modes import evaluating, lone_sample, on_trial
 from node.learning.optimiser import Optimiser
-from node.learning.privacy.steps import PrivateSteps
+from node.learning.privacy.steps import PrivateBatch, PrivateSteps
 from node.learning.seeded import generator_states, set_generator_states
 from node.learning.supervised import Classification
 from node.learning.task import Samples, Task, as_numbers, overrides
@@ -156,14 +156,16 @@ class Trainer:
         start = x.clone() if scale != 1 or self._statistics_weight != 1 or self._training.proximal else x
         module, task, private, num_samples, num_steps = self._model.module, self._task, self._private, 0, 0
         for batch in islice(self._batches(), num_local_steps):
-            size = 0 if batch is None else len(batch.x if isinstance(batch.x, torch.Tensor) else batch.y)
+            size = 0  # of a private batch, which must not show
+            if not isinstance(batch, PrivateBatch):
+                size = len(batch.x if isinstance(batch.x, torch.Tensor) else batch.y)
             self._set_learning_rate()
             with lone_sample(module) if size == 1 else nullcontext():
                 loss, num_gradients = self._optimiser.step(partial(self._set_gradients, batch, bias, start))
             with torch.no_grad():
                 task.after_step(module)
             advanced()
-            if batch is not None and not (private and private.hides_losses):
+            if not isinstance(batch, PrivateBatch) or batch.shows_loss:
                 pending.append(loss)  # read at the end, since reading waits for the GPU
             num_steps += 1
             num_samples += size * num_gradients * self._training.gradients_per_step
@@ -195,7 +197,7 @@ class Trainer:
         self._steps_done += 1
 
     def _set_gradients(
-        self, batch: Samples | None, bias: torch.Tensor | None, start: torch.Tensor
+        self, batch: Samples | PrivateBatch, bias: torch.Tensor | None, start: torch.Tensor
     ) -> torch.Tensor:
         """Set the gradients of a local step, and return the task's loss; start: x before the first step."""
         model, training = self._model, self._training
@@ -210,11 +212,11 @@ class Trainer:
             clip_grad_norm_(model.module.parameters(), training.clip_norm)
         return loss
 
-    def _set_task_gradients(self, batch: Samples | None) -> torch.Tensor:
-        """Set the gradients of the task's loss, and return the loss; only a private batch can be empty."""
-        if self._private:
+    def _set_task_gradients(self, batch: Samples | PrivateBatch) -> torch.Tensor:
+        """Set the gradients of the task's loss, and return the loss."""
+        if isinstance(batch, PrivateBatch):
+            assert self._private is not None
             return self._private.set_gradients(self._task, batch)
-        assert batch is not None
         loss = self._task.loss(self._model.module, batch)
         self._optimiser.zero_grad()
         loss.backward()  # type: ignore[no-untyped-call]
@@ -265,10 +267,10 @@ class Trainer:
             return ""
         return self._task.sample(self._model.module.eval(), self._test.whole(), self._generator)
 
-    def _batches(self) -> Iterator[Samples | None]:
+    def _batches(self) -> Iterator[Samples | PrivateBatch]:
         """Yield the batches of a round: the task's own, or endless ones of the device's samples."""
         while self._private:
-            yield self._private.draw(self._train)
+            yield self._private.draw(self._task, self._train)
         own = None
         if overrides(self._task, "batches"):
             own = self._task.batches(self._model.module, self._train.whole(), self._generator)

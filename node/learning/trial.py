@@ -43,12 +43,18 @@ def try_step(
         if checks and not overrides(task, "batches"):  # such a task draws its batches from the model
             _try_gradient(experiment, task, module, batch, schema)
         flops = _flops_per_sample(experiment, task, module, batch) if counts else 0.0
-        if experiment.privacy.is_on:
-            try_privacy(experiment, task, module, samples, schema)
-            Accountant(experiment.privacy, sampling_rate(experiment.training, len(samples))).require_a_step(
-                device
-            )
-        return flops
+    if experiment.privacy.is_on:
+        del task, module  # they have seen samples, so what a first batch initialises would go unnoticed
+        _try_private_step(experiment, samples, schema, device)
+    return flops
+
+
+def _try_private_step(experiment: Experiment, samples: Source, schema: Schema, device: int) -> None:
+    task, module = create_task(experiment.task, device), build_untrained(experiment, schema, device).module
+    advance_with(module)
+    with seeded(experiment.seed):
+        try_privacy(experiment, task, module, samples, schema)
+    Accountant(experiment.privacy, sampling_rate(experiment.training, len(samples))).require_a_step(device)
 
 
 def _flops_per_sample(experiment: Experiment, task: Task, module: torch.nn.Module, batch: Samples) -> float:

@@ -9,7 +9,7 @@ import torch
 from node.learning.data.arrays import as_inputs
 from node.learning.data.labels import as_labels
 from node.learning.data.reader import Array, as_numpy
-from node.learning.inputs import Inputs
+from node.learning.inputs import Inputs, leaves
 from protocol.data.labels import IGNORED
 from protocol.errors import BadInput
 
@@ -31,6 +31,29 @@ def collate(items: list[Item], own: Collate | None, where: str) -> tuple[Inputs,
         return torch.from_numpy(as_inputs(x, where)) if isinstance(x, np.ndarray) else x, y
     samples, labels = zip(*(split_item(item, f"{where}: an item is") for item in items), strict=True)
     return stack_samples(samples, where), stack_labels(labels, where)
+
+
+def row_shapes(batch: tuple[Inputs, Item]) -> list[tuple[int, ...]] | None:
+    """Return the shape of one sample in each tensor of a batch; None unless each has a row per sample."""
+    x, y = leaves(batch[0]), batch[1]
+    if all(isinstance(one, torch.Tensor) and one.shape[:1] == (len(y),) for one in x):
+        return [tuple(one.shape[1:]) for one in (*x, y)]
+    return None
+
+
+def have_one_shape(batches: Sequence[tuple[Inputs, Item]]) -> bool:
+    """Say whether batches could be concatenated without padding."""
+    first, *others = map(row_shapes, batches)
+    return first is not None and all(shapes == first for shapes in others)
+
+
+def is_concatenation(whole: tuple[Inputs, Array], batches: Sequence[tuple[Inputs, Array]]) -> bool:
+    """Say whether a batch consists of exactly the rows of some others."""
+    columns = zip(leaves(whole), *map(leaves, batches), strict=True)
+    return have_one_shape([whole, *batches]) and all(
+        np.array_equal(as_numpy(one), np.concatenate([as_numpy(part) for part in parts]))
+        for one, *parts in columns
+    )
 
 
 def label_key(keys: Iterable[str]) -> str | None:

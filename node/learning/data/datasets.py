@@ -17,7 +17,7 @@ from node.learning.data.kinds.own import find_own, takes_device
 from node.learning.data.kinds.problems import find_problems
 from node.learning.data.kinds.table import find_table
 from node.learning.data.labels import label_encoder
-from node.learning.data.reader import Found, Reader, fingerprint
+from node.learning.data.reader import Array, Found, Reader, fingerprint
 from node.learning.data.source import InMemory, OnDemand, Share, Source
 from node.learning.data.split import Split, split
 from node.learning.data.unlike_sets import unlike_columns, unlike_samples
@@ -103,16 +103,20 @@ class DeviceData:
         encode, form = label_encoder(schema.labels), schema.form
         converts = self.experiment.model.takes_floats and form.dtype == "int64"
 
-        def read(some: Indices, seed: int) -> Samples:
-            x, y = reader.read(some, seed)
+        def as_samples(x: Inputs, y: Array) -> Samples:
             return Samples(x.float() if converts else x, torch.from_numpy(encode(y)))
+
+        def read(some: Indices, seed: int) -> Samples:
+            return as_samples(*reader.read(some, seed))
+
+        def read_isolated(some: Indices, seed: int) -> list[Samples]:
+            return [as_samples(x, y) for x, y in reader.read_isolated(some, seed)]
 
         if not reader.is_lazy:
             return InMemory(*read(rows, 0))
         is_vector = form.dtype == "float32" and len(form.shape) == 1 and not form.varies
-        return OnDemand(
-            read, rows, evaluation_batch(len(rows), prod(form.shape)) if is_vector else EVALUATION_BATCH
-        )
+        size = evaluation_batch(len(rows), prod(form.shape)) if is_vector else EVALUATION_BATCH
+        return OnDemand(read, read_isolated, rows, size)
 
 
 def is_local(experiment: Experiment) -> bool:

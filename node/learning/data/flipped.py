@@ -27,6 +27,10 @@ class Flipped:
         """Return some samples."""
         return self._flip(self.source.batch(indices, seed))
 
+    def isolated(self, indices: torch.Tensor, seed: int = 0) -> list[Samples]:
+        """Return some samples, each as if it were alone."""
+        return list(map(self._flip, self.source.isolated(indices, seed)))
+
     def in_batches(self) -> Iterator[Samples]:
         """Yield all samples in order."""
         return map(self._flip, self.source.in_batches())

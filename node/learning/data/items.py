@@ -8,7 +8,15 @@ import numpy as np
 import torch
 from torch.utils.data import ConcatDataset, Subset
 
-from node.learning.data.collate import Collate, Item, collate, label_key, stack_labels
+from node.learning.data.collate import (
+    Collate,
+    Item,
+    collate,
+    have_one_shape,
+    is_concatenation,
+    label_key,
+    stack_labels,
+)
 from node.learning.data.labels import as_labels, count_labels
 from node.learning.data.reader import Array, Reader, Scan, fingerprint, form_of
 from node.learning.inputs import Inputs
@@ -44,10 +52,25 @@ class ItemReader(Reader):
     def read(self, rows: Indices, seed: int) -> tuple[Inputs, Array]:
         """Read and collate some items."""
         with seeded(seed):
+            return self._collated([self._item(row) for row in rows.tolist()], rows)
+
+    def read_isolated(self, rows: Indices, seed: int) -> list[tuple[Inputs, Array]]:
+        """Collate each item alone, so none is padded or mixed; return one batch if that has the same rows."""
+        single_rows = list(rows[:, np.newaxis])
+        if self._collate or self._varies:
+            # A seed for each item, since the amount of random numbers that it draws may depend on it.
+            alone = [self.read(row, seed + int(row[0])) for row in single_rows]
+            whole = self.read(rows, seed) if have_one_shape(alone) else None
+            return [whole] if whole and is_concatenation(whole, alone) else alone
+        with seeded(seed):
             items = [self._item(row) for row in rows.tolist()]
-            if not self._collate and _has_tuple(items[0]) and self._are_parts_alike:
-                items = [(list(sample), label) for sample, label in items]
-            x, y = collate(items, self._collate, self._where)
+        alone = [self._collated([item], row) for item, row in zip(items, single_rows, strict=True)]
+        return [self._collated(items, rows)] if have_one_shape(alone) else alone
+
+    def _collated(self, items: list[Item], rows: Indices) -> tuple[Inputs, Array]:
+        if not self._collate and _has_tuple(items[0]) and self._are_parts_alike:
+            items = [(list(sample), label) for sample, label in items]
+        x, y = collate(items, self._collate, self._where)
         if not self._collate and isinstance(x, torch.Tensor):
             self._has_floats |= x.is_floating_point()
             x = x.float() if self._has_floats else x
@@ -100,6 +123,13 @@ class ItemReader(Reader):
         )
         notes = (padded,) if form.varies and not self._collate else ()
         return Scan(form, add_counts(counts), digest, notes, () if first == again else (unseeded,))
+
+    @cached_property
+    def _varies(self) -> bool:
+        """Whether the first samples differ in length."""
+        return not have_one_shape(
+            [self.read(np.array([row]), 0) for row in range(min(len(self), SCAN_BATCH))]
+        )
 
     @cached_property
     def _are_parts_alike(self) -> bool:

@@ -43,6 +43,10 @@ class Reader(ABC):
     def read(self, rows: Indices, seed: int) -> tuple[Inputs, Array]:
         """Return the model's inputs and the labels; seed: of random augmentation."""
 
+    def read_isolated(self, rows: Indices, seed: int) -> list[tuple[Inputs, Array]]:
+        """Return the rows as batches in which no sample's inputs or label depend on another sample."""
+        return [self.read(rows, seed)]
+
     @abstractmethod
     def labels(self, rows: Indices) -> Array:
         """Return only the labels."""

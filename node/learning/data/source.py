@@ -21,6 +21,9 @@ class Source(Protocol):
     def batch(self, indices: torch.Tensor, seed: int = 0) -> Samples:
         """Return some samples; seed: of their random augmentation."""
 
+    def isolated(self, indices: torch.Tensor, seed: int = 0) -> list[Samples]:
+        """Return some samples in order, as batches in which none is padded to or mixed with another."""
+
     def in_batches(self) -> Iterator[Samples]:
         """Yield all samples in order, in batches for evaluation."""
 
@@ -48,6 +51,10 @@ class InMemory:
             return Samples(x.index_select(0, indices), y.index_select(0, indices))  # faster than x[indices]
         return self.whole().rows(indices)
 
+    def isolated(self, indices: torch.Tensor, seed: int = 0) -> list[Samples]:
+        """Return some samples as one batch."""
+        return [self.batch(indices)]
+
     def in_batches(self) -> Iterator[Samples]:
         """Yield views of all samples."""
         return in_batches(self.whole())
@@ -67,6 +74,7 @@ class OnDemand:
 
     read: Callable[[Indices, int], Samples]
     """Reads rows with a seed."""
+    read_isolated: Callable[[Indices, int], list[Samples]]
     rows: Indices
     evaluation_batch: int = EVALUATION_BATCH
     processor: torch.device = CPU
@@ -76,8 +84,14 @@ class OnDemand:
 
     def batch(self, indices: torch.Tensor, seed: int = 0) -> Samples:
         """Read some samples."""
-        x, y = self.read(self.rows[indices.numpy()], seed)
-        return Samples(moved(x, self.processor), y.to(self.processor))
+        return self._moved(self.read(self.rows[indices.numpy()], seed))
+
+    def isolated(self, indices: torch.Tensor, seed: int = 0) -> list[Samples]:
+        """Read some samples, each as if it were alone."""
+        return list(map(self._moved, self.read_isolated(self.rows[indices.numpy()], seed)))
+
+    def _moved(self, batch: Samples) -> Samples:
+        return Samples(moved(batch.x, self.processor), batch.y.to(self.processor))
 
     def in_batches(self) -> Iterator[Samples]:
         """Read all samples, with the same augmentation each time: scores of rounds can be compared."""

@@ -7,6 +7,8 @@ A batch has each of n samples with probability q. With the largest norm C and th
 
 import os
 from collections.abc import Callable
+from contextlib import nullcontext
+from dataclasses import dataclass
 
 import numpy as np
 import numpy.typing as npt
@@ -15,10 +17,14 @@ from scipy.special import ndtri
 from torch import nn
 
 from node.learning.data.source import Source
+from node.learning.inputs import map_tensors
 from node.learning.privacy.accountant import sampling_rate
 from node.learning.privacy.library import opacus
-from node.learning.seeded import seed_generators
+from node.learning.seeded import seed_generators, seeded
+from node.learning.supervised import Classification
 from node.learning.task import Samples, Task
+from protocol.data.labels import IGNORED
+from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.privacy import Privacy
 from protocol.random_streams import Purpose, stream
@@ -48,12 +54,52 @@ class SampleGradients:
                 vars(p)["grad_sample"] = p.new_zeros(len(batch.y), *p.shape)
         return loss.detach(), self._clipper.grad_samples
 
-    def clipped_sums(self) -> list[torch.Tensor]:
-        """Return for each parameter the sum of the clipped gradients that were computed, and forget these."""
+    def clipped_sums(self, task: Task, batch: Samples) -> tuple[torch.Tensor, list[torch.Tensor]]:
+        """Return the mean loss, and for each parameter the sum of the samples' clipped gradients."""
+        loss, gradients = self.compute(task, batch)
+        for p in self.parameters:
+            each = gradients.pop(0)
+            if len(each) != len(batch.y):  # each row would be clipped by itself
+                raise BadInput(
+                    f"model.kind: a layer gets {len(each)} rows for {len(batch.y)} samples, so its steps "
+                    f"cannot be private; give each layer one row per sample, or leave out [privacy]"
+                )
+            # Clipping does not bound NaN and infinity: one sample could destroy the sum, and show in it.
+            vars(p)["grad_sample"] = each.nan_to_num(0.0, 0.0, 0.0)
         self._clipper.clip_and_accumulate()
         sums = [vars(p)["summed_grad"] for p in self.parameters]
         self._clipper.zero_grad(set_to_none=True)
-        return sums
+        return loss, sums
+
+
+@dataclass(frozen=True)
+class PrivateBatch:
+    """The samples of a private step."""
+
+    parts: list[Samples]
+    """Batches that pass through the model separately; none if no sample was drawn."""
+    shows_loss: bool = False
+    """Whether the loss, which has no noise, is reported."""
+
+
+def select(batch: Samples, rows: torch.Tensor | slice) -> Samples:
+    """Return a copy of some rows of a batch, whose inputs may be nested."""
+    return Samples(*map_tensors(lambda one: one[rows].clone(), tuple(batch)))
+
+
+def read_parts(task: Task, samples: Source, indices: torch.Tensor, seed: int = 0) -> list[Samples]:
+    """Return some samples as batches in which none depends on another, without those that have no label."""
+    parts = samples.isolated(indices, seed) if len(indices) else []
+    if not isinstance(task, Classification):
+        return parts
+    # Cross-entropy divides by the number of labels that count, so an ignored one would scale all others.
+    labelled = []
+    for part in parts:
+        if part.y.ndim > 1 or (counts := part.y != IGNORED).all():
+            labelled.append(part)
+        elif counts.any():
+            labelled.append(select(part, counts))
+    return labelled
 
 
 class PrivateSteps:
@@ -67,7 +113,6 @@ class PrivateSteps:
         self._privacy, self.rate, self._seed, self._device = privacy, rate, seed, device
         self.batch_size = rate * num_samples
         """Mean size of a batch. The sum is divided by it, and it is charged: the true size must not show."""
-        self.hides_losses = privacy.secret
         self._random_bytes: Callable[[int], bytes] = os.urandom
 
     def begin_round(self, round_: int) -> None:
@@ -79,19 +124,25 @@ class PrivateSteps:
         else:
             self._random_bytes = stream(self._seed, Purpose.PRIVACY, round_=round_, a=self._device).bytes
 
-    def draw(self, samples: Source) -> Samples | None:
-        """Return a batch by Poisson sampling; None if it is empty."""
+    def draw(self, task: Task, samples: Source) -> PrivateBatch:
+        """Return a batch by Poisson sampling."""
         chosen = np.flatnonzero(self._uniform(len(samples)) < self.rate)
-        augmentation_seed = self._draw_seed()
-        return samples.batch(torch.from_numpy(chosen), augmentation_seed) if len(chosen) else None
+        parts = read_parts(task, samples, torch.from_numpy(chosen), seed=self._draw_seed())
+        return PrivateBatch(parts, shows_loss=bool(parts) and not self._privacy.secret)
 
-    def set_gradients(self, task: Task, batch: Samples | None) -> torch.Tensor:
+    def set_gradients(self, task: Task, batch: PrivateBatch) -> torch.Tensor:
         """Set the noisy gradients, and return the loss; an empty batch has only noise, and the loss 0."""
-        parameters = self._gradients.parameters
-        if batch is None:
-            loss, sums = parameters[0].new_zeros(()), [torch.zeros_like(p) for p in parameters]
-        else:
-            loss, sums = self._gradients.compute(task, batch)[0], self._gradients.clipped_sums()
+        parameters, parts = self._gradients.parameters, batch.parts
+        loss, sums = parameters[0].new_zeros(()), [torch.zeros_like(p) for p in parameters]
+        num_samples = sum(len(part.y) for part in parts)
+        # A seed for each part, or the length of one sample would shift the dropout masks of all later ones.
+        seeds: list[int] = torch.randint(2**62, (len(parts),)).tolist() if len(parts) > 1 else []
+        for k, part in enumerate(parts):
+            with seeded(seeds[k]) if seeds else nullcontext():
+                mean, clipped_sums = self._gradients.clipped_sums(task, part)
+            loss += mean * (len(part.y) / num_samples)
+            for total, clipped in zip(sums, clipped_sums, strict=True):
+                total += clipped
         std = self._privacy.noise_multiplier * self._privacy.clip_norm
         for p, clipped in zip(parameters, sums, strict=True):
             # Added in float64 and then rounded, so that the last bits do not show what was added.

@@ -3,6 +3,7 @@
 import copy
 import sys
 from math import exp, sqrt
+from time import perf_counter
 from types import SimpleNamespace
 
 import numpy as np
@@ -18,9 +19,9 @@ from coordinator.results.validity import spent_budgets
 from node.describe import describe
 from node.learning.data.source import InMemory
 from node.learning.model.flat_model import flatten
-from node.learning.privacy.accountant import Accountant, sampling_rate
+from node.learning.privacy.accountant import ORDERS, Accountant, sampling_rate
 from node.learning.privacy.library import opacus
-from node.learning.privacy.steps import PrivateSteps
+from node.learning.privacy.steps import PrivateBatch, PrivateSteps
 from node.learning.privacy.trial import try_privacy
 from node.learning.seeded import seeded
 from node.learning.supervised import Classification
@@ -28,13 +29,14 @@ from node.learning.task import Samples
 from node.learning.training import Trainer
 from node.privacy_ledger import PrivacyLedger
 from node.transport.run_files import SharedFolder
+from protocol.data.schema import SampleForm
 from protocol.errors import BadInput, RunError
 from protocol.experiment.learning import Model, Training
 from protocol.experiment.privacy import Privacy
 from protocol.experiment.resolve import parse
 from protocol.host.run_files import privacy_file
 from protocol.radio.hardware import fleet
-from protocol.stored.privacy_spent import read_privacy_spent
+from protocol.stored.privacy_spent import PrivacySpent, read_privacy_spent
 from protocol.wire.frame import FLAG_VOID, Kind
 from tests.support.data import share_of
 from tests.support.rehearsal import experiment_of, rehearse
@@ -44,6 +46,7 @@ X = torch.randn(N, 6, generator=torch.Generator().manual_seed(0))
 Y = torch.arange(N) % 3
 SAMPLES, TASK = InMemory(X, Y), Classification()
 ON = {"noise_multiplier": 1.0}
+OUTSIDE = []
 
 
 def network(*layers):
@@ -81,18 +84,18 @@ def test_batches_are_poisson_samples():
     steps, numbered, draws = steps_of(network(), 0.05), InMemory(X, torch.arange(N)), 4000
     chosen = np.zeros((draws, N))
     for row in chosen:
-        if (batch := steps.draw(numbered)) is not None:
-            row[batch.y] = 1
+        for part in steps.draw(TASK, numbered).parts:
+            row[part.y] = 1
     assert np.abs(chosen.mean(0) - 0.05).max() < 5 * sqrt(0.05 * 0.95 / draws)
     sizes = np.bincount(chosen.sum(1).astype(int))[:5] / draws
     np.testing.assert_allclose(sizes, binom.pmf(range(5), N, 0.05), atol=5 * sqrt(0.2 / draws))
 
 
 @pytest.mark.parametrize("secret", [False, True])
-@pytest.mark.parametrize("batch", [None, Samples(torch.zeros(1, 100), Y[:1])], ids=["empty", "one sample"])
-def test_noise(batch, secret):
+@pytest.mark.parametrize("parts", [[], [Samples(torch.zeros(1, 100), Y[:1])]], ids=["empty", "one sample"])
+def test_noise(parts, secret):
     """Inputs of zero give the weights no gradient. A right noise fails once in a billion runs."""
-    layer = nn.Linear(100, 200, bias=False)
+    layer, batch = nn.Linear(100, 200, bias=False), PrivateBatch(parts)
     with seeded(0):
         steps_of(layer, 0.25, noise_multiplier=3.0, clip_norm=0.5, secret=secret).set_gradients(TASK, batch)
     assert kstest(layer.weight.grad.flatten(), norm(scale=3.0 * 0.5 / (0.25 * N)).cdf).pvalue > 1e-9
@@ -102,7 +105,7 @@ def test_noise_repeats_only_with_seed_device_and_round():
     def noise(**settings):
         layer = nn.Linear(2, 2)
         with seeded(0):
-            steps_of(layer, 0.5, **settings).set_gradients(TASK, None)
+            steps_of(layer, 0.5, **settings).set_gradients(TASK, PrivateBatch([]))
         return tuple(layer.weight.grad.flatten().tolist())
 
     assert noise() == noise()
@@ -115,13 +118,13 @@ def test_plain_loop_of_opacus(monkeypatch):
     twin, model = copy.deepcopy(module), flatten(module, Model())
     steps = steps_of(module, 0.05, noise_multiplier=0.5, clip_norm=2.0)
     draw = steps.draw
-    monkeypatch.setattr(steps, "draw", lambda samples: batches.append(draw(samples)) or batches[-1])
+    monkeypatch.setattr(steps, "draw", lambda *args: batches.append(draw(*args)) or batches[-1])
     monkeypatch.setattr(
         "node.learning.privacy.steps.ndtri", lambda u: noises.append(norm.ppf(u)) or noises[-1]
     )
     training = Training(batch_size=2, learning_rate=0.05, momentum=0.5)
     trained = Trainer(model, share_of(X, Y, X, Y), training, seed=1, device=0, private=steps).local_sgd(20)
-    assert None in batches
+    assert PrivateBatch([]) in batches
     assert (trained.local_steps, trained.samples) == (20, 40)
 
     def same_noise(std, reference, **_):
@@ -132,7 +135,7 @@ def test_plain_loop_of_opacus(monkeypatch):
     optimiser = opacus("optimizers").DPOptimizer(
         sgd, noise_multiplier=0.5, max_grad_norm=2.0, expected_batch_size=2
     )
-    for x, y in (batch or (X[:0], Y[:0]) for batch in batches):
+    for x, y in (batch.parts[0] if batch.parts else (X[:0], Y[:0]) for batch in batches):
         optimiser.zero_grad()
         cross_entropy(wrapped(x), y).backward()
         optimiser.step()
@@ -142,15 +145,54 @@ def test_plain_loop_of_opacus(monkeypatch):
 def test_one_sample_moves_the_sum_by_the_largest_norm():
     def noisy_sum(batch):
         module = network()
-        steps_of(module, 1 / N, clip_norm=0.3).set_gradients(TASK, batch)
+        steps_of(module, 1 / N, clip_norm=0.3).set_gradients(TASK, PrivateBatch([batch]))
         return parameters_to_vector(p.grad for p in module.parameters())
 
     difference = noisy_sum(Samples(X[:9], Y[:9])) - noisy_sum(Samples(X[:8], Y[:8]))
     assert difference.norm().item() == pytest.approx(0.3, rel=1e-4)
 
 
-def ledger_in(folder, **settings):
-    return PrivacyLedger(Privacy(**ON | settings), steps_of(network(), 0.1), SharedFolder(folder), 3)
+def test_layer_with_several_rows_of_a_sample():
+    """The trial may have seen only samples of length 1."""
+    module = nn.Sequential(nn.Flatten(0, 1), nn.Linear(6, 3), nn.Unflatten(0, (1, -1)), nn.Flatten())
+    with pytest.raises(BadInput, match="a layer gets 40 rows for 1 samples"):
+        steps_of(module, 0.1).set_gradients(TASK, PrivateBatch([Samples(X[None], Y[:1])]))
+
+
+def ledger_in(folder, rate=0.1, **settings):
+    return PrivacyLedger(Privacy(**ON | settings), steps_of(network(), rate), SharedFolder(folder), 3)
+
+
+def epsilon_of_opacus(*history):
+    """Return epsilon of phases, each (noise multiplier, sampling rate, steps)."""
+    accountant = opacus("accountants").RDPAccountant()
+    accountant.history = list(history)
+    return accountant.get_epsilon(1e-5, [order for order in ORDERS if 2 <= order < 12])  # the others are slow
+
+
+def test_each_step_has_its_own_rate_and_noise(tmp_path):
+    history = [(1.0, 0.1, 20), (1.0, 1.0, 1), (2.0, 1.0, 2), (2.0, 1.0, 1)]
+    for k, (noise, rate, steps) in enumerate(history):
+        assert ledger_in(tmp_path, rate, noise_multiplier=noise).spend(k, steps) == steps
+        spent = read_privacy_spent(tmp_path / privacy_file(3))
+        assert spent.epsilon == pytest.approx(epsilon_of_opacus(*history[: k + 1]))
+    assert [phase.steps for phase in spent.phases] == [20, 1, 3]
+    granted = ledger_in(tmp_path, max_epsilon=9).spend(4, 1000)
+    within, beyond = (epsilon_of_opacus(*history, (1.0, 0.1, n)) for n in (granted, granted + 1))
+    assert within <= 9 < beyond
+
+
+@pytest.mark.parametrize("earlier", [(1.0, 0.1, 20), (1.0, 0.02, 20), (0.8, 1.0, 2)])
+def test_record_without_its_sampling_rate(tmp_path, earlier):
+    """Release 0.3 stored only steps and epsilon."""
+    file = tmp_path / privacy_file(3)
+    file.write_text(
+        PrivacySpent(steps=earlier[2], epsilon=epsilon_of_opacus(earlier)).model_dump_json(exclude={"phases"})
+    )
+    ledger_in(tmp_path).spend(4, 5)
+    spent, true = read_privacy_spent(file), epsilon_of_opacus(earlier, (1.0, 0.1, 5))
+    assert spent.steps == earlier[2] + 5
+    assert true * (1 - 1e-9) <= spent.epsilon <= true * 1.001
 
 
 def test_budget_holds_across_processes(tmp_path):
@@ -221,6 +263,77 @@ class Peak(nn.Module):
         return x
 
 
+class Hooked(nn.Module):
+    """Passes its inputs and itself to a function."""
+
+    def __init__(self, function, **attributes):
+        super().__init__()
+        self.function, self.linear = function, nn.Linear(4, 4)
+        vars(self).update(attributes)
+
+    def forward(self, x):
+        changed = self.function(self, x)
+        return self.linear(x if changed is None else changed)
+
+
+def hooked(function, **attributes):
+    return lambda: Hooked(function, **copy.deepcopy(attributes))
+
+
+def initialise_once(layer, x):
+    if not layer.is_ready:
+        layer.is_ready, layer.linear.bias.data = True, -x.detach().mean(0)
+
+
+def delayed(layer, x):
+    """Keep a state where no attribute shows it."""
+    before, OUTSIDE[:] = sum(OUTSIDE), [x.detach().mean()]
+    return x + before
+
+
+def constrain(layer, _):
+    layer.linear.weight.data = layer.linear.weight.data.renorm(2, 0, 0.1)
+
+
+def note_sizes(layer, x):
+    layer.calls, layer.batch_size, layer.time = layer.calls + 1, len(x), perf_counter()
+
+
+def scale_by_last_size(layer, x):
+    if not layer.training:
+        return x
+    before, layer.size = layer.size, len(x)
+    return x * before
+
+
+def small_only(_, x):
+    assert x.abs().max() < 50
+
+
+class Gated(nn.Module):
+    """Mixes samples behind a layer that begins at zero."""
+
+    def __init__(self):
+        super().__init__()
+        self.gate = nn.Linear(4, 4, bias=False)
+        nn.init.zeros_(self.gate.weight)
+
+    def forward(self, x):
+        return x + 5 * self.gate(x).detach().mean(0) * self.training
+
+
+class Remembering(Classification):
+    """Keeps its losses."""
+
+    def __init__(self):
+        self.losses = []
+
+    def loss(self, model, batch):
+        loss = super().loss(model, batch)
+        self.losses.append(loss.item())
+        return loss
+
+
 class Summed(Classification):
     """A loss that grows with the batch."""
 
@@ -250,7 +363,7 @@ class Sorted(Classification):
 
 
 def tried(module, task=TASK, labels="classes"):
-    schema = SimpleNamespace(labels=SimpleNamespace(kind=labels))
+    schema = SimpleNamespace(labels=SimpleNamespace(kind=labels), form=SampleForm())
     try_privacy(experiment_of(privacy=ON), task, module, SAMPLES, schema)
 
 
@@ -262,6 +375,21 @@ def tried(module, task=TASK, labels="classes"):
         (lambda: nn.ReLU(inplace=True), TASK, "set inplace=False"),
         (Centred, TASK, "depend on the others of its batch"),
         (Peak, TASK, "keeps statistics of the samples in 1.peak"),
+        (Gated, TASK, "depend on the others of its batch"),
+        (hooked(lambda _, x: x / x.abs().max().clamp(min=50)), TASK, "depend on the others of its batch"),
+        (
+            hooked(lambda it, x: x + it.training * (x.cumsum(0) - x)),
+            TASK,
+            "depend on the others of its batch",
+        ),
+        (hooked(lambda it, x: setattr(it, "top", x.max().item())), TASK, "samples in 1.top"),
+        (hooked(lambda it, x: it.log["x"].append(x.detach()), log={"x": []}), TASK, r"samples in 1\.log\.x"),
+        (hooked(initialise_once, is_ready=False), TASK, "samples in 1.linear.bias"),
+        (hooked(scale_by_last_size, size=8), TASK, "depend on earlier batches"),
+        (lambda: nn.Embedding(4, 4, max_norm=100.0), TASK, "rows of 1 that samples look up.*max_norm=None"),
+        (lambda: nn.Embedding(4, 4, scale_grad_by_freq=True), TASK, "scale_grad_by_freq=False"),
+        (hooked(lambda it, x: delayed(it, x) if it.training else x), TASK, "a sample's gradient depend on"),
+        (nn.Identity, Remembering(), "task.kind = .* samples in task.losses"),
         (nn.Identity, Summed(), "not the mean"),
         (nn.Identity, Weighted(), "not the mean"),
         (nn.Identity, Penalised(), "no gradient of each sample for 0.weight"),
@@ -271,6 +399,10 @@ def tried(module, task=TASK, labels="classes"):
 def test_refused_models_and_tasks(layer, task, reason):
     with pytest.raises(BadInput, match=reason):
         tried(network(layer), task)
+
+
+def test_changes_that_samples_do_not_cause_pass():
+    tried(network(hooked(constrain), hooked(note_sizes, calls=0), hooked(small_only)))
 
 
 def test_dropout_and_frozen_statistics_pass_but_tokens_do_not():
