@@ -21,6 +21,9 @@ if TYPE_CHECKING:
     from protocol.experiment.experiment import Experiment
     from protocol.wire.number_format import NumberFormat
 
+__version__: str
+"""The installed version, such as "0.4.0"."""
+
 __all__ = [
     "BadInput",
     "Correction",
@@ -76,6 +79,10 @@ _MODULES = {
 
 def __getattr__(name: str) -> object:
     """Import a public name from its module."""
+    if name == "__version__":
+        from importlib.metadata import version
+
+        return version("hearsay")
     if name not in _MODULES:
         raise AttributeError(f"module 'hearsay' has no attribute {name!r}")
     from protocol.host.extras import needing_node  # only once it is known that no file hides it

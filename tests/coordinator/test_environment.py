@@ -4,13 +4,13 @@ import os
 import re
 import subprocess
 import sys
-from importlib import metadata
 from pathlib import Path
 
 import pytest
 
 import coordinator
 from coordinator.__main__ import _environment
+from hearsay import __version__
 from tests.support.runs import RUN_WALL_S
 
 # Modules of this project, of the standard library, and of packages that it needs.
@@ -63,7 +63,7 @@ def hearsay(*arguments, cwd, before="true", **environment):
 def test_current_folder_hides_no_module(folder, path):
     done = hearsay("--version", cwd=folder, PYTHONPATH=path.format(folder=folder))
     assert (done.returncode, done.stderr) == (0, "")
-    assert done.stdout == f"hearsay {metadata.version('hearsay')}\n"
+    assert done.stdout == f"hearsay {__version__}\n"
 
 
 def test_modules_on_the_path_hide_no_package(tmp_path, monkeypatch):
