@@ -77,18 +77,22 @@ class BytePolicy(Policy):
 
 
 class LinePolicy(BytePolicy):
-    """Reads and writes lines of a fixed width, one character for each byte."""
+    """Reads and writes lines of a fixed width in bytes."""
 
     takes_shortcuts = False  # they would change the loads of experts, and so the results of stored runs
     _end = END
 
+    def __init__(self, model: nn.Module, max_tokens: int, width: int, encoding: str) -> None:
+        super().__init__(model, max_tokens, width)
+        self._encoding = encoding
+
     def prompt_tokens(self, text: str) -> Tokens:
         """Return the bytes of a part of a line."""
-        return tuple(text.encode("latin-1"))
+        return tuple(text.encode(self._encoding))
 
     def text(self, completion: Tokens) -> str:
         """Return a completion with its line end."""
-        return bytes(completion).rstrip(b"\0").decode("latin-1")
+        return bytes(completion).rstrip(b"\0").decode(self._encoding, errors="replace")
 
 
 def next_token_loss(model: nn.Module, tokens: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:

@@ -1,5 +1,6 @@
 """Decoding: completions of prompts, byte by byte."""
 
+import re
 from codecs import getincrementaldecoder
 from collections.abc import Iterable, Iterator
 
@@ -11,6 +12,8 @@ from node.learning.language.deepseek import UNLIMITED, Cache, DeepSeek
 from protocol.errors import BadInput
 
 END = ord("\n")
+_CONTROLS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\ud800-\udfff]")
+"""Control codes but tab and line feed, overrides of the writing direction, and surrogates."""
 
 
 @torch.no_grad()
@@ -87,5 +90,8 @@ def as_bytes(tokens: torch.Tensor) -> bytes:
 
 
 def printable(text: str) -> str:
-    """Replace control characters, by which a model could change the settings of a terminal."""
-    return "".join(one if one.isprintable() or one in "\n\t" else "\N{REPLACEMENT CHARACTER}" for one in text)
+    """Replace control characters, by which a model could change the settings of a terminal.
+
+    `str.isprintable` would also reject ordinary text, such as no-break spaces and the joiners of emoji.
+    """
+    return _CONTROLS.sub("\N{REPLACEMENT CHARACTER}", text)

@@ -1,7 +1,7 @@
 """Problems, and the two forms in which samples hold them.
 
 packed, uint8    prompt, answer and solution in UTF-8, each followed by MARK; then zeros
-lines, int64     the bytes of a prompt that ends with =, of its solution with a line end; then zeros
+lines, int64     a prompt in UTF-8 that ends with =, and its solution with a line end; then zeros
 """
 
 from collections.abc import Sequence
@@ -38,16 +38,31 @@ def problems_of(x: torch.Tensor) -> list[Problem]:
     """Return the problems of samples in either form; raises BadInput if they are none."""
     if is_packed(x):
         return [Problem(*map(bytes.decode, row.tobytes().split(MARK)[:3])) for row in x.cpu().numpy()]
-    length = prompts_of(x).shape[1]
-    lines = [bytes(row).rstrip(b"\0").decode("latin-1") for row in x.tolist()]
-    return [Problem(line[:length], line[length:].strip(), line[length:]) for line in lines]
+    length, encoding = prompts_of(x).shape[1], line_encoding(x)
+    texts = ((line[:length].decode(encoding), line[length:].decode(encoding)) for line in _lines(x))
+    return [Problem(prompt, solution.strip(), solution) for prompt, solution in texts]
+
+
+def line_encoding(x: torch.Tensor) -> str:
+    """Return the encoding of lines: UTF-8, unless they are not valid in it; Latin-1 takes any bytes."""
+    try:
+        for line in _lines(x):
+            line.decode()
+    except UnicodeDecodeError:
+        return "latin-1"
+    return "utf-8"
+
+
+def _lines(x: torch.Tensor) -> list[bytes]:
+    return [row.tobytes().rstrip(b"\0") for row in x.to("cpu", torch.uint8).numpy()]
 
 
 def samples_like(x: torch.Tensor, problems: Sequence[Problem]) -> torch.Tensor:
     """Return problems in the form of other samples."""
     if is_packed(x):
         return pack(problems).to(x)
-    lines = [(one.prompt + one.solution).encode("latin-1", "replace") for one in problems]
+    encoding = line_encoding(x)
+    lines = [(one.prompt + one.solution).encode(encoding, "replace") for one in problems]
     return byte_rows(lines, x.shape[1]).to(x)
 
 

@@ -10,7 +10,7 @@ from node.learning.data.source import Share
 from node.learning.language.byte_policy import BytePolicy, LinePolicy
 from node.learning.language.decoding import printable
 from node.learning.language.policy import Pair, Policy
-from node.learning.language.problems import Problem, is_packed, problems_of, samples_like
+from node.learning.language.problems import Problem, is_packed, line_encoding, problems_of, samples_like
 from node.learning.language.rewards import RIGHT, create_reward, is_sum
 from node.learning.language.tasks import LanguageTask
 from node.learning.language.token_policy import TokenPolicy, has_tokenizer
@@ -29,7 +29,7 @@ def policy_of(model: nn.Module, x: torch.Tensor, settings: TaskSection) -> Polic
         return TokenPolicy(model, settings.max_tokens, chat_template=settings.chat_template)
     if is_packed(x):
         return BytePolicy(model, settings.max_tokens)
-    return LinePolicy(model, settings.max_tokens, x.shape[1])
+    return LinePolicy(model, settings.max_tokens, x.shape[1], line_encoding(x))
 
 
 def example_tokens(model: nn.Module, x: torch.Tensor, settings: TaskSection) -> torch.Tensor:
@@ -84,13 +84,14 @@ class Solutions(LanguageTask):
         found = {self.score: fmean(rewards if self.score == "reward" else [one >= RIGHT for one in rewards])}
         if self._settings.reward == "sums" and all(map(is_sum, problems)):
             found["form"] = fmean(one > 0 for one in rewards)
-        lengths = map(len, texts) if isinstance(policy, LinePolicy) else map(len, completions)
+        is_padded = isinstance(policy, LinePolicy)
+        lengths = (len(bytes(one).rstrip(b"\0") if is_padded else one) for one in completions)
         return found | {f"length_{policy.unit}": fmean(lengths)}
 
     def sample(self, model: nn.Module, data: Samples, generator: torch.Generator) -> str:
         """Return some problems as the model solves them."""
         policy = policy_of(model, data.x, self._settings)
-        problems, lines = problems_of(data.x[:SAMPLE_PROBLEMS]), []
+        problems, lines = problems_of(data.x)[:SAMPLE_PROBLEMS], []
         for problem, text in zip(problems, _solve(policy, problems), strict=True):
             if isinstance(policy, LinePolicy):
                 shown = (problem.prompt + text.rstrip()).ljust(data.x.shape[1])

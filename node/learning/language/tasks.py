@@ -2,6 +2,7 @@
 
 from abc import abstractmethod
 from collections.abc import Mapping
+from itertools import chain, dropwhile
 from math import log
 from typing import Any
 
@@ -21,6 +22,8 @@ SAMPLE_BYTES = 200
 """Length of the text that shows what a model has learned."""
 SAMPLE_TOKENS = 40
 TEXT_TEMPERATURE = 0.8
+_CONTINUATION_BYTES = range(0x80, 0xC0)
+"""Bytes of UTF-8 that begin no character."""
 
 
 class LanguageTask(Task):
@@ -46,6 +49,8 @@ class LanguageModelling(LanguageTask):
         """Name the score after what the test set consists of."""
         if not self._are_bytes(share.test.whole().x):
             self.score = "bits_per_token"
+        if has_tokenizer(model):
+            TokenPolicy(model)  # tries the model now, and not in a step whose operations are counted
 
     def state_dict(self) -> dict[str, Any]:
         """Return the name of the score."""
@@ -97,10 +102,13 @@ class LanguageModelling(LanguageTask):
                 temperature=TEXT_TEMPERATURE,
                 generator=generator,
             )
-            text, continued = (
-                "".join(as_text(tokens)) if are_bytes else " ".join(str(int(token)) for token in tokens)
-                for tokens in (iter(prompt.T), following)
-            )
+            if are_bytes:
+                # One decoder for both, since the edges of a window may lie within a character.
+                start = list(dropwhile(lambda byte: int(byte) in _CONTINUATION_BYTES, prompt.T))
+                pieces = list(as_text(chain(start, following)))
+                text, continued = "".join(pieces[: len(start)]), "".join(pieces[len(start) :])
+            else:
+                text, continued = (" ".join(str(int(one)) for one in part) for part in (prompt.T, following))
         return printable(f"Test text:\n{text}\n\nContinued by the model:\n{continued}\n")
 
     def _are_bytes(self, x: torch.Tensor) -> bool:

@@ -2,6 +2,7 @@
 
 import re
 import sysconfig
+from codecs import getincrementaldecoder
 from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
@@ -63,6 +64,17 @@ def read_file(name: str) -> bytes:
     if len(text) < TEST_EVERY * BLOCK_BYTES:
         raise BadInput(f"data.file = {name}: has {len(text):,} bytes; use at least 10,000")
     return text
+
+
+def encoding_warning(text: bytes, name: str) -> tuple[str, ...]:
+    """Return a warning if a file is not UTF-8; a model on bytes learns it all the same."""
+    try:
+        getincrementaldecoder("utf-8")().decode(text)  # the file may be cut off within a character
+    except UnicodeDecodeError as error:
+        line = text.count(b"\n", 0, error.start) + 1
+        lost = "a tokenizer skips such bytes, and samples do not show them"
+        return (f"data.file = {name}: line {line:,} is not UTF-8; {lost}, so save the file as UTF-8",)
+    return ()
 
 
 def shakespeare() -> Path:

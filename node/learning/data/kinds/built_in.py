@@ -13,7 +13,7 @@ from node.learning.data.reader import Found
 from node.learning.images.catalogue import IMAGE_SETS, NUM_CLASSES, ImageSet
 from node.learning.images.store import open_images
 from node.learning.language.sums import draw
-from node.learning.language.text import python_documents, read_file, shakespeare, split
+from node.learning.language.text import encoding_warning, python_documents, read_file, shakespeare, split
 from protocol.experiment.learning import Data
 from protocol.random_streams import Purpose, stream
 
@@ -73,7 +73,9 @@ def _text(data: Data) -> Found:
         documents = [read_file(data.file if data.kind == "text" else str(shakespeare()))]
         train, test = split(documents, data.context, block_bytes=-(-len(documents[0]) // 10))
     return Found(
-        ArrayReader(train.x, train.documents, num_classes=len(documents)), ArrayReader(test.x, test.documents)
+        ArrayReader(train.x, train.documents, num_classes=len(documents)),
+        ArrayReader(test.x, test.documents),
+        warnings=encoding_warning(documents[0], data.file) if data.kind == "text" else (),
     )
 
 
