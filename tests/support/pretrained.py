@@ -41,6 +41,17 @@ def tiny_llama(folder, **changes):
     return folder
 
 
+def tiny(folder, kind, head, **changes):
+    """Save a model of any architecture for text, with a head such as `CausalLM`."""
+    import transformers
+
+    settings = SIZES | save_tokenizer(folder) | {"initializer_range": 0.2} | changes
+    config = transformers.AutoConfig.for_model(kind, **{k: v for k, v in settings.items() if v != "absent"})
+    with seeded(0):
+        getattr(transformers, f"AutoModelFor{head}").from_config(config).save_pretrained(folder)
+    return folder
+
+
 def tiny_bert(folder):
     """Save an encoder as BERT is published: with neither pooler nor classifier; in several files."""
     from transformers import BertConfig, BertForMaskedLM

@@ -7,7 +7,9 @@ from collections import deque
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import nullcontext
 from functools import partial
-from typing import Any, TypeVar
+from inspect import signature
+from typing import Any, NamedTuple, TypeVar
+from weakref import WeakKeyDictionary
 
 import torch
 from torch import nn
@@ -19,7 +21,7 @@ from node.learning.language.byte_policy import token_losses
 from node.learning.language.decoding import choose
 from node.learning.language.policy import MAX_TOKENS, Pair, Policy, Tokens
 from node.learning.model.modes import evaluating
-from node.learning.pretrained.library import Network
+from node.learning.pretrained.library import ROUNDING, Network
 from protocol.data.labels import IGNORED
 
 T = TypeVar("T", bound=Hashable)
@@ -27,11 +29,19 @@ T = TypeVar("T", bound=Hashable)
 SAMPLING_BATCH = 64
 TOKENS_PER_PASS = 2048
 """Tokens whose activations are kept at a time. A larger batch is computed again for the gradient."""
+_skips_padding = WeakKeyDictionary[nn.Module, bool]()
+"""For each model, whether padding on the left leaves its outputs as they are."""
 
 
 def has_tokenizer(model: nn.Module) -> bool:
     """Say whether a model is one of transformers that carries its tokenizer."""
     return hasattr(model, "tokenizer") and hasattr(model, "generation_config")
+
+
+class _Outputs(NamedTuple):
+    logits: torch.Tensor
+    cache: Any
+    """None if the model keeps none in the form of transformers' `Cache`."""
 
 
 class TokenPolicy(Policy):
@@ -49,6 +59,8 @@ class TokenPolicy(Policy):
         ends = (self._tokenizer.eos_token_id, *(more if isinstance(more, list) else [more]))
         self._ends: Tokens = tuple(token for token in ends if token is not None)
         self.context = getattr(self._model.config, "max_position_embeddings", None) or self.context
+        if model not in _skips_padding:
+            _skips_padding[model] = self._try_padding()
 
     def prompt_tokens(self, text: str) -> Tokens:
         """Return a text as it is, or as the user's turn of a chat."""
@@ -101,7 +113,8 @@ class TokenPolicy(Policy):
             unfinished, (branches, rows) = list(going_on), _distinct(going_on.values())
             parents, following = tokens.new_tensor(branches).T
             tokens = torch.cat((tokens[parents], following[:, None]), 1)
-            outputs.cache.reorder_cache(parents)
+            if outputs.cache is not None:
+                outputs.cache.reorder_cache(parents)
             outputs = self._forward(tokens, num_logits=1, cache=outputs.cache)
 
     def loss(self, pairs: Sequence[Pair]) -> torch.Tensor:
@@ -134,11 +147,9 @@ class TokenPolicy(Policy):
         starts = self._padded(distinct, "left")
         tokens = torch.cat((starts[rows], completions[:, :-1]), 1)
         is_worth_a_pass = len(distinct) < len(prompts) and starts.shape[1] > 1
-        # Recurrent layers overwrite their cache, so no gradient can flow through it.
-        if not is_worth_a_pass or getattr(self._model, "_is_stateful", False):
-            whole: torch.Tensor = self._forward(tokens, num_logits=width, use_cache=False).logits
-            return whole[:, -width:]
-        outputs = self._forward(starts, num_logits=1)
+        outputs = self._forward(starts, num_logits=1) if is_worth_a_pass else None
+        if outputs is None or outputs.cache is None or _is_recurrent(outputs.cache):
+            return self._forward(tokens, num_logits=width, use_cache=False).logits[:, -width:]
         logits = [outputs.logits[rows, -1:]]
         if width > 1:
             outputs.cache.reorder_cache(tokens.new_tensor(rows))
@@ -146,24 +157,56 @@ class TokenPolicy(Policy):
         return torch.cat(logits, 1)
 
     def _forward(
-        self, tokens: torch.Tensor, *, num_logits: int, cache: object = None, use_cache: bool = True
-    ) -> Any:  # noqa: ANN401
+        self,
+        tokens: torch.Tensor,
+        *,
+        num_logits: int,
+        cache: Any = None,  # noqa: ANN401
+        use_cache: bool = True,
+    ) -> _Outputs:
         """Return the outputs for the last tokens of padded sequences; cache: of all tokens before these."""
         mask, new = (tokens >= 0).long(), slice(0 if cache is None else -num_logits, None)
-        return self._model(
+        if not _skips_padding.get(self._model, True):
+            # A causal model cannot see padding on the right, so each row is rotated there and back.
+            shifts, columns = mask.argmax(1, keepdim=True), torch.arange(mask.shape[1], device=mask.device)
+            rotated = tokens.gather(1, (columns + shifts) % len(columns)).clamp(min=0)
+            places = (columns[-num_logits:] - shifts).clamp(min=0)
+            logits = self._model(input_ids=rotated, use_cache=False).logits
+            return _Outputs(logits.take_along_dim(places[..., None], 1), None)
+        has_attention = cache is None or not all(cache.is_linear)  # without it, a mask covers new tokens only
+        outputs = self._model(
             input_ids=tokens[:, new].clamp(min=0),
-            attention_mask=mask,
+            attention_mask=mask if has_attention else mask[:, new],
             position_ids=(mask.cumsum(1) - 1).clamp(min=0)[:, new],
             cache=cache,
             use_cache=use_cache,
             logits_to_keep=num_logits,
         )
+        return _Outputs(outputs.logits, getattr(outputs, "cache", None))
+
+    @torch.no_grad()
+    def _try_padding(self) -> bool:
+        """Say whether padding on the left is harmless; a model that takes positions is built for it."""
+        network = self._model.get_base_model() if hasattr(self._model, "peft_config") else self._model
+        if "position_ids" in signature(network.forward).parameters:
+            return True
+        tokens = self._padded([(1, 2, 3), (1, 2, 3, 4, 5, 6)], "left")
+        with evaluating(self._model):
+            padded, alone = (
+                self._forward(one, num_logits=1).logits[0, -1] for one in (tokens, tokens[:1, 3:])
+            )
+        return bool((padded - alone).abs().max() <= ROUNDING * alone.abs().max())
 
     def _padded(self, sequences: Sequence[Tokens], side: str) -> torch.Tensor:
         rows = [torch.tensor(one, dtype=torch.int64) for one in sequences]
         return pad_sequence(rows, batch_first=True, padding_value=IGNORED, padding_side=side).to(
             self._model.device
         )
+
+
+def _is_recurrent(cache: Any) -> bool:  # noqa: ANN401
+    """Say whether a cache has recurrent states: these are overwritten, so no gradient flows through them."""
+    return any(hasattr(layer, "recurrent_states") for layer in getattr(cache, "layers", ()))
 
 
 def _distinct(values: Iterable[T]) -> tuple[list[T], list[int]]:

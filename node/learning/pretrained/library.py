@@ -19,6 +19,8 @@ Network: TypeAlias = Any
 """A model of transformers, or one of peft around it."""
 Tokenizer: TypeAlias = Any
 
+ROUNDING = 1e-4
+"""Largest difference between two passes, relative to the largest output, that counts as rounding."""
 _loading = RLock()
 """Devices may be threads, and transformers patches torch while it loads."""
 
@@ -68,5 +70,7 @@ def load_tokenizer(model: Model) -> Tokenizer:
             raise refusal(model, "has no tokenizer; name a model for text, saved with its tokenizer")
         tokenizer = transformers.AutoTokenizer.from_pretrained(folder, config=config, trust_remote_code=False)
         if tokenizer.pad_token is None:
-            tokenizer.pad_token = tokenizer.eos_token
+            tokenizer.pad_token = (
+                tokenizer.eos_token or tokenizer.unk_token or tokenizer.convert_ids_to_tokens(0)
+            )
         return tokenizer

@@ -8,8 +8,9 @@ import pytest
 import torch
 
 from node.generate import generate
+from node.learning.data.kinds.built_in import find_built_in
 from node.learning.language.grpo import GroupRelativePolicy
-from node.learning.language.problems import Problem, byte_rows, pack, problems_of
+from node.learning.language.problems import Problem, byte_rows, pack, problems_of, samples_like
 from node.learning.language.solutions import Distillation, Solutions, policy_of
 from node.learning.language.tasks import LanguageModelling
 from node.learning.language.token_policy import TokenPolicy
@@ -17,10 +18,10 @@ from node.learning.model.flat_model import build
 from node.learning.pretrained.network import causal_model
 from node.learning.task import Samples
 from protocol.errors import BadInput
-from protocol.experiment.learning import Model, TaskSection
+from protocol.experiment.learning import Data, Model, TaskSection
 from protocol.wire.messages import GenerationRequest
 from tests.support.data import share_of
-from tests.support.pretrained import tiny_llama
+from tests.support.pretrained import tiny, tiny_llama
 
 PROBLEMS = [Problem("a?", "b", "b"), Problem("三加四", "7", "it is 7"), Problem("why so", "é", "é")]
 TEXTS = Samples(pack(PROBLEMS), torch.zeros(3))
@@ -73,6 +74,49 @@ def test_completions_are_those_of_transformers(llama):
     for prompt, completion in zip(prompts, found, strict=True):
         whole = llama.generate(torch.tensor([prompt]), max_new_tokens=8, do_sample=False)
         assert tuple(whole[0].tolist()) == prompt + completion
+
+
+@pytest.mark.parametrize("kind", ["mamba", "rwkv"])
+def test_recurrent_models_agree_with_plain_passes(tmp_path, kind):
+    """The cache of Mamba is a state; RWKV has no cache of transformers, and ignores the attention mask."""
+    model = causal_model(Model(kind="pretrained", name=str(tiny(tmp_path, kind, "CausalLM")), train="all"))
+    policy, prompts = TokenPolicy(model, 3), [(5, 6, 7, 8, 9), (5, 6, 7, 8, 9), (20, 21), (30,)]
+    pairs = list(zip(prompts, [(40, 41, 42), (43, 44), (45, 46, 47), (50,)], strict=True))
+    found, counts = policy.log_probabilities(pairs)
+    assert_same_loss(model, found[counts].mean(), torch.cat([plain(model, *one) for one in pairs]).mean())
+    for prompt, completion in zip(prompts, policy.complete(prompts), strict=True):
+        logits = model(torch.tensor([prompt + completion])).logits[0, len(prompt) - 1 : -1]
+        assert tuple(logits.argmax(1).tolist()) == completion
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "latin-1"])
+def test_rewards_and_samples_get_lines_as_their_text(monkeypatch, encoding):
+    x, judged = byte_rows(["à=voilà\n".encode(encoding)]).long(), []
+    written = torch.tensor([list("voilà\n".encode(encoding))])
+    monkeypatch.setattr("node.learning.language.byte_policy.complete", lambda *_, **__: written)
+    monkeypatch.setattr(
+        "node.learning.language.solutions.create_reward", lambda _: lambda *seen: judged.append(seen) or 1
+    )
+    task, model, data = Solutions(TaskSection()), torch.nn.Linear(1, 1), Samples(x, torch.zeros(1))
+    assert task.evaluate(model, data)["length_bytes"] == written.shape[1]
+    assert judged == [(Problem("à=", "voilà", "voilà\n"), "voilà\n")]
+    assert task.sample(model, data, seeded()).startswith("à=voilà ")
+    assert torch.equal(samples_like(x, problems_of(x)), x)
+
+
+def test_a_sample_keeps_characters_whole(monkeypatch):
+    text = "é\N{NO-BREAK SPACE}a\N{IDEOGRAPHIC SPACE}👩\N{ZERO WIDTH JOINER}🔬 ü"
+    x = torch.tensor([list(text.encode()[1:])])  # the window begins within é, and the prompt ends within ü
+    monkeypatch.setattr("node.learning.language.tasks.decode", lambda *_, **__: iter(x[:, -1:].T))
+    shown = LanguageModelling().sample(None, Samples(x, x), seeded())
+    assert shown == f"Test text:\n{text[1:-1]}\n\nContinued by the model:\nü\n"
+
+
+@pytest.mark.parametrize(("encoding", "num_warnings"), [("utf-8", 0), ("latin-1", 1), ("utf-16", 1)])
+def test_text_that_is_not_utf8_gets_a_warning(tmp_path, encoding, num_warnings):
+    (file := tmp_path / "book.txt").write_bytes(("grün\n" * 3000 + "ü").encode(encoding)[:-1])
+    warnings = find_built_in(Data(kind="text", file=str(file)), 0).warnings
+    assert ["line 1 is not UTF-8" in line for line in warnings] == [True] * num_warnings
 
 
 def test_branches_of_a_group_keep_their_own_past(llama, monkeypatch):
