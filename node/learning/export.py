@@ -1,7 +1,7 @@
 """A trained model as a folder that is of use without Hearsay."""
 
-import json
 import shutil
+from collections.abc import Sequence
 from copy import deepcopy
 from pathlib import Path
 
@@ -10,14 +10,16 @@ from safetensors.torch import save_file
 from torch import nn
 
 from node.learning.pretrained.build import pinned
+from node.learning.pretrained.head import select_outputs_
 from node.learning.pretrained.hub import WEIGHTS, first_line
-from node.learning.pretrained.images import PROCESSOR, ImageClassifier
+from node.learning.pretrained.images import ImageClassifier
 from node.learning.pretrained.library import Network, library, load_tokenizer
+from node.learning.pretrained.padding import pad_like_
 from node.learning.pretrained.texts import max_tokens
 from node.learning.trained import Which, load_of_run, schema_of_run
+from protocol.data.schema import Schema
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.learning import Model
 from protocol.host.files import temporary_path
 
 
@@ -30,7 +32,7 @@ def export_model(experiment: Experiment, run_dir: Path, device: Which, out: Path
     try:
         draft.mkdir(parents=True)
         if experiment.model.is_pretrained:
-            _save_pretrained(module, pinned(experiment.model, schema_of_run(experiment, run_dir)), draft)
+            _save_pretrained(module, experiment, schema_of_run(experiment, run_dir), draft)
         else:
             save_file(
                 {name: t.clone().contiguous() for name, t in module.state_dict().items()}, draft / WEIGHTS
@@ -44,18 +46,28 @@ def export_model(experiment: Experiment, run_dir: Path, device: Which, out: Path
         shutil.rmtree(draft, ignore_errors=True)
 
 
-def _save_pretrained(module: nn.Module, model: Model, folder: Path) -> None:
+def _save_pretrained(module: nn.Module, experiment: Experiment, schema: Schema, folder: Path) -> None:
     """Save the network with its adapters merged in, and with what prepares its inputs."""
-    network: Network = module
+    model = pinned(experiment.model, schema)
+    network: Network = module.network if isinstance(module, ImageClassifier) else module
     with library(model, failure="cannot be saved"):
+        network = network.merge_and_unload() if model.train == "lora" else network
         if isinstance(module, ImageClassifier):
-            network = module.network
-            (folder / PROCESSOR).write_text(json.dumps(module.wanted.as_processor(), indent=2))
+            module.wanted.save(folder)
         else:
             tokenizer = deepcopy(load_tokenizer(model))
             tokenizer.model_max_length = max_tokens(model)
+            if not experiment.has_language_model:
+                pad_like_(tokenizer, network, model)
             tokenizer.save_pretrained(folder)
-        network = network.merge_and_unload() if model.train == "lora" else network
+        if schema.pretrained and schema.pretrained.head_rows:
+            _restore_order_(network, schema.pretrained.head_rows)
         for tensor in (*network.parameters(), *network.buffers()):
             tensor.data = tensor.data.clone()  # views of one vector would count as tied weights
         network.save_pretrained(folder)
+
+
+def _restore_order_(network: Network, head_rows: Sequence[int | None]) -> None:
+    """Put outputs into the order of the original model, on which programs may rely; new ones come last."""
+    order = sorted(range(len(head_rows)), key=lambda k: (head_rows[k] is None, head_rows[k] or 0))
+    select_outputs_(network, order, [network.config.id2label[k] for k in order])

@@ -7,11 +7,14 @@ from node.learning.images.catalogue import IMAGE_SETS
 from node.learning.inputs import Inputs
 from node.learning.model.flat_model import FlatModel, flatten
 from node.learning.model.modes import evaluating
+from node.learning.pretrained.head import name_outputs_
 from node.learning.pretrained.hub import first_line, refusal
-from node.learning.pretrained.images import ImageClassifier, image_format, takes_images
+from node.learning.pretrained.images import ImageClassifier, image_format, square_format, takes_images
 from node.learning.pretrained.library import load_config, load_tokenizer
 from node.learning.pretrained.network import causal_model, load_network
+from node.learning.pretrained.padding import guard_padding_, saved_pad_token
 from node.learning.seeded import seeded
+from protocol.data.head import PROBLEM_TYPES
 from protocol.data.schema import SampleForm, Schema
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
@@ -19,12 +22,14 @@ from protocol.experiment.learning import Model
 from protocol.random_streams import Purpose, sub_seed
 
 NOMINAL_TOKENS = 32
-_PROBLEMS = {"numbers": "regression", "multilabel": "multi_label_classification"}
 
 
 def pinned(model: Model, schema: Schema) -> Model:
-    """Return the settings of a model with the revision that a run has recorded."""
-    return model.model_copy(update={"revision": schema.model_revision or model.revision})
+    """Return the settings of a model as a run has recorded them."""
+    model = model.model_copy(update={"revision": schema.model_revision or model.revision})
+    if schema.pretrained is None and takes_images(model):  # release 0.3 always took the centre square
+        return model.model_copy(update={"image_size": square_format(model).side})
+    return model
 
 
 def build_pretrained(experiment: Experiment, schema: Schema | None) -> FlatModel:
@@ -41,7 +46,7 @@ def build_pretrained(experiment: Experiment, schema: Schema | None) -> FlatModel
     with seeded(sub_seed(experiment.seed, Purpose.PARAMETERS)):
         if experiment.has_language_model:
             return flatten(causal_model(model), model)
-        return flatten(_classifier(model, experiment.data.kind, schema), model)
+        return flatten(_classifier(experiment, model, schema), model)
 
 
 def nominal_sample(model: Model) -> Inputs:
@@ -51,21 +56,25 @@ def nominal_sample(model: Model) -> Inputs:
     )
 
 
-def _classifier(model: Model, data_kind: str, schema: Schema | None) -> nn.Module:
-    config = load_config(model)
+def _classifier(experiment: Experiment, model: Model, schema: Schema | None) -> nn.Module:
+    config, data_kind = load_config(model), experiment.data.kind
+    head_rows = schema.pretrained.head_rows if schema and schema.pretrained else ()
     if schema:
         _check_samples(model, schema.form)
         labels = schema.labels
-        names = [*map(str, labels.classes or schema.output_names or range(labels.num_outputs))]
-        config.id2label, config.label2id = dict(enumerate(names)), {name: k for k, name in enumerate(names)}
-        config.problem_type = _PROBLEMS.get(labels.kind)
+        name_outputs_(config, [*map(str, labels.classes or schema.output_names or range(labels.num_outputs))])
+        config.problem_type = PROBLEM_TYPES.get(labels.kind)
     if not takes_images(model):
-        config.pad_token_id = load_tokenizer(model).pad_token_id  # by which a decoder finds the last token
-        network: nn.Module = load_network(model, config, "classify text")
+        config.pad_token_id = (
+            saved_pad_token(model, config) if head_rows else load_tokenizer(model).pad_token_id
+        )
+        network: nn.Module = load_network(model, config, "classify text", head_rows=head_rows)
+        guard_padding_(network, model, is_private=experiment.privacy.is_on)
         return network
     wanted = image_format(model)
+    network = load_network(model, config, "classify images", head_rows=head_rows)
     module = ImageClassifier(
-        load_network(model, config, "classify images"), wanted, IMAGE_SETS.get(data_kind)
+        network, wanted, IMAGE_SETS.get(data_kind), are_resized=data_kind == "image_folder"
     )
     if model.image_size:
         try:

@@ -1,9 +1,10 @@
 """Images for a pretrained classifier: in the size and the range of values that it has learned on."""
 
 import json
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache
-from typing import Any
+from pathlib import Path
 
 import torch
 from torch import nn
@@ -12,6 +13,7 @@ from torch.nn.functional import interpolate
 from node.learning.images.catalogue import ImageSet
 from node.learning.pretrained.hub import refusal
 from node.learning.pretrained.library import Network, library, load_config
+from node.learning.pretrained.processor import SavedProcessor, load_processor
 from protocol.errors import BadInput
 from protocol.experiment.learning import Model
 
@@ -29,10 +31,15 @@ class ImageFormat:
     side: int
     mean: tuple[float, ...]
     std: tuple[float, ...]
+    processor: SavedProcessor | None = None
+    """What resizes and crops images; None: their centre square is scaled to `side`."""
 
-    def as_processor(self) -> dict[str, Any]:
-        """Return the settings with which transformers makes them of the centre square of any image."""
-        return {
+    def save(self, folder: Path) -> None:
+        """Write the image processor with which transformers makes the same of any image."""
+        if self.processor:
+            self.processor.save(folder)
+            return
+        settings = {
             "image_processor_type": "BitImageProcessor",
             "size": {"shortest_edge": self.side},
             "crop_size": {"height": self.side, "width": self.side},
@@ -40,6 +47,7 @@ class ImageFormat:
             "image_mean": self.mean,
             "image_std": self.std,
         }
+        (folder / PROCESSOR).write_text(json.dumps(settings, indent=2))
 
 
 @cache
@@ -50,7 +58,17 @@ def takes_images(model: Model) -> bool:
 
 
 def image_format(model: Model) -> ImageFormat:
-    """Return what the image processor of a model would make; raises BadInput."""
+    """Return what the image processor of a model makes, unless `model.image_size` is set; raises BadInput."""
+    with suppress(
+        BadInput
+    ):  # the settings of a processor that transformers lacks may still be the usual ones
+        if not model.image_size and (processor := load_processor(model)):
+            return ImageFormat(min(processor.shape), processor.mean, processor.std, processor)
+    return square_format(model)
+
+
+def square_format(model: Model) -> ImageFormat:
+    """Return the centre square of images, normalised as the model's processor states; raises BadInput."""
     with library(model) as (_, folder):
         if not (folder / PROCESSOR).is_file():
             raise refusal(model, f"has no {PROCESSOR}; save its image processor in the same folder")
@@ -60,7 +78,8 @@ def image_format(model: Model) -> ImageFormat:
             found.get(key)
             for key in ("do_flip_channel_order", "do_flip_channels", "include_top", "rescale_offset")
         ):
-            raise refusal(model, "prepares images in a way of its own; load it in a function of your own")
+            remedy = "leave out model.image_size" if model.image_size else "load it in a function of your own"
+            raise refusal(model, f"prepares images in a way of its own; {remedy}")
         size = (found.get("do_center_crop", True) and found.get("crop_size")) or found["size"]
         side = size if isinstance(size, int) else size.get("shortest_edge") or size["height"]
         normalises = found.get("do_normalize", True)
@@ -71,10 +90,15 @@ def image_format(model: Model) -> ImageFormat:
 class ImageClassifier(nn.Module):
     """A network of transformers that takes the samples of a run, so devices keep their images small."""
 
-    def __init__(self, network: Network, wanted: ImageFormat, given: ImageSet | None) -> None:
-        """given: the built-in set whose normalisation samples have; None: they are in [0, 1]."""
+    def __init__(
+        self, network: Network, wanted: ImageFormat, given: ImageSet | None, *, are_resized: bool = False
+    ) -> None:
+        """given: the built-in set whose normalisation samples have; None: they are in [0, 1].
+
+        are_resized: whether the processor has resized and cropped the samples when they were read.
+        """
         super().__init__()
-        self.network, self.wanted, self._given = network, wanted, given
+        self.network, self.wanted, self._given, self._are_resized = network, wanted, given, are_resized
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Return the logits of grey or RGB images, shape (num_samples, channels, height, width)."""
@@ -85,14 +109,24 @@ class ImageClassifier(nn.Module):
                 f"data: pixels are {x.min():.3g} to {x.max():.3g}; a pretrained model normalises them "
                 f"itself, so give uint8, or floats in [0, 1]"
             )
-        side = min(x.shape[2:])
-        top, left = ((length - side) // 2 for length in x.shape[2:])
-        x = x[:, :, top : top + side, left : left + side]
-        if side != self.wanted.side:  # with antialias, the filter is that of Pillow
-            x = interpolate(x, self.wanted.side, mode="bicubic", antialias=True).clamp(0, 1)
+        processor = self.wanted.processor
+        x = (
+            processor.fit_batch(x, are_resized=self._are_resized)
+            if processor
+            else _square(x, self.wanted.side)
+        )
         x = (x - _by_channel(x, self.wanted.mean)) / _by_channel(x, self.wanted.std)
         logits: torch.Tensor = self.network(pixel_values=x).logits
         return logits
+
+
+def _square(x: torch.Tensor, wanted_side: int) -> torch.Tensor:
+    side = min(x.shape[2:])
+    top, left = ((length - side) // 2 for length in x.shape[2:])
+    x = x[:, :, top : top + side, left : left + side]
+    if side != wanted_side:  # with antialias, the filter is that of Pillow
+        x = interpolate(x, wanted_side, mode="bicubic", antialias=True).clamp(0, 1)
+    return x
 
 
 def _by_channel(x: torch.Tensor, values: tuple[float, ...]) -> torch.Tensor:

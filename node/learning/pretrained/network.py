@@ -1,11 +1,12 @@
 """A pretrained network with a head for its task, in which only the chosen part has gradients."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 import torch
 from torch import nn
 
 from node.learning.model.modes import tracks_statistics
+from node.learning.pretrained.head import name_outputs_, saved_head, select_outputs_
 from node.learning.pretrained.hub import refusal
 from node.learning.pretrained.library import Config, Network, library, load_config, load_tokenizer
 from node.learning.pretrained.weights import read_weights
@@ -31,13 +32,28 @@ def causal_model(model: Model) -> Network:
             raise refusal(model, "sees the tokens that it should predict; name a causal language model")
         has_own = (folder / "generation_config.json").is_file()
         own = transformers.GenerationConfig.from_pretrained(folder) if has_own else None
+    if hasattr(config, "rescale_every"):  # RWKV would rescale its weights in place, which only float16 needs
+        config.rescale_every = 0
     network = load_network(model, config, "continue text", own)
     network.tokenizer = load_tokenizer(model)
     return network
 
 
-def load_network(model: Model, config: Config, purpose: str, generation: Config = None) -> Network:
-    """Return a network in training mode; new weights come from the global generator. Raises BadInput."""
+def load_network(
+    model: Model,
+    config: Config,
+    purpose: str,
+    generation: Config = None,
+    *,
+    head_rows: Sequence[int | None] = (),
+) -> Network:
+    """Return a network in training mode; new weights come from the global generator. Raises BadInput.
+
+    head_rows: for each label of the configuration, the saved output that it starts from.
+    """
+    names = list(config.id2label.values())
+    if head_rows:
+        name_outputs_(config, saved_head(model).names)
     with library(model) as (transformers, _):
         found = getattr(transformers, _CLASSES[purpose]).get(type(config), None)
         if found is None:
@@ -53,6 +69,8 @@ def load_network(model: Model, config: Config, purpose: str, generation: Config 
         )
         if generation:
             network.generation_config = generation
+        if head_rows:
+            select_outputs_(network, head_rows, names)
         new = {*report["missing_keys"], *(name for name, *_ in report["mismatched_keys"])}
         return _choose_trained(network.train(), model, new, keeps_head=purpose == "continue text")
 
