@@ -56,10 +56,12 @@ def create_aggregator(
     watch: Stopwatch,
     *,
     can_gossip: Callable[[float], bool],
+    num_statistics: int = 0,
 ) -> Connected:
     """Return the aggregator for the parameters x, shape (num_values,); all neighbours are connected.
 
     can_gossip: whether the budget allows gossip of the given energy [J] after a tree or a ring has broken.
+    num_statistics: running statistics at the end of x.
     """
     experiment = welcome.experiment
     aggregation, runtime, adaptive = (
@@ -67,7 +69,7 @@ def create_aggregator(
         experiment.runtime,
         experiment.training.is_adaptive,
     )
-    method = create_method(experiment, welcome.device, layout, x)
+    method = create_method(experiment, welcome.device, layout, x, num_statistics)
     arrived = create_accumulator(method, layout, x, radio.row.weights)
     pacer = RealTimeClock(runtime, start.resume.air_s if start.resume else 0.0)
     # With gloo and nccl no device can continue alone: the transport keeps this deadline and ends the run.
@@ -91,8 +93,9 @@ def create_aggregator(
         frames = PartFormat(sizes, layout, radio.grid.access.modulations)
         peers = sync_peers = _meet(welcome, start, transport, layout, frames)
         link_layer = LinkLayer(sync_peers, Phy(peers, radio))
-        if isinstance(layout, DifferenceLayout):
-            initial = pad(x, (0, layout.num_values - len(x)))
+        if isinstance(layout.coded, DifferenceLayout):
+            parameters = x[: len(x) - layout.num_exact]
+            initial = pad(parameters, (0, layout.coded.num_values - len(parameters)))
             with_memory = LinkMemoryExchange if has_link_memories(experiment) else CompressedExchange
             exchange = with_memory(link_layer, layout, arrived, initial, experiment)
         else:

@@ -15,9 +15,11 @@ import torch
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.roles import named_tensors
 from protocol.errors import BadInput
-from protocol.experiment.experiment import Codec
+from protocol.experiment.experiment import Codec, Experiment
 from protocol.experiment.own_part import thaw
+from protocol.experiment.robust_rules import ROBUST_RULES
 from protocol.host.own_code import call, short
+from protocol.link.channel import distorts_values
 from protocol.partition import Indices
 from protocol.random_streams import Purpose, stream
 
@@ -26,13 +28,20 @@ class ExchangedPart:
     """Copies the parameters to exchange out of x, and the averaged ones back."""
 
     def __init__(
-        self, x: torch.Tensor, choose: Callable[[int], Indices] | None, interval_rounds: float | None = None
+        self,
+        x: torch.Tensor,
+        choose: Callable[[int], Indices] | None,
+        interval_rounds: float | None = None,
+        *,
+        num_statistics: int = 0,
     ) -> None:
         """choose: returns the indices for a round; None: all parameters, which are averaged in place.
 
         interval_rounds: largest number of rounds between two exchanges of a parameter; None: the mean one.
         """
         self._choose = choose
+        self.num_statistics = num_statistics
+        """Values at the end of `values` that are treated as running statistics."""
         self._indices = torch.empty(0, dtype=torch.int64)
         self.values = x if choose is None else x[torch.from_numpy(choose(0)).to(x.device)]
         """The parameters that are averaged, shape (num_exchanged,)."""
@@ -56,15 +65,36 @@ class ExchangedPart:
             x[self._indices] = self.values
 
 
-def exchanged_part(model: FlatModel, codec: Codec, seed: int) -> ExchangedPart:
-    """Return the part of the model that the experiment exchanges; raises BadInput if it cannot be chosen."""
+def exchanged_part(
+    model: FlatModel, codec: Codec, seed: int, *, statistics_apart: bool = True
+) -> ExchangedPart:
+    """Return the part of the model that the experiment exchanges; raises BadInput if it cannot be chosen.
+
+    statistics_apart: False if running statistics are treated like parameters.
+    """
+    x, end = model.x, len(model.parameters if statistics_apart else model.x)
     match codec.parameters:
         case "all":
-            return ExchangedPart(model.x, None)
+            return ExchangedPart(x, None, num_statistics=len(x) - end)
         case "turns":
-            return ExchangedPart(model.x, partial(_whose_turn, model, codec), codec.turns)
+            in_turn = partial(_whose_turn, model, codec)
+            return ExchangedPart(x, in_turn, codec.turns, num_statistics=int((in_turn(0) >= end).sum()))
         case own:
-            return ExchangedPart(model.x, partial(own_choice, own, codec, model.x.numel(), seed))
+            choose = partial(own_choice, own, codec, len(x), seed)
+            # Their number may vary by round, and the frame must not: it has room for the most.
+            most = min(len(x) - end, len(choose(0)) - 1) if end < len(x) else 0
+            return ExchangedPart(x, lambda round_: _statistics_last(choose(round_), end), num_statistics=most)
+
+
+def needs_statistics_apart(experiment: Experiment) -> bool:
+    """Say whether codec, radio or aggregation would do harm if running statistics counted as parameters."""
+    aggregation = experiment.aggregation
+    return distorts_values(experiment) or aggregation.rule in ROBUST_RULES or aggregation.method == "push_sum"
+
+
+def _statistics_last(indices: Indices, end: int) -> Indices:
+    """Return the indices with those from `end` on moved to the end."""
+    return np.concatenate((indices[indices < end], indices[indices >= end]))
 
 
 def _whose_turn(model: FlatModel, codec: Codec, round_: int) -> Indices:

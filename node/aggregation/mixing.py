@@ -12,10 +12,10 @@ import numpy as np
 import torch
 
 from node.host.processor import bring
-from node.radio.packets import packet_rows, take_packets
+from node.radio.packets import packet_rows, take_packets, value_indices
 from protocol.arrays import Float32s
 from protocol.experiment.experiment import Aggregation
-from protocol.link.bit_errors import Mask
+from protocol.link.bit_errors import Counts, Mask
 from protocol.wire.codec import Layout, Selection
 
 
@@ -34,9 +34,14 @@ class WeightedSum:
     def __init__(self, layout: Layout, x: torch.Tensor) -> None:
         self._layout = layout
         # One row for each packet, the last one padded: a packet is then read or written by its row.
-        self._rows = x.new_zeros(layout.num_packets, layout.values_per_packet)
+        # Packets of different sizes have one row for each value instead.
+        shape = (
+            (layout.num_values, 1)
+            if layout.num_exact
+            else (layout.num_packets, layout.coded.values_per_packet)
+        )
+        self._rows = x.new_zeros(shape)
         self.s = self._rows.view(-1)[: layout.num_values]
-        self._packets = packet_rows(self.s, layout)
         self.m = np.zeros(layout.num_packets, dtype=np.float32)
         self._empty = True
 
@@ -70,7 +75,7 @@ class WeightedSum:
             if self._empty:
                 self.s.zero_()
             # Losses are few and scattered: add the whole frame, then restore the sums of the missing packets.
-            missing = bring((~intact).nonzero()[0], xj.device)
+            missing = self._rows_of((~intact).nonzero()[0])
             before = self._rows.index_select(0, missing)
             self.s.add_(xj, alpha=weight)
             self._rows.index_copy_(0, missing, before)
@@ -82,7 +87,7 @@ class WeightedSum:
         if self._empty:
             self.s.zero_()
         packets = selection.packets[counted]
-        rows, values = bring(packets, xj.device), take_packets(xj, np.flatnonzero(counted), selection.layout)
+        rows, values = self._rows_of(packets), take_packets(xj, np.flatnonzero(counted), selection.layout)
         sums = self._rows[rows]
         sums.view(-1)[: len(values)].add_(values, alpha=weight)
         self._rows[rows] = sums
@@ -116,9 +121,16 @@ class WeightedSum:
             else:
                 x.add_(s).add_(reference, alpha=-mass)
         else:
-            masses, last = bring(self.m, x.device), self._layout.num_packets - 1
-            rows, rest = self._packets
-            whole, short = packet_rows(reference, self._layout)
-            rows.addcmul_(whole, masses[:last, None], value=-1)
-            rest.addcmul_(short, masses[last], value=-1)
+            for section in self._layout.sections:
+                masses = bring(self.m[section.packets], x.device)
+                rows, rest = packet_rows(s[section.values], section.layout)
+                whole, short = packet_rows(reference[section.values], section.layout)
+                rows.addcmul_(whole, masses[:-1, None], value=-1)
+                rest.addcmul_(short, masses[-1], value=-1)
             x.add_(s)
+
+    def _rows_of(self, packets: Counts) -> torch.Tensor:
+        """Return the rows that hold some packets (ascending)."""
+        return bring(
+            value_indices(packets, self._layout) if self._layout.num_exact else packets, self.s.device
+        )

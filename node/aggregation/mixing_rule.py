@@ -50,8 +50,8 @@ def _rounded_as_mixed(heard: Heard, own: torch.Tensor) -> torch.Tensor:
     return vector
 
 
-def create_rule(aggregation: Aggregation) -> Method:
+def create_rule(aggregation: Aggregation, num_statistics: int) -> Method:
     """Return the method that `aggregation.rule` names."""
     if aggregation.rule in ROBUST_RULES:
-        return Robust(aggregation)
+        return Robust(aggregation, num_statistics)
     return OwnRule(aggregation) if is_own(aggregation.rule) else WeightedMean()

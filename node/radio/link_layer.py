@@ -309,12 +309,13 @@ class LinkLayer:
         """Accept packets although they have bit errors.
 
         This device's own values replace those that are not finite or above `radio.max_abs_value`, so that
-        their weight stays with this device.
+        their weight stays with this device. They also replace running statistics, which have no such bound.
         """
         x = decode_packets(bad.payload, bad.layout, like=inbound.own)
         which = bad.packets if isinstance(packets, slice) else packets[bad.packets]
         wanted = Selection(which, bad.layout, bad.payload)
         possible = x.abs() <= self._phy.config.max_abs_value  # False for NaN
+        possible[bad.layout.coded.num_values :] = False
         if not possible.all():
             own = [inbound.own[inbound.frame_format.layout.values(packet)] for packet in which.tolist()]
             x = torch.where(possible, x, torch.cat(own))

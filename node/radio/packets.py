@@ -26,6 +26,7 @@ from protocol.wire.codec import (
     finite_packets,
     scales,
 )
+from protocol.wire.out_of_range import count_out_of_range
 
 
 def rounding_stream(
@@ -42,12 +43,21 @@ def rounding_stream(
 
 def encode_packets(
     x: torch.Tensor, layout: Layout, payload: Bytes, rounding: np.random.Generator | None
-) -> None:
-    """Encode x, shape (num_values,), into a payload; only 8-bit formats need and use `rounding`."""
+) -> int:
+    """Encode x, shape (num_values,), into a payload; return how many values are out of range of its format.
+
+    Only 8-bit formats need and use `rounding`.
+    """
+    if layout.num_exact:
+        return sum(
+            encode_packets(x[s.values], s.layout, payload[s.payload], rounding) for s in layout.sections
+        )
+    layout = layout.coded
     if x.device == CPU or layout.kind not in BODY_DTYPE:
         encode(x.cpu().numpy(), layout, payload, rounding)
     else:
         torch.from_numpy(layout.body(payload)).copy_(_encoded(x, layout, payload, rounding))
+    return count_out_of_range(payload, layout, lambda: x.cpu().numpy())
 
 
 def decoded_copy(x: torch.Tensor, payload: Bytes, layout: Layout) -> torch.Tensor | None:
@@ -60,6 +70,9 @@ def decode_packets(payload: Bytes, layout: Layout, *, like: torch.Tensor) -> tor
 
     On the host, float32 values are a view of the payload.
     """
+    if layout.num_exact:
+        return torch.cat([decode_packets(payload[s.payload], s.layout, like=like) for s in layout.sections])
+    layout = layout.coded
     if like.device == CPU:
         return torch.from_numpy(decode(payload, layout))
     if layout.kind not in BODY_DTYPE:
@@ -78,6 +91,9 @@ def is_finite(x: torch.Tensor) -> bool:
 
 def finite(x: torch.Tensor, layout: Layout) -> Mask:
     """Return which packets hold only finite values, shape (num_packets,)."""
+    if layout.num_exact:
+        return np.concatenate([finite(x[s.values], s.layout) for s in layout.sections])
+    layout = layout.coded
     if x.device == CPU:
         return finite_packets(x.numpy(), layout)
     return _peaks(x, layout).isfinite().all(dim=1).cpu().numpy()
@@ -85,7 +101,16 @@ def finite(x: torch.Tensor, layout: Layout) -> Mask:
 
 def spread(of_packets: torch.Tensor, layout: Layout) -> torch.Tensor:
     """Repeat one number per packet, shape (num_packets,), for each of its values: shape (num_values,)."""
-    return of_packets.repeat_interleave(layout.values_per_packet)[: layout.num_values]
+    if layout.num_exact:
+        return torch.cat([spread(of_packets[s.packets], s.layout) for s in layout.sections])
+    return of_packets.repeat_interleave(layout.coded.values_per_packet)[: layout.num_values]
+
+
+def value_indices(packets: Counts, layout: Layout) -> Counts:
+    """Return the indices of all values that some packets (ascending) carry."""
+    sizes = layout.values_of_each()
+    ends, taken = np.cumsum(sizes)[packets], sizes[packets]
+    return np.arange(taken.sum()) + np.repeat(ends - np.cumsum(taken), taken)
 
 
 def packet_rows(x: torch.Tensor, layout: Layout) -> tuple[torch.Tensor, torch.Tensor]:
@@ -96,7 +121,9 @@ def packet_rows(x: torch.Tensor, layout: Layout) -> tuple[torch.Tensor, torch.Te
 
 def take_packets(x: torch.Tensor, packets: Counts, layout: Layout) -> torch.Tensor:
     """Copy the values of some packets, in ascending order, out of x, shape (num_values,)."""
-    rows, last = packet_rows(x, layout)
+    if layout.num_exact:
+        return x[bring(value_indices(packets, layout), x.device)]
+    rows, last = packet_rows(x, layout.coded)
     taken = rows[bring(packets[packets < len(rows)], x.device)].view(-1)
     return torch.cat((taken, last)) if len(packets) and packets[-1] == len(rows) else taken
 

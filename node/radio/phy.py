@@ -163,7 +163,7 @@ class Phy:
             key = TransmissionKey(
                 self._round, me, slot, transmission.turn, transmission.attempt, modulation, frame_format.part
             )
-            table, packet_bits = self.radio.tables.get(modulation), int(frame_format.layout.packet_bits[0])
+            table, packet_bits = self.radio.tables.get(modulation), frame_format.layout.max_packet_bits
             snrs = [
                 self.radio.links[d].snr(key, frame_format.layout, self.grid.access)
                 for d in transmission.receivers

@@ -83,6 +83,8 @@ class RadioState:
         self.hardware = hardware(experiment, device)
         self.ledger = Ledger(self.hardware)
         self._counters = defaultdict[int, LinkCounters](LinkCounters)
+        self.values_out_of_range = 0
+        """Values of this round's frames that the codec could not represent."""
         self.tables: dict[Modulation, PacketErrorTable] = {
             table.modulation: table
             for table in start.packet_errors
@@ -172,6 +174,7 @@ class RadioState:
         if not self.row.is_awake:
             own = replace(own, idle_power_w=self._experiment.device.sleep_power_w)
         self.ledger, self._counters = Ledger(own), defaultdict(LinkCounters)
+        self.values_out_of_range = 0
 
     @property
     def spent_j(self) -> float:
@@ -237,4 +240,4 @@ class RadioState:
 
     def tally(self) -> Tally:
         """Return this round's counters and costs."""
-        return Tally(self.air_s, self.ledger, self._counters)
+        return Tally(self.air_s, self.ledger, self._counters, self.values_out_of_range)

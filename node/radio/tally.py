@@ -31,6 +31,7 @@ class Tally(NamedTuple):
     """Modelled clock at the end of the round [s]."""
     ledger: Ledger
     counters: dict[int, LinkCounters]
+    values_out_of_range: int
 
     def link_reports(self) -> dict[int, LinkReport]:
         """Return the counters and costs of each link."""

@@ -39,16 +39,25 @@ class Airtime:
         """Return the airtime of all packets of a frame."""
         if not self.radio.is_real:
             return self.packets_airtime_s(layout.num_bits, modulation)
-        full_s, last_s = (self.packets_airtime_s(int(layout.packet_bits[k]), modulation) for k in (0, -1))
-        return (layout.num_packets - 1) * full_s + last_s
+        total_s = 0.0
+        for section in layout.sections:
+            full_s, last_s = self._full_and_last_s(section.layout, modulation)
+            total_s += (section.layout.num_packets - 1) * full_s + last_s
+        return total_s
 
     def each_airtime_s(self, layout: Layout, modulation: Modulation) -> Floats:
         """Return the airtime of each packet of a frame, shape (num_packets,)."""
         if not self.radio.is_real:
             return np.multiply(self.packets_airtime_s(1.0, modulation), layout.packet_bits, dtype=np.float64)
-        each_s = np.full(layout.num_packets, self.packets_airtime_s(int(layout.packet_bits[0]), modulation))
-        each_s[-1] = self.packets_airtime_s(int(layout.packet_bits[-1]), modulation)
+        each_s = np.empty(layout.num_packets)
+        for section in layout.sections:
+            own_s = each_s[section.packets]
+            own_s[:], own_s[-1] = self._full_and_last_s(section.layout, modulation)
         return each_s
+
+    def _full_and_last_s(self, layout: Layout, modulation: Modulation) -> tuple[float, float]:
+        full_s, last_s = (self.packets_airtime_s(int(layout.packet_bits[k]), modulation) for k in (0, -1))
+        return full_s, last_s
 
     def frame_airtime_s(self, layout: Layout, modulation: Modulation, *, side_bits: int = 0) -> float:
         """Return the airtime of a frame: header, side information and packets."""

@@ -88,7 +88,7 @@ def apply_errors(
     """
     assert layout.checked
     intact = np.ones(layout.num_packets, dtype=np.bool_)
-    bad, packet_bytes = [], layout.slice_bytes + layout.trailer_dtype.itemsize
+    bad, packet_bytes = [], layout.row_bytes
     for packets in _groups(counts, layout):
         flips = draw_flips(counts[packets], layout.packet_bits[packets], rng, num_bytes=packet_bytes)
         survived = _passes_crc(flips, layout.packet_bits[packets] >> 3)
@@ -122,7 +122,7 @@ def _groups(counts: Counts, layout: Layout) -> Iterator[Counts]:
     touched = np.flatnonzero(counts)
     if not len(touched):
         return
-    packet_bytes = 2 * (layout.slice_bytes + layout.trailer_dtype.itemsize)  # as gathered, and as a payload
+    packet_bytes = 2 * layout.row_bytes  # as gathered, and as a payload
     needed = np.cumsum(_ERROR_BYTES * counts[touched] + packet_bytes)
     cuts = np.searchsorted(needed, np.arange(_GROUP_BYTES, needed[-1], _GROUP_BYTES))
     for start, stop in pairwise([0, *cuts.tolist(), len(touched)]):

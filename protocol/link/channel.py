@@ -29,16 +29,35 @@ from protocol.topology.places import Places
 from protocol.wire.codec import Layout
 from protocol.wire.rotated import RotatedLayout, least_packet_bytes
 from protocol.wire.sparse import SparseLayout
+from protocol.wire.split import SplitLayout
 
 _ROUNDING = 1e-9
 """Tolerance as a share of a coherence block: a packet that starts this close before a block belongs to it."""
 
 
-def frame_layout(experiment: Experiment, num_values: int) -> Layout:
-    """Return the layout of a frame for num_values parameters; some methods send more numbers than that.
+def distorts_values(experiment: Experiment) -> bool:
+    """Say whether values can arrive changed: by a lossy codec, by analog noise or by accepted bit errors."""
+    radio = experiment.radio
+    accepts = radio.kind == "digital" and radio.bad_packets == "accept"
+    return experiment.codec.kind != "float32" or radio.kind == "analog" or accepts
 
-    Packets of a digital radio, or of a refresh, carry a CRC.
+
+def frame_layout(experiment: Experiment, num_values: int, num_statistics: int = 0) -> Layout:
+    """Return the layout of a frame for num_values values; some methods send more numbers than that.
+
+    The last num_statistics of them are running statistics. If values can arrive changed, these have float32
+    packets of their own.
     """
+    if not (num_statistics and distorts_values(experiment)):
+        return _coded_layout(experiment, num_values)
+    coded = _coded_layout(experiment, num_values - num_statistics)
+    return SplitLayout.of(
+        coded, Layout("float32", num_statistics, experiment.codec.packet_bytes, coded.checked)
+    )
+
+
+def _coded_layout(experiment: Experiment, num_values: int) -> Layout:
+    """Return the layout of values in the codec's format; packets of a digital radio or refresh have a CRC."""
     codec, radio = experiment.codec, experiment.radio
     checked = radio.kind == "digital" or radio.refresh is not None
     if experiment.aggregation.method == "gradient_tracking":

@@ -8,6 +8,7 @@ from protocol.wire.differences import DifferenceLayout
 
 def coding_cycles(experiment: Experiment, layout: Layout, num_neighbours: int) -> float:
     """Return the cycles of one gossip step; they count whether or not the neighbours' frames arrive."""
+    layout = layout.coded
     if not num_neighbours or not isinstance(layout, DifferenceLayout):
         return 0.0
     if has_link_memories(experiment):

@@ -28,6 +28,8 @@ from protocol.wire.device_stats import STATS_BITS
 
 NORM_BITS = 32
 """Side information of analog frames: the energy of each fading block, as float32."""
+STATISTIC_BITS = 32
+"""Size of a running statistic beside an analog frame: a float32."""
 COUNT_BITS = 16
 """Side information of partial means: number of devices in the mean of each packet."""
 
@@ -226,8 +228,9 @@ def plan_turns(
         # Each sender announces the energy of its blocks, then the receiver announces their scale.
         senders = 1 if one_by_one else max_degree
         norms_s = bare.side_airtime_s(NORM_BITS * num_blocks(radio, layout))
-        turn_s = bare.symbols_airtime_s(layout.num_values) + (senders + 1) * norms_s
-        packet_s = bare.symbols_airtime_s(layout.values_per_packet)
+        turn_s = bare.symbols_airtime_s(layout.coded.num_values) + (senders + 1) * norms_s
+        turn_s += senders * statistics_airtime_s(bare, layout)
+        packet_s = bare.symbols_airtime_s(layout.coded.values_per_packet)
         return Access(
             radio, num_slots, bandwidth_hz, max_degree if one_by_one else 1, turn_s, 0, 0.0, packet_s
         )
@@ -248,7 +251,7 @@ def plan_turns(
         turn_s,
         turns.ack,
         bare.ack_airtime_s(bitmap_bits) if turns.ack else 0.0,
-        bare.packets_airtime_s(float(layout.packet_bits[0]), modulation),
+        bare.packets_airtime_s(float(layout.max_packet_bits), modulation),
         slowest,
         parallel_acks,
     )
@@ -282,7 +285,7 @@ def plan_scheduled_access(
         data_turn_s=links.frame_airtime_s(layout, modulation, side_bits=side_bits),
         ack_turns=turns.ack if has_acks else 0,
         ack_turn_s=links.ack_airtime_s(layout.num_packets) if has_acks else 0.0,
-        packet_s=links.packets_airtime_s(float(layout.packet_bits[0]), modulation),
+        packet_s=links.packets_airtime_s(float(layout.max_packet_bits), modulation),
         slowest=slowest,
         pauses=None,
     )
@@ -321,4 +324,15 @@ def link_bandwidth_hz(experiment: Experiment, num_colours: int, max_degree: int)
 
 def num_blocks(radio: Radio, layout: Layout) -> int:
     """Return the number of fading blocks of an analog frame."""
-    return -(-layout.num_packets // radio.coherence_packets) if radio.coherence_packets else 1
+    return -(-layout.coded.num_packets // radio.coherence_packets) if radio.coherence_packets else 1
+
+
+def statistics_airtime_s(access: Access, layout: Layout) -> float:
+    """Return the airtime of one sender's running statistics in an analog frame.
+
+    They are side information after its norms, since as amplitudes they would take all the power.
+    """
+    norm_bits = NORM_BITS * num_blocks(access.radio, layout)
+    return access.side_airtime_s(norm_bits + STATISTIC_BITS * layout.num_exact) - access.side_airtime_s(
+        norm_bits
+    )

@@ -59,12 +59,33 @@ class Layout:
     def __post_init__(self) -> None:
         if self.values_per_packet < 1:
             raise BadInput(f"codec.packet_bytes = {self.packet_bytes}: too small for one {self.kind} number")
+        self._check_size()
 
+    def _check_size(self) -> None:
         if self.payload_bytes >= MAX_PAYLOAD_BYTES:
             raise BadInput(
                 f"model: {self.num_values:,} parameters need a frame of {self.payload_bytes:,} bytes, "
                 f"which must be below {MAX_PAYLOAD_BYTES:,}; use a smaller model or codec.kind"
             )
+
+    @property
+    def coded(self) -> "Layout":
+        """Layout of the numbers that the codec encodes: all, unless statistics are sent apart (split.py)."""
+        return self
+
+    @property
+    def num_exact(self) -> int:
+        """Running statistics that follow the `coded` numbers, in float32 packets of their own."""
+        return self.num_values - self.coded.num_values
+
+    @cached_property
+    def sections(self) -> tuple["Section", ...]:
+        """The parts of a frame that each have one number format."""
+        return (
+            Section(
+                self, slice(0, self.num_values), slice(0, self.num_packets), slice(0, self.payload_bytes)
+            ),
+        )
 
     @property
     def has_scales(self) -> bool:
@@ -113,6 +134,11 @@ class Layout:
         return self.values_per_packet * self.body_dtype.itemsize
 
     @cached_property
+    def row_bytes(self) -> int:
+        """Bytes of a full packet: its slice and its trailer."""
+        return self.slice_bytes + self.trailer_dtype.itemsize
+
+    @cached_property
     def body_bytes(self) -> int:
         """Bytes of all numbers."""
         return self.num_values * self.body_dtype.itemsize
@@ -125,10 +151,14 @@ class Layout:
     @cached_property
     def packet_bits(self) -> npt.NDArray[np.int64]:
         """Bits on the air of each packet, shape (num_packets,)."""
-        full = 8 * (self.slice_bytes + self.trailer_dtype.itemsize)
-        bits = np.full(self.num_packets, full, dtype=np.int64)
+        bits = np.full(self.num_packets, 8 * self.row_bytes, dtype=np.int64)
         bits[-1] -= 8 * (self.num_packets * self.slice_bytes - self.body_bytes)
         return bits
+
+    @cached_property
+    def max_packet_bits(self) -> int:
+        """Bits on the air of the largest packet."""
+        return int(self.packet_bits.max())
 
     @cached_property
     def num_bits(self) -> int:
@@ -154,6 +184,16 @@ class Layout:
         if self.kind == "fp8":
             return (written.astype(np.uint32) << _MANTISSA_BITS).view(np.float32)
         return written.copy()
+
+    def quantisation_steps(self, payload: Bytes) -> Float32s | None:
+        """Return the smallest difference that each scale resolves, in the shape of `scales`; None without.
+
+        A custom format is taken to resolve as much as int8.
+        """
+        if not self.has_scales:
+            return None
+        per_scale = {"int8": 1.0, "fp8": e4m3.SMALLEST}.get(self.kind, 1 / INT8_MAX)
+        return self.scales(payload) * np.float32(per_scale)
 
     def values(self, packet: int) -> slice:
         """Return the slice of the num_values numbers that a packet carries."""
@@ -211,10 +251,26 @@ class Layout:
         if number > self.num_values:
             raise BadInput(f"model: {self.num_values} parameters cannot be split into {number} chunks")
         ends = [self.num_values * k // number for k in range(number + 1)]
-        return tuple(
-            Chunk(slice(start, stop), replace(self, num_values=stop - start))
-            for start, stop in pairwise(ends)
-        )
+        return tuple(Chunk(slice(start, stop), self._between(start, stop)) for start, stop in pairwise(ends))
+
+    def _between(self, start: int, stop: int) -> "Layout":
+        """Return the layout of a frame with only the numbers from start to stop."""
+        return replace(self, num_values=stop - start)
+
+
+@dataclass(frozen=True)
+class Section:
+    """Part of a frame with one number format: its layout, and its slices of numbers, packets and bytes."""
+
+    layout: Layout
+    values: slice
+    packets: slice
+    payload: slice
+
+    def among(self, packets: npt.NDArray[np.int64]) -> tuple[slice, npt.NDArray[np.int64]]:
+        """Return where its packets are among some of the frame (ascending), and their own numbers."""
+        rows = slice(*np.searchsorted(packets, (self.packets.start, self.packets.stop)).tolist())
+        return rows, packets[rows] - self.packets.start
 
 
 @dataclass(frozen=True)
@@ -267,7 +323,7 @@ def side_bytes(num_bytes: int) -> int:
 def encode(x: Float32s, layout: Layout, payload: Bytes, rng: np.random.Generator | None) -> None:
     """Write x, shape (num_values,), into payload as radio packets.
 
-    float16 clips to the range of the format. Formats of 8 bits round stochastically, so that
+    float16 clips to its range (out_of_range.py counts that). Formats of 8 bits round stochastically, so that
     E[decode(encode(x))] = x, and need rng; int8 to floor(x / scale + u) with u uniform in [0, 1) (Alistarh et
     al., "QSGD", NeurIPS 2017). Infinite numbers and NaN decode to a packet that finite_packets rejects, never
     to a finite number.

@@ -12,6 +12,8 @@ from protocol.arrays import Bytes, Float32s
 
 BLOCK_VALUES = 128
 """Numbers that share a scale, as in DeepSeek-V3."""
+SMALLEST = 2.0**-9
+"""Smallest positive number."""
 TO_FLOAT32_BITS = 2.0**-120
 DROPPED_BITS = 20
 """Bits of a float32 that E4M3 does not have."""

@@ -65,6 +65,11 @@ class RotatedLayout(DifferenceLayout):
         return self.room_bytes // (self._block_bytes + 2)
 
     @cached_property
+    def block_values(self) -> int:
+        """Numbers that share a rotation and a step."""
+        return BLOCK_VALUES
+
+    @cached_property
     def values_per_packet(self) -> int:
         """Numbers in a full packet."""
         return self.scales_per_packet * BLOCK_VALUES
@@ -88,6 +93,11 @@ class RotatedLayout(DifferenceLayout):
     def settling_steps(self) -> int:
         """Each packet leaves 60, 34 or 11 % of the difference; so many leave less than 1 %."""
         return {1: 10, 2: 5, 4: 3}[self.bits]
+
+    def quantisation_steps(self, payload: Bytes) -> Float32s:
+        """Return the step of each block, shape (num_packets, scales_per_packet)."""
+        with np.errstate(over="ignore"):
+            return _from_bfloat16(self.trailers(payload)["scale"]) * np.float32(32)
 
     def num_operations(self, num_neighbours: int) -> float:
         """Return the operations of one rotation, and of one back for the own frame and each neighbour's."""

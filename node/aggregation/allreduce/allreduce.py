@@ -201,7 +201,9 @@ class Allreduce(ABC):
         """Encode a partial mean as a frame."""
         layout, seed = partial.chunk.layout, self._radio.seed
         rounding = rounding_stream(layout, seed, self._round, part=part, device=self._device)
-        return self._frames.pack(partial, part, rounding)
+        outgoing, out_of_range = self._frames.pack(partial, part, rounding)
+        self._radio.values_out_of_range += out_of_range
+        return outgoing
 
     def _forward(self, partial: PartialMean, inbound: Inbound, *, part: int) -> SendBuffer:
         """Return the received frame of a mean unchanged, so that values are not rounded twice.

@@ -143,14 +143,16 @@ class PartialFrames:
         self._buffer_pool = buffer_pool
         self._buffers: dict[int, BufferPool] = {}
 
-    def pack(self, partial: PartialMean, part: int, rng: np.random.Generator | None) -> SendBuffer:
-        """Encode a partial mean as a frame."""
+    def pack(
+        self, partial: PartialMean, part: int, rng: np.random.Generator | None
+    ) -> tuple[SendBuffer, int]:
+        """Encode a partial mean as a frame; also return how many values are out of range of the codec."""
         frame_format = partial.frame_format(part)
         num_bytes = frame_format.side_bytes + frame_format.layout.payload_bytes
         outgoing = self._take(part, num_bytes)
         partial.write_side(outgoing.payload)
-        encode_packets(partial.numbers, frame_format.layout, outgoing.payload[frame_format.side_bytes :], rng)
-        return outgoing
+        payload = outgoing.payload[frame_format.side_bytes :]
+        return outgoing, encode_packets(partial.numbers, frame_format.layout, payload, rng)
 
     def copy(self, frame: Bytes, partial: PartialMean, part: int) -> SendBuffer:
         """Copy a received frame for forwarding; if packets are missing, with new device counts.

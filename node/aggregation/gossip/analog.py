@@ -7,6 +7,8 @@ noise, and answers each sender with the share of power that each block was given
 With `payload = "differences"` a sender transmits its change since the copy that the receiver holds. Noise
 accumulates in these copies until a refresh replaces them. A refresh is a digital gossip step over the same
 links.
+
+Running statistics are no amplitudes: they follow the energies as side information, and arrive exactly.
 """
 
 from math import inf, sqrt
@@ -34,7 +36,7 @@ from protocol.arrays import Float32s
 from protocol.experiment.experiment import Aggregation
 from protocol.link import max_energy
 from protocol.link.channel import TransmissionKey
-from protocol.link.medium_access import NORM_BITS, num_blocks
+from protocol.link.medium_access import NORM_BITS, num_blocks, statistics_airtime_s
 from protocol.radio.analog import Signal, energies, power_control
 from protocol.random_streams import Purpose, stream
 from protocol.theory.fading_distributions import Floats
@@ -50,6 +52,7 @@ class _Arrival(NamedTuple):
     """One neighbour's frame of this gossip step."""
 
     values: torch.Tensor
+    statistics: torch.Tensor
     energies: Floats
     air_s: float
     """Modelled time at which the sender was ready to send [s]."""
@@ -78,12 +81,15 @@ class AnalogExchange:
         self._aggregation = aggregation
         self._peers = peers
         self._radio = radio
-        self._layout = layout
+        self._layout = layout.coded
+        """Of the values that are sent as amplitudes."""
+        self._num_packets = layout.num_packets
+        self._statistics_s = statistics_airtime_s(radio.grid.access, layout)
         self._arrived = arrived
         self._config = radio.config.analog
         self._num_blocks = num_blocks(radio.config, layout)
-        packets = min(radio.config.coherence_packets or layout.num_packets, layout.num_packets)
-        self._block_values = packets * layout.values_per_packet
+        packets = min(radio.config.coherence_packets or self._layout.num_packets, self._layout.num_packets)
+        self._block_values = packets * self._layout.values_per_packet
         self._block_packets = packets
         self._over_the_air = self._config.superposition == "over_the_air"
         differences = self._config.payload == "differences"
@@ -141,11 +147,11 @@ class AnalogExchange:
         if self._copies is not None:
             outgoing = dict(zip(neighbours, self._buffers.take(len(neighbours)), strict=True))
             for device, own in outgoing.items():
-                self._copies.write_change(self._amplitudes(own), device, x)
+                self._copies.write_change(self._values(own), device, x)
                 self._write_energies(own)
             return Encoded(outgoing, None)
         [common] = self._buffers.take(1)
-        torch.from_numpy(self._amplitudes(common)).copy_(x)
+        torch.from_numpy(self._values(common)).copy_(x)
         self._write_energies(common)
         return Encoded(dict.fromkeys(neighbours, common), None)
 
@@ -163,7 +169,7 @@ class AnalogExchange:
         for device, outgoing in sent.outgoing.items():
             counters = self._radio.counters(device)
             if self._peers.send((device,), Kind.AMPLITUDES, outgoing, Stamp(self._start_air_s, gossip_step)):
-                counters.packets_sent += self._layout.num_packets
+                counters.packets_sent += self._num_packets
 
     def advance(self, watch: Stopwatch) -> bool:
         """Sum the frames once none is missing, then read how each neighbour scaled this device's signal."""
@@ -200,14 +206,14 @@ class AnalogExchange:
         is_last = self._refresh is not None and self._gossip_step == last
         return self._refresh if is_last and (self._round + 1) % self._config.refresh_rounds == 0 else None
 
-    def _amplitudes(self, outgoing: SendBuffer) -> Float32s:
-        """View the amplitudes of a frame, shape (num_values,)."""
+    def _values(self, outgoing: SendBuffer) -> Float32s:
+        """View the amplitudes of a frame, followed by its running statistics, shape (num_values,)."""
         return outgoing.payload[side_bytes(4 * self._num_blocks) :].view("<f4")
 
     def _write_energies(self, outgoing: SendBuffer) -> None:
         """Write the energy of each fading block in front of the amplitudes."""
         with np.errstate(over="ignore"):  # the energy of a diverged model may overflow
-            found = energies(self._amplitudes(outgoing), self._block_values)
+            found = energies(self._values(outgoing)[: self._layout.num_values], self._block_values)
             outgoing.payload[: 4 * self._num_blocks].view("<f4")[:] = found
 
     def _arrivals(self) -> dict[int, _Arrival]:
@@ -222,8 +228,8 @@ class AnalogExchange:
                 self._radio.counters(device).missing = "air"
                 continue
             norms = frame.payload[: 4 * self._num_blocks].view("<f4").astype(np.float64)
-            amplitudes = bring(frame.payload[side:].view("<f4"), self._x.device)
-            found[device] = _Arrival(amplitudes, norms, frame.header.air_s)
+            values, end = bring(frame.payload[side:].view("<f4"), self._x.device), self._layout.num_values
+            found[device] = _Arrival(values[:end], values[end:], norms, frame.header.air_s)
         return found
 
     def _receive_sum(self, arrivals: dict[int, _Arrival]) -> None:
@@ -245,19 +251,33 @@ class AnalogExchange:
         gains = {device: self._gains(device) for device in on_time}
         together = [tuple(on_time)] if on_time else []
         for group in together if self._over_the_air else [(device,) for device in on_time]:
-            shares = self._receive_(s, m, group, arrivals, gains)
+            shares = self._receive_(
+                s[: self._layout.num_values], m[: self._layout.num_packets], group, arrivals, gains
+            )
             self._radio.ledger.transmit(group, self._norms_s())
             for device in group:
                 self._send_scale(device, shares[device], on_time[device])
         for device in arrivals.keys() - on_time.keys():
             counters = self._radio.counters(device)
             counters.missing = "air"
-            counters.packets_lost += self._layout.num_packets
+            counters.packets_lost += self._num_packets
             self._send_scale(device, np.full(self._num_blocks, LATE), self._start_air_s)
         if on_time:
             self._end_air_s = max(self._end_air_s, max(on_time.values()) + access.data_turn_s)
         if self._copies is not None:
             self._copies.add_(s, m)
+        self._add_statistics_(s, m, {device: arrivals[device] for device in on_time})
+
+    def _add_statistics_(self, s: torch.Tensor, m: Float32s, arrivals: dict[int, _Arrival]) -> None:
+        """Add the neighbours' running statistics to s and their weights to m, unless they are not finite."""
+        sums, masses = s[self._layout.num_values :], m[self._layout.num_packets :]
+        for device, arrival in arrivals.items() if len(sums) else ():
+            if arrival.statistics.isfinite().all():
+                weight = self._radio.row.weights[device]
+                sums += weight * arrival.statistics
+                masses += np.float32(weight)
+            else:
+                self._radio.counters(device).packets_not_finite += len(masses)
 
     def _receive_(
         self,
@@ -311,9 +331,9 @@ class AnalogExchange:
                     counters.packets_lost += len(m[packets])
                 else:
                     counters.packets_not_finite += len(m[packets])
-        # The receiver listens to the sum once, and to the norms of each sender.
+        # The receiver listens to the sum once, and to the norms and statistics of each sender.
         symbols_s = self._radio.grid.access.symbols_airtime_s(self._layout.num_values)
-        listened_s = symbols_s + len(group) * self._norms_s()
+        listened_s = symbols_s + len(group) * (self._norms_s() + self._statistics_s)
         for device in group:
             self._radio.counters(device).attempts += 1
             self._radio.ledger.receive(device, listened_s / len(group))
@@ -362,7 +382,7 @@ class AnalogExchange:
                 (device,), access.symbols_airtime_s(int(sizes[heard].sum())), joules=joules
             )
         if not (shares == LATE).any():  # a silent sender, too, sends norms and receives an answer
-            self._radio.ledger.transmit((device,), self._norms_s())
+            self._radio.ledger.transmit((device,), self._norms_s() + self._statistics_s)
             self._radio.ledger.receive(device, self._norms_s())
         self._end_air_s = max(self._end_air_s, start_air_s + access.data_turn_s)
         if self._copies is not None:

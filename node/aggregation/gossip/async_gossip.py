@@ -110,7 +110,7 @@ class AsyncExchange:
         [outgoing] = self._buffers.take(1)
         seed, me = self._radio.seed, self._peers.device
         rounding = rounding_stream(self._layout, seed, round_, part=gossip_step, device=me)
-        encode_packets(x, self._layout, outgoing.payload, rounding)
+        self._radio.values_out_of_range += encode_packets(x, self._layout, outgoing.payload, rounding)
         if self._is_paced:  # the frame itself is sent only at that time
             self._announce_clock(round_, self._radio.air_s)
         xhat = decoded_copy(x, outgoing.payload, self._layout)

@@ -12,35 +12,41 @@ from node.host.checkpoint import State
 from node.host.processor import bring
 from node.host.stopwatch import Stopwatch
 from node.radio.link_layer import Inbound, LinkLayer, Outbound, Reader
+from node.radio.packets import decode_packets
 from protocol.arrays import Bytes, Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.link.bit_errors import Mask
 from protocol.link.coding_cost import coding_cycles
 from protocol.link.memory import Copy, Receipt, Sender, Step
 from protocol.random_streams import Purpose, stream
-from protocol.wire.codec import Selection
+from protocol.wire.codec import Layout, Selection, encode
 from protocol.wire.device_stats import DeviceStats
 from protocol.wire.differences import DifferenceLayout
 from protocol.wire.frame import Header
+from protocol.wire.out_of_range import count_out_of_range
 
 
 class DifferenceExchange(DigitalExchange, ABC):
-    """An exchange of differences to memories, which lie on the host throughout the run."""
+    """An exchange of differences to memories, which lie on the host throughout the run.
+
+    Running statistics need no memory: their packets carry the values themselves.
+    """
 
     def __init__(
         self,
         link_layer: LinkLayer,
-        layout: DifferenceLayout,
+        layout: Layout,
         arrived: WeightedSum,
         initial: torch.Tensor,
         experiment: Experiment,
     ) -> None:
-        """Begin all memories at initial, the message before any training, shape (num_values,)."""
+        """Begin all memories at initial, the coded part of the message before any training."""
+        assert isinstance(layout.coded, DifferenceLayout)
         grid, adaptive = link_layer.radio.grid, experiment.training.is_adaptive
         super().__init__(
             link_layer, grid, layout, arrived, experiment.aggregation, adaptive=adaptive, needs_acks=True
         )
-        self._experiment, self._differences = experiment, layout
+        self._experiment, self._differences = experiment, layout.coded
         self._step = Step(0, np.empty(0))
         self._begin_memories(initial.cpu().numpy())
 
@@ -50,11 +56,49 @@ class DifferenceExchange(DigitalExchange, ABC):
 
     @abstractmethod
     def _read(self, header: Header, sent: Selection, intact: Mask) -> tuple[torch.Tensor, Mask]:
-        """Return the values to mix of a neighbour's packets, and which packets could be read."""
+        """Return the values to mix of a neighbour's differences, and which packets could be read."""
 
     @property
     def _reader(self) -> Reader:
-        return self._read
+        return self._read_sections if self._layout.num_exact else self._read
+
+    def _read_sections(self, header: Header, sent: Selection, intact: Mask) -> tuple[torch.Tensor, Mask]:
+        """Read packets of which some have differences, and some statistics."""
+        values, readable = [], intact.copy()
+        for section in sent.layout.sections:
+            packets, payload = section.packets, sent.payload[section.payload]
+            if isinstance(section.layout, DifferenceLayout):
+                differences = Selection(sent.packets[packets], section.layout, payload)
+                read, readable[packets] = self._read(header, differences, intact[packets])
+            else:
+                read = decode_packets(payload, section.layout, like=self._own)
+            values.append(read)
+        return torch.cat(values), readable
+
+    def _compress(self, sender: Sender, message: Float32s, payload: Bytes) -> Float32s:
+        """Write a message, shape (num_values,), into a payload; return it as the receivers decode it."""
+        coded, *exact = self._layout.sections
+        values, differences = message[coded.values], payload[coded.payload]
+        proposal = sender.write(values, self._step, differences)
+        self._radio.values_out_of_range += count_out_of_range(differences, coded.layout, lambda: values)
+        for section in exact:
+            encode(message[section.values], section.layout, payload[section.payload], None)
+            proposal = np.concatenate((proposal, message[section.values]))
+        return proposal
+
+    def _receipt(self, outbound: Outbound, device: int) -> Receipt:
+        """Return what a neighbour has acknowledged of the differences."""
+        got = outbound.sending.got(device)
+        of_differences = None if got is None else got[: self._differences.num_packets]
+        return Receipt(of_differences, device in outbound.unread, self._peers.inbox.has_ended(device))
+
+    def _settled(self, counted: Mask | None, own: Copy, theirs: Copy) -> Mask | None:
+        """Return the counted packets without those whose memory is settling at either end."""
+        if counted is None:
+            return None
+        settled = counted.copy()
+        settled[: self._differences.num_packets] &= ~(own.is_settling | theirs.is_settling)
+        return settled
 
     def _coding_cycles(self) -> float:
         return coding_cycles(self._experiment, self._layout, len(self._radio.row.shares))
@@ -97,17 +141,12 @@ class CompressedExchange(DifferenceExchange):
         if not super().advance(watch):
             return False
         if (outbound := next(iter(self._outbounds.values()), None)) is not None:
-            has_ended = self._peers.inbox.has_ended
-            receipts = {
-                device: Receipt(outbound.sending.got(device), device in outbound.unread, has_ended(device))
-                for device in self.copies
-            }
-            self.sender.conclude(receipts)
+            self.sender.conclude({device: self._receipt(outbound, device) for device in self.copies})
         return True
 
     def _write(self, x: torch.Tensor, round_: int, gossip_step: int, payload: Bytes) -> torch.Tensor:
         self._begin_step(round_, gossip_step)
-        return bring(self.sender.write(x.cpu().numpy(), self._step, payload), x.device)
+        return bring(self._compress(self.sender, x.cpu().numpy(), payload), x.device)
 
     def _read(self, header: Header, sent: Selection, intact: Mask) -> tuple[torch.Tensor, Mask]:
         copy = self.copies[header.sender]
@@ -118,9 +157,9 @@ class CompressedExchange(DifferenceExchange):
         return bring(values, self._own.device), readable
 
     def _counted(self, inbound: Inbound, outbound: Outbound | None) -> Mask | None:
-        counted = super()._counted(inbound, outbound)
-        is_settling = self.sender.copy.is_settling | self.copies[inbound.device].is_settling
-        return None if counted is None else counted & ~is_settling
+        return self._settled(
+            super()._counted(inbound, outbound), self.sender.copy, self.copies[inbound.device]
+        )
 
     def _delivered(self, device: int, counted: Mask, outbound: Outbound) -> Mask | None:
         # A packet of the neighbour that was lost may have said that it mixes nothing there.

@@ -189,7 +189,7 @@ class DigitalExchange:
         """Write x into packets; return it as the neighbours decode it, None if that is x itself."""
         seed, me = self._radio.seed, self._peers.device
         rounding = rounding_stream(self._layout, seed, round_, part=gossip_step, device=me)
-        encode_packets(x, self._layout, payload, rounding)
+        self._radio.values_out_of_range += encode_packets(x, self._layout, payload, rounding)
         return decoded_copy(x, payload, self._layout)
 
     @property

@@ -19,7 +19,7 @@ from node.radio.link_layer import Inbound, Outbound
 from node.transport.payloads import SendBuffer
 from protocol.arrays import Float32s
 from protocol.link.bit_errors import Mask
-from protocol.link.memory import Copy, Receipt, Sender
+from protocol.link.memory import Copy, Sender
 from protocol.wire.codec import Selection
 from protocol.wire.frame import Header
 
@@ -58,20 +58,19 @@ class LinkMemoryExchange(DifferenceExchange):
         if not super().advance(watch):
             return False
         for device, outbound in self._outbounds.items():
-            has_ended = self._peers.inbox.has_ended(device)
-            receipt = Receipt(outbound.sending.got(device), device in outbound.unread, has_ended)
-            self._links[device].sender.conclude({device: receipt})
+            self._links[device].sender.conclude({device: self._receipt(outbound, device)})
         return True
 
     def _encode(self, x: torch.Tensor, round_: int, gossip_step: int, side_bytes: int) -> Encoded:
         self._begin_step(round_, gossip_step)
         message, receivers = x.cpu().numpy(), self._radio.row.shares
-        self._message.reshape(-1)[: len(message)] = message
+        num_coded = self._differences.num_values
+        self._message.reshape(-1)[:num_coded] = message[:num_coded]
         outgoing: dict[int, SendBuffer] = dict(
             zip(receivers, self._buffers.take(len(receivers)), strict=True)
         )
         for device, buffer in outgoing.items():
-            self._link(device).sender.write(message, self._step, buffer.payload[side_bytes:])
+            self._compress(self._link(device).sender, message, buffer.payload[side_bytes:])
         return Encoded(outgoing, None)
 
     def _link(self, device: int) -> _Link:
@@ -94,4 +93,4 @@ class LinkMemoryExchange(DifferenceExchange):
 
     def _counted(self, inbound: Inbound, outbound: Outbound | None) -> Mask | None:
         counted, link = super()._counted(inbound, outbound), self._links[inbound.device]
-        return None if counted is None else counted & ~(link.sender.copy.is_settling | link.copy.is_settling)
+        return self._settled(counted, link.sender.copy, link.copy)

@@ -2,6 +2,7 @@
 
 A device keeps one copy for each neighbour: its own parameters as that neighbour holds them, except for noise.
 Of its neighbours' parameters it keeps only the weighted sum, because over the air it receives only sums.
+Running statistics are sent as they are, so their part of the copies is not used.
 """
 
 from collections.abc import Iterable, Mapping
@@ -40,7 +41,9 @@ class Copies:
 
     def write_change(self, amplitudes: Float32s, device: int, x: torch.Tensor) -> None:
         """Write the change of x since a neighbour's copy of it into amplitudes."""
-        torch.from_numpy(amplitudes).copy_(x - self._there[device])
+        change, end = x - self._there[device], self._layout.coded.num_values
+        change[end:] = x[end:]
+        torch.from_numpy(amplitudes).copy_(change)
 
     def move(self, device: int, x: torch.Tensor, values: Iterable[slice]) -> None:
         """Set the given ranges of a neighbour's copy to the values of x."""
@@ -50,9 +53,10 @@ class Copies:
 
     def add_(self, s: torch.Tensor, m: Float32s) -> None:
         """Add the received sum s of changes to the copies; return their sum and its weight in (s, m)."""
-        self._sum += s
-        s.copy_(self._sum)
-        m[:] = self._mass
+        values, packets = slice(self._layout.coded.num_values), slice(self._layout.coded.num_packets)
+        self._sum[values].add_(s[values])
+        s[values].copy_(self._sum[values])
+        m[packets] = self._mass[packets]
 
     def replace(self, arrived: WeightedSum, packets: Mask) -> None:
         """Replace packets of the sum by received ones, which have no noise; by 0 if no neighbour sent any."""

@@ -20,18 +20,24 @@ from protocol.host.own_code import call, short
 from protocol.wire.codec import Layout
 
 
-def create_method(experiment: Experiment, device: int, layout: Layout, x: torch.Tensor) -> Method:
-    """Return the method of a device with the parameters x, shape (num_values,); raises BadInput."""
+def create_method(
+    experiment: Experiment, device: int, layout: Layout, x: torch.Tensor, num_statistics: int
+) -> Method:
+    """Return the method of a device; raises BadInput.
+
+    x: its parameters, followed by num_statistics running statistics, shape (num_values,).
+    """
     if (attack := attackers(experiment).get(device)) and attack.lies:
         return Attacker(experiment, device)
     match experiment.aggregation.method:
         case "mixing":
-            return create_rule(experiment.aggregation)
+            return create_rule(experiment.aggregation, num_statistics)
         case "gradient_tracking":
             sizes = sizes_of(experiment)
-            return GradientTracking(x, steps_scale(experiment.training, sizes[device] if sizes else 1))
+            scale = steps_scale(experiment.training, sizes[device] if sizes else 1)
+            return GradientTracking(x, scale, layout.num_exact)
         case "push_sum":
-            return PushSum(x, layout.values_per_packet)
+            return PushSum(x, layout.values_per_packet, num_statistics)
         case own:
             return OwnMethod(own, thaw(experiment.aggregation.options))
 

@@ -23,10 +23,11 @@ class GradientTracking(Method):
 
     reads_each = False
 
-    def __init__(self, x: torch.Tensor, scale: float) -> None:
-        self._scale = scale
-        self._message = torch.cat((x, x))
-        self._y, self._z = self._message.chunk(2)
+    def __init__(self, x: torch.Tensor, scale: float, num_exact: int = 0) -> None:
+        """num_exact: running statistics at the end of x that end the message too; they are only mixed."""
+        self._scale, self._end = scale, len(x) - num_exact
+        self._message = torch.cat((x[: self._end], x))
+        self._y, self._z, self._statistics = self._message.split([self._end, self._end, num_exact])
         self.bias: torch.Tensor = torch.zeros_like(x)
 
     def state_dict(self) -> dict[str, Any]:
@@ -43,18 +44,20 @@ class GradientTracking(Method):
 
     def begin_round(self, x: torch.Tensor) -> None:
         """Keep x, from which the first message subtracts y."""
-        self._z.copy_(x)
+        self._z.copy_(x[: self._end])
 
     def message(self, x: torch.Tensor, step: GossipStep) -> torch.Tensor:
         """Return y and z; later steps of a round send z as it was mixed."""
-        self._y.copy_(x)
+        self._y.copy_(x[: self._end])
+        self._statistics.copy_(x[self._end :])
         if step.number == 0:
-            self._z.sub_(x)
+            self._z.sub_(self._y)
         return self._message
 
     def update_(self, x: torch.Tensor, answers: Answers, step: GossipStep) -> None:
         """Mix both halves, and add the change of z to the bias."""
         before = self._z.clone()
         answers.mix_(self._message, step.size)
-        x.copy_(self._y)
-        self.bias.sub_(before.sub_(self._z), alpha=1 / self._scale)
+        x[: self._end].copy_(self._y)
+        x[self._end :].copy_(self._statistics)
+        self.bias[: self._end].sub_(before.sub_(self._z), alpha=1 / self._scale)

@@ -25,8 +25,9 @@ heard but hears nobody would diverge."""
 class PushSum(Method):
     """Keeps a mass for each packet; x is numerator over mass."""
 
-    def __init__(self, x: torch.Tensor, values_per_packet: int) -> None:
-        """values_per_packet: numbers in a full packet, its mass included."""
+    def __init__(self, x: torch.Tensor, values_per_packet: int, num_statistics: int = 0) -> None:
+        """values_per_packet: numbers in a full packet, its mass included. num_statistics: at the end of x."""
+        self._statistics = slice(len(x) - num_statistics, None)
         width = values_per_packet - 1
         number = torch.arange(len(x), device=x.device)
         self._packets = number // width
@@ -55,7 +56,10 @@ class PushSum(Method):
 
     def message(self, x: torch.Tensor, step: GossipStep) -> torch.Tensor:
         """Return numerators and masses, times the step size."""
-        self._held[self._values] = self._mass[self._packets] * self._start + (x - self._start)
+        mass, moved = self._mass[self._packets], x - self._start
+        # A running average that moved 1 / m times as far would overshoot, and oscillate at a small mass.
+        moved[self._statistics] *= mass[self._statistics]
+        self._held[self._values] = mass * self._start + moved
         self._held[self._masses] = self._mass
         share = torch.empty_like(self._held)
         share[self._masses] = (self._mass >= MIN_MASS) * step.size

@@ -10,7 +10,7 @@ import torch
 from node.aggregation.heard import Heard
 from node.aggregation.methods.method import Answers, GossipStep, Method
 from node.aggregation.robust.lies import lie
-from node.aggregation.robust.rules import RULES
+from node.aggregation.robust.rules import RULES, median, trimmed_mean
 from node.host.processor import bring
 from protocol.experiment.attacks import attackers
 from protocol.experiment.experiment import Aggregation, Experiment
@@ -20,14 +20,22 @@ from protocol.random_streams import Purpose, stream
 class Robust(Method):
     """Says x, and moves towards what a robust rule makes of its own and the neighbours' parameters."""
 
-    def __init__(self, aggregation: Aggregation) -> None:
+    def __init__(self, aggregation: Aggregation, num_statistics: int = 0) -> None:
+        """num_statistics: running statistics at the end of x, which are combined coordinate by coordinate.
+
+        In a distance, a variance of 1e8 would hide any attack on the weights or on smaller statistics.
+        """
         self._rule, self._tolerated = RULES[aggregation.rule], aggregation.tolerated
+        self._num_statistics = 0 if self._rule in (median, trimmed_mean) else num_statistics
 
     def update_(self, x: torch.Tensor, answers: Answers, step: GossipStep) -> None:
         """Combine x with the packets that were received."""
         if heard := answers.neighbours():
-            vectors = _stack(heard, answers.own)
-            mixed = self._rule(vectors, [one.weight for one in heard], self._tolerated)
+            vectors, weights = _stack(heard, answers.own), [one.weight for one in heard]
+            end = len(x) - self._num_statistics
+            mixed = self._rule(vectors[:, :end], weights, self._tolerated)
+            if self._num_statistics:
+                mixed = torch.cat((mixed, trimmed_mean(vectors[:, end:], weights, self._tolerated)))
             x.add_(mixed - vectors[0], alpha=step.size)
 
 

@@ -50,12 +50,13 @@ def create_role(
     control: Control,
     watch: Stopwatch,
     scaffold: Scaffold | None,
+    num_statistics: int = 0,
 ) -> tuple[Connected, Corrector]:
     """Return the aggregator of a device, connected to the other end, and its corrector."""
     experiment, x = welcome.experiment, model.x
-    layouts = [
-        frame_layout(experiment, len(vector)) for vector in (x, model.parameters)[: 1 + bool(scaffold)]
-    ]
+    layouts = [frame_layout(experiment, len(x), num_statistics)]
+    if scaffold:
+        layouts.append(frame_layout(experiment, len(model.parameters)))
     expected = replace(FrameSpec.of(welcome, PartFormat({}, layouts[0])), num_gossip_steps=0)
     inbox = SyncInbox(expected, {n.device: n.incarnation for n in start.neighbours})
     transport.meet(start, inbox.waiting_for)

@@ -119,7 +119,7 @@ class ServerLinks:
         """
         layout, [outgoing] = self.layouts[part], self._buffers[part].take(1)
         rounding = rounding_stream(layout, self.radio.seed, self._round, part=part, device=self.peers.device)
-        encode_packets(vector, layout, outgoing.payload, rounding)
+        self.radio.values_out_of_range += encode_packets(vector, layout, outgoing.payload, rounding)
         outbound = self._link_layer.send(self._formats[part], outgoing, turns, ready_air_s=ready_air_s)
         if self._acknowledged:
             yield (
