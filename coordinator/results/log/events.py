@@ -32,6 +32,8 @@ class Started(Message):
     kind: Literal["started"] = "started"
     run_id: str
     num_parameters: int
+    num_statistics: int = 0
+    """Values of a frame that are treated apart, as running statistics; 0 if all are treated alike."""
     payload_bytes: int
     """Bytes of one frame of parameters, without its header."""
     pids: tuple[int, ...]

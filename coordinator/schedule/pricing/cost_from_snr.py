@@ -13,7 +13,7 @@ from coordinator.schedule.pricing.simulation import AggregationSimulation, Frame
 from coordinator.schedule.routes.costs import AckCosts, Cost, Floats, LinkCosts
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Radio
-from protocol.link.medium_access import NORM_BITS, num_blocks
+from protocol.link.medium_access import NORM_BITS, num_blocks, statistics_airtime_s
 from protocol.radio.hardware import fleet
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.codec import Layout
@@ -180,8 +180,9 @@ class CostFromSnr:
         linked = np.isfinite(snrs_db)
         access = self.whole.grid.of_gossip
         senders = np.maximum(linked.sum(axis=0), 1)
-        signal_s = access.symbols_airtime_s(layout.num_values)
+        signal_s = access.symbols_airtime_s(layout.coded.num_values)
         norms_s = access.side_airtime_s(NORM_BITS * num_blocks(radio, layout))
+        announced_s = norms_s + statistics_airtime_s(access, layout)
         needs = np.where(linked, weights**2 / 10 ** (np.where(linked, snrs_db, 0.0) / 10), 0.0)
         together = radio.analog.superposition == "over_the_air"
         largest = needs.max(axis=0, initial=0.0) if together else needs
@@ -189,8 +190,8 @@ class CostFromSnr:
         at_once = senders if together else np.ones_like(senders)
         free = np.zeros_like(snrs_db)
         return LinkCosts(
-            tx_j=np.where(linked, tx_w[:, None] * (signal_s * shares + norms_s), inf),
-            rx_j=np.where(linked, rx_w[None, :] * (signal_s / at_once + norms_s), inf),
+            tx_j=np.where(linked, tx_w[:, None] * (signal_s * shares + announced_s), inf),
+            rx_j=np.where(linked, rx_w[None, :] * (signal_s / at_once + announced_s), inf),
             air_s=np.where(linked, access.data_turn_s, inf),
             access=radio.access,
             acks=AckCosts(

@@ -68,7 +68,7 @@ class Segmentation:
         num_packets = sum(layout.num_packets for layout in layouts)
         each = HEADER_BITS + (STATS_BITS if experiment.training.is_adaptive else 0)
         radio, sizes = experiment.radio, Counter[int]()
-        for layout in layouts:
+        for layout in (section.layout for frame in layouts for section in frame.sections):
             sizes[int(layout.packet_bits[0]) // 8] += layout.num_packets - 1
             sizes[int(layout.packet_bits[-1]) // 8] += 1
         return cls(
@@ -76,7 +76,7 @@ class Segmentation:
             num_bits=sum(layout.num_bits for layout in layouts),
             num_packets=num_packets,
             most_packets=largest.num_packets,
-            packet_bits=int(largest.packet_bits[0]),
+            packet_bits=largest.max_packet_bits,
             side_bits=len(layouts) * each + (COUNT_BITS * num_packets if scheduled else 0),
             slowest=slowest,
             scheduled=scheduled,
