@@ -28,11 +28,18 @@ RUN --mount=type=bind,from=wheels,target=/wheels \
     if ls /wheels/torch-*.whl >/dev/null 2>&1; \
     then pip install --no-index --find-links /wheels --no-deps torch; \
     else pip install --index-url "$TORCH_INDEX" --constraint constraints.txt torch; fi
+# Further extras, separated by commas, such as pretrained.
+ARG EXTRAS=""
 RUN --mount=type=bind,from=wheels,target=/wheels \
-    python requirements.py node > requirements.txt \
+    python requirements.py node privacy "$EXTRAS" > requirements.txt \
     && pip install --find-links /wheels --constraint constraints.txt -r requirements.txt
 
 FROM packages AS build-coordinator
+# Extras of sinks, separated by commas, such as tensorboard.
+ARG EXTRAS=""
+RUN --mount=type=bind,from=wheels,target=/wheels \
+    python requirements.py "$EXTRAS" > requirements.txt \
+    && pip install --find-links /wheels --constraint constraints.txt -r requirements.txt
 COPY . .
 RUN pip install --no-deps . && sh strip.sh
 

@@ -26,7 +26,7 @@ services:
       context: ..
       dockerfile: docker/Dockerfile
       target: coordinator
-      args: [PIP_INDEX_URL]
+      args: [PIP_INDEX_URL, "EXTRAS=${COORDINATOR_EXTRAS:-}"]
     command: >-
       hearsay run /experiments/${EXPERIMENT:-quickstart.toml}
       --listen tcp://0.0.0.0:5555 --as-many-as node --key /key/run
@@ -51,7 +51,7 @@ services:
       context: ..
       dockerfile: docker/Dockerfile
       target: node
-      args: [TORCH_INDEX, PIP_INDEX_URL]
+      args: [TORCH_INDEX, PIP_INDEX_URL, "EXTRAS=${NODE_EXTRAS:-}"]
     command: python -P -m node --coordinator tcp://coordinator:5555 --key /key/run --connect-wall-s 120
     environment:
       HEARSAY_DATA: /data

@@ -1,7 +1,8 @@
 """If started as root, become the owner of the runs folder; then run the command.
 
 Files of a run then belong to the owner of that folder on the host. The image itself uses an unprivileged
-user; only compose starts it as root, with no other rights than to change the user.
+user; only compose starts it as root, with no other rights than to change the user. A container that must
+not see the runs folder names another file of that user in HEARSAY_OWNER_OF.
 
 Two variables name a pipe in a common volume, through which one container learns that another has ended,
 however it did. A command with HEARSAY_HOLDS keeps the pipe open and never writes. One with HEARSAY_ENDS_WITH
@@ -15,10 +16,21 @@ from pathlib import Path
 from time import monotonic, sleep
 
 APPEAR_WALL_S = 10.0
-"""A pipe that has not come by then went with its volume: the other container has ended already."""
+"""A file that has not come by then went with its volume: the other container has ended already."""
+
+
+def await_file(path: str) -> None:
+    """Wait for a file of the coordinator's container; exit if that has ended."""
+    deadline_s = monotonic() + APPEAR_WALL_S
+    while not Path(path).exists():
+        if monotonic() > deadline_s:
+            sys.exit(0)
+        sleep(0.05)
+
 
 if os.getuid() == 0:
-    owner = Path("/runs").stat()
+    await_file(owned := os.environ.get("HEARSAY_OWNER_OF", "/runs"))
+    owner = Path(owned).stat()
     os.setgroups([])
     os.setgid(owner.st_gid)
     os.setuid(owner.st_uid)
@@ -30,11 +42,7 @@ if held := os.environ.get("HEARSAY_HOLDS"):
         os.set_inheritable(os.open(draft, os.O_RDWR), True)
         draft.rename(held)
 if awaited := os.environ.get("HEARSAY_ENDS_WITH"):
-    deadline_s = monotonic() + APPEAR_WALL_S
-    while not Path(awaited).exists():
-        if monotonic() > deadline_s:
-            sys.exit(0)
-        sleep(0.05)
+    await_file(awaited)
     os.dup2(os.open(awaited, os.O_RDONLY | os.O_NONBLOCK), 0)
     os.set_blocking(0, True)
 os.execvp(sys.argv[1], sys.argv[1:])  # noqa: S606

@@ -1,4 +1,4 @@
-"""Print what the project needs, with the extras that are named: as requirements for pip."""
+"""Print the requirements of the project and of the named extras, which commas or spaces separate."""
 
 import sys
 import tomllib
@@ -6,6 +6,6 @@ from pathlib import Path
 
 project = tomllib.loads(Path("pyproject.toml").read_text(encoding="utf-8"))["project"]
 needed = list(project["dependencies"])
-for extra in sys.argv[1:]:
+for extra in " ".join(sys.argv[1:]).replace(",", " ").split():
     needed += project["optional-dependencies"][extra]
 sys.stdout.write("\n".join(needed) + "\n")

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from coordinator.launch.footprint import MIB, footprint
+from coordinator.launch.launcher import require_own_files
 from coordinator.launch.render.containers import (
     PORT,
     Group,
@@ -19,14 +20,15 @@ from coordinator.launch.render.containers import (
     refuse_in_containers,
     to_yaml,
 )
+from coordinator.launch.render.images import COORDINATOR, announce_builds, node_image, wants_gpus
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.inactive import value_of
 from protocol.experiment.overrides import FILE_KEYS
-from protocol.experiment.own_options import own_parts
+from protocol.experiment.own_options import device_parts, own_parts
 from protocol.experiment.own_part import PART_KEYS
 from protocol.experiment.site_files import is_per_device, of_device
-from protocol.experiment.toml_file import files_copied, files_read, with_files
+from protocol.experiment.toml_file import files_copied, files_imported, files_read, with_files
 from protocol.wire.messages import Survey
 
 KEY_FILE = "/key/run"
@@ -48,7 +50,7 @@ _IN_MEMORY: dict[str, Yaml] = {"type": "tmpfs", "device": "tmpfs", "o": "mode=17
 
 _PAGE: dict[str, Yaml] = {
     **_CONTAINER,
-    "image": "hearsay-coordinator",
+    "image": COORDINATOR,
     "command": ["hearsay", "serve", "/runs", "--attached"],
     "network_mode": "host",  # for the first free port of the host's loopback, which it prints
     "environment": {"HEARSAY_ENDS_WITH": ALIVE},
@@ -102,6 +104,7 @@ def render_compose(
     return (
         f"# {experiment.name}: written by `hearsay render compose`.\n"
         f"# Images: docker compose -f docker/compose.yaml build, in the sources.\n"
+        f"{announce_builds(experiment)}"
         f"# Before the first run: mkdir -p runs data. The files of a run belong to the owner of runs.\n"
         f"# All devices together may use {in_all:g} cores. With fewer cores, their speeds differ less than\n"
         f"# they should: render the file again with a smaller --cores.\n"
@@ -144,7 +147,7 @@ def _shares_memory(experiment: Experiment) -> bool:
     Devices with data of their own get none: each could read and change the payloads of all others there.
     """
     transport = experiment.transport
-    return transport.kind == "zmq" and transport.shared_memory and not is_per_device(experiment.data.file)
+    return transport.kind == "zmq" and transport.shared_memory and not _is_site(experiment)
 
 
 def _in_container(override: str, mounted: Experiment) -> str:
@@ -164,15 +167,34 @@ def _files(experiment: Experiment) -> dict[str, Path]:
 
 def _binds(paths: Iterable[Path], source: Source) -> list[Yaml]:
     """Return read-only volumes for the folder of the experiment file, or for files in it."""
-    return [
-        {
-            "type": "bind",
-            "source": _beside(path, source.base),
-            "target": _plain(str("/experiments" / path.relative_to(source.folder))),
-            "read_only": True,
-        }
-        for path in sorted(set(paths))
-    ]
+    return [_bind(path, path, source) for path in sorted(set(paths))]
+
+
+def _bind(path: Path, seen_as: Path, source: Source) -> Yaml:
+    """Return a read-only volume that shows a file as if it were at seen_as in the experiment's folder."""
+    target = _plain(_inside(seen_as, source))
+    return {"type": "bind", "source": _beside(path, source.base), "target": target, "read_only": True}
+
+
+def _inside(path: Path, source: Source) -> str:
+    """Return the name that containers have for a path in the experiment's folder."""
+    return str("/experiments" / path.relative_to(source.folder))
+
+
+def _is_site(experiment: Experiment) -> bool:
+    """Say whether devices have files of their own, and so must not see what the others write."""
+    return is_per_device(experiment.data.file)
+
+
+def _site_files(experiment: Experiment, device: int) -> dict[Path, Path]:
+    """Return the files of a device with its own data, by the path at which it expects each."""
+    read, folder = files_read(experiment), Path(experiment.folder)
+    files = {
+        file: file for file in (*(Path(of_device(one, device)) for one in read.values()), *_code(experiment))
+    }
+    # As in a run folder, `--parts` has all custom components side by side.
+    beside = {read[key].name: read[key] for key in device_parts(experiment)} | files_imported(experiment)
+    return files | {folder / name: file for name, file in beside.items()}
 
 
 def _code(experiment: Experiment) -> list[Path]:
@@ -185,11 +207,15 @@ def _code(experiment: Experiment) -> list[Path]:
 
 
 def _device_mounts(experiment: Experiment, group: Group, source: Source) -> list[Yaml]:
-    """Return the volumes of a device. With a file of its own, it sees no folder that may hold another's."""
+    """Return the volumes of a device.
+
+    With a file of its own, it sees no folder that may hold another's data, checkpoints or privacy record. The
+    coordinator then writes its files into the run folder.
+    """
     read = files_read(experiment)
-    if group.device is not None and is_per_device(experiment.data.file):
-        own = [Path(of_device(file, group.device)) for file in read.values()]
-        return ["./runs:/runs", "key:/key:ro", *_binds([*own, *_code(experiment)], source)]
+    if group.device is not None and _is_site(experiment):
+        files = sorted(_site_files(experiment, group.device).items())
+        return ["key:/key:ro", *(_bind(file, seen_as, source) for seen_as, file in files)]
     reads_beside = own_parts(experiment) or read.keys() - files_copied(experiment).keys()
     return [
         "./runs:/runs",
@@ -203,7 +229,7 @@ def _device_mounts(experiment: Experiment, group: Group, source: Source) -> list
 def _coordinator_mounts(experiment: Experiment, source: Source) -> list[Yaml]:
     """Return the volumes of the coordinator, which sees no file that is a device's own."""
     seen = [source.folder]
-    if is_per_device(experiment.data.file):
+    if _is_site(experiment):
         seen = [source.folder / source.file.name, *files_copied(experiment).values(), *_code(experiment)]
     return ["./runs:/runs", "key:/key", "alive:/alive", *_binds(seen, source)]
 
@@ -212,7 +238,7 @@ def _coordinator(experiment: Experiment, source: Source) -> dict[str, Yaml]:
     knock = f"import socket; socket.create_connection(('127.0.0.1', {PORT}), 2).close()"
     return {
         **_CONTAINER,
-        "image": "hearsay-coordinator",
+        "image": COORDINATOR,
         "command": _words(coordinator_command(experiment, source)),
         "volumes": _coordinator_mounts(experiment, source),
         "environment": {"HEARSAY_HOLDS": ALIVE},
@@ -231,23 +257,38 @@ def _node(experiment: Experiment, group: Group, source: Source) -> dict[str, Yam
         "cpus": f"{group.cores:.3f}",
         "memory": f"{group.memory_bytes // MIB}M",
     }
-    shared = {"HEARSAY_SHARED_MEMORY": PAYLOADS} if _shares_memory(experiment) else {}
+    gpus: Yaml = {"devices": [{"driver": "nvidia", "count": "all", "capabilities": ["gpu"]}]}
+    resources: Yaml = {"limits": limits, **({"reservations": gpus} if wants_gpus(experiment) else {})}
+    command, environment = node_command(experiment, group), {"HEARSAY_DATA": "/data"}
+    if _shares_memory(experiment):
+        environment["HEARSAY_SHARED_MEMORY"] = PAYLOADS
+    if group.device is not None and _is_site(experiment):
+        own_file = _inside(Path(of_device(experiment.data.file, group.device)), source)
+        environment["HEARSAY_OWNER_OF"] = _plain(own_file) if experiment.transport.in_step else KEY_FILE
+        command += ["--parts", _inside(Path(experiment.folder), source)] if device_parts(experiment) else []
     return {
         **_CONTAINER,
-        "image": "hearsay-node",
-        "command": _words(node_command(experiment, group)),
+        "image": node_image(experiment),
+        "command": _words(command),
         "volumes": _device_mounts(experiment, group, source),
-        "environment": {"HEARSAY_DATA": "/data", **shared},
+        "environment": environment,
         "restart": f"on-failure:{experiment.runtime.restarts}" if experiment.runtime.restarts else "no",
         "depends_on": {"coordinator": {"condition": "service_healthy"}},
-        "deploy": {"replicas": group.replicas, "resources": {"limits": limits}},
+        "deploy": {"replicas": group.replicas, "resources": resources},
         "networks": ["air"],
     }
 
 
 def _refuse(experiment: Experiment, source: Source) -> None:
     refuse_in_containers(experiment)
-    folder = source.folder
+    if _is_site(experiment):
+        require_own_files(experiment)
+    folder, model = source.folder, experiment.model
+    if model.is_pretrained and not model.folder:
+        raise BadInput(
+            f"model.name = {model.name}: these containers cannot reach the hub; save the model in a folder "
+            f"in {folder}, as by hf download --local-dir, and name that"
+        )
     for key, file in _files(experiment).items():
         if not file.is_relative_to(folder):
             raise BadInput(f"{key} = {file}: containers see only {folder}; put it there")

@@ -92,8 +92,8 @@ def refuse_in_containers(experiment: Experiment) -> None:
         raise BadInput("transport.kind = memory: runs all devices in one process; containers need zmq")
     if experiment.transport.kind == "nccl" or isinstance(experiment.resources.gpus, tuple):
         raise BadInput(
-            "transport.kind = nccl, resources.gpus = [...]: these containers have no GPU; see "
-            "docker/compose.gpu.yaml, or set resources.gpus=none and transport.kind=zmq"
+            "transport.kind = nccl, resources.gpus = [...]: these containers cannot choose their GPU; "
+            "see docker/compose.gpu.yaml, or set transport.kind=zmq and resources.gpus=all or none"
         )
     if experiment.radio.packet_errors != "formula":
         raise BadInput(

@@ -20,12 +20,14 @@ from coordinator.launch.render.containers import (
     refuse_in_containers,
     to_yaml,
 )
+from coordinator.launch.render.images import COORDINATOR, announce_builds, node_image, wants_gpus
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.own_options import own_parts
 from protocol.experiment.site_files import is_per_device, moved_name
 from protocol.experiment.toml_file import dump, files_copied, files_imported, files_read, with_files
 from protocol.experiment.trace import TRACE_KINDS, trace_key
+from protocol.host.notes import note
 from protocol.wire.messages import Survey
 
 PULL_WALL_S = 600
@@ -45,6 +47,8 @@ SETTINGS = "experiment.toml"
 IGNORE_SIGTERM = ("env", "--ignore-signal=TERM")
 """SIGTERM only moves a pod, so it must not end the run. After SIGKILL, a new pod continues it."""
 TOKEN = "/secret/token"  # noqa: S105
+GPU = "nvidia.com/gpu"
+"""The resource that NVIDIA's device plugin offers."""
 FINAL: Yaml = [1, 2, 3, 130]
 """Exit codes of processes that would end the same way again: failures, and 130 after `kill -INT`."""
 
@@ -83,7 +87,9 @@ def render_kubernetes(experiment: Experiment, survey: Survey, cluster: Cluster, 
         objects.coordinator(),
         *map(objects.devices, groups),
     ]
-    head = f"# {experiment.name}: written by `hearsay render kubernetes`.\n"
+    head = f"# {experiment.name}: written by `hearsay render kubernetes`.\n{announce_builds(experiment)}"
+    if wants_gpus(experiment) and experiment.resources.devices_per_gpu > 1:
+        note(f"warning: resources.devices_per_gpu has no effect here: each pod requests 1 of {GPU}")
     return head + "---\n".join(map(to_yaml, documents))
 
 
@@ -208,7 +214,8 @@ class _Objects:
     def devices(self, group: Group) -> Yaml:
         """Return the Job of equal devices, with an index for each."""
         number = "$(JOB_COMPLETION_INDEX)" if group.device is None else str(group.device)
-        size: Yaml = {"cpu": f"{group.cores:.3f}", "memory": f"{group.memory_bytes // MIB}Mi"}
+        size = {"cpu": f"{group.cores:.3f}", "memory": f"{group.memory_bytes // MIB}Mi"}
+        size |= {GPU: "1"} if wants_gpus(self._experiment) else {}
         options = {
             "--coordinator": f"tcp://coordinator.{self._name}:{PORT}",
             "--device": number,
@@ -251,9 +258,10 @@ class _Objects:
         token: Yaml = [{"key": "token", "path": "token"}]  # no pod starts before there is one
         volumes |= {"secret": {"secret": {"secretName": self._name, "defaultMode": 0o440, "items": token}}}
         registry = self._cluster.registry.rstrip("/")
+        image = node_image(self._experiment) if name == "node" else COORDINATOR
         whole: dict[str, Yaml] = {
             "name": name,
-            "image": f"{registry}/hearsay-{name}" if registry else f"hearsay-{name}",
+            "image": f"{registry}/{image}" if registry else image,
             "imagePullPolicy": "Always" if registry else "IfNotPresent",
             **container,
             "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},

@@ -386,10 +386,8 @@ def test_sites_in_containers(images, tmp_path, shell):
         for service, file in seen.items():
             container = cluster("ps", "-aq", service).stdout.strip()
             mounts = json.loads(inspect(container, "{{json .Mounts}}"))
-            assert {m["Source"] for m in mounts if m["Type"] == "bind"} == {
-                str(cluster.runs),
-                str(tmp_path / file),
-            }
+            runs = {str(cluster.runs)} if service == "coordinator" else set()
+            assert {m["Source"] for m in mounts if m["Type"] == "bind"} == {str(tmp_path / file), *runs}
             assert inspect(container, "{{.State.ExitCode}}") == "0"
     crops = write_table(tmp_path / "fourth.csv", 30, seed=4)
     command = [sys.executable, "-m", "coordinator", "predict", cluster.folder(), tmp_path / "fourth.csv"]

@@ -220,7 +220,7 @@ def test_unsupported_experiments(tmp_path):
     with pytest.raises(BadInput, match=r"^transport\.kind = memory"):
         render(tmp_path, {"devices": 4, "transport": {"kind": "memory"}})
     for asks_gpus in ({"transport": {"kind": "nccl"}}, {"resources": {"gpus": [0]}}):
-        with pytest.raises(BadInput, match=r"these containers have no GPU; see docker/"):
+        with pytest.raises(BadInput, match=r"cannot choose their GPU; see docker/"):
             render(tmp_path, {"devices": 4, **asks_gpus})
     with pytest.raises(
         BadInput, match=r"^radio\.packet_errors = sionna: the coordinator's image has no torch"

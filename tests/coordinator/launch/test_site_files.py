@@ -25,13 +25,34 @@ def test_container_sees_only_its_own_file(file, tmp_path):
 
     def seen(name):
         sources = {v.split(":")[0] if isinstance(v, str) else v["source"] for v in services[name]["volumes"]}
-        return sources - {"./runs", "key", "alive"}
+        return sources - {"key", "alive"}
 
     assert "payloads" not in str(services), "a common volume would show those of all devices"
-    assert seen("coordinator") == {"./experiment.toml", "./net.py", "./layers.py"}
+    assert seen("coordinator") == {"./runs", "./experiment.toml", "./net.py", "./layers.py"}
     for device in range(4):
         assert seen(f"node-{device}") == {f"./data/{device}/rows.csv", "./net.py", "./layers.py"}
-        assert services[f"node-{device}"]["command"][-2:] == ["--device", str(device)]
+        assert services[f"node-{device}"]["command"][-4:] == [
+            "--device",
+            str(device),
+            "--parts",
+            "/experiments",
+        ]
+        assert services[f"node-{device}"]["environment"]["HEARSAY_OWNER_OF"] == "/key/run"
+
+
+def test_components_of_a_subfolder_are_where_a_site_looks(file, tmp_path):
+    (tmp_path / "lab").mkdir()
+    (tmp_path / "lab/net.py").write_text("import layers\ndef build(): ...\n")
+    (tmp_path / "lab/layers.py").touch()
+    source = Source(file, ("model.kind=lab/net.py:build",), tmp_path / "compose.yaml")
+    services = yaml.safe_load(render_compose(load(file, source.overrides), SURVEY, source, cores=1))[
+        "services"
+    ]
+    sources = {one["target"]: one["source"] for one in services["node-0"]["volumes"][1:]}
+    assert [sources[f"/experiments/{name}.py"] for name in ("net", "layers")] == [
+        "./lab/net.py",
+        "./lab/layers.py",
+    ]
 
 
 def test_pods_need_a_claim(file):
