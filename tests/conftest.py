@@ -30,6 +30,9 @@ from tests.support.runs import (
     end_session,
     new_python,
 )
+from tests.support.stacks import is_timeout, mark_processes, stacks
+
+mark_processes()
 
 # A shell starts background jobs with SIGINT ignored, and child processes inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -54,6 +57,15 @@ def pytest_collection_finish():
     gc.freeze()
     gc.set_threshold(20_000)
     gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(call):
+    """Add the stacks of its processes to the report of a hung test, before its fixtures end them."""
+    report = yield
+    if call.excinfo and is_timeout(call.excinfo.value):
+        report.sections.append(("Stacks of all processes", stacks()))
+    return report
 
 
 @pytest.fixture(scope="session", autouse=True)

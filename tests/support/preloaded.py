@@ -22,6 +22,7 @@ from select import select
 from coordinator.__main__ import _environment
 from tests.support import ROOT, hold
 from tests.support.runs import RUN_WALL_S
+from tests.support.stacks import stacks
 
 MAX_REQUEST_BYTES = 2**20
 PRELOAD = (
@@ -121,6 +122,7 @@ class Command:
             try:
                 texts = [text.result(timeout) for text in output]
             except NotYet:
+                sys.stderr.write(stacks())
                 os.killpg(self.pid, signal.SIGKILL)  # or the threads would never end
                 raise subprocess.TimeoutExpired(self.args, timeout) from None
         self.wait(timeout)
