@@ -56,8 +56,6 @@ _INLINE_AT = _SIZES.size + -(-HEADER_BYTES // 8) * 8
 ENVELOPE_BYTES = 1024
 INLINE_BYTES = ENVELOPE_BYTES - _INLINE_AT
 """Largest payload in an envelope; enough for acknowledgements of models of up to a million parameters."""
-ENDLESS = timedelta(days=365)
-"""Timeout of a wait that the watchdog monitors."""
 ABORT_WALL_S = 3.0
 """How long a device waits for the abort of nccl; then it goes on to say why it ends."""
 
@@ -252,27 +250,40 @@ class TorchTransport:
         transfers += [dist.P2POp(dist.irecv, tensor, n) for n, tensor in received.items()]
         if not transfers:
             return {}
-        # nccl needs all transfers in one batch. gloo takes them singly, which shows which neighbour has gone.
-        batches = [[transfer] for transfer in transfers] if over == CPU else [transfers]
-        # The watchdog cannot end a wait for nccl: its only deadline is nccl's own, by the host's clock.
-        limit = ENDLESS if over == CPU else timedelta(seconds=self._liveness_wall_s)
-        begun, deadline = [], monotonic() + limit.total_seconds()
-        batch: list[dist.P2POp] = []
-        try:
-            for batch in batches:
-                begun.append((batch, dist.batch_isend_irecv(batch)))
-            with self._watchdog.over(begun):
-                for batch, works in begun:  # noqa: B007  # the batch that failed is read below
-                    for work in works:
-                        work.wait(limit)
-        except RuntimeError as error:
-            missed = sorted({transfer.peer for transfer in batch})
-            who = " or ".join(f"device {device}" for device in missed)
-            if not self._watchdog.has_ended_wait and monotonic() < deadline:
-                raise PeerLost(f"{who} has gone", missed) from error
-            silence = f"sent nothing for {self._liveness_wall_s:g} s (runtime.liveness_wall_s)"
-            raise PeerLost(f"{who} {silence}", missed, silent=True) from error
+        if over == CPU:
+            self._transfer_over_gloo(transfers)
+        else:
+            self._transfer_over_nccl(transfers)
         return {n: tensor.cpu().numpy() for n, tensor in received.items()}
+
+    def _transfer_over_gloo(self, transfers: list[dist.P2POp]) -> None:
+        """Begin the transfers singly, which shows which neighbour has gone, and wait for all."""
+        begun = []
+        for transfer in transfers:
+            try:
+                begun += dist.batch_isend_irecv([transfer])
+            except RuntimeError as error:
+                raise self._lost([transfer], silent=False) from error
+        try:
+            self._watchdog.wait(begun)
+        except (RuntimeError, TimeoutError) as error:
+            failed = transfers[self._watchdog.position]
+            raise self._lost([failed], silent=isinstance(error, TimeoutError)) from error
+
+    def _transfer_over_nccl(self, transfers: list[dist.P2POp]) -> None:
+        """Begin the transfers in one batch, as nccl needs; its own deadline follows the host's clock."""
+        deadline = monotonic() + self._liveness_wall_s
+        try:
+            for work in dist.batch_isend_irecv(transfers):
+                work.wait(timedelta(seconds=self._liveness_wall_s))
+        except RuntimeError as error:
+            raise self._lost(transfers, silent=monotonic() >= deadline) from error
+
+    def _lost(self, transfers: list[dist.P2POp], *, silent: bool) -> PeerLost:
+        missed = sorted({transfer.peer for transfer in transfers})
+        who = " or ".join(f"device {device}" for device in missed)
+        silence = f"sent nothing for {self._liveness_wall_s:g} s (runtime.liveness_wall_s)"
+        return PeerLost(f"{who} {silence if silent else 'has gone'}", missed, silent=silent)
 
 
 def _open_store(place: ProcessInfo) -> TCPStore:

@@ -1,14 +1,15 @@
-"""Ends a wait over gloo that takes too long, measured in seconds in which this process ran.
+"""Limits a wait over gloo, measured in seconds in which this process ran.
 
 gloo's own timeouts continue while a process is stopped, and one that expires closes all links for good. So
-waits have no timeout of their own. To end a wait, the watchdog's thread starts a receive with a timeout, and
-lets it expire.
+waits have no timeout of their own. Such a wait cannot be interrupted: if a link closes amid a transfer, gloo
+never wakes the thread that waits for it. A second thread therefore waits for gloo, and the rank's own thread
+waits for that one, with a deadline.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
-from threading import Event, Lock
+from queue import Empty, SimpleQueue
 from time import monotonic
 
 import torch
@@ -17,61 +18,69 @@ import torch.distributed as dist
 from protocol.host.running_clock import MAX_GAP_S, RunningClock
 from protocol.host.threads import start_thread
 
+ENDLESS = timedelta(days=365)
+"""Timeout that is given to gloo."""
 UNUSED_TAG = 1
 """Tag of the receive that expires; frames have tag 0."""
 
 
 class Watchdog:
-    """Monitors the waits of one rank; each may take wall_s."""
+    """Waits for the transfers of one rank; each wait may take wall_s."""
 
     def __init__(self, wall_s: float, others_work: Callable[[], bool]) -> None:
         """others_work: says whether a slow rank advances; it is called only while this rank waits."""
-        self._others_work = others_work
-        self._asking = Lock()
-        self.has_ended_wait = False
-        """Whether the watchdog has ended a wait."""
         self._wall_s = wall_s
-        self._wait: object = None
-        """The current wait, if any."""
-        self._is_over = Event()
+        self._others_work = others_work
+        self._requests: SimpleQueue[Sequence[dist.Work] | None] = SimpleQueue()
+        self._results: SimpleQueue[RuntimeError | None] = SimpleQueue()
+        self.position = 0
+        """Index of the transfer that is awaited, or of the one that has failed."""
 
     @contextmanager
     def at_work(self) -> Iterator[None]:
-        """Run the watchdog's thread while the context is open."""
-        thread = start_thread("watchdog", self._run)
+        """Run the waiting thread while the context is open. It is not joined, since gloo may hold it."""
+        start_thread("gloo wait", self._run)
         try:
             yield
         finally:
-            self._is_over.set()
-            thread.join()
+            self._requests.put(None)
 
-    @contextmanager
-    def over(self, wait: object) -> Iterator[None]:
-        """Monitor one wait while the context is open; `wait` must be a new object each time."""
-        self._wait = wait
-        try:
-            yield
-        finally:
-            with self._asking:
-                self._wait = None
+    def wait(self, transfers: Sequence[dist.Work]) -> None:
+        """Wait until all transfers are complete.
+
+        Raises gloo's RuntimeError if a link has closed. After wall_s, closes all and raises TimeoutError.
+        """
+        self.position = 0
+        self._requests.put(transfers)
+        clock, since_s = RunningClock(monotonic), 0.0
+        while True:
+            try:
+                error = self._results.get(timeout=MAX_GAP_S / 2)
+            except Empty:
+                if self._others_work():
+                    since_s = clock()
+                elif clock() - since_s > self._wall_s:
+                    _cut_links()
+                    raise TimeoutError from None
+            else:
+                if error is not None:
+                    raise error
+                return
 
     def _run(self) -> None:
-        clock = RunningClock(monotonic)
-        seen, since_s = self._wait, clock()
-        while not self._is_over.wait(MAX_GAP_S / 2):
-            now_s = clock()
-            with self._asking:  # the rank's own thread uses the same socket after its wait
-                is_excused = seen is not None and self._wait is seen and self._others_work()
-            if is_excused or self._wait is not seen:
-                seen, since_s = self._wait, now_s
-            elif seen is not None and now_s - since_s > self._wall_s:
-                self.has_ended_wait = True
-                _cut_links()
-                return
+        while (transfers := self._requests.get()) is not None:
+            try:
+                for position, transfer in enumerate(transfers):
+                    self.position = position
+                    transfer.wait(ENDLESS)
+            except RuntimeError as error:
+                self._results.put(error)
+            else:
+                self._results.put(None)
 
 
 def _cut_links() -> None:
-    """Close all gloo links of this process, which ends its waits."""
+    """Close all gloo links of this process, so that its neighbours stop waiting for it."""
     for peer in set(range(dist.get_world_size())) - {dist.get_rank()}:
         with suppress(RuntimeError):  # the timeout, or a link that its peer has closed, where none can expire
             receive = dist.irecv(torch.empty(1), peer, tag=UNUSED_TAG)

@@ -4,7 +4,6 @@ While a process is stopped, frozen or asleep with its host, it cannot tell wheth
 """
 
 from collections.abc import Callable
-from threading import get_ident
 
 MAX_GAP_S = 0.5
 """Largest time that counts between two readings; no wait for others lasts longer without a reading."""
@@ -27,14 +26,13 @@ class RunningClock:
         self._read_s = read_s
         self._computed_s = computed_s
         self._last_s = read_s()
-        self._last_computed_s = {get_ident(): computed_s()}
-        """Processor time of each thread at its last reading; those of two threads cannot be compared."""
+        self._last_computed_s = computed_s()
         self._now_s = 0.0
 
     def __call__(self) -> float:
         """Return the seconds counted so far."""
-        now_s, computed_s, thread = self._read_s(), self._computed_s(), get_ident()
-        most_s = MAX_GAP_S + computed_s - self._last_computed_s.get(thread, computed_s)
+        now_s, computed_s = self._read_s(), self._computed_s()
+        most_s = MAX_GAP_S + computed_s - self._last_computed_s
         self._now_s += min(now_s - self._last_s, most_s)
-        self._last_s, self._last_computed_s[thread] = now_s, computed_s
+        self._last_s, self._last_computed_s = now_s, computed_s
         return self._now_s

@@ -30,7 +30,9 @@ def stacks():
     for process in psutil.process_iter():
         with suppress(psutil.Error, subprocess.TimeoutExpired):
             if process.pid != os.getpid() and process.environ().get(VARIABLE) == str(os.getpid()):
-                texts.append(f"{process.pid}, {process.status()}, child of {process.ppid()}\n{_dump(process)}")
+                texts.append(
+                    f"{process.pid}, {process.status()}, child of {process.ppid()}\n{_dump(process)}"
+                )
     return "\n".join(texts)
 
 

@@ -20,7 +20,7 @@ from protocol.wire.frame import HEADER_BYTES
 from tests.support import ROOT
 from tests.support.builders import make_start
 from tests.support.devices import complete, experiment_of, start_of
-from tests.support.runs import parameters
+from tests.support.runs import RUN_WALL_S, parameters
 
 WIRE = ROOT / "docs" / "wire.md"
 HERE = ProcessInfo("127.0.0.1")
@@ -124,3 +124,36 @@ def test_nccl_run_equals_zmq_run(whole_run, radio):
     assert len(mine) == 2
     assert all((mine[name] == theirs[name]).all() for name in theirs)
     assert nccl.summary["packets_resent"] == zmq.summary["packets_resent"]
+
+
+AMID_TRANSFER = """
+import os, signal, sys
+import numpy as np, torch
+from tests.node.transport.test_torchdist import *
+
+experiment, size = experiment_over("gloo", liveness_wall_s=0.5), 2**26  # more than sockets buffer
+reading, writing = os.pipe()
+child = os.fork()
+rank = 0 if child else 1
+with TorchTransport.open(experiment, rank, HERE, frame_bytes=size) as transport:
+    if child:
+        os.write(writing, transport.address.encode())
+    address = transport.address or os.read(reading, 100).decode()
+    transport.meet(start_of(complete(2), rank).model_copy(update={"rendezvous": address}), tuple)
+    if not child:
+        receive = dist.irecv(torch.empty(size, dtype=torch.uint8), 0)
+        os.kill(os.getpid(), signal.SIGSTOP)
+    os.waitpid(child, os.WUNTRACED)
+    try:
+        transport._pass({1: np.zeros(size, np.uint8)}, {}, torch.device("cpu"))
+    except PeerLost as error:
+        print(error)
+os.kill(child, signal.SIGKILL)
+"""
+
+
+@pytest.mark.processes
+def test_wait_for_a_transfer_that_has_begun_ends(commands):
+    """Closing the link does not end this wait: gloo only fails transfers that have not begun."""
+    stdout, stderr = commands.python(AMID_TRANSFER, cwd=ROOT).communicate(RUN_WALL_S)
+    assert stdout == "device 1 sent nothing for 0.5 s (runtime.liveness_wall_s)\n", stderr

@@ -1,8 +1,5 @@
 """The running clock, which excludes time in which the process was suspended."""
 
-from concurrent.futures import ThreadPoolExecutor
-from threading import current_thread, main_thread
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -71,16 +68,3 @@ def test_counting_of_computing_time():
     assert learning() == 29.0 + MAX_GAP_S
     host.passes(100.0, 0.0)
     assert learning() == 29.0 + 2 * MAX_GAP_S
-
-
-def test_readings_by_two_threads():
-    """A watchdog reads the clock while the thread that has computed for long waits."""
-    host = Host()
-    clock = RunningClock(
-        lambda: host.wall_s, lambda: host.computed_s if current_thread() is main_thread() else 0.0
-    )
-    with ThreadPoolExecutor(1) as other:
-        host.passes(0.25)
-        assert other.submit(clock).result() == 0.25
-    host.passes(100.0)  # stopped
-    assert clock() == 0.25 + MAX_GAP_S
