@@ -29,6 +29,14 @@ def serve(
         bool,
         typer.Option("--attached", help="Wait for the first run in DIR, and end when standard input ends."),
     ] = False,
+    allow_host: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME",
+            envvar="HEARSAY_ALLOW_HOST",
+            help="Also answer requests for this host name, as a proxy such as JupyterHub passes them on.",
+        ),
+    ] = None,
 ) -> None:
     """Show runs as a page in the browser, while they go on or afterwards; Ctrl-C ends it."""
     with suppress(KeyboardInterrupt), report_errors(result_on_stdout=False):
@@ -40,7 +48,7 @@ def serve(
         if not host:
             raise BadInput("--host: is empty; name an address, such as 0.0.0.0 for all of this machine")
         chart_library()  # without it the page would stay empty
-        with listen(host, port) as address:
+        with listen(host, port, allow_host or ()) as address:
             if attached:  # a run waits for this line
                 typer.echo(f"live page: {address.url}")
             gc.disable()  # modules stay to the end

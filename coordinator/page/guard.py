@@ -1,5 +1,6 @@
 """Decides who may see the page, and tells browsers what it may do."""
 
+import re
 from secrets import compare_digest
 
 from starlette.datastructures import MutableHeaders
@@ -7,7 +8,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from coordinator.page.address import LOOPBACK, Address
+from coordinator.page.address import ALLOW_HOST, LOOPBACK, Address
 
 POLICY = (
     "default-src 'none'; script-src 'self'; connect-src 'self'; img-src 'self' data:; "
@@ -21,10 +22,12 @@ HEADERS = {
     "X-Content-Type-Options": "nosniff",
     "Cache-Control": "private, no-cache",
 }
+_ROUTE = re.compile(r"/(api/\w+|static/[^/]+)?$")
+"""The end of a path that names a route. Some proxies pass their path prefix on, and not all announce it."""
 
 
 class Guard:
-    """Admits requests with the token, or without one those that name this machine's loopback as their host.
+    """Admits requests with the token, or without one those whose host is loopback or an allowed proxy.
 
     Another site could otherwise point its own name at the loopback address, and read the page.
     """
@@ -32,7 +35,8 @@ class Guard:
     def __init__(self, app: ASGIApp, address: Address) -> None:
         self._app = app
         self._token = address.token
-        self._hosts = {LOOPBACK, "localhost", "[::1]", address.host.lower()}
+        self._hosts = {LOOPBACK, "localhost", "[::1]", address.host.lower(), *address.proxy_hosts}
+        self._has_proxy = bool(address.proxy_hosts)
         self._cookie = f"hearsay-{address.port}"  # browsers share cookies among the ports of a host
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -45,6 +49,8 @@ class Guard:
                     headers.setdefault(name, value)
             await send(message)
 
+        if self._has_proxy and (route := _ROUTE.search(scope["path"])):
+            scope = {**scope, "path": route[0]}
         answer = self._own_answer(Request(scope)) or self._app
         await answer(scope, receive, send_with_headers)
 
@@ -52,9 +58,16 @@ class Guard:
         if not self._token:
             host = request.headers.get("host", "").lower()
             name, _, port = host.rpartition(":")  # any port will do: a tunnel has its own
-            if (name if port.isdecimal() else host) in self._hosts:
+            name = name if port.isdecimal() else host
+            if name in self._hosts:
                 return None
-            return PlainTextResponse(f"Open this page as {LOOPBACK} or localhost.\n", 403)
+            name = name if re.fullmatch(r"\w[\w.-]*", name) else "NAME"  # users paste it into a shell
+            return PlainTextResponse(
+                f"Open this page as {LOOPBACK} or localhost. If {name} is a proxy of yours, such as "
+                f"JupyterHub, start `hearsay serve` with --allow-host {name}; for --live, set "
+                f"{ALLOW_HOST}={name}.\n",
+                403,
+            )
         if self._is_token(request.query_params.get("token", "")):
             if request.scope["path"] != "/":
                 return None

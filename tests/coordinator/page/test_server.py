@@ -6,8 +6,9 @@ import signal
 import socket
 from contextlib import closing
 from http.client import HTTPConnection
+from urllib.error import HTTPError
 from urllib.parse import urlsplit
-from urllib.request import urlopen
+from urllib.request import Request, urlopen
 
 import psutil
 import pytest
@@ -76,6 +77,20 @@ def test_server(tmp_path, serve):
     assert (*server.communicate(timeout=RUN_WALL_S), server.returncode) == ("", "", 0)
 
 
+def test_proxy(tmp_path, serve, monkeypatch):
+    write_run(tmp_path / "a", [STARTED])
+    monkeypatch.setenv("HEARSAY_ALLOW_HOST", "https://Hub.test:8000/user/ann/,bücher.test")
+    _, url = serve(tmp_path, "--port", "0")
+    for host in ("hub.test", "hub.test:443", "xn--bcher-kva.test", "localhost"):
+        assert ask(url, "/", Host=host).status == 200
+    for path in ("/", "/api/run?run=a", "/static/main.js"):
+        assert ask(url, f"/user/ann/proxy/absolute/8750{path}", Host="hub.test").status == 200
+    with pytest.raises(HTTPError) as refused:
+        urlopen(Request(url, headers={"Host": "hub.test.a.test:80"}), timeout=RUN_WALL_S)  # noqa: S310
+    with refused.value as answer:
+        assert (answer.status, b"--allow-host hub.test.a.test;" in answer.read()) == (403, True)
+
+
 def test_other_addresses_get_a_token(monkeypatch):
     """The socket is on loopback, and only tells another address."""
     monkeypatch.setattr(socket.socket, "getsockname", lambda _: ("192.0.2.1", 80))
@@ -122,6 +137,7 @@ def test_bad_input(shell, small, tmp_path):
             (("serve", tmp_path / "absent"), "no such folder"),
             (("serve", tmp_path / "run", "--port", used.port), "is in use"),
             (("serve", tmp_path / "run", "--port", 65_536), "<= 65535"),
+            (("serve", tmp_path / "run", "--allow-host", "*.test"), "is not a host"),
             (("run", small, "--out", tmp_path / "new", "--live", "--port", used.port), "is in use"),
             (("run", small, "--out", tmp_path / "new", "--port", used.port), "without --live"),
         ):
