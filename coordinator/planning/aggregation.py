@@ -1,7 +1,7 @@
 """The first aggregation of a run, hop by hop, and all alternatives to it."""
 
 from collections.abc import Iterator
-from itertools import pairwise
+from itertools import pairwise, starmap
 from math import isfinite
 from typing import ClassVar, Literal
 
@@ -144,30 +144,34 @@ def _hop(links: LinkCosts, sender: int, receivers: tuple[int, ...], *, share: fl
 def _alternatives(
     experiment: Experiment, network: Network, epochs: Epochs, plan: ComparedPlan
 ) -> list[Alternative]:
+    # One at a time, since the cost of an exchange over a dense graph holds large arrays.
+    found = starmap(_alternative, _costs(experiment, network, epochs, plan))
+    return sorted((one for one in found if isfinite(one.joules)), key=lambda one: one.joules)
+
+
+def _costs(
+    experiment: Experiment, network: Network, epochs: Epochs, plan: ComparedPlan
+) -> Iterator[tuple[str, Cost, bool]]:
+    """Yield the name and cost of each kind of aggregation, and whether it is exact."""
     cost_model = plan.choice.cost_model
-    costs: list[tuple[str, bool, Cost]] = [
-        (scheme, True, cost) for scheme, cost in plan.choice.costs.items() if scheme != "gossip"
-    ]
-    costs.append(("full mesh", True, cost_model.all_pairs(cast="unicast")))
-    costs.append(("all broadcast", True, cost_model.all_pairs(cast="broadcast")))
-    if cost_model.spanning_tree is not None:
-        costs.append(("spanning tree", True, cost_model.tree(cost_model.spanning_tree, multicast=False)))
-        costs.append(
-            ("spanning tree multicast", True, cost_model.tree(cost_model.spanning_tree, multicast=True))
-        )
-    set_, edges = experiment.aggregation.gossip_steps, list(network.graph.edges)
-    needed = gossip_steps_needed(epochs.contraction(), CONSENSUS_ERROR)
-    if not experiment.has_plain_messages:  # only gossip carries them, and its contraction is not known
-        costs, needed = [], set_
+    set_ = experiment.aggregation.gossip_steps
+    needed: float = set_
+    if experiment.has_plain_messages:  # only gossip carries others, and its contraction is not known
+        needed = gossip_steps_needed(epochs.contraction(), CONSENSUS_ERROR)
+        yield from ((scheme, cost, True) for scheme, cost in plan.choice.costs.items() if scheme != "gossip")
+        yield "full mesh", cost_model.all_pairs(cast="unicast"), True
+        yield "all broadcast", cost_model.all_pairs(cast="broadcast"), True
+        if (tree := cost_model.spanning_tree) is not None:
+            yield "spanning tree", cost_model.tree(tree, multicast=False), True
+            yield "spanning tree multicast", cost_model.tree(tree, multicast=True), True
+    edges, cast = list(network.graph.edges), epochs.cost_inputs.cast
     for gossip_steps, what in ((set_, ""), (needed, f" (to leave {CONSENSUS_ERROR:.0%})")):
         if gossip_steps <= MAX_GOSSIP_STEPS and not (what and gossip_steps == set_):
-            cost = cost_model.gossip(edges, gossip_steps=int(gossip_steps), cast=epochs.cost_inputs.cast)
-            costs.append((f"gossip, {_number(int(gossip_steps), 'step')}{what}", False, cost))
-    found = [_alternative(name, cost, exact=exact) for name, exact, cost in costs if isfinite(cost.total_j)]
-    return sorted(found, key=lambda one: one.joules)
+            name = f"gossip, {_number(int(gossip_steps), 'step')}{what}"
+            yield name, cost_model.gossip(edges, gossip_steps=int(gossip_steps), cast=cast), False
 
 
-def _alternative(name: str, cost: Cost, *, exact: bool) -> Alternative:
+def _alternative(name: str, cost: Cost, exact: bool) -> Alternative:
     return Alternative(
         name=name,
         exact=exact,

@@ -19,6 +19,8 @@ from protocol.random_streams import Purpose, link_stream
 from protocol.theory.fading_distributions import equally_likely_gains
 
 _NUM_FADES = 500
+_LINKS_AT_ONCE = 128
+"""Each link needs several arrays over all fades, and a dense graph has millions of links."""
 _APART = 1000
 """Distance between independent fades, in periods of the Doppler shift."""
 
@@ -51,23 +53,26 @@ def joint_success(
     ).reshape(-1, 2, 1)
     losses = losses_on_grid(radio, full_packet_bits(experiment), tables, slowest=access.slowest)
     gains = gains[_middle(len(gains)) :: max(1, len(gains) // _NUM_FADES)]
-    if correlated:
-        slots = np.array(network.colours)[edges[:, ::-1]]
-        lost = np.ones((len(edges), 2, len(gains)))
-        for in_slots in _gains_in_slots(experiment, access, network.num_slots, gains):
-            met = in_slots[slots]
-            if radio.kind == "analog":
-                lost *= met < threshold
-            else:
-                lost *= np.interp(mean_db + 10 * np.log10(met), GRID_DB, losses)
-        both = np.prod(1 - lost, axis=1).mean(axis=1)
-    else:
-        loss = np.interp(mean_db + 10 * np.log10(gains), GRID_DB, losses)
-        if fresh:
-            both = np.prod(1 - loss.mean(axis=2) ** radio.attempts, axis=1)
+    slots = np.array(network.colours)[edges[:, ::-1]]
+    by_attempt = _gains_in_slots(experiment, access, network.num_slots, gains) if correlated else ()
+    for start in range(0, len(edges), _LINKS_AT_ONCE):
+        some = slice(start, start + _LINKS_AT_ONCE)
+        if correlated:
+            lost = np.ones((len(edges[some]), 2, len(gains)))
+            for in_slots in by_attempt:
+                met = in_slots[slots[some]]
+                if radio.kind == "analog":
+                    lost *= met < threshold
+                else:
+                    lost *= np.interp(mean_db[some] + 10 * np.log10(met), GRID_DB, losses)
+            both = np.prod(1 - lost, axis=1).mean(axis=1)
         else:
-            both = np.prod(1 - loss**radio.attempts, axis=1).mean(axis=1)
-    success[a, b] = success[b, a] = both
+            loss = np.interp(mean_db[some] + 10 * np.log10(gains), GRID_DB, losses)
+            if fresh:
+                both = np.prod(1 - loss.mean(axis=2) ** radio.attempts, axis=1)
+            else:
+                both = np.prod(1 - loss**radio.attempts, axis=1).mean(axis=1)
+        success[a[some], b[some]] = success[b[some], a[some]] = both
     return success
 
 

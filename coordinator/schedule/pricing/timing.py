@@ -18,6 +18,9 @@ from coordinator.schedule.routes.costs import Ends, Floats, Ints
 from coordinator.schedule.routes.tree import Tree
 from protocol.link.medium_access import Access
 
+_MAX_AWAITED = 2**15
+"""Links of a tree whose delays are in memory at once, each for all draws and frames."""
+
 
 class _Latest:
     """The latest of several times on each device."""
@@ -187,18 +190,19 @@ def tree_ends_s(grid: SlotGrid, access: Access, tree: Tree, hops: Hops, on_air: 
         turns=grid.colours[hops.senders] * access.data_turns + turns,
         ack_turns=grid.colours[hops.receivers] * access.ack_turns + ack_turns,
     )
-    levels = [
-        (level, links[level.awaited], clock.delays_s(level.awaited, level.awaiting))
-        for level in _levels(tree, hops)
-    ]
+    levels = _levels(tree, hops)
+    # Each unicast of a parent waits for all of its children, so a star has a delay for every pair of devices.
+    fits = sum(len(level.awaited) for level in levels) <= _MAX_AWAITED
+    kept_s = [clock.delays_s(level.awaited, level.awaiting) for level in levels] if fits else []
     before_s = np.cumsum(clock.occupies_s, axis=1) - clock.occupies_s
 
     def ends_s(ready_s: Floats) -> Floats:
         first_s = clock.starts_s(ready_s)[:, None]
         starts_s = np.empty(np.broadcast_shapes(first_s.shape, before_s.shape))
-        for level, over, delays_s in levels:
+        for number, level in enumerate(levels):
             known_s, free_s = first_s[..., level.hops], before_s[..., level.hops]
-            if len(over):  # leaves wait for nothing
+            if len(over := links[level.awaited]):  # leaves wait for nothing
+                delays_s = kept_s[number] if fits else clock.delays_s(level.awaited, level.awaiting)
                 heard_s = np.maximum.reduceat(starts_s[..., over] + delays_s, level.starts, axis=2)
                 known_s = np.maximum(known_s, heard_s)
             starts_s[..., level.hops] = free_s + np.maximum.accumulate(known_s - free_s, axis=1)
@@ -220,7 +224,10 @@ class _Level(NamedTuple):
 
 
 def _levels(tree: Tree, hops: Hops) -> list[_Level]:
-    """Sort the hops of a tree into levels, up and down again; a level waits only for earlier ones."""
+    """Sort the hops of a tree into levels, up and down again; a level waits only for earlier ones.
+
+    A level with more than _MAX_AWAITED links to wait for is split.
+    """
     num_up = len(tree.leaves_first) - 1
     awaits: dict[int, list[int]] = {device: [] for device in tree.leaves_first}
     level_of_hop, levels = list[int](), list[list[tuple[int, list[int]]]]()
@@ -237,6 +244,12 @@ def _levels(tree: Tree, hops: Hops) -> list[_Level]:
         for link in range(first, end):  # a parent waits for all its children, a child for its parent
             receiver = int(hops.receivers[link])
             awaits[receiver] = [*awaits[receiver], link] if hop < num_up else [link]
+    sizes = [max(1, _MAX_AWAITED // max(1, *(len(awaited) for _, awaited in level))) for level in levels]
+    parts = [
+        level[start : start + size]
+        for level, size in zip(levels, sizes, strict=True)
+        for start in range(0, len(level), size)
+    ]
     return [
         _Level(
             np.array([hop for hop, _ in level]),
@@ -244,7 +257,7 @@ def _levels(tree: Tree, hops: Hops) -> list[_Level]:
             np.cumsum([0, *(len(awaited) for _, awaited in level[:-1])]),
             np.array([hop for hop, awaited in level for _ in awaited], dtype=np.intp),
         )
-        for level in levels
+        for level in parts
     ]
 
 

@@ -1,5 +1,7 @@
 """Probability that a packet arrives in both directions, under correlated fading."""
 
+import tracemalloc
+
 import networkx as nx
 import numpy as np
 import pytest
@@ -63,3 +65,23 @@ def test_analog_threshold_in_both_directions(doppler_hz):
 
 def test_correlation_at_coherence_time():
     assert j0(2 * np.pi * COHERENCE) ** 2 == pytest.approx(0.9, abs=1e-3)
+
+
+@pytest.mark.parametrize("fades", [{}, {"coherence_packets": 1, "doppler_hz": 8}])
+def test_dense_graph_needs_no_array_over_all_links_and_fades(fades):
+    n, graph = 80, nx.complete_graph(80)
+    for a, b, link in graph.edges(data=True):
+        link["mean_sinr_db"] = {a: a / 4, b: b / 4}
+    experiment = Experiment(devices=n, radio=Radio(**fades))
+    access = plan_access(experiment, frame_layout(experiment, 300), num_colours=2, max_degree=n - 1)
+    network = Network(graph, csr_array((n, n)), (0, 1) * (n // 2))
+    last = Network(graph.subgraph([n - 2, n - 1]), network.weights, network.colours)
+    alone = joint_success(experiment, last, access)[-1, -2]
+    tracemalloc.start()
+    try:
+        success = joint_success(experiment, network, access)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert success[-1, -2] == alone > 0
+    assert peak_bytes < graph.number_of_edges() * 2 * 500 * 8
