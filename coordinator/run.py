@@ -17,7 +17,7 @@ from coordinator.control.roster import Roster
 from coordinator.control.server import Server, control_socket
 from coordinator.launch.fork_server import server_socket
 from coordinator.launch.launcher import Launcher, LocalLauncher, Prepared
-from coordinator.launch.memory import require_memory_for_trace
+from coordinator.launch.memory import require_memory_for_graph, require_memory_for_trace
 from coordinator.launch.same_data import refuse_other_data
 from coordinator.launch.takeover import (
     CoordinatorState,
@@ -47,6 +47,7 @@ from protocol.errors import BadInput, DevicesLost, HearsayError, Interrupted, ne
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.resolve import parse
 from protocol.experiment.stages import stage_folders
+from protocol.host.out_of_memory import explaining_out_of_memory
 from protocol.host.own_code import called_by_coordinator
 from protocol.partition import check_split
 from protocol.stored.reading import stored_experiment
@@ -170,6 +171,7 @@ def run(
     return _run(experiment, RunFolder.resume(out), watch, interrupt, launcher, draws=draws)
 
 
+@explaining_out_of_memory()  # so that a sweep continues with its other runs
 def _run(
     experiment: Experiment,
     opened: AbstractContextManager[RunFolder],
@@ -188,6 +190,7 @@ def _run(
     data = experiment.data
     check_split(data.num_train, experiment.devices, data, seed=experiment.seed)  # before any device starts
     if takeover is None:
+        require_memory_for_graph(experiment)
         require_memory_for_trace(experiment)
     try:
         prepared = (takeover or launcher).prepare(experiment, interrupt)

@@ -19,6 +19,7 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.stages import stage_folders
 from protocol.host.extras import needing_node
+from protocol.host.out_of_memory import explaining_out_of_memory
 from protocol.host.run_files import EXPERIMENT
 from protocol.stored.reading import stored_experiment
 from protocol.stored.version import check_format
@@ -64,11 +65,13 @@ class Run:
             ) from error
 
     @cached_property
+    @explaining_out_of_memory()
     def history(self) -> History:
         """The events of the run, by kind."""
         return history(read_events(self.folder))
 
     @cached_property
+    @explaining_out_of_memory()
     def rounds(self) -> "pd.DataFrame":
         """One row per device and round."""
         with needing_node():
@@ -76,6 +79,7 @@ class Run:
         return frames.rounds(self.history)
 
     @cached_property
+    @explaining_out_of_memory()
     def devices(self) -> "pd.DataFrame":
         """One row per device."""
         with needing_node():
@@ -83,18 +87,21 @@ class Run:
         return frames.devices(self.history)
 
     @cached_property
+    @explaining_out_of_memory()
     def links(self) -> "pd.DataFrame":
         """One row per direction of a link."""
         with needing_node():
             from coordinator.results import frames
         return frames.links(self.history)
 
+    @explaining_out_of_memory()
     def model(self, device: int | Literal["mean"] = 0) -> "nn.Module":
         """Return the trained model of a device, or their mean, in evaluation mode; raises BadInput."""
         with needing_node():
             from node.learning.trained import load_of_run
         return load_of_run(self.experiment, self.folder, choose_devices(self.folder, device))
 
+    @explaining_out_of_memory()
     def save_model(self, folder: str | Path, device: int | Literal["mean"] = "mean") -> Path:
         """Write a model to a new folder, and return that; raises BadInput.
 
@@ -123,6 +130,7 @@ class Run:
         index = getattr(rows, "index", None) if is_frame else list(found.files) or None
         return pd.DataFrame(each, index=index, columns=list(found.output_names))
 
+    @explaining_out_of_memory()
     def _predict(self, rows: object, device: int | str) -> "Prediction":
         with needing_node():
             from node.learning.prediction import predict
@@ -132,6 +140,7 @@ class Run:
             warnings.warn(warning, stacklevel=3)
         return found
 
+    @explaining_out_of_memory()
     def plot(self) -> "Figure":
         """Draw the report of the run, with the runs that `--compare` added; notebooks show it."""
         from coordinator.results.figures.report import draw_report
@@ -224,6 +233,7 @@ class Sweep:
         return self._frames.links
 
     @cached_property
+    @explaining_out_of_memory()
     def _frames(self) -> "Frames":
         with needing_node():
             from coordinator.sweep.frames import read_frames

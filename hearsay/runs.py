@@ -37,9 +37,11 @@ from hearsay.settings import Part, Settings, axes, overrides
 from protocol.errors import BadInput, Interrupted
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.toml_file import load, load_stages
+from protocol.host.out_of_memory import explaining_out_of_memory
 from protocol.host.own_code import is_importing
 
 
+@explaining_out_of_memory()
 def run(
     file: str | Path,
     settings: Settings | None = None,
@@ -91,6 +93,7 @@ def run(
     return load_run(folder)
 
 
+@explaining_out_of_memory()
 def resume(folder: str | Path, *, rounds: int | None = None, progress: bool = True) -> Run:
     """Continue the run in a folder, and return its results; errors as of `run`.
 
@@ -110,6 +113,7 @@ def resume(folder: str | Path, *, rounds: int | None = None, progress: bool = Tr
     return load_run(folder)
 
 
+@explaining_out_of_memory()
 def run_all(
     experiments: Mapping[str, str | Path | tuple[str | Path, Settings]],
     *,
@@ -155,6 +159,7 @@ def run_all(
     return Runs({name: Run(folder / name) for name in finished}, failed, choices)
 
 
+@explaining_out_of_memory()
 def sweep(
     file: str | Path,
     swept: Settings,
@@ -195,6 +200,7 @@ def sweep(
     return Sweep(done.folder)
 
 
+@explaining_out_of_memory()
 def plan(
     file: str | Path,
     settings: Settings | None = None,

@@ -19,6 +19,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.toml_file import load
 from protocol.host.addresses import is_host
 from protocol.host.extras import explain_missing
+from protocol.host.out_of_memory import explain_out_of_memory
 from protocol.host.output import require_output, tolerate_lost_output
 from protocol.host.own_code import explain_own_error
 from protocol.host.user_folders import stand_in_for_account
@@ -176,12 +177,12 @@ def main(arguments: list[str] | None = None) -> int:
             parts=args.parts,
         )
     except HearsayError as error:
-        sys.stderr.write(f"{program}: {error}\n")
+        sys.stderr.write(f"{program}: {explain_out_of_memory(error) or error}\n")
         if isinstance(error, BadInput):
             return EXIT_BAD_INPUT
         return EXIT_LEFT if isinstance(error, Leave) else EXIT_FAILED
-    except Exception as error:  # a missing extra, or of a user's code; any other is raised again
-        if not (own := explain_missing(error) or explain_own_error(error)):
+    except Exception as error:  # any that has no explanation is raised again
+        if not (own := explain_out_of_memory(error) or explain_missing(error) or explain_own_error(error)):
             raise
         sys.stderr.write(f"{program}: {own}\n")
         return EXIT_BAD_INPUT

@@ -22,6 +22,7 @@ from protocol.errors import EXIT_FAILED, BadInput, HearsayError
 from protocol.host.connections import derive_key_pairs
 from protocol.host.extras import explain_missing
 from protocol.host.keys import STDIN, JoinKey, read_key_file, read_secret
+from protocol.host.out_of_memory import OutOfMemory, explaining_out_of_memory
 from protocol.host.own_code import explain_own_error
 from protocol.host.running_clock import RunningClock
 from protocol.host.threads import exit_on_error
@@ -100,8 +101,14 @@ def _join_and_run_device(
 def _run_device(control: Control, welcome: Welcome, context: Context, place: ProcessInfo) -> int:
     """Run one device; if it fails, send the reason to the coordinator."""
     try:
-        run_device(control, welcome, context, place)
+        with explaining_out_of_memory():
+            run_device(control, welcome, context, place)
     except Leave:
+        raise
+    except OutOfMemory as error:
+        # Once a round has fitted, memory may be short only for now, and the device is started again.
+        has_fitted = control.has_reported or welcome.num_parameters > 0
+        control.send_last(Failed(reason=str(error), bad_input=not has_fitted))
         raise
     except HearsayError as error:
         missed = error.missed if isinstance(error, PeerLost) else ()

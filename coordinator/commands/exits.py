@@ -8,6 +8,7 @@ import typer
 
 from protocol.errors import EXIT_BAD_INPUT, EXIT_FAILED, BadInput, HearsayError
 from protocol.host.extras import needing_node
+from protocol.host.out_of_memory import explaining_out_of_memory
 from protocol.host.output import require_output
 
 EXIT_SIGNAL = 128
@@ -18,13 +19,13 @@ EXIT_SIGNAL = 128
 def report_errors(
     then: Callable[[str], object] | None = None, *, result_on_stdout: bool = True
 ) -> Iterator[None]:
-    """Turn HearsayError and OSError into one line on stderr and an exit code.
+    """Turn HearsayError, OSError and failed allocations into one line on stderr and an exit code.
 
     then is called with the line, too. result_on_stdout: whether the result goes to stdout and nowhere else,
     so that failing to write it is an error.
     """
     try:
-        with needing_node():
+        with explaining_out_of_memory(), needing_node():
             yield
         if result_on_stdout:
             require_output()

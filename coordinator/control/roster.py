@@ -30,6 +30,7 @@ from protocol.experiment.cycles import with_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
 from protocol.experiment.sized import with_sizes
+from protocol.host.out_of_memory import sigkill_hint
 from protocol.host.run_files import folder_id
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
@@ -271,7 +272,7 @@ class Roster:
         if not member.active or self.failure:
             return []
         if self.phase is Phase.GATHERING:
-            raise RunError(f"device {device} was lost before the start: {reason}")
+            raise RunError(f"device {device} was lost before the start: {reason}{sigkill_hint(reason)}")
         if self.experiment.transport.in_step and not self.stopped:
             return self._end_without(member, reason, f"over {self.experiment.transport.kind}")
         if self.experiment.aggregation.kind == "server" and device == SERVER and not self.stopped:

@@ -21,6 +21,7 @@ from coordinator.results.run_folder import RunFolder
 from protocol.errors import BadInput, DevicesLost, FrameError, Interrupted, RunError
 from protocol.host.connections import Keys, new_key_pair, protected, receive_parts
 from protocol.host.keys import JoinKey, KeyPair
+from protocol.host.out_of_memory import sigkill_hint
 from protocol.host.running_clock import RunningClock
 from protocol.host.unsent import take_unsent
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
@@ -355,7 +356,7 @@ class Server:
             raise kind(failure if kind is BadInput else f"{failure}; see {logs}")
         if is_lost:
             reasons = ", ".join(sorted({m.lost for m in self._roster.members}))
-            raise DevicesLost(f"no device is left ({reasons}); see {logs}")
+            raise DevicesLost(f"no device is left ({reasons}); see {logs}{sigkill_hint(reasons)}")
 
     def _who_is_missing(self, logs: str) -> str:
         ready = sum(m.ready is not None or m.has_summarised for m in self._roster.members)

@@ -21,6 +21,7 @@ from protocol.errors import EXIT_BAD_INPUT, BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.toml_file import dump
 from protocol.host.extras import require_torch
+from protocol.host.out_of_memory import SIGKILL_HINT
 from protocol.host.progress import on_progress
 from protocol.host.running_clock import MAX_GAP_S, RunningClock
 from protocol.host.threads import start_thread
@@ -104,7 +105,9 @@ def _ask(question: str, experiment: Experiment, wall_s: float) -> str:
             last_line = _pass_on_progress(reading)
         code = process.join()
         if code == -signal.SIGKILL:
-            raise RunError(f"python -m node {question}: killed, or no answer within {wall_s:g} s")
+            raise RunError(
+                f"python -m node {question}: killed, or no answer within {wall_s:g} s; {SIGKILL_HINT}"
+            )
         if code == EXIT_BAD_INPUT:
             raise BadInput(last_line)
         if code:

@@ -1,4 +1,6 @@
-"""Whether a run with a pretrained model or a long trace fits into the memory of this host."""
+"""Whether a run with a pretrained model, a large graph or a long trace fits into the memory of this host."""
+
+from math import pi
 
 from coordinator.launch.footprint import footprint, trace_bytes
 from protocol.errors import BadInput
@@ -10,6 +12,8 @@ from protocol.wire.messages import Survey
 
 TOLERANCE = 4 / 3
 """Factor by which the estimate may be too high."""
+LINK_BYTES = 2000
+"""Memory of the coordinator for a link of the graph, measured on a complete graph."""
 
 
 def require_memory(experiment: Experiment, survey: Survey) -> None:
@@ -37,6 +41,39 @@ def require_memory_for_trace(experiment: Experiment) -> None:
             "rounds, fewer devices (trace.devices), or a trace with fewer rows"
         )
         _require(needed, free, line)
+
+
+def require_memory_for_graph(experiment: Experiment) -> None:
+    """Raise BadInput if the graph cannot fit; warn if it may not.
+
+    A graph consists of small objects. No allocation of them fails: the system kills the coordinator instead.
+    """
+    num_links, free = _expected_links(experiment), free_memory_bytes()
+    needed = num_links * LINK_BYTES
+    line = (
+        f"graph.kind = {experiment.graph.kind}: {num_links:,} links among {experiment.devices:,} devices "
+        f"need about {needed / 1e9:,.1f} GB of memory, and {free / 1e9:,.1f} GB are free; use fewer devices, "
+        f"or a graph with fewer links"
+    )
+    _require(needed, free, line)
+
+
+def _expected_links(experiment: Experiment) -> int:
+    """Estimate the number of links without building the graph; a lower bound for other kinds than these."""
+    n, graph = experiment.devices, experiment.graph
+    pairs = n * (n - 1) // 2
+    match "star" if experiment.aggregation.kind == "server" else graph.kind:
+        case "complete":
+            return pairs
+        case "erdos_renyi":
+            return round(graph.probability * pairs)
+        case "geometric":  # the probability that two uniform points of a unit square are within r
+            r = min(graph.radius_m / graph.area_m, 1.0)
+            return round((pi * r**2 - 8 / 3 * r**3 + r**4 / 2) * pairs)
+        case "watts_strogatz" | "expander":
+            return n * graph.degree // 2
+        case _:
+            return n - 1
 
 
 def _require(needed: int, free: int, line: str) -> None:

@@ -9,9 +9,10 @@ import numpy as np
 from pydantic import BaseModel, ConfigDict
 
 from coordinator.launch.describe import describe, packet_error_tables
+from coordinator.launch.memory import require_memory_for_graph
 from coordinator.network.colouring import distance_two_colouring
 from coordinator.network.mixing_matrix import spectral_gap
-from coordinator.network.network import lay_out
+from coordinator.network.network import Network, lay_out
 from coordinator.planning.aggregation import PlannedAggregation, plan_aggregation, plan_only_gossip
 from coordinator.planning.profile_costs import ComparedProfiles
 from coordinator.planning.server import plan_server
@@ -151,24 +152,13 @@ def make_plan(
     described.
     """
     check_sinks(experiment)
+    require_memory_for_graph(experiment)
     tables = packet_error_tables(experiment)
     network = lay_out(experiment, tables)
     described = (describer or describe)(experiment)
     experiment = with_flops(experiment, described.flops_per_sample)
     experiment = with_sizes(experiment, [sum(row) for row in described.samples_per_class])
-    placed = inactive(experiment, "graph.area_m") is None
-    links = tuple(
-        PlannedLink(
-            devices=(a, b),
-            distance_m=link["distance_m"] if placed else None,
-            weight=network.weights[a, b],
-            mean_snr_db=(link["mean_snr_db"][a], link["mean_snr_db"][b]),
-            mean_sinr_db=(link["mean_sinr_db"][a], link["mean_sinr_db"][b]),
-            packet_loss=(link["packet_loss"][a], link["packet_loss"][b]),
-        )
-        for a, b, link in network.graph.edges(data=True)
-        if network.rounds is None or network.weights[a, b]
-    )
+    has_links = next(_planned_links(experiment, network), None) is not None
     degrees = network.rounds.degrees if network.rounds else np.array(network.usual_degrees)
     layout = frame_layout(experiment, described.num_exchanged)
     grid = SlotGrid(experiment, layout, network)
@@ -181,7 +171,7 @@ def make_plan(
     epochs = Epochs(experiment, network, inputs) if compares and not experiment.radio.contends else None
     compared = epochs.first() if epochs else None
     aggregation, theory, collided = None, None, None
-    silence_s = duty_wait_s(experiment, access, int(degrees.max())) if links else 0.0
+    silence_s = duty_wait_s(experiment, access, int(degrees.max())) if has_links else 0.0
     if has_server:
         run, aggregation = plan_server(inputs, described.private_steps)
         sustained_s = sustained_server_round_s(experiment, run, silence_s)
@@ -189,15 +179,16 @@ def make_plan(
         first = compared or plan_gossip(inputs)
         run = plan_work(experiment, network, first, described.private_steps)
         collided, sustained_s = first.cost.collided, sustained_round_s(experiment, first.cost)
-        if links and (network.rounds or experiment.radio.contends):
+        if has_links and (network.rounds or experiment.radio.contends):
             aggregation = plan_only_gossip(experiment, first)
-    if links and epochs and compared and not costs_only:
+    if has_links and epochs and compared and not costs_only:
         aggregation = plan_aggregation(experiment, network, epochs, compared)
         setting = Setting(experiment, network, epochs, compared, run, described)
         # Consensus rate and bounds are those of the weighted mean among honest devices, and of losses
         # that are independent from round to round.
         if experiment.aggregation.rule not in ROBUST_RULES and not experiment.attack and not network.measured:
             theory = plan_theory(setting, tables, source=source)
+    links = tuple(_planned_links(experiment, network))  # last, since pricing a dense graph takes much memory
     return Plan(
         name=experiment.name,
         devices=experiment.devices,
@@ -205,13 +196,15 @@ def make_plan(
         num_parameters=described.num_parameters,
         bytes_per_frame=layout.payload_bytes,
         packets_per_frame=layout.num_packets,
-        airtime_per_frame_s=access.data_turn_s if links else 0.0,
-        num_slots=access.num_slots if links else 0,
+        airtime_per_frame_s=access.data_turn_s if has_links else 0.0,
+        num_slots=access.num_slots if has_links else 0,
         num_graph_colours=1 if has_server else max(distance_two_colouring(network.graph)) + 1,
-        superframe_s=access.superframe_s if links else 0.0,
+        superframe_s=access.superframe_s if has_links else 0.0,
         duty_wait_air_s=silence_s,
         sustained_round_air_s=sustained_s,
-        round_air_s=planned_round_s(experiment, grid.of_gossip) if links else planned_compute_s(experiment),
+        round_air_s=planned_round_s(experiment, grid.of_gossip)
+        if has_links
+        else planned_compute_s(experiment),
         num_train=described.num_train,
         num_test=described.num_test,
         samples_per_class=described.samples_per_class,
@@ -227,7 +220,7 @@ def make_plan(
         links_change=experiment.links_change,
         weights=_weights(experiment),
         spectral_gap=spectral_gap(network.weights.toarray()) if compares else None,
-        packet_loss_mean=float(np.mean([fmean(link.packet_loss) for link in links])) if links else None,
+        packet_loss_mean=float(np.mean([fmean(link.packet_loss) for link in links])) if has_links else None,
         collided=collided,
         hardware=tuple(
             PlannedDevice(
@@ -245,13 +238,30 @@ def make_plan(
         theory=theory,
         links=links,
         warnings=(
-            *(_warnings(experiment, access, described) if links else ()),
+            *(_warnings(experiment, access, described) if has_links else ()),
             *collision_warnings(experiment, collided),
             *_privacy_warnings(experiment, described),
             *network.warnings(experiment),
             *cycles_warnings(experiment, described.flops_per_sample),
         ),
     )
+
+
+def _planned_links(experiment: Experiment, network: Network) -> Iterator[PlannedLink]:
+    """Yield the links in use. They share one set of field names, which is half of the size of each."""
+    fields, placed = set(PlannedLink.model_fields), inactive(experiment, "graph.area_m") is None
+    for a, b, link in network.graph.edges(data=True):
+        weight = float(network.weights[a, b])
+        if network.rounds is None or weight:
+            yield PlannedLink.model_construct(
+                fields,
+                devices=(int(a), int(b)),
+                distance_m=link["distance_m"] if placed else None,
+                weight=weight,
+                mean_snr_db=(link["mean_snr_db"][a], link["mean_snr_db"][b]),
+                mean_sinr_db=(link["mean_sinr_db"][a], link["mean_sinr_db"][b]),
+                packet_loss=(link["packet_loss"][a], link["packet_loss"][b]),
+            )
 
 
 def _weights(experiment: Experiment) -> str:

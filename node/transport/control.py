@@ -365,6 +365,11 @@ class Control:
                 return
             said = said or self.send(done)
 
+    @property
+    def has_reported(self) -> bool:
+        """Whether this process has sent the report of a round."""
+        return self._reported_s > float("-inf")
+
     def report(self, build: Callable[[], Report], sample: bytes) -> None:
         """Send the report of a round.
 

@@ -9,6 +9,7 @@ from threading import Thread, current_thread
 from typing import TypeVarTuple
 
 from protocol.errors import EXIT_FAILED
+from protocol.host.out_of_memory import explain_out_of_memory
 
 Arguments = TypeVarTuple("Arguments")
 
@@ -29,8 +30,9 @@ def exit_on_error(*expected: type[Exception]) -> Iterator[None]:
         raise
     except BaseException as error:  # noqa: BLE001
         try:
-            traceback.print_exc()
-            reason = f"{type(error).__name__}: {error}"
+            if not (reason := explain_out_of_memory(error)):
+                traceback.print_exc()
+                reason = f"{type(error).__name__}: {error}"
             sys.stderr.write(f"hearsay: the thread '{current_thread().name}' failed: {reason}\n")
             sys.stderr.flush()
         finally:
