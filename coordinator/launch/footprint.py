@@ -132,7 +132,7 @@ def footprint(experiment: Experiment, survey: Survey | None) -> Footprint:
 def trace_bytes(experiment: Experiment) -> int:
     """Return the memory of a device for the contacts or positions of all, as message and as arrays."""
     replay = replay_of(experiment)
-    return 2 * (len(replay.contacts) + len(replay.waypoints)) if replay else 0
+    return 2 * replay.num_bytes if replay else 0
 
 
 def memory_limit_bytes(container_bytes: int) -> int:

@@ -85,20 +85,21 @@ def mixing_of(rounds: tuple[Links, ...]) -> SparseFloats:
 def sample_rounds(experiment: Experiment, fixed: "DeviceGraph | None") -> tuple[DeviceGraph, Rounds]:
     """Return the graph of all possible links, and the first rounds; raises BadInput.
 
-    fixed: the graph, if it changes only by sleep. If devices move, `distance_m` of a link is the mean over
-    the rounds that use it; of a link that none uses, the mean over all that are used.
+    fixed: the graph, if it changes only by sleep or absence. If devices move, `distance_m` of a link is the
+    mean over the rounds that use it; of a link that none uses, the mean over all that are used.
     """
     measured = measured_of(experiment)
     edges = fixed.edges if fixed is not None else measured.edges if measured else ()
     topology = Topology(experiment, edges, measured.replay if measured else None)
     num_typical = FIRST_ROUNDS if is_endless(experiment) else min(experiment.rounds, MAX_ROUNDS)
+    num_typical = min(num_typical, measured.num_rounds) if measured else num_typical
     n, num_links, rounds = experiment.devices, 0, list[Links]()
-    first_m, sums_m, uses = topology.places.at(0), np.zeros((n, n)), np.zeros((n, n), dtype=np.int32)
+    first_m, sums_m, uses = topology.places.points_m(0), np.zeros((n, n)), np.zeros((n, n), dtype=np.int32)
     while len(rounds) < max(num_typical, min(experiment.rounds, MAX_ROUNDS)) and num_links < MAX_LINKS:
-        places_m, links = topology.places.at(len(rounds)), topology.at(len(rounds))
+        places_m, links = topology.places.points_m(len(rounds)), topology.at(len(rounds))
         if len(rounds) < num_typical:
             a, b = links.pairs.T
-            sums_m[a, b] += np.hypot(*(places_m[a] - places_m[b]).T)
+            sums_m[a, b] += np.hypot.reduce(places_m[a] - places_m[b], axis=1)
             uses[a, b] += 1
         rounds.append(links)
         num_links += len(links.senders)

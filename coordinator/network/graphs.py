@@ -49,6 +49,7 @@ def graph_of(experiment: Experiment) -> DeviceGraph:
 def build(graph: Graph, num_devices: int, *, seed: int, measured: Measured | None = None) -> DeviceGraph:
     """Return the graph: nodes carry `position_m`, a pair (x, y), and edges carry `distance_m`.
 
+    Distances follow from `point_m`, which also has the height if a trace gives one.
     Positions are uniform in the square of side `area_m`, unless a trace has them. Only the edges of a
     geometric graph depend on them: neighbours on a ring may stand far apart. A torus of two rows and a ring
     of two devices have single edges. Raises BadInput if the graph is not connected; the message names the
@@ -68,10 +69,10 @@ def build(graph: Graph, num_devices: int, *, seed: int, measured: Measured | Non
 
 
 def placed(positions_m: Floats, edges: Iterable[Sequence[int]]) -> DeviceGraph:
-    """Return the graph of some edges between devices at positions_m, shape (n, 2)."""
+    """Return the graph of some edges between devices at positions_m, shape (n, 2) or (n, 3)."""
     network: DeviceGraph = nx.Graph()
-    for device, (x_m, y_m) in enumerate(positions_m.tolist()):
-        network.add_node(device, position_m=(x_m, y_m))
+    for device, point_m in enumerate(positions_m.tolist()):
+        network.add_node(device, position_m=tuple(point_m[:2]), point_m=tuple(point_m))
     pairs = {(min(edge), max(edge)) for edge in edges}
     # Sorted, so that no result depends on the order in which a generator found its edges.
     for a, b in sorted(pairs):
@@ -99,7 +100,7 @@ def _edges(graph: Graph, network: DeviceGraph, seed: int) -> Iterable[tuple[int,
         case "watts_strogatz":
             family = nx.watts_strogatz_graph(n, graph.degree, graph.probability, seed=drawn)
         case "geometric":
-            places_m = nx.get_node_attributes(network, "position_m")
+            places_m = nx.get_node_attributes(network, "point_m")
             family = nx.random_geometric_graph(n, graph.radius_m, pos=places_m)
         case "expander":
             family = _expander(n, graph.degree, seed)
@@ -212,7 +213,7 @@ def connecting_radius_m(network: DeviceGraph) -> float:
 
     It is the longest edge of their minimum spanning tree: a smaller radius separates the two sides of it.
     """
-    positions_m = np.array(list(nx.get_node_attributes(network, "position_m").values()))
+    positions_m = np.array(list(nx.get_node_attributes(network, "point_m").values()))
     # All pairs of 4,096 devices are 128 MB as one array, and gigabytes as a networkx graph.
     longest_m = float(minimum_spanning_tree(squareform(pdist(positions_m))).max())
     return float(Context(prec=4, rounding=ROUND_CEILING).create_decimal_from_float(longest_m))

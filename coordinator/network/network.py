@@ -73,7 +73,8 @@ class Network:
         return [ceil(mean) for mean in self.rounds.degrees.mean(axis=0)]
 
     def warnings(self, experiment: Experiment) -> Iterator[str]:
-        """Yield a line for each way in which the graph fails some devices."""
+        """Yield a line for each doubt about a trace, and each way in which the graph fails some devices."""
+        yield from self.measured.warnings if self.measured else ()
         yield from tolerance_warnings(experiment, self.rounds.most_heard if self.rounds else self.graph)
         yield from self.rounds.warnings() if self.rounds else ()
 

@@ -3,19 +3,20 @@
 import json
 from pathlib import Path
 
-from coordinator.network.traces.measured import Measured
+from coordinator.network.traces.measured import READER, TRACE_RECORD, Measured
 from coordinator.results.run_folder import write_whole
 from protocol.errors import BadInput
 from protocol.stored.reading import read_object
-
-TRACE_RECORD = "trace.json"
 
 
 def keep_trace_record(folder: Path, measured: Measured | None) -> None:
     """Write the record; raises BadInput if the run began with another trace."""
     if measured is None:
         return
-    file, record = folder / TRACE_RECORD, {"sha256": measured.sha256, "devices": list(measured.names)}
+    file = folder / TRACE_RECORD
+    record: dict[str, object] = {"sha256": measured.sha256, "devices": list(measured.names)}
+    if not measured.is_former:
+        record["reader"] = READER
     if not file.exists():
         write_whole(file, json.dumps(record, indent=2, ensure_ascii=False) + "\n")
         return

@@ -327,9 +327,14 @@ class Experiment(Section):
         return self.model if self.model.is_pretrained and not self.has_language_model else None
 
     @property
+    def devices_leave(self) -> bool:
+        """Whether the settings say that devices enter and leave as a trace of positions has them."""
+        return self.mobility.kind == "trace" and self.trace.presence == "recorded"
+
+    @property
     def links_change(self) -> bool:
         """Whether neighbours depend on the round; protocol/topology/ then has them."""
-        changes = self.graph.has_edges_by_round or self.graph.sleep_share > 0
+        changes = self.graph.has_edges_by_round or self.graph.sleep_share > 0 or self.devices_leave
         return changes and self.aggregation.kind not in ("server", "none")
 
     @property

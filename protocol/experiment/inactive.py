@@ -218,7 +218,7 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "mobility": {"mobility.kind": ("random_waypoint",)},
     "trace": {"graph.kind": ("trace", "contacts"), "mobility.kind": ("trace",)},
     "trace.contacts": {"graph.kind": ("contacts",)},
-    "trace.positions": {"mobility.kind": ("trace",)},
+    **{f"trace.{key}": {"mobility.kind": ("trace",)} for key in ("positions", "presence")},
     **{f"trace.{key}": _LINK_TRACE for key in ("links", "channels", "missing_rows", "min_delivery")},
     "device.frequency": _MODELLED,
     "device.cpu_min_hz": {"device.frequency": ("deadline",)},

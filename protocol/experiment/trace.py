@@ -33,7 +33,14 @@ class Trace(Section):
     """File with lines `t i j`, with intervals, or with events of the ONE simulator. Devices that meet in a
     round are its neighbours."""
     positions: str = ""
-    """File with the columns time, device, x and y, in seconds and metres. Devices move along them."""
+    """File with the columns time, device, x and y, in seconds and metres; or the movements of BonnMotion, or
+    the floating-car data of SUMO. Devices move along them."""
+    presence: Literal["auto", "recorded", "always"] = "auto"
+    """With `positions`: when a device has links. `recorded`: from its first row to its last. `always`: it
+    stands still before and after them. `auto`: `recorded` for traces of vehicles, such as those of SUMO."""
+    date_format: str = ""
+    """Notation of times: a format such as "%d/%m/%Y %H:%M", `excel` for serial dates, or `seconds`. Empty: it
+    follows from the cells."""
     round_s: Annotated[float, Field(ge=1e-3, le=1e9)] = 60.0
     """Seconds of the trace that a round covers, whatever the modelled clock says."""
     start_s: Annotated[float, Field(ge=0, le=1e11)] = 0.0

@@ -166,6 +166,12 @@ PARTS: tuple[Part, ...] = (
         lambda e: e.links_change and e.graph.sleep_share > 0,
         breaks=(T.FIXED_LINKS, T.ALL_AWAKE),
     ),
+    Part(
+        "trace.presence",
+        lambda e: e.links_change and e.devices_leave,
+        breaks=(T.FIXED_LINKS,),
+        instead="always",
+    ),
     Part("aggregation.kind", ("tree", "ring", "auto"), needs=(T.FIXED_LINKS,), instead="gossip"),
     Part(
         "aggregation.staleness_rounds",

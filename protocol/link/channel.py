@@ -5,7 +5,7 @@ same bit errors, wherever they run and in whatever order frames arrive.
 """
 
 from dataclasses import replace
-from math import ceil, hypot, isinf, log10
+from math import ceil, dist, isinf, log10
 from typing import NamedTuple
 
 import numpy as np
@@ -148,13 +148,13 @@ class LinkChannel:
         """Return the mean Es/N0 [dB] of one end's signal over fading, at the positions of this round."""
         if not self.is_moving:
             return self._mean_snrs_db[sender]
-        (x, y), (to_x, to_y) = (
-            self._places.at(round_)[self._pair].tolist()
+        here_m, there_m = (
+            self._places.points_m(round_)[self._pair].tolist()
             if self._places
             else (walk.place_m(round_) for walk in self._walks)
         )
         return mean_snr_db(
-            hypot(to_x - x, to_y - y),
+            dist(here_m, there_m),
             self._experiment.radio,
             self._access.bandwidth_hz,
             tx_power_dbm=self._tx_powers_dbm[sender],

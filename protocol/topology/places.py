@@ -34,6 +34,10 @@ class Places:
 
     def at(self, round_: int) -> Floats:
         """Return the positions in a round [m], shape (num_devices, 2); they must not be written."""
+        return self.points_m(round_)[:, :2]
+
+    def points_m(self, round_: int) -> Floats:
+        """Return the same with a third column if a trace has heights; distances follow from these."""
         if self._tracks and round_ != self._round:
             self._round, self._places_m = round_, self._tracks.places_m(round_)
         elif self._walks and round_ != self._round:

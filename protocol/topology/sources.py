@@ -61,9 +61,9 @@ class InRange(Source):
 
     def edges(self, round_: int) -> Edges:
         """Return the pairs in range."""
-        x_m, y_m = self._places.at(round_).T
         a, b = self._a, self._b
-        near = np.flatnonzero((x_m[a] - x_m[b]) ** 2 + (y_m[a] - y_m[b]) ** 2 <= self._range_m**2)
+        squares_m2 = sum((axis_m[a] - axis_m[b]) ** 2 for axis_m in self._places.points_m(round_).T)
+        near = np.flatnonzero(squares_m2 <= self._range_m**2)
         return Edges(np.stack((a[near], b[near]), axis=1))
 
 

@@ -1,11 +1,11 @@
-"""The links of every round of an experiment: edges of its kind, without sleeping devices, with weights."""
+"""The links of every round of an experiment: its edges, without sleeping and absent devices, with weights."""
 
 from collections.abc import Iterable
 
 import numpy as np
 
 from protocol.experiment.experiment import Experiment
-from protocol.radio.replay import Contacts, Replay
+from protocol.radio.replay import Absences, Contacts, Replay
 from protocol.random_streams import Purpose, stream
 from protocol.topology.links import Bools, Floats, Ints, Links
 from protocol.topology.own import OwnSource
@@ -27,13 +27,14 @@ class Topology:
     def __init__(
         self, experiment: Experiment, fixed: Iterable[tuple[int, int]] = (), replay: Replay | None = None
     ) -> None:
-        """Take as fixed the edges of a graph that changes only by sleep; the coordinator builds it.
+        """Take as fixed the edges of a graph that changes only by sleep or absence.
 
         With contacts they are all pairs that may meet. replay: contacts or positions of a trace.
         """
         self._experiment = experiment
         self.places = Places(experiment, replay)
         self.source = _source(experiment, self.places, fixed, replay)
+        self._absences = Absences(replay or Replay())
         self._newest: tuple[int, Links] | None = None
 
     def at(self, round_: int) -> Links:
@@ -44,7 +45,9 @@ class Topology:
 
     def _links(self, round_: int) -> Links:
         (ends, given), awake = self.source.edges(round_), awake_in(self._experiment, round_)
-        kept = awake[ends].all(axis=1)
+        linkable = awake.copy()
+        linkable[self._absences.devices(round_)] = False
+        kept = linkable[ends].all(axis=1)
         senders, receivers = ends[kept].T
         weights = self._weights(senders, receivers) if given is None else given[kept]
         if not self._experiment.graph.is_directed:

@@ -14,7 +14,7 @@ from protocol.errors import BadInput
 from protocol.wire.messages import Description
 from tests.support.rehearsal import rehearse
 from tests.support.runs import SMALL, parameters
-from tests.support.traces import CONTACTS, LINKS, POSITIONS, traced
+from tests.support.traces import CONTACTS, LINKS, POSITIONS, ROAD, fcd_xml, traced
 
 
 def test_each_round_loses_what_the_trace_says(tmp_path):
@@ -56,6 +56,26 @@ def test_links_follow_the_positions(tmp_path, graph, later):
     assert run.starts[2].position_m == (0, 20)
     assert heard(run, 2) == [later or [0, 1]] * 2 + [[]] * 2
     assert list(run.reports[2][3].links) == later
+
+
+@pytest.mark.parametrize(
+    "overrides",
+    [
+        ["graph.range_m=30"],
+        ["graph.kind=complete", "trace.presence=recorded", "method=two_bits", "codec.packet_bytes=100"],
+    ],
+    ids=["in range", "fixed"],
+)
+def test_vehicles_exchange_only_while_they_are_on_the_road(tmp_path, overrides):
+    run = rehearse(traced(tmp_path, "positions", fcd_xml(ROAD), rounds=4, overrides=overrides))
+    assert [sorted(report.links) for report in run.reports[0]] == [[], [1], [1, 2], []]
+    assert [sorted(report.links) for report in run.reports[2]] == [[], [], [0, 1], [1]]
+
+
+def test_heights_count_for_the_path_loss(tmp_path):
+    text = "#3D\n0 0 0 0\n0 5 0 0\n0 0 5 0 60 0 5 0 120 0 5 2000 180 0 5 2000\n"
+    run = rehearse(traced(tmp_path, "positions", text, rounds=4, radio={"fading": "none"}))
+    assert heard(run, 2) == [[0, 1]] * 2 + [[]] * 2
 
 
 @pytest.mark.parametrize(

@@ -51,3 +51,29 @@ def public_trace(name):
     if not file.is_file():
         pytest.skip(f"no {name} here: set HEARSAY_TRACES to its folder, see docs/traces.md")
     return file
+
+
+def fcd_xml(rows, steps=()):
+    """Return floating-car data as SUMO writes it; rows: time, kind, name, x, y."""
+    lines = ['<?xml version="1.0" encoding="UTF-8"?>', "<!-- generated -->", "<fcd-export>"]
+    for time in sorted({*steps, *(row[0] for row in rows)}):
+        lines += [
+            f'<timestep time="{time:.2f}">',
+            *(
+                f'<{kind} id="{name}" x="{x}" y="{y}" speed="1"/>'
+                for t, kind, name, x, y in rows
+                if t == time
+            ),
+            "</timestep>",
+        ]
+    return "\n".join([*lines, "</fcd-export>\n"])
+
+
+ROAD = [
+    (time, kind, name, time / 60 + k, 5 * k)
+    for k, (kind, name, times) in enumerate(
+        [("vehicle", "1.0", (0, 60, 120)), ("vehicle", "1.10", (60, 120, 180)), ("person", "1.0", (120, 180))]
+    )
+    for time in times
+]
+"""Two vehicles and a person, close together while they are there, and the last two until the end."""

@@ -10,8 +10,9 @@ import numpy as np
 
 from coordinator.network.cells import Row
 from coordinator.network.traces.names import Roll, read_names
+from coordinator.network.traces.reading import Reading
 from coordinator.network.traces.table import TIME_NAMES, Format, Ints, Table, has_header, read_table
-from coordinator.network.traces.values import SECOND_US, is_time, read_time_us
+from coordinator.network.traces.values import SECOND_US, is_time, read_seconds_us
 from protocol.errors import BadInput
 
 LINE_US = 20 * SECOND_US
@@ -56,13 +57,13 @@ class ContactTrace:
     length_us: int
 
 
-def read_contacts(text: str, source: str) -> ContactTrace:
+def read_contacts(text: str, reading: Reading) -> ContactTrace:
     """Read a trace in any of the formats; raises BadInput."""
     has_events = _CONN.search(text) or 2 * len(_STATE.findall(text)) > len(re.findall(r"\S.*", text))
     if has_events:
-        return _read_events(text, source)
+        return _read_events(text, reading)
     form = next((form for form in INTERVALS if has_header(text, form)), None)
-    return _read_intervals(read_table(text, form, source)) if form else _read_lines(text, source)
+    return _read_intervals(read_table(text, form, reading)) if form else _read_lines(text, reading)
 
 
 def _read_intervals(table: Table) -> ContactTrace:
@@ -82,16 +83,16 @@ def _read_intervals(table: Table) -> ContactTrace:
 
 def _durations_us(table: Table) -> Ints:
     table.numbers("duration")  # for its message: a duration is no date
-    read = partial(read_time_us, as_date=False, separator=table.separator)
+    read = partial(read_seconds_us, separator=table.separator)
     return np.array(table.column("duration", read))
 
 
-def _read_lines(text: str, source: str) -> ContactTrace:
-    table = read_table(text, TIJ, source)
+def _read_lines(text: str, reading: Reading) -> ContactTrace:
+    table = read_table(text, TIJ, reading)
     if lasting := next(filter(_LASTING.match, table.labels), None):
         raise BadInput(
-            f"{source}: the column {lasting[:40]!r} would not be read, since a line stands for at most 20 s; "
-            "name the columns start, end, i, j or start, i, j, duration, in seconds, or remove the column"
+            f"{table.source}: the column {lasting[:40]!r} would not be read, since a line stands for at most "
+            "20 s; name the columns start, end, i, j or start, i, j, duration, in seconds, or remove it"
         )
     times_us, (roll, ends) = table.times_us(), read_names(table, "i", "j")
     times_us -= times_us.min()
@@ -100,8 +101,8 @@ def _read_lines(text: str, source: str) -> ContactTrace:
     return ContactTrace(roll, found, int(times_us.max()) + step_us)
 
 
-def _read_events(text: str, source: str) -> ContactTrace:
-    table = read_table(text, ONE, source)
+def _read_events(text: str, reading: Reading) -> ContactTrace:
+    table = read_table(text, ONE, reading)
     table.column("event", _read_event)
     times_us, (roll, ends) = table.times_us(), read_names(table, "i", "j")
     times_us -= times_us.min()

@@ -12,21 +12,27 @@ from protocol.errors import BadInput
 _SEPARATORS = ";\t|,"
 """In this order, since commas may be decimal commas beside any other."""
 _NUM_SAMPLED = 100
-_WORDS = re.compile(r'"([^"]*)"|(\d{4}-\d\d-\d\d \d\d?:\S+|\S+)')
+_WORDS = re.compile(r'"([^"]*)"|(\d+[-/.]\w+[-/.]\d+ \d\d?:\S+(?: [AP]M\b)?|\S+)')
 """Between spaces, a date and its time of day are one cell."""
 
 
-def separator_of(text: str) -> str:
+def head_of(text: str) -> str:
+    """Return the first lines of a text, from which its format follows."""
+    return "\n".join(text.split("\n", _NUM_SAMPLED)[:_NUM_SAMPLED]) + "\n"
+
+
+def separator_of(text: str, *, inline_comments: bool = True) -> str:
     """Return what separates the cells in most lines at the beginning; a space stands for any white space."""
-    lines = [re.sub(r'"[^"]*"', "", line).strip(" ") for _, line in islice(_lines(text), _NUM_SAMPLED)]
+    sampled = islice(_lines(text, inline_comments), _NUM_SAMPLED)
+    lines = [re.sub(r'"[^"]*"', "", line).strip(" ") for _, line in sampled]
     most = (one for one in _SEPARATORS if 2 * sum(line.count(one) > 1 for line in lines) >= len(lines))
     return next(most, " ")
 
 
-def split_rows(text: str, separator: str, source: str) -> list[Row]:
+def split_rows(text: str, separator: str, source: str, *, inline_comments: bool = True) -> list[Row]:
     """Return the lines that have cells, without comments; raises BadInput that begins with source."""
     rows = []
-    for number, line in _lines(text):
+    for number, line in _lines(text, inline_comments):
         try:
             cells = split_line(line, separator)
         except csv.Error as error:
@@ -51,8 +57,9 @@ def split_line(line: str, separator: str) -> list[str]:
     return [sys.intern(cell.strip()) for cell in cells]
 
 
-def _lines(text: str) -> Iterator[tuple[int, str]]:
+def _lines(text: str, inline_comments: bool) -> Iterator[tuple[int, str]]:
     for number, whole in enumerate(text.split("\n"), start=1):
-        line = COMMENT.sub(r"\1", whole) if "#" in whole else whole
+        has_comment = "#" in whole if inline_comments else whole.lstrip().startswith("#")
+        line = COMMENT.sub(r"\1", whole) if has_comment else whole
         if line.strip() and not line.lstrip().startswith(("%", "//")):
             yield number, line.lstrip("\ufeff")  # files that were joined have a mark each

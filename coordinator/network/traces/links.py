@@ -9,8 +9,10 @@ from functools import partial
 from math import fsum
 
 from coordinator.network.traces.names import Roll, read_names
+from coordinator.network.traces.reading import Reading
 from coordinator.network.traces.table import TIME_NAMES, Format, Table, read_table
-from coordinator.network.traces.values import is_date, read_name, read_number, read_time_us
+from coordinator.network.traces.times import read_iso_us
+from coordinator.network.traces.values import read_name, read_number
 from protocol.errors import BadInput
 
 K7 = Format(
@@ -25,6 +27,7 @@ K7 = Format(
     optional=("channel",),
     needs_header=True,
     advice="a link trace needs time, src, dst and pdr, the share of packets that arrive (1 - loss)",
+    unread="meanrssi txcount transactionid",
 )
 _STOP = re.compile(r"stop_date\W+(\d{4}-\d\d-\d\d[T ][\d:.+-]+)")
 
@@ -43,9 +46,9 @@ class LinkTrace:
     has_zeros: bool
 
 
-def read_links(text: str, source: str) -> LinkTrace:
+def read_links(text: str, reading: Reading) -> LinkTrace:
     """Read a trace; several rows of one time, link and channel count with their mean. Raises BadInput."""
-    table = _of_single_links(read_table(text, K7, source))
+    table = _of_single_links(read_table(text, K7, reading))
     times_us, (roll, ends) = table.times_us(), read_names(table, "src", "dst")
     ratios = table.column("pdr", partial(_read_ratio, separator=table.separator))
     channels = table.column("channel", _read_channel) if "channel" in table.places else [""] * len(ratios)
@@ -83,10 +86,7 @@ def _by_time(rows: list[tuple[int, str, float]]) -> Iterator[tuple[int, Heard]]:
 def _stop_us(table: Table) -> int | None:
     """Return the `stop_date` in the line of JSON, whose quotes a spreadsheet may have changed."""
     stop = _STOP.search(" ".join(cell for row in table.titles for cell in row.cells))
-    if stop and is_date(table.rows[0].cells[table.places["time"]]):
-        with suppress(ValueError):  # the trace then ends with its last row
-            return read_time_us(stop[1], as_date=True, separator=table.separator)
-    return None
+    return read_iso_us(stop[1]) if stop and table.times.are_absolute else None
 
 
 def _read_ratio(cell: str, *, separator: str) -> float:

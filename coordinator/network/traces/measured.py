@@ -2,7 +2,8 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
@@ -15,13 +16,22 @@ from coordinator.network.traces.delivery import delivery_over_time
 from coordinator.network.traces.links import read_links
 from coordinator.network.traces.names import Roll
 from coordinator.network.traces.positions import read_positions
+from coordinator.network.traces.presence import absences_of
+from coordinator.network.traces.reading import Reading
 from coordinator.network.traces.window import Window
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.trace import Trace, trace_files, trace_key
+from protocol.host.own_code import short
 from protocol.host.text_file import read_text
 from protocol.radio.delivery import Delivery
-from protocol.radio.replay import LAST_ROUND, Replay
+from protocol.radio.replay import LAST_ROUND, Absences, Replay
+from protocol.stored.reading import read_object
+
+TRACE_RECORD = "trace.json"
+"""File beside the copy of a trace in a run folder."""
+READER = 2
+"""Version of the readers, which that file states; the runs of release 0.3 state none."""
 
 
 @dataclass(frozen=True)
@@ -37,6 +47,11 @@ class Measured:
     deliveries: Mapping[tuple[int, int], Delivery] = field(default_factory=dict)
     """Sender and receiver -> what their link delivers."""
     replay: Replay | None = None
+    num_rounds: int = LAST_ROUND
+    """Of positions with absences: the rounds that begin within the trace."""
+    warnings: tuple[str, ...] = ()
+    is_former: bool = False
+    """Whether the trace was read as release 0.3 read it, since it belongs to a run of that release."""
 
 
 class _Asked(NamedTuple):
@@ -47,6 +62,7 @@ class _Asked(NamedTuple):
     settings: Trace
     num_devices: int
     window: Window
+    is_former: bool
 
     @property
     def sha256(self) -> str:
@@ -63,8 +79,35 @@ def measured_of(experiment: Experiment) -> Measured | None:
         return None
     file, settings = trace_files(experiment)[key], experiment.trace
     source, window = f"{key} = {file}", Window.of(settings, experiment.rounds)
-    return _cached(
-        _READERS[key], _Asked(read_text(Path(file), source), source, settings, experiment.devices, window)
+    text = read_text(Path(file), source)
+    asked = _Asked(text, source, settings, experiment.devices, window, is_former=False)
+    measured = _cached(_READERS[key], asked._replace(is_former=_is_of_former_run(Path(file), asked)))
+    if measured.replay and not experiment.links_change and experiment.aggregation.kind != "none":
+        _refuse_absences(experiment, measured.replay, measured.names, source)
+    return measured
+
+
+def _is_of_former_run(file: Path, asked: _Asked) -> bool:
+    """Say whether a file is the copy in a run folder of release 0.3, whose run must continue as it began."""
+    with suppress(OSError, ValueError):  # most traces are in no run folder
+        record = read_object(file.with_name(TRACE_RECORD))
+        return "reader" not in record and record.get("sha256") == asked.sha256
+    return False
+
+
+def _refuse_absences(experiment: Experiment, replay: Replay, names: Sequence[str], source: str) -> None:
+    """Raise BadInput if a device is absent in a round of a run whose links cannot change."""
+    first = Absences(replay).first
+    if first is None or first[0] >= experiment.rounds:
+        return
+    if experiment.aggregation.kind == "server":
+        why, remedy = "a server needs a link to every device in every round", "use gossip"
+    else:
+        why = f"graph.kind = {short(experiment.graph.kind)} keeps its links"
+        remedy = 'set graph.range_m, or trace.presence = "recorded" to remove the links of absent devices'
+    raise BadInput(
+        f"{source}: device {names[first[1]][:40]!r} is absent in round {first[0]}, but {why}; {remedy}, or "
+        'set trace.presence = "always" to let devices stand still before their first and after their last row'
     )
 
 
@@ -75,12 +118,14 @@ def replay_of(experiment: Experiment) -> Replay | None:
 
 
 @lru_cache(maxsize=1)  # a run asks several times, and a sweep for each of its points
-def _cached(read: Callable[[_Asked], Measured], asked: _Asked) -> Measured:
-    return read(asked)
+def _cached(read: Callable[[_Asked, Reading], Measured], asked: _Asked) -> Measured:
+    reading = Reading(asked.source, asked.settings.date_format, asked.is_former)
+    measured = read(asked, reading)
+    return replace(measured, warnings=tuple(reading.warnings), is_former=asked.is_former)
 
 
-def _links(asked: _Asked) -> Measured:
-    trace = read_links(asked.text, asked.source)
+def _links(asked: _Asked, reading: Reading) -> Measured:
+    trace = read_links(asked.text, reading)
     numbers, whole = asked.numbers(trace.roll), np.zeros(1, np.int64)
     if trace.length_us:  # a single measurement holds for ever
         asked.window.check(trace.length_us, asked.source)
@@ -94,8 +139,8 @@ def _links(asked: _Asked) -> Measured:
     return Measured(asked.sha256, tuple(numbers), sorted((a, b) for a, b in deliveries if a < b), deliveries)
 
 
-def _contacts(asked: _Asked) -> Measured:
-    trace, window = read_contacts(asked.text, asked.source), asked.window
+def _contacts(asked: _Asked, reading: Reading) -> Measured:
+    trace, window = read_contacts(asked.text, reading), asked.window
     numbers = asked.numbers(trace.roll)
     window.check(trace.length_us - 1, asked.source)
     spans = defaultdict[tuple[int, int], list[tuple[int, int]]](list)
@@ -129,8 +174,8 @@ def _joined(spans: list[tuple[int, int]]) -> Iterator[tuple[int, int]]:
     yield first, after
 
 
-def _positions(asked: _Asked) -> Measured:
-    trace, window = read_positions(asked.text, asked.source), asked.window
+def _positions(asked: _Asked, reading: Reading) -> Measured:
+    trace, window = read_positions(asked.text, reading), asked.window
     numbers, tracks = asked.numbers(trace.roll), []
     if trace.length_us:  # devices that are placed once stay for ever
         window.check(trace.length_us, asked.source)
@@ -144,7 +189,11 @@ def _positions(asked: _Asked) -> Measured:
         tracks.append(
             (rounds, np.column_stack([np.interp(at_us, times_us, axis_m) for axis_m in places_m.T]))
         )
-    return Measured(asked.sha256, tuple(numbers), replay=Replay.of_tracks(tracks))
+    absences = absences_of(trace, tuple(numbers), asked.settings.presence, window, reading)
+    num_rounds = window.round_at(trace.length_us) + 1 if absences else LAST_ROUND
+    return Measured(
+        asked.sha256, tuple(numbers), replay=Replay.of_tracks(tracks, absences), num_rounds=num_rounds
+    )
 
 
 _READERS = {"trace.links": _links, "trace.contacts": _contacts, "trace.positions": _positions}

@@ -1,15 +1,21 @@
 """Gives the devices of a trace their numbers."""
 
+import re
 from collections import Counter
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
 
 from coordinator.network.traces.table import Table
 from coordinator.network.traces.values import in_order, read_name
+from protocol.data.dates import is_date
+from protocol.data.spelling import listed, value_key
 from protocol.errors import BadInput
 
 _NUM_SHOWN = 4
 _NUM_NUMBERED = 12
+_MEASUREMENT = re.compile(r"[-+]?\d*[.,]\d+(?:e[-+]?\d+)?|-\d+|\d\d?:\d\d(?::\d\d(?:\.\d+)?)?", re.IGNORECASE)
+"""A fraction, a negative number or a time of day."""
+_UNIX_TIME = re.compile(r"1[2-9]\d{8}(?:\d{3})?")
 
 
 @dataclass(frozen=True)
@@ -62,9 +68,34 @@ def read_names(table: Table, *columns: str) -> tuple[Roll, list[list[str]]]:
     for row, first, *others in zip(table.rows, *found, strict=True):
         if first in others:
             raise table.error(row, f"device {first[:40]!r} is at both ends; expected two different devices")
-    counts = Counter(name for names in found for name in names)
-    rarest = counts.most_common()[-1][0]
-    line = table.rows[min(names.index(rarest) for names in found if rarest in names)].line
+    roll = roll_of((name, row.line) for names in found for name, row in zip(names, table.rows, strict=True))
+    for doubt in _doubts(roll.names):
+        places = " and ".join(str(table.places[column] + 1) for column in columns)
+        table.reading.warn(f"the names of devices, from column{'s' * (len(columns) > 1)} {places}, {doubt}")
     is_certain = table.labels or "event" in table.places  # the word CONN shows the order
-    assumed = () if is_certain else tuple(table.places)
-    return Roll(tuple(sorted(counts, key=in_order)), f"{rarest[:40]!r}, in line {line}", assumed), found
+    return replace(roll, assumed=() if is_certain else tuple(table.places)), found
+
+
+def roll_of(mentions: Iterable[tuple[str, int]]) -> Roll:
+    """Return the names of a trace; mentions: each use of a name, with its line."""
+    counts, lines = Counter[str](), dict[str, int]()
+    for name, line in mentions:
+        counts[name] += 1
+        lines[name] = min(lines.get(name, line), line)
+    rarest = counts.most_common()[-1][0]
+    return Roll(tuple(sorted(counts, key=in_order)), f"{rarest[:40]!r}, in line {lines[rarest]}")
+
+
+def _doubts(names: Sequence[str]) -> Iterator[str]:
+    """Yield what suggests that names are another column, or that a device has two."""
+    values = [name for name in names if _MEASUREMENT.fullmatch(name) or is_date(name)]
+    if values := values or (list(names) if all(map(_UNIX_TIME.fullmatch, names)) else []):
+        yield (
+            f"look like measurements or times ({listed(map(repr, values), _NUM_SHOWN)}); name the columns in "
+            "a header if their order is another, or else rename the devices"
+        )
+    spellings = dict[str | int, str]()
+    for name in names:
+        if (other := spellings.setdefault(value_key(name), name)) != name:
+            yield f"make two devices of {other[:40]!r} and {name[:40]!r}; spell each device in one way"
+            break

@@ -1,19 +1,21 @@
 """Reads the positions of devices over time."""
 
 import re
-from collections import defaultdict
-from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import replace
+from typing import Literal
 
 import numpy as np
 
 from coordinator.network.mixing_matrix import Floats
-from coordinator.network.traces.names import Roll, read_names
-from coordinator.network.traces.table import TIME_NAMES, Format, Ints, Table, has_header, read_table
+from coordinator.network.traces.bonnmotion import is_bonnmotion, read_bonnmotion
+from coordinator.network.traces.names import read_names
+from coordinator.network.traces.reading import Reading
+from coordinator.network.traces.sumo import is_sumo, read_sumo
+from coordinator.network.traces.table import TIME_NAMES, Format, Table, has_header, read_table
+from coordinator.network.traces.tracks import PositionTrace, Waypoint, tracks_of
 from protocol.errors import BadInput
 from protocol.host.notes import note
 
-MAX_M = 1e9
 _LATITUDE = re.compile(r"(?:.*[\W_])?lat(?:itude)?(?![a-z])", re.IGNORECASE)
 
 POSITIONS = Format(
@@ -28,46 +30,49 @@ POSITIONS = Format(
 FLOOR_PLAN = Format({name: POSITIONS.columns[name] for name in ("device", "x", "y")}, "alice,12.5,40")
 
 
-@dataclass(frozen=True)
-class PositionTrace:
-    """All positions of a trace; times count from the first."""
+def read_positions(text: str, reading: Reading) -> PositionTrace:
+    """Read a trace in any of the formats; raises BadInput."""
+    if is_sumo(text):
+        read = read_sumo
+    elif not has_header(text, FLOOR_PLAN) and is_bonnmotion(text, reading.source):
+        read = read_bonnmotion
+    else:
+        return _read_columns(text, reading)
+    if not reading.is_former:
+        return read(text, reading)
+    reading.warn_of_former("reads this file as a plain table of time, device, x and y")
+    return _read_columns(text, reading)
 
-    roll: Roll
-    tracks: Mapping[str, tuple[Ints, Floats]]
-    """Device -> times in ascending order [us], and its place at each [m], shape (num_times, 2)."""
-    length_us: int
 
-
-def read_positions(text: str, source: str) -> PositionTrace:
-    """Read a trace; raises BadInput."""
-    table = _floor_plan(text, source) or read_table(text, POSITIONS, source)
-    if any(_LATITUDE.match(table.labels[table.places[axis]]) for axis in "xy" if table.labels):
+def _read_columns(text: str, reading: Reading) -> PositionTrace:
+    table, source = _floor_plan(text, reading) or read_table(text, POSITIONS, reading), reading.source
+    if any(_LATITUDE.match(table.label(axis)) for axis in "xy"):
         raise BadInput(f"{source}: has degrees of latitude; project them to metres, in the columns x and y")
     times_us = table.times_us() if "time" in table.places else np.zeros(len(table.rows), np.int64)
     roll, (names,) = read_names(table, "device")
-    times_us -= times_us.min()
-    found = defaultdict[str, dict[int, tuple[float, float]]](dict)
-    places_m = zip(table.numbers("x"), table.numbers("y"), strict=True)
-    for row, at_us, name, place_m in zip(table.rows, times_us.tolist(), names, places_m, strict=True):
-        if max(map(abs, place_m)) > MAX_M:
-            raise table.error(row, f"{place_m} is too far; expected metres up to {MAX_M:g}")
-        if found[name].setdefault(at_us, place_m) != place_m:
-            raise table.error(row, f"device {name[:40]!r} has another place at this time, too; keep one")
-    tracks = {
-        name: (np.array(sorted(places)), np.array([places[at_us] for at_us in sorted(places)]))
-        for name, places in found.items()
-    }
+    lines, places_m = (
+        (row.line for row in table.rows),
+        zip(table.numbers("x"), table.numbers("y"), strict=True),
+    )
+    tracks = tracks_of(map(Waypoint, lines, times_us.tolist(), names, places_m), int(times_us.min()), reading)
     _warn_of_degrees(np.concatenate([places for _, places in tracks.values()]), source)
-    return PositionTrace(roll, tracks, int(times_us.max()))
+    stationary = frozenset(name for name, track in tracks.items() if len(track.times_us) == 1)
+    if len(stationary) == len(tracks) and np.ptp(times_us) and not table.labels:
+        reading.warn(
+            "no name in column 2 recurs, so no device moves; name the columns in a header if their order is "
+            "not time, device, x, y"
+        )
+    kind: Literal["table", "vehicles"] = "vehicles" if "vehicle" in table.label("device").lower() else "table"
+    return PositionTrace(roll, tracks, int(np.ptp(times_us)), kind, stationary)
 
 
-def _floor_plan(text: str, source: str) -> Table | None:
+def _floor_plan(text: str, reading: Reading) -> Table | None:
     """Return the table if it has no times. If devices recur, another column may have them under any name."""
     if has_header(text, POSITIONS) or not has_header(text, FLOOR_PLAN):
         return None
-    table = read_table(text, FLOOR_PLAN, source)
+    table = read_table(text, FLOOR_PLAN, replace(reading, warnings=[]))
     recur = len(set(table.column("device", str))) < len(table.rows)
-    return None if recur and len(table.labels) > len(table.places) else table
+    return None if recur and len(table.labels) > len(table.places) else read_table(text, FLOOR_PLAN, reading)
 
 
 def _warn_of_degrees(places: Floats, source: str) -> None:

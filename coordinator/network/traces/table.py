@@ -4,7 +4,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from math import inf
 from typing import NamedTuple, TypeVar
 
@@ -12,8 +12,12 @@ import numpy as np
 import numpy.typing as npt
 
 from coordinator.network.cells import Row, number
-from coordinator.network.traces.lines import separator_of, split_line, split_rows
-from coordinator.network.traces.values import is_date, is_time, read_number, read_time_us
+from coordinator.network.traces.lines import head_of, separator_of, split_line, split_rows
+from coordinator.network.traces.reading import Reading
+from coordinator.network.traces.times import Times
+from coordinator.network.traces.values import is_time, read_number
+from protocol.data.dates import is_date
+from protocol.data.spelling import listed
 from protocol.errors import BadInput
 from protocol.host.notes import note
 
@@ -21,7 +25,6 @@ T = TypeVar("T")
 Ints = npt.NDArray[np.int64]
 
 TIME_NAMES = "t time timestamp datetime date seconds"
-_NUM_HEAD_LINES = 100
 _THOUSANDS = re.compile(r"-?[1-9]\d{0,2}\.\d{3}")
 _UNIT = re.compile(r"[ _]*[(\[](s|m)[)\]]$|_(s|m)$")
 _OTHER_UNIT = re.compile(
@@ -45,20 +48,46 @@ class Format(NamedTuple):
     """Whether some lines may have more cells than others."""
     is_skipped: Callable[[Row], bool] = lambda _: False
     """Whether a line says nothing of the network."""
+    unread: str = ""
+    """Names of further columns that belong to the format."""
+    warns_of_surplus: bool = True
+    has_inline_comments: bool = True
+    """Whether `#` begins a comment also behind a cell."""
 
 
 @dataclass(frozen=True)
 class Table:
-    """The rows of a trace, and the place of each column; messages begin with `source`."""
+    """The rows of a trace, and the place of each column."""
 
     rows: list[Row]
     places: dict[str, int]
-    source: str
+    reading: Reading
     separator: str
     titles: list[Row]
     """Lines above the header."""
     labels: list[str]
     """The header; without one that names all columns, the last title or comment if it has a cell for each."""
+
+    @property
+    def source(self) -> str:
+        """Setting and file, with which messages begin."""
+        return self.reading.source
+
+    def label(self, name: str) -> str:
+        """Return what the header calls a column; empty without one."""
+        return "".join(self.labels[self.places[name] : self.places[name] + 1])
+
+    @cached_property
+    def times(self) -> Times:
+        """The reader of the columns `time` and `end`, which have one notation; raises BadInput."""
+        places, lines = (
+            [self.places[name] for name in ("time", "end") if name in self.places],
+            dict[str, int](),
+        )
+        for row in self.rows:
+            for place in places:
+                lines.setdefault(row.cells[place], row.line)
+        return Times(lines, self.label("time"), self.separator, self.reading)
 
     def column(self, name: str, read: Callable[[str], T]) -> list[T]:
         """Return the values of a column; read raises ValueError with what it expects, and this BadInput."""
@@ -77,10 +106,9 @@ class Table:
         return self.column(name, partial(read_number, separator=self.separator))
 
     def times_us(self, name: str = "time") -> Ints:
-        """Return a column in the notation of the column `time`, shape (num_rows,); raises BadInput."""
+        """Return the column `time` or `end`, shape (num_rows,); raises BadInput."""
         self._check_points(name)
-        as_date = is_date(self.rows[0].cells[self.places["time"]])
-        return np.array(self.column(name, partial(read_time_us, as_date=as_date, separator=self.separator)))
+        return np.array(self.column(name, self.times.read_us))
 
     def _check_points(self, name: str) -> None:
         """Raise BadInput if all points in a column may separate thousands, as is usual beside semicolons."""
@@ -96,13 +124,14 @@ class Table:
 
     def error(self, row: Row, what: str) -> BadInput:
         """Return the error for a line."""
-        return BadInput(f"{self.source}: line {row.line}: {what}")
+        return self.reading.error(row.line, what)
 
 
-def read_table(text: str, form: Format, source: str) -> Table:
+def read_table(text: str, form: Format, reading: Reading) -> Table:
     """Find the columns, below any titles; raises BadInput for a line with too few or too many cells."""
-    separator = separator_of(text)
-    rows = [row for row in split_rows(text, separator, source) if not form.is_skipped(row)]
+    source, separator = reading.source, separator_of(text, inline_comments=form.has_inline_comments)
+    rows = split_rows(text, separator, source, inline_comments=form.has_inline_comments)
+    rows = [row for row in rows if not form.is_skipped(row)]
     commented = _last_comment(text, separator)
     above, header = _find_start(rows, form)
     titles, rows = rows[:above], rows[above + bool(header) :]
@@ -120,7 +149,7 @@ def read_table(text: str, form: Format, source: str) -> Table:
     if not header and (other := _OTHER_UNIT.search(" ".join(last))):
         raise BadInput(f"{source}: {other[0]!r} has another unit; write times in seconds, places in metres")
     labels = header or (list(last) if len(last) == usual else [])
-    table = Table(rows, places, source, separator, titles, labels)
+    table = Table(rows, places, reading, separator, titles, labels)
     for title in titles if not header else ():
         _check_title(table, title, form, usual)
     needed, most = max(places.values()) + 1, inf if form.is_ragged else len(header) or usual
@@ -130,13 +159,34 @@ def read_table(text: str, form: Format, source: str) -> Table:
             raise table.error(
                 row, f"{_shown(row)} has {_width(row)} cells; expected {fewest}, as in {form.example!r}"
             )
+    if form.warns_of_surplus:
+        _warn_of_surplus(table, form)
     return table
+
+
+def _warn_of_surplus(table: Table, form: Format) -> None:
+    """Warn of columns that have cells and are not read, other than the row numbers of pandas and R."""
+    rows, read, labels = table.rows, set(table.places.values()), dict(enumerate(table.labels))
+    if form.is_ragged:  # one more cell belongs to the format
+        read.add(max(read) + 1)
+    surplus = [
+        repr(labels[k]) if labels.get(k) else f"column {k + 1}"
+        for k in range(max(len(row.cells) for row in rows))
+        if k not in read and any(k < len(row.cells) and row.cells[k] for row in rows)
+        if _plain(labels.get(k, "")) not in form.unread.split() and (k or labels.get(k) != "")
+    ]
+    if surplus:
+        places = ", ".join(f"{name} from column {k + 1}" for name, k in table.places.items())
+        table.reading.warn(
+            f"surplus columns are not read: {listed(surplus, 4)}. It takes {places}; if that is wrong, name "
+            "the columns in a header, and otherwise remove the surplus ones"
+        )
 
 
 def has_header(text: str, form: Format) -> bool:
     """Say whether a line at the beginning names all columns of a format."""
-    head = "\n".join(text.split("\n", _NUM_HEAD_LINES)[:_NUM_HEAD_LINES]) + "\n"
-    separator = separator_of(head)
+    head = head_of(text)
+    separator = separator_of(head, inline_comments=form.has_inline_comments)
     try:
         rows = split_rows(head, separator, "")
     except BadInput:  # `read_table` reports it
@@ -155,7 +205,7 @@ def _find_start(rows: Sequence[Row], form: Format) -> tuple[int, list[str]]:
     for k, row in enumerate(rows):
         if _places(row.cells, form):
             return k, row.cells
-        if is_time(row.filled[0]):
+        if is_time(row.filled[0]) or (is_date(row.filled[0]) and len(row.filled) >= len(form.columns)):
             return k, []
     return len(rows), []
 
@@ -167,12 +217,16 @@ def _places(header: Sequence[str], form: Format) -> dict[str, int]:
 
 
 def _named(header: Sequence[str], form: Format) -> dict[str, int]:
-    names = [re.sub(r"[\W_]", "", _UNIT.sub("", cell.lower())) for cell in header]
+    names = [_plain(cell) for cell in header]
     found = {}
     for column, known in form.columns.items():
         if name := next((name for name in known.split() if name in names), None):
             found[column] = names.index(name)
     return found
+
+
+def _plain(label: str) -> str:
+    return re.sub(r"[\W_]", "", _UNIT.sub("", label.lower()))
 
 
 def _lack_of_header(titles: Sequence[Row], form: Format) -> str:

@@ -1,19 +1,18 @@
 """Times, numbers and names in the cells of a trace; a reader raises ValueError with what it expects."""
 
 import re
-from datetime import UTC, datetime
 from math import isfinite
 
 from coordinator.network.cells import number
 
 SECOND_US = 1_000_000
 """Times are whole microseconds, so that no rounding moves an event into another round."""
-_MAX_S = 1e11
+MAX_S = 1e11
 """Larger times are milliseconds since 1970."""
 _GROUPED = re.compile(r"[-+]?[1-9]\d{0,2},\d{3}")
 _SPACE_IN_NUMBER = re.compile(r"(?<=\d)[\xa0\u202f](?=\d{3})")
 _WHOLE = re.compile(r"\d+[.,]0+|\d\.\d+e\+\d\d")
-_DATE = re.compile(r"\d{4}[-/]\d\d[-/]\d\d")
+_TIME = re.compile(r"[-+\N{MINUS SIGN}]?[\d.,]+([eE][-+]?\d+)?|\d+[-/.:]\d+[-/.:]\d+.*")
 _NO_NAMES = ("", "nan", "na", "n/a", "null", "none")
 
 
@@ -29,34 +28,22 @@ def read_number(cell: str, *, separator: str) -> float:
 
 
 def is_time(cell: str) -> bool:
-    """Say whether a cell is meant as a time: a number, or a date in any notation."""
-    return (
-        re.fullmatch(r"[-+\N{MINUS SIGN}]?[\d.,]+([eE][-+]?\d+)?|\d+[-/.:]\d+[-/.:]\d+.*", cell) is not None
-    )
+    """Say whether a cell is meant as a time: a number, or a date in digits."""
+    return _TIME.fullmatch(cell) is not None
 
 
-def is_date(cell: str) -> bool:
-    """Say whether a time is a date, and no number of seconds."""
-    return _DATE.match(cell) is not None
-
-
-def read_time_us(cell: str, *, as_date: bool, separator: str) -> int:
-    """Return a time in microseconds; a date without a zone counts as UTC."""
+def read_seconds_us(cell: str, *, separator: str) -> int:
+    """Return a number of seconds in microseconds."""
     try:
-        if as_date and is_date(cell):
-            moment = datetime.fromisoformat(cell.replace("/", "-").removesuffix(" UTC"))
-            seconds = moment.replace(tzinfo=moment.tzinfo or UTC).timestamp()
-        else:
-            seconds = read_number(cell, separator=separator)
-    except ValueError:
+        seconds = read_number(cell, separator=separator)
+    except ValueError as error:
         if _GROUPED.fullmatch(cell):
             raise
-        seconds = _MAX_S
-    else:
-        if abs(seconds) >= _MAX_S and not is_date(cell):
-            raise ValueError("seconds; if these are milliseconds since 1970, divide them by 1000")
-    if abs(seconds) >= _MAX_S or as_date != is_date(cell):
-        raise ValueError("seconds like 28820.5 in all lines, or dates like 2018-01-11T16:32:22 in all")
+        raise ValueError(
+            "seconds like 28820.5 in all lines, or dates like 2018-01-11T16:32:22 in all"
+        ) from error
+    if abs(seconds) >= MAX_S:
+        raise ValueError("seconds; if these are milliseconds since 1970, divide them by 1000")
     return round(seconds * SECOND_US)
 
 

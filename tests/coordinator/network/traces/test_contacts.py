@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 
 from coordinator.network.traces.contacts import read_contacts
+from coordinator.network.traces.reading import Reading
 from protocol.errors import BadInput
 from protocol.radio.replay import Contacts
 from tests.support.traces import CONTACTS, measure, public_trace
@@ -102,7 +103,7 @@ def test_bad_input(tmp_path, text, changes, said):
 
 def test_office_in_both_formats(tmp_path):
     lines, events = (public_trace(name).read_text() for name in ("workplace.tij", "workplace.one"))
-    contacts = read_contacts(events, "").contacts
+    contacts = read_contacts(events, Reading("")).contacts
     assert (len(contacts), sum(end - begin for *_, begin, end in contacts)) == (4592, 196_540 * 10**6)
     table = np.loadtxt(lines.splitlines(), dtype=int)
     hours, ends = (table[:, 0] - table[0, 0]) // 3600, np.unique(table[:, 1:], return_inverse=True)[1]

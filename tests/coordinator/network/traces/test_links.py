@@ -102,7 +102,7 @@ def test_other_forms(tmp_path, text):
         (LINKS.replace("0.8,", "80,"), {}, "line 5: pdr is '80'; expected a delivery ratio from 0 to 1"),
         (LINKS.replace("0.8,", "0,8,"), {}, "line 5: .* has 8 cells; expected 7"),
         (LINKS.removesuffix(".2,100\n"), {}, "line 9: .* has 6 cells; expected 7"),
-        (LINKS.replace("2020-05-04T10:05", "04/05/2020 10:05"), {}, "line 9: time is .* dates like"),
+        (LINKS.replace("2020-05-04T10:05", "04/05/2020 10:05"), {}, "line 9: .* set trace.date_format"),
         (LINKS.replace("pdr", "loss"), {}, "line 2: .* has no column pdr; .*1 - loss"),
         (ROWS, {}, "no line that names its columns"),
         (HEAD, {}, "has no line like"),

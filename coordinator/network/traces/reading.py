@@ -1,0 +1,29 @@
+"""What all readers of one trace share."""
+
+from dataclasses import dataclass, field
+
+from protocol.errors import BadInput
+
+
+@dataclass(frozen=True)
+class Reading:
+    """The settings with which a trace is read, and the warnings that this causes."""
+
+    source: str
+    """Setting and file, with which messages begin."""
+    date_format: str = ""
+    is_former: bool = False
+    """Whether the trace belongs to a run of release 0.3, which read only columns, and numbers as seconds."""
+    warnings: list[str] = field(default_factory=list)
+
+    def warn(self, what: str) -> None:
+        """Add a warning."""
+        self.warnings.append(f"{self.source}: {what}")
+
+    def warn_of_former(self, what: str) -> None:
+        """Warn that a stored run continues with a reading that is wrong."""
+        self.warn(f"this run began with Hearsay 0.3 and still {what}; start a new run with the original file")
+
+    def error(self, line: int, what: str) -> BadInput:
+        """Return the error for a line."""
+        return BadInput(f"{self.source}: line {line}: {what}")

@@ -1,0 +1,168 @@
+"""Reads the floating-car data of SUMO: the XML of `--fcd-output`, or the CSV of SUMO or of its `xml2csv`."""
+
+import re
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import NamedTuple
+from xml.parsers import expat
+
+import numpy as np
+
+from coordinator.network.traces.degrees import in_metres
+from coordinator.network.traces.names import roll_of
+from coordinator.network.traces.reading import Reading
+from coordinator.network.traces.table import TIME_NAMES, Format, has_header, read_table
+from coordinator.network.traces.tracks import PositionTrace, Waypoint, tracks_of
+from coordinator.network.traces.values import SECOND_US, read_number, read_seconds_us
+from protocol.data.spelling import listed
+from protocol.errors import BadInput
+
+_KINDS = ("vehicle", "person", "container")
+_READ = ("id", "x", "y", "z", "speed", "lane", "edge")
+_ATTRIBUTE = re.compile(
+    rf"(?:timestep|{'|'.join(_KINDS)})_.*|{'|'.join(_READ)}|time|angle|type|pos|slope|vehicle|tag|"
+)
+_CLOCK = re.compile(r"(?:(\d{1,5}):)?(\d\d?):(\d\d):(\d\d(?:\.\d+)?)")
+"""As `--human-readable-time` writes it, with days in front."""
+_EXAMPLE = "0.00;veh0;12.50;40.00"
+
+
+def _format(prefix: str, *needed: str) -> Format:
+    columns = {"time": f"timesteptime {TIME_NAMES}"} | {
+        name: prefix + name for name in ("id", "x", "y", *needed)
+    }
+    return Format(columns, _EXAMPLE, has_inline_comments=False, warns_of_surplus=False)
+
+
+_TABLES = (
+    *map(_format, _KINDS),
+    *(_format("", "angle", "speed", place) for place in ("lane", "edge")),  # --output.column-header plain
+)
+
+
+class _Record(NamedTuple):
+    """A vehicle, person or container in a time step."""
+
+    line: int
+    time_us: int
+    kind: str
+    attributes: Mapping[str, str]
+
+
+def is_sumo(text: str) -> bool:
+    """Say whether a text is XML, or has the columns of floating-car data."""
+    return _is_xml(text) or any(has_header(text, form) for form in _TABLES)
+
+
+def _is_xml(text: str) -> bool:
+    return re.match(r"\s*<(?:\?xml|!|[\w-]+(?:\s+\w+[:=]|\s*/?>\s*<))", text) is not None
+
+
+def read_sumo(text: str, reading: Reading) -> PositionTrace:
+    """Read a trace, which lasts from its first time step to its last; raises BadInput."""
+    steps_us, records, separator = _from_xml(text, reading) if _is_xml(text) else _from_table(text, reading)
+    if not records:
+        raise BadInput(f"{reading.source}: has no vehicle and no person; simulate longer, or add routes")
+    vehicles = {record.attributes.get("id") for record in records if record.kind == "vehicle"}
+    axes = "xyz" if any("z" in record.attributes for record in records) else "xy"
+    waypoints, moving = list[Waypoint](), set[str]()
+    for line, time_us, kind, attributes in records:
+        if lacking := [key for key in ("id", "x", "y") if key not in attributes]:
+            raise reading.error(line, f"the {kind} has no {lacking[0]}; list it in --fcd-output.attributes")
+        name, numbers = attributes["id"], {}
+        for key in (*axes, "speed"):
+            try:
+                numbers[key] = read_number(attributes.get(key, "0"), separator=separator)
+            except ValueError as error:
+                raise reading.error(line, f"{key} is {attributes[key][:40]!r}; expected {error}") from error
+        if kind != "vehicle" and name in vehicles:  # each kind has names of its own
+            name = f"{kind} {name}"
+        if numbers.pop("speed"):
+            moving.add(name)
+        waypoints.append(Waypoint(line, time_us, name, tuple(numbers.values())))
+    begin_us = min(steps_us)
+    tracks = in_metres(tracks_of(waypoints, begin_us, reading), reading)
+    stationary = {name for name, track in tracks.items() if not track.times_us[-1]} - moving
+    return PositionTrace(
+        roll_of((waypoint.name, waypoint.line) for waypoint in waypoints),
+        tracks,
+        max(steps_us) - begin_us,
+        "vehicles",
+        frozenset(stationary),
+        np.unique(steps_us) - begin_us,
+    )
+
+
+def _from_xml(text: str, reading: Reading) -> tuple[list[int], list[_Record], str]:
+    """Return the time steps, the records, and the separator of cells with which numbers are read."""
+    parser, steps_us, records, open_tags = expat.ParserCreate(), list[int](), list[_Record](), list[str]()
+
+    def start(tag: str, attributes: dict[str, str]) -> None:
+        line = parser.CurrentLineNumber
+        if not open_tags and tag != "fcd-export":
+            raise reading.error(line, f"<{tag[:40]}> is no floating-car data; name SUMO's --fcd-output")
+        if tag == "timestep":
+            try:
+                steps_us.append(_read_time_us(time := attributes.get("time", ""), separator=" "))
+            except ValueError as error:
+                raise reading.error(line, f"time is {time[:40]!r}; expected {error}") from error
+        elif tag in _KINDS:
+            if "timestep" not in open_tags:
+                raise reading.error(line, f"the {tag} has no time; put it into a <timestep>")
+            kept = {key: attributes[key] for key in _READ[:5] if key in attributes}
+            records.append(_Record(line, steps_us[-1], tag, kept))
+        open_tags.append(tag)
+
+    def refuse_entity(*_: object) -> None:
+        raise reading.error(parser.CurrentLineNumber, "declares an entity, which SUMO never does; remove it")
+
+    parser.StartElementHandler, parser.EndElementHandler = start, lambda _: open_tags.pop()
+    parser.EntityDeclHandler = refuse_entity
+    try:
+        parser.Parse(text, True)
+    except expat.ExpatError as error:
+        what = f"is no whole XML ({expat.ErrorString(error.code)}); name the file of a finished simulation"
+        raise reading.error(error.lineno, what) from error
+    return steps_us, records, " "
+
+
+def _from_table(text: str, reading: Reading) -> tuple[list[int], list[_Record], str]:
+    """Return the same as `_from_xml`."""
+    table = read_table(text, next(form for form in _TABLES if has_header(text, form)), reading)
+    if any(_CLOCK.fullmatch(row.cells[table.places["time"]]) for row in table.rows[:1]):
+        times_us = table.column("time", partial(_read_time_us, separator=table.separator))
+    else:  # SUMO counts seconds, also where they are in the range of Excel's dates
+        times_us = replace(table, reading=replace(reading, date_format="seconds")).times_us().tolist()
+    labels = [re.sub(r"[ .-]", "_", label.lower()) for label in table.labels]
+    if unknown := [
+        label
+        for k, label in enumerate(labels)
+        if not _ATTRIBUTE.fullmatch(label) and k not in table.places.values()
+    ]:
+        reading.warn(f"these columns are not read: {listed(unknown, 8)}")
+    plain = [label.replace("_", "") for label in labels]
+    groups = {  # xml2csv gives each kind its own columns
+        kind: {key: plain.index(kind + key) for key in _READ if kind + key in plain}
+        for kind in (_KINDS if any(f"{kind}x" in plain for kind in _KINDS) else ("",))
+    }
+
+    def records() -> Iterator[_Record]:
+        for row, time_us in zip(table.rows, times_us, strict=True):
+            for kind, places in groups.items():
+                filled = {
+                    key: row.cells[k] for key, k in places.items() if k < len(row.cells) and row.cells[k]
+                }
+                # SUMO itself puts persons into the columns of vehicles, with an edge in place of a lane.
+                walks = "lane" in places and "lane" not in filled and "edge" in filled
+                if filled:
+                    yield _Record(row.line, time_us, "person" if walks else kind or "vehicle", filled)
+
+    return times_us, list(records()), table.separator
+
+
+def _read_time_us(cell: str, *, separator: str) -> int:
+    if clock := _CLOCK.fullmatch(cell):
+        days, hours, minutes, seconds = map(float, clock.groups("0"))
+        return round((((days * 24 + hours) * 60 + minutes) * 60 + seconds) * SECOND_US)
+    return read_seconds_us(cell, separator=separator)

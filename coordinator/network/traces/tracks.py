@@ -1,0 +1,62 @@
+"""The positions of a trace in any format, collected by device."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Literal, NamedTuple
+
+import numpy as np
+
+from coordinator.network.mixing_matrix import Floats
+from coordinator.network.traces.names import Roll
+from coordinator.network.traces.reading import Reading
+from coordinator.network.traces.table import Ints
+
+MAX_M = 1e9
+
+
+class Waypoint(NamedTuple):
+    """The position of a device at a time."""
+
+    line: int
+    time_us: int
+    name: str
+    place: tuple[float, ...]
+    """x and y, and perhaps the height."""
+
+
+class Track(NamedTuple):
+    """The waypoints of a device."""
+
+    times_us: Ints
+    """In ascending order."""
+    places_m: Floats
+    """Shape (num_times, 2), or (num_times, 3) with heights."""
+
+
+@dataclass(frozen=True)
+class PositionTrace:
+    """All positions of a trace; times count from its beginning."""
+
+    roll: Roll
+    tracks: Mapping[str, Track]
+    length_us: int
+    kind: Literal["table", "vehicles", "bonnmotion"] = "table"
+    stationary: frozenset[str] = frozenset()
+    """Devices that one row places for the whole trace."""
+    steps_us: Ints | None = None
+    """Times at which a simulator has listed all its vehicles, in ascending order."""
+
+
+def tracks_of(waypoints: Iterable[Waypoint], begin_us: int, reading: Reading) -> dict[str, Track]:
+    """Return the track of each device, with times from begin_us on; raises BadInput."""
+    found = defaultdict[str, dict[int, tuple[float, ...]]](dict)
+    for line, time_us, name, place in waypoints:
+        if max(map(abs, place)) > MAX_M:
+            raise reading.error(line, f"{place} is too far; expected metres up to {MAX_M:g}")
+        if found[name].setdefault(time_us - begin_us, place) != place:
+            raise reading.error(line, f"device {name[:40]!r} has another place at this time, too; keep one")
+    return {
+        name: Track(np.array(sorted(places)), np.array([places[at_us] for at_us in sorted(places)]))
+        for name, places in found.items()
+    }
