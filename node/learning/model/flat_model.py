@@ -40,6 +40,8 @@ NETWORKS: dict[str, Callable[[Model, tuple[int, ...], int], nn.Module]] = {
 }
 POSITIONS_STD = 0.02
 """Initial standard deviation of a vision transformer's position embeddings."""
+ROUNDING = 1e-6
+"""Relative error of a few float32 additions."""
 
 
 class FlatModel:
@@ -66,7 +68,7 @@ class FlatModel:
         places = [name.rpartition(".") for name in self.roles.shared]
         self._places = [(self.module.get_submodule(layer), attribute) for layer, _, attribute in places]
         self._variances = [self._views[name] for name in self.roles.statistics if is_variance(name)]
-        self.gather_()
+        self.gather_(trained=False)
 
     @property
     def schema_hash(self) -> str:
@@ -109,21 +111,27 @@ class FlatModel:
         for p, part in zip(parameters, torch.split(vector, [p.numel() for p in parameters]), strict=True):
             yield p, part.view_as(p)
 
-    def gather_(self) -> None:
+    def gather_(self, *, trained: bool = True) -> None:
         """End local steps: tensors that own code has replaced, as by `p.data = ...`, become views again."""
         for place, view in zip(self._places, self._views.values(), strict=True):
             tensor = getattr(*place)
             if tensor.data_ptr() != view.data_ptr():
                 tensor.data = view.copy_(tensor.detach())
         self._own_variances = [variance.clone() for variance in self._variances]
+        self._has_measured = trained
 
     def keep_variances_positive_(self) -> None:
-        """End an exchange: a variance that is no longer positive gets the value that the device had measured.
+        """End an exchange: a variance that is no longer positive gets the value that the device had before.
 
-        Clipping at zero would make the layer multiply by 1 / sqrt(eps).
+        Clipping at zero would make the layer multiply by 1 / sqrt(eps). However, a server that adds updates
+        rounds a fall from 1 to 1e-8 to zero. Without a measurement of its own, a device follows such a fall.
         """
         for mixed, own in zip(self._variances, self._own_variances, strict=True):
+            if not self._has_measured:
+                own.copy_(torch.where(mixed.abs() <= ROUNDING * own, ROUNDING * own, own))
             torch.where(mixed > 0, mixed, own, out=mixed)
+            own.copy_(mixed)
+        self._has_measured = False
 
     def thawed(self) -> str:
         """Return a frozen parameter that a user's code has changed; empty if there is none."""
@@ -145,7 +153,7 @@ class FlatModel:
         tensors = named_tensors(self.module)
         for name, saved in state.get("local", state.get("buffers", {})).items():  # format 2 has "buffers"
             tensors[name].data = saved.clone()
-        self.gather_()
+        self.gather_(trained=False)
 
     def state(self) -> dict[str, torch.Tensor]:
         """Return tensors by name, for the file of a trained model."""

@@ -89,6 +89,13 @@ def test_variance_that_is_not_positive_is_replaced_by_the_own_one():
     assert model.module[1].running_var[-3:].tolist() == [*own[:2], 7]
 
 
+def test_device_without_a_measurement_follows_a_variance_that_was_rounded_to_zero():
+    model = flatten(net(), Model())
+    model.x[-3:] += torch.tensor([1e-8 - 1, -2.0, 6.0])  # updates of a server's clients
+    model.keep_variances_positive_()
+    assert model.module[1].running_var[-3:].tolist() == pytest.approx([1e-6, 1, 7])
+
+
 class Centred(nn.Sequential):
     """Replaces its buffer with each batch."""
 
