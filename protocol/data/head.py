@@ -46,7 +46,7 @@ def match_head(
     rows, has_same_size = _by_name(classes, head.names), len(classes) == len(head.names)
     warnings = _other_problem(head, labels)
     if not has_same_size and len(rows) < max(2, min(len(classes), len(head.names)) / 2):
-        saved = f"{len(head.names):,} outputs ({listed(head.names, NUM_SHOWN)})"
+        saved = f"{len(head.names):,} outputs" + f" ({listed(head.names)})" * (len(head.names) <= NUM_SHOWN)
         note = f"pretrained head: its {saved} do not match the labels, so a new head is trained"
         return PretrainedUse(), [note], warnings
 
@@ -66,7 +66,8 @@ def match_head(
         rows, new, unused = rows | by_position, [], []
     note = f"pretrained head: kept, with label = output: {pairs(rows)}"
     note += f"; new outputs: {listed((str(classes[k]) for k in new), NUM_SHOWN)}" * bool(new)
-    note += f"; dropped outputs: {listed((head.names[row] for row in unused), NUM_SHOWN)}" * bool(unused)
+    dropped = listed(head.names[row] for row in unused) if len(unused) <= NUM_SHOWN else f"{len(unused):,}"
+    note += f"; dropped outputs: {dropped}" * bool(unused)
     return PretrainedUse(head_rows=tuple(map(rows.get, range(len(classes))))), [note], warnings
 
 

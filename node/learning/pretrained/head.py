@@ -6,7 +6,7 @@ import torch
 from torch import nn
 
 from node.learning.pretrained.library import Config, Network, load_config
-from protocol.data.head import PROBLEM_TYPES, SINGLE_LABEL, SavedHead
+from protocol.data.head import SavedHead
 from protocol.experiment.learning import Model
 
 _CLASSIFIERS = ("ForSequenceClassification", "ForImageClassification")
@@ -19,9 +19,7 @@ def saved_head(model: Model) -> SavedHead:
     are_named = names != tuple(f"LABEL_{row}" for row in range(len(names)))
     if not (any(one.endswith(_CLASSIFIERS) for one in classes) if classes else are_named):
         return SavedHead()
-    # transformers infers the problem from the number of outputs if none is stated.
-    inferred = PROBLEM_TYPES["numbers"] if len(names) == 1 else SINGLE_LABEL
-    return SavedHead(names=names, problem_type=config.problem_type or inferred)
+    return SavedHead(names=names, problem_type=config.problem_type or "")
 
 
 def name_outputs_(config: Config, names: Sequence[str]) -> None:

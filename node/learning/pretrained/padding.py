@@ -25,9 +25,9 @@ PROBE_TOKENS = 12
 
 def saved_pad_token(model: Model, config: Config) -> int:
     """Return the token that a trained head takes for padding: a decoder classifies the last other token."""
-    tokenizer = load_tokenizer(model)
-    if config.pad_token_id is not None and 0 <= config.pad_token_id < len(tokenizer):
-        return int(config.pad_token_id)
+    tokenizer, saved = load_tokenizer(model), getattr(config, "pad_token_id", None)
+    if saved is not None and 0 <= saved < len(tokenizer):
+        return int(saved)
     last = tokenise([PROBE], model.model_copy(update={"max_tokens": 0}), "probe")["input_ids"][0, -1]
     others = (token for token in (tokenizer.pad_token_id, *tokenizer.all_special_ids) if token != last)
     return int(next(others, tokenizer.pad_token_id))
