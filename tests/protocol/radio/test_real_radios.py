@@ -167,7 +167,7 @@ def test_wifi_adapts_among_its_own_modulations():
     [
         ("ieee802154", 14.4, 10.2, 0.003),
         ("ble", 14.4, 10.2, 0.003),
-        ("lora", 92, 37, 0.005),
+        ("lora", 50.387, 37, 0.005),
         ("wifi", 1140, 940, 100),
     ],
 )
@@ -175,3 +175,9 @@ def test_powers_at_0_dbm(name, send_mw, receive_mw, sleep_mw):
     own = hardware(over(name, "radio.tx_power_dbm=0"), 0)
     drawn_w = np.array([own.tx_power_w, own.rx_power_w, 0]) + own.idle_power_w
     assert 1000 * drawn_w == pytest.approx([send_mw, receive_mw, sleep_mw], rel=1e-4)
+
+
+@pytest.mark.parametrize(("dbm", "datasheet_ma"), [(7, 18), (13, 28)])
+def test_lora_draws_the_currents_of_the_sx1272(dbm, datasheet_ma):
+    own = hardware(over("lora", f"radio.tx_power_dbm={dbm}"), 0)
+    assert own.tx_power_w + own.idle_power_w == pytest.approx(3.3e-3 * datasheet_ma, rel=0.005)
