@@ -42,7 +42,7 @@ from coordinator.results.run_folder import (
 )
 from coordinator.results.sinks import check_sinks, open_sinks
 from coordinator.results.summary import Summary
-from coordinator.results.trace_record import keep_trace_record
+from coordinator.results.trace_record import keep_trace_record, with_stored_trace
 from protocol.errors import BadInput, DevicesLost, HearsayError, Interrupted, nearest
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.resolve import parse
@@ -155,6 +155,7 @@ def run(
         return _run(experiment, RunFolder.create(experiment, out), watch, interrupt, launcher, draws=draws)
     rounds = stored_experiment(out).rounds
     refuse_another(out, experiment.model_copy(update={"rounds": rounds}))
+    experiment = with_stored_trace(experiment, out)
     if experiment.rounds != rounds:
         with more_rounds(out, experiment.rounds):
             return _run(experiment, RunFolder.resume(out), watch, interrupt, launcher, draws=draws)

@@ -6,7 +6,16 @@ from pathlib import Path
 from coordinator.network.traces.measured import READER, TRACE_RECORD, Measured
 from coordinator.results.run_folder import write_whole
 from protocol.errors import BadInput
-from protocol.stored.reading import read_object
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.toml_file import with_values
+from protocol.experiment.trace import trace_files, trace_key
+from protocol.stored.reading import read_object, stored_experiment
+
+
+def with_stored_trace(experiment: Experiment, folder: Path) -> Experiment:
+    """Return the experiment with the run's copy of its trace, whose record says how it is read."""
+    key = trace_key(experiment)
+    return with_values(experiment, {key: trace_files(stored_experiment(folder))[key]}) if key else experiment
 
 
 def keep_trace_record(folder: Path, measured: Measured | None) -> None:

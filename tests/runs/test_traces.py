@@ -2,15 +2,19 @@
 
 import json
 import shutil
+from hashlib import sha256
 
 import numpy as np
 import pytest
 
 from coordinator.launch.memory import require_memory_for_trace
 from coordinator.network.network import lay_out
+from coordinator.network.traces.measured import measured_of
 from coordinator.network.traces.names import numbering
 from coordinator.planning.plan import make_plan
+from coordinator.results.trace_record import keep_trace_record, with_stored_trace
 from protocol.errors import BadInput
+from protocol.experiment.toml_file import dump, with_values
 from protocol.wire.messages import Description
 from tests.support.rehearsal import rehearse
 from tests.support.runs import SMALL, parameters
@@ -149,6 +153,38 @@ def test_plan_prices_the_retransmissions_of_later_rounds(tmp_path, monkeypatch, 
     )
     assert plan.links[1].packet_loss[0] == pytest.approx(0.5)
     assert plan.theory is None
+
+
+@pytest.mark.parametrize(
+    ("text", "names"),
+    [
+        ("0 110 50 60 150 50\n0 140 70 60 140 110\n", ["110", "140"]),
+        ("time;vehicle_id;vehicle_x;vehicle_y\n0;a;0;0\n1;a;9;0\n60;b;0;0\n", ["a", "b"]),
+        ("date,id,x,y\n45322,a,0,0\n45322,b,0,0\n45382,a,9,0\n", ["a", "b"]),
+    ],
+    ids=["bonnmotion", "sumo", "excel"],
+)
+def test_a_run_of_release_0_3_continues_with_its_reading(tmp_path, capsys, text, names):
+    experiment = traced(tmp_path, "positions", text, devices=2, rounds=2, graph={"range_m": 30})
+    table = "t,id,x,y\n" + (text if text[0] == "0" else text.partition("\n")[2]).replace(";", ",")
+    table = table.replace(" 150 50", "").replace(" 140 110", "").replace(" ", ",")
+    for folder in (tmp_path / "new", tmp_path / "old"):
+        folder.mkdir()
+        (folder / "measured.txt").write_text(text)
+        (folder / "experiment.toml").write_text(
+            dump(with_values(experiment, {"trace.positions": "measured.txt"}))
+        )
+        if folder.name == "old":
+            record = {"sha256": sha256(text.encode()).hexdigest(), "devices": names}
+            (folder / "trace.json").write_text(json.dumps(record))
+        else:
+            keep_trace_record(folder, measured_of(experiment))
+    new, old = (measured_of(with_stored_trace(experiment, tmp_path / name)) for name in ("new", "old"))
+    assert new.replay == measured_of(experiment).replay != old.replay
+    keep_trace_record(tmp_path / "old", old)
+    assert "began with Hearsay 0.3" in capsys.readouterr().err
+    as_table = traced(tmp_path, "positions", table, devices=2, rounds=2, trace={"date_format": "seconds"})
+    assert old.replay == measured_of(as_table).replay
 
 
 @pytest.mark.processes

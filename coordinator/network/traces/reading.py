@@ -3,6 +3,7 @@
 from dataclasses import dataclass, field
 
 from protocol.errors import BadInput
+from protocol.host.notes import note
 
 
 @dataclass(frozen=True)
@@ -21,8 +22,11 @@ class Reading:
         self.warnings.append(f"{self.source}: {what}")
 
     def warn_of_former(self, what: str) -> None:
-        """Warn that a stored run continues with a reading that is wrong."""
-        self.warn(f"this run began with Hearsay 0.3 and still {what}; start a new run with the original file")
+        """Warn that a stored run continues with a reading that is wrong; its log has its warnings already."""
+        note(
+            f"warning: {self.source}: its run began with Hearsay 0.3 and still {what}; start a new run with "
+            "the original file"
+        )
 
     def error(self, line: int, what: str) -> BadInput:
         """Return the error for a line."""
