@@ -12,7 +12,7 @@ from protocol.wire.messages import Survey
 
 TOLERANCE = 4 / 3
 """Factor by which the estimate may be too high."""
-LINK_BYTES = 2000
+LINK_BYTES = 1200
 """Memory of the coordinator for a link of the graph, measured on a complete graph."""
 
 

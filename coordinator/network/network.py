@@ -213,10 +213,32 @@ def _colour(experiment: Experiment, graph: DeviceGraph) -> tuple[tuple[int, ...]
     return colours, in_parts().noise_rise_db(colours, graph.edges)
 
 
+class _AtEnds(Mapping[int, float | str]):
+    """A value for each end of an edge, in a third of the memory of a dict: graphs have millions of edges."""
+
+    __slots__ = ("_a", "_at_a", "_at_b", "_b")
+
+    def __init__(self, edge: tuple[int, int], values: Sequence[float | str]) -> None:
+        (self._a, self._b), (self._at_a, self._at_b) = edge, values
+
+    def __getitem__(self, device: int) -> float | str:
+        if device == self._a:
+            return self._at_a
+        if device == self._b:
+            return self._at_b
+        raise KeyError(device)
+
+    def __iter__(self) -> Iterator[int]:
+        return iter((self._a, self._b))
+
+    def __len__(self) -> int:
+        return 2
+
+
 def _note(graph: DeviceGraph, name: str, both_ends: list[list[float | str]]) -> None:
     """Store the values of both ends of every edge in the graph; `both_ends` has the order of the edges."""
     for edge, ends in zip(graph.edges, both_ends, strict=True):
-        graph.edges[edge][name] = dict(zip(edge, ends, strict=True))
+        graph.edges[edge][name] = _AtEnds(edge, ends)
 
 
 def row(network: Network, device: int) -> list[Link]:
