@@ -33,6 +33,7 @@ from node.learning.tasks import create_task, introduce, score_of
 from node.learning.trained import build_model, find_own_parts
 from node.learning.training import Trainer
 from node.learning.trial import try_step
+from node.learning.unused_results import unused_results
 from node.outputs import Reporter, save_parameters, save_sample
 from node.planner import Planner
 from node.privacy_ledger import PrivacyLedger
@@ -97,6 +98,7 @@ def _run_device(
     mine = as_attacked(data.share(schema), experiment, schema.labels, device)
     is_untried = summary.is_local or (experiment.data.is_users and not device_parts(experiment))
     flops_per_sample = try_step(experiment, mine.train, schema, device, checks=is_untried)
+    unused = unused_results(experiment, task, mine.train, schema) if device == 0 else ()
     model = as_begun(build_model(experiment, schema, device), welcome.num_parameters)
     # A device keeps its share, and not those of the others. Building the model may still have read them.
     del data
@@ -132,6 +134,7 @@ def _run_device(
         fingerprint=summary.fingerprint,
         score=score_of(task),
         flops_per_sample=flops_per_sample,
+        warnings=unused,
     )
     with (
         open_run_files(control, welcome) as files,

@@ -119,7 +119,7 @@ class Recorder:
         else:
             notes, warnings = (data.encoding.notes, data.encoding.warnings) if data else ((), ())
             warnings += tuple(cycles_warnings(self._roster.experiment, started.flops_per_sample))
-            warnings += self._roster.warnings()
+            warnings += (*ready[0].warnings, *self._roster.warnings())
             noted = started.model_copy(update={"data_notes": notes, "warnings": warnings})
             self._folder.record(noted)
             is_repetition = self._folder.path.parent.name == COMPARE  # the first run has shown the notes

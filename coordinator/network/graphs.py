@@ -9,7 +9,7 @@ from inspect import signature
 from math import dist, sqrt
 from operator import index
 from pathlib import Path
-from typing import TypeAlias
+from typing import Any, TypeAlias
 
 import networkx as nx
 import numpy as np
@@ -26,6 +26,7 @@ from protocol.host.own_code import call, load, short
 from protocol.radio.replay import Tracks
 from protocol.random_streams import Purpose, sub_seed
 from protocol.topology.places import first_places_m
+from protocol.topology.unused import note_unused
 
 DeviceGraph: TypeAlias = "nx.Graph[int]"
 
@@ -124,16 +125,19 @@ def _own_edges(graph: Graph, network: DeviceGraph, seed: int) -> list[tuple[int,
     given = {"num_devices": n, "seed": seed, "positions_m": positions_m}
     if takes_round(graph):
         raise BadInput(f"{where}: takes the round, so its edges change; set graph.changes = true")
-    found = call("graph.kind", graph.kind, given, thaw(graph.options))
-    edges = found.edges if isinstance(found, nx.Graph) else found
+    found: Any = call("graph.kind", graph.kind, given, thaw(graph.options))
     try:
-        pairs = [(index(a), index(b)) for a, b in edges]  # type: ignore[attr-defined]  # refused below
+        edges = list(found.edges() if isinstance(found, nx.Graph) else found)
+        # Only a tuple may have a weight: a list of three numbers may be the row of an adjacency matrix.
+        ends = (edge[:2] if isinstance(edge, tuple) and len(edge) == 3 else edge for edge in edges)
+        pairs = [(index(a), index(b)) for a, b in ends]
     except (TypeError, ValueError) as error:
         raise BadInput(
             f"{where}: must return a networkx graph or a list of edges, each a pair of device numbers"
         ) from error
     for pair in pairs:
         check_devices(pair, n, where)
+    note_unused(graph, found if isinstance(found, nx.Graph | dict) else edges, pairs, n)
     return pairs
 
 

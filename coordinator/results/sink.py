@@ -9,6 +9,7 @@ import signal
 import sys
 import tomllib
 from collections.abc import Iterable, Iterator, Mapping
+from inspect import GEN_CREATED, getgeneratorstate, isclass
 from pathlib import Path
 from select import select
 from statistics import fmean
@@ -24,6 +25,7 @@ from coordinator.results.means import mean_over_devices
 from protocol.experiment.own_part import is_own, thaw
 from protocol.experiment.toml_file import load
 from protocol.host.own_code import call, change_folder, explain_own_error
+from protocol.host.own_code import load as load_own
 from protocol.host.run_files import EXPERIMENT
 from protocol.wire.messages import Report
 
@@ -31,6 +33,9 @@ LOOK_WALL_S = 0.2
 """Time between two looks at the event log."""
 GIVEN = ("events", "rounds", "experiment", "run_dir")
 """What a function of the user may name."""
+
+OF_RUN = ("round", "consensus_distance", "packet_loss", "joules", "air_s")
+"""Names of the run's own numbers; a metric of the task with such a name becomes `test_<name>`."""
 
 Metrics: TypeAlias = dict[str, float]
 
@@ -83,7 +88,7 @@ def metrics_by_round(events: Iterable[Event]) -> Iterator[Metrics]:
             {"round": event.round}
             | ({"loss": fmean(losses)} if losses else {})
             | {
-                name: mean_over_devices(
+                f"test_{name}" if name in OF_RUN else name: mean_over_devices(
                     {r.device: r.metrics[name] for r in honest if name in r.metrics}, num_test
                 )
                 for name in names
@@ -116,17 +121,25 @@ def track(tracker: Tracker, rounds: Iterable[Metrics], experiment: dict[str, obj
     tracker.finish()
 
 
-def serve(run_dir: Path, run_id: str, number: int) -> None:
-    """Run one sink of a run until the run is over."""
+def serve(run_dir: Path, run_id: str, number: int) -> str:
+    """Run one sink of a run until the run is over; return what its user should be told, if anything."""
     experiment = load(run_dir / EXPERIMENT)
     name = experiment.log.sinks[number]
     settings = tomllib.loads((run_dir / EXPERIMENT).read_text(encoding="utf-8"))
-    lines = read_lines(run_dir, wait=lambda: not select([sys.stdin], [], [], LOOK_WALL_S)[0])
+    logged = read_lines(run_dir, wait=lambda: not select([sys.stdin], [], [], LOOK_WALL_S)[0])
+    lines = (line for line in logged)  # its state tells whether a sink has read anything
     rounds = metrics_by_round(map(parse_event, lines))
     if is_own(name):
         change_folder(experiment.folder)
         given = dict(zip(GIVEN, (map(json.loads, lines), rounds, settings, run_dir), strict=True))
-        call("log.sinks", name, given, thaw(experiment.log.options))
+        result = call("log.sinks", name, given, thaw(experiment.log.options))
+        # A class may do all its work when it is created.
+        has_worked = isclass(load_own("log.sinks", name)) and getgeneratorstate(lines) != GEN_CREATED
+        if result is not None and not has_worked:
+            return (
+                f"returns a {type(result).__name__}, which is not used; a sink loops over rounds or events, "
+                f"writes them itself, and returns nothing"
+            )
     elif name == "tensorboard":
         write_tensorboard(rounds, run_dir / name)
     elif name == "wandb":
@@ -138,6 +151,7 @@ def serve(run_dir: Path, run_id: str, number: int) -> None:
         import trackio
 
         track(trackio, rounds, settings, run_id)
+    return ""
 
 
 def main(run_dir: str, run_id: str, number: str) -> int:
@@ -145,12 +159,12 @@ def main(run_dir: str, run_id: str, number: str) -> int:
     answer = os.fdopen(os.dup(sys.stdout.fileno()), "w")
     os.dup2(sys.stderr.fileno(), sys.stdout.fileno())  # what packages print belongs to the log
     try:
-        serve(Path(run_dir), run_id, int(number))
+        reason = serve(Path(run_dir), run_id, int(number))
     except Exception as error:  # noqa: BLE001  # of foreign code, and reported
-        answer.write(explain_own_error(error) or f"{type(error).__name__}: {error}")
-        answer.close()
-        return 1
-    return 0
+        reason = explain_own_error(error) or f"{type(error).__name__}: {error}"
+    answer.write(reason)
+    answer.close()
+    return 1 if reason else 0
 
 
 if __name__ == "__main__":

@@ -9,4 +9,4 @@ def nearest(positions_m, num_links=2):
     graph = nx.minimum_spanning_tree(nx.from_numpy_array(distances_m))
     for device, row in enumerate(distances_m):
         graph.add_edges_from((device, other) for other in row.argsort()[1 : num_links + 1])
-    return graph
+    return list(graph.edges)

@@ -108,17 +108,20 @@ def _create(model: FlatModel, training: Training) -> torch.optim.Optimizer:
         case "adamw":  # Loshchilov and Hutter, "Decoupled Weight Decay Regularization", ICLR 2019
             return torch.optim.AdamW(parameters, lr=lr, betas=training.adamw_betas, weight_decay=weight_decay)
         case own:
-            return _own_optimiser(own, model, training)
+            return own_optimiser(own, model, training)
 
 
-def _own_optimiser(name: str, model: FlatModel, training: Training) -> torch.optim.Optimizer:
+def own_optimiser(name: str, model: FlatModel, training: Training) -> torch.optim.Optimizer:
     """Create the optimiser of a user's function, which may name any key of `[training]` as a parameter."""
     options = thaw(training.options)
     given = {"parameters": model.module.parameters(), **dict(training)}
     optimiser = call("training.optimiser", name, given, options)
     if not isinstance(optimiser, torch.optim.Optimizer):
+        alone = " alone: training.schedule takes the place of a scheduler" * isinstance(
+            optimiser, tuple | list | dict
+        )
         raise BadInput(
             f"training.optimiser = {short(name)}: returns {type(optimiser).__name__}; return a "
-            f"torch.optim.Optimizer"
+            f"torch.optim.Optimizer{alone}"
         )
     return optimiser

@@ -14,6 +14,7 @@ from protocol.host.own_code import call, short
 from protocol.random_streams import Purpose, stream
 from protocol.topology.places import Places
 from protocol.topology.sources import Edges, Source
+from protocol.topology.unused import note_unused
 
 _TOLERANCE = 1e-9
 
@@ -38,12 +39,13 @@ class OwnSource(Source):
             "positions_m": self._places.at(round_).copy(),
         }
         found: Any = call("graph.kind", graph.kind, given, thaw(graph.options))
-        if hasattr(found, "is_directed"):  # a graph of networkx
-            if found.is_directed() != graph.directed:
-                setting = f"graph.directed = {str(found.is_directed()).lower()}"
-                raise BadInput(f"{where}: returns a {type(found).__name__}; set {setting}")
-            found = found.edges()
-        weights = self._read(found, where)
+        is_networkx = hasattr(found, "is_directed")
+        if is_networkx and found.is_directed() != graph.directed:
+            setting = f"graph.directed = {str(found.is_directed()).lower()}"
+            raise BadInput(f"{where}: returns a {type(found).__name__}; set {setting}")
+        weights = self._read(found.edges() if is_networkx else found, where)
+        note_unused(graph, found, list(found.edges() if is_networkx else weights), self.num_devices)
+        weights = {(a, b): weight for (a, b), weight in weights.items() if a != b}
         ends = np.array(list(weights), dtype=np.intp).reshape(-1, 2)
         if all(weight is None for weight in weights.values()):
             return Edges(ends)
@@ -75,7 +77,7 @@ class OwnSource(Source):
                 raise BadInput(f"{where}: edge ({a}, {b}) has the weight {weight}; expected above 0, up to 1")
             ends = (a, b) if self._graph.directed else (min(a, b), max(a, b))
             given = None if weight is None else float(weight)
-            if a != b and weights.setdefault(ends, given) != given:
+            if weights.setdefault(ends, given) != given and a != b:
                 raise BadInput(f"{where}: edge ({a}, {b}) has two weights; name it once")
         return weights
 

@@ -143,6 +143,8 @@ class Ready(Message):
     score: Score
     flops_per_sample: Flops = 0.0
     """Of device 0: operations of a local step per sample; 0: not counted."""
+    warnings: tuple[str, ...] = ()
+    """Of device 0: results of custom components that the run does not use."""
 
 
 class ChangeAddress(Message):

@@ -1,7 +1,7 @@
 """Data that a function of the user returns."""
 
 import inspect
-from collections.abc import Mapping, Sized
+from collections.abc import Iterator, Mapping, Sized
 from contextlib import suppress
 from functools import partial
 
@@ -10,7 +10,7 @@ import numpy.typing as npt
 import torch
 
 from node.learning.data.arrays import ArrayReader
-from node.learning.data.collate import Collate, Item
+from node.learning.data.collate import Collate, Item, label_key, without_label
 from node.learning.data.items import ItemReader, class_names
 from node.learning.data.kinds.problems import is_text, read_problems
 from node.learning.data.reader import Array, Found, Reader, as_numpy
@@ -20,7 +20,7 @@ from protocol.data.spelling import shown
 from protocol.dataset import Dataset
 from protocol.errors import BadInput
 from protocol.experiment.learning import Data, Model
-from protocol.experiment.own_part import thaw
+from protocol.experiment.own_part import is_own, thaw
 from protocol.host.own_code import call, load, short
 
 
@@ -67,8 +67,51 @@ def find_own(
         test_groups=_groups(dataset.test_groups, len(test or ()), f"{where}: test set"),
         input_names=column_names(dataset.x),
         output_names=class_names(dataset.x) if dataset.y is None else (),
-        warnings=(*[common] * may_mean_number, *_other_numbering(dataset, where)),
+        warnings=(*[common] * may_mean_number, *_other_numbering(dataset, where), *_unused(dataset, where)),
+        notes=(
+            *_unused_groups(dataset, data),
+            *(() if of_texts or has_problems else _unused_text(dataset, where)),
+        ),
     )
+
+
+def _unused(dataset: Dataset, where: str) -> Iterator[str]:
+    """Yield a warning for each part of a data set that is dropped, although it would change the results."""
+    if dataset.test_x is None and (dataset.test_y is not None or dataset.test_groups is not None):
+        field = "test_groups" if dataset.test_y is None else "test_y"
+        yield f"{where}: {field} is not used without test_x, so the test set is held out of x; give test_x"
+    elif dataset.groups is None and dataset.test_groups is not None:
+        yield f"{where}: test_groups is not used without groups; give both"
+    for field in ("x", "y", "test_x", "test_y"):
+        if isinstance(values := getattr(dataset, field), np.ma.MaskedArray) and values.mask.any():
+            yield f"{where}: the mask of {field} is not used, so masked values count; fill or remove them"
+
+
+def _unused_groups(dataset: Dataset, data: Data) -> Iterator[str]:
+    """Yield a note if groups neither decide a split nor can be compared with those of the test set."""
+    splits = data.partition == "groups" or is_own(data.partition)
+    if (
+        dataset.groups is not None
+        and dataset.test_x is not None
+        and dataset.test_groups is None
+        and not splits
+    ):
+        yield f'groups are not used with data.partition = {data.partition}; "groups" splits by them'
+
+
+def _unused_text(dataset: Dataset, where: str) -> Iterator[str]:
+    """Yield a note if items have text beside numbers, which collation leaves out."""
+    if dataset.collate is not None or dataset.y is not None:
+        return
+    item = None
+    with seeded(0), suppress(Exception):  # the reader explains an item that cannot be read
+        item = as_items(dataset.x, where)[0]
+    if not isinstance(item, Mapping) or len(item) < 2:
+        return
+    inputs = without_label(item, label := label_key(item))
+    used = inputs if isinstance(inputs, Mapping) else [name for name in item if item[name] is inputs]
+    if names := [str(name) for name in item if name != label and name not in used]:
+        yield f"text beside numbers is not used: {', '.join(names)}; a `collate` function can encode it"
 
 
 def _other_numbering(dataset: Dataset, where: str) -> list[str]:

@@ -1,0 +1,169 @@
+"""Whatever a custom component returns is used, or a note says that it is not."""
+
+import numpy as np
+import pytest
+
+import hearsay
+from coordinator.network.network import lay_out
+from coordinator.results.log.events import Consensus
+from coordinator.results.sink import metrics_by_round
+from node.learning.data.datasets import forget_data, open_all
+from node.learning.tasks import create_task
+from node.learning.unused_results import unused_results
+from protocol.experiment.toml_file import load
+from tests.support.builders import make_report
+
+GRAPHS = """
+import networkx as nx
+
+def ring(kind=nx.Graph, edges=(), nodes=(), **attributes):
+    graph = nx.cycle_graph(4, kind)
+    for name, value in attributes.items():
+        nx.set_edge_attributes(graph, value, name)
+    graph.add_edges_from(edges)
+    graph.add_nodes_from(nodes)
+    return graph
+
+def graph():
+    return {}
+"""
+
+
+@pytest.mark.parametrize(
+    ("returned", "fixed", "changing"),
+    [
+        ("ring()", "", ""),
+        ("nx.from_numpy_array(nx.to_numpy_array(ring()))", "", ""),
+        ("ring(weight=0.1).edges", "", ""),
+        ("ring().to_directed()", "", None),
+        ("ring(weight=0.1)", "edge weights", "edge weights"),
+        ("dict.fromkeys(ring().edges, 0.1)", "edge weights", "edge weights"),
+        ("iter(ring(weight=0.1).edges(data='weight'))", "edge weights", ""),
+        ("ring(snr_db=3)", "edge attributes are not used: snr_db", "snr_db"),
+        ("ring(nx.DiGraph)", "directions", None),
+        ("[*ring().edges, (1, 1)]", "self-loops", "self-loops"),
+        ("ring(nx.MultiGraph, edges=[(1, 0)])", "parallel edges", "parallel edges"),
+        ("ring(nodes=[(0, {'pos': (1, 2)})])", "node attributes are not used: pos", "pos"),
+        ("ring(nodes=['server'])", "no devices are not used: server", "server"),
+    ],
+)
+def test_graphs(write, tmp_path, monkeypatch, returned, fixed, changing):
+    (tmp_path / "graphs.py").write_text(GRAPHS.format(returned))
+    file = write('devices = 4\nrounds = 2\nradio.kind = "ideal"\ngraph.kind = "graphs:graph"')
+    for changes, wanted in (("false", fixed), ("true", changing))[: 1 if changing is None else 2]:
+        monkeypatch.setattr("protocol.topology.unused.note", (notes := set()).add)
+        weights = lay_out(load(file, [f"graph.changes={changes}"])).weights.toarray()
+        assert [wanted in note for note in notes] == [True] * bool(wanted)
+        weight = 0.1 if "data='weight'" in returned and changes == "true" else 1 / 3
+        np.testing.assert_allclose(weights[0], [1 - 2 * weight, weight, 0, weight])
+
+
+PARTS = """
+from collections import namedtuple
+from itertools import repeat
+
+import numpy as np
+import torch
+from torch.optim.lr_scheduler import LinearLR
+
+import hearsay
+from node.learning.supervised import Classification
+
+Outputs = namedtuple("Outputs", "logits aux_logits")
+
+class Heads(torch.nn.Linear):
+    def __init__(self, sample_shape, num_classes, aux=True):
+        super().__init__(sample_shape[0], num_classes)
+        self.aux = aux
+    def forward(self, x):
+        logits = super().forward(x)
+        return Outputs(logits, 2 * logits if self.aux else None)
+
+def warming(parameters, hooked=False):
+    optimiser = torch.optim.SGD(parameters, lr=0.4)
+    scheduler = LinearLR(optimiser, start_factor=0.25)
+    if hooked:
+        optimiser.register_step_post_hook(lambda *_: scheduler.step())
+    return optimiser
+
+class Batches(Classification):
+    def __init__(self, number=0):
+        self.number = number
+    def batches(self, model, data, generator):
+        yield from repeat(data, self.number) if self.number else repeat(data)
+
+class Listed(Classification):
+    def batches(self, model, data, generator):
+        return [data] * 2000
+
+class Levels(hearsay.NumberFormat):
+    def __init__(self, top):
+        self.top = top
+    def encode(self, x, rng):
+        return np.rint(x * self.top).astype(int)
+    def decode(self, codes):
+        return codes.view(np.int8) / self.top
+
+def data(case):
+    x, y = np.ones((20, 2), np.float32), np.arange(20) % 2
+    return {
+        "whole": hearsay.Dataset(x, y, x, y),
+        "labels": hearsay.Dataset(x, y, test_y=y),
+        "groups": hearsay.Dataset(x, y, x, y, groups=y),
+        "test_groups": hearsay.Dataset(x, y, x, y, test_groups=y),
+        "mask": hearsay.Dataset(np.ma.masked_equal(x, 1), y),
+        "dicts": hearsay.Dataset([{"x": x[0], "label": k} for k in y]),
+        "text": hearsay.Dataset([{"x": x[0], "site": "north", "label": k} for k in y]),
+    }[case]
+"""
+SMALL = 'devices = 2\nrounds = 1\n[model]\nkind = "mlp"\n[data]\nkind = "synthetic"\nnum_samples = 100'
+
+
+@pytest.mark.parametrize(
+    ("settings", "wanted"),
+    [
+        ("model.kind=parts:Heads", "its outputs aux_logits are not used"),
+        ("model.kind=parts:Heads model.aux=false", ""),
+        ("training.optimiser=parts:warming", "scheduler is not used, and leaves the learning rate at 0.1;"),
+        ("training.optimiser=parts:warming training.hooked=true", ""),
+        ("task.kind=parts:Batches task.number=7", "7 batches in a round, of which only the first 5 are used"),
+        ("task.kind=parts:Batches task.number=5", ""),
+        ("task.kind=parts:Batches", ""),
+        ("task.kind=parts:Listed", "2,000 batches in a round"),
+        ("codec.kind=parts:Levels codec.top=1000", "from -1000 to 1000, of which only the lowest byte"),
+        ("codec.kind=parts:Levels codec.top=127", ""),
+        ("data.kind=parts:data data.case=whole", ""),
+        ("data.kind=parts:data data.case=labels", "test_y is not used without test_x"),
+        ("data.kind=parts:data data.case=groups", "groups are not used with data.partition = iid"),
+        ("data.kind=parts:data data.case=test_groups", "test_groups is not used without groups"),
+        ("data.kind=parts:data data.case=mask", "the mask of x is not used"),
+        ("data.kind=parts:data data.case=dicts", ""),
+        ("data.kind=parts:data data.case=text", "text beside numbers is not used: site;"),
+    ],
+)
+def test_components_of_a_device(write, tmp_path, settings, wanted):
+    (tmp_path / "parts.py").write_text(PARTS)
+    forget_data()
+    experiment = load(write(SMALL), settings.split())
+    [opened], schema = open_all(experiment, "classes")
+    lines = unused_results(experiment, create_task(experiment.task), opened.share(schema).train, schema)
+    lines += tuple(line for line in (*schema.notes, *schema.warnings) if "not used" in line)
+    assert [wanted in line for line in lines] == [True] * bool(wanted)
+
+
+def test_sinks_get_metrics_that_are_named_like_their_own_numbers():
+    report = make_report(metrics={"joules": 7.0})
+    [metrics] = metrics_by_round([report, Consensus(round=report.round, distance=1, devices=1)])
+    assert metrics["test_joules"] == 7 != metrics["joules"]
+
+
+@pytest.mark.processes
+def test_run_shows_what_devices_and_sinks_drop(shell, write, tmp_path):
+    (tmp_path / "parts.py").write_text(PARTS)
+    (tmp_path / "sinks.py").write_text("def lazy(rounds):\n    yield from rounds")
+    file = write(f'training.optimiser = "parts:warming"\nlog.sinks = ["sinks:lazy"]\n{SMALL}')
+    code, _, stderr = shell("run", file, "--no-figure", "--json", "--out", tmp_path / "run")
+    assert code == 0, stderr
+    assert "log.sinks = sinks:lazy: returns a generator, which is not used" in stderr
+    assert stderr.count("its scheduler is not used") == 1
+    assert any("its scheduler is not used" in one for one in hearsay.load(tmp_path / "run").summary.warnings)
