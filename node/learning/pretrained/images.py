@@ -13,7 +13,7 @@ from torch.nn.functional import interpolate
 from node.learning.images.catalogue import ImageSet
 from node.learning.pretrained.hub import refusal
 from node.learning.pretrained.library import Network, library, load_config
-from node.learning.pretrained.processor import SavedProcessor, load_processor
+from node.learning.pretrained.processor import Fit, SavedProcessor, load_processor
 from protocol.errors import BadInput
 from protocol.experiment.learning import Model
 
@@ -33,6 +33,11 @@ class ImageFormat:
     std: tuple[float, ...]
     processor: SavedProcessor | None = None
     """What resizes and crops images; None: their centre square is scaled to `side`."""
+
+    @property
+    def fit(self) -> Fit | None:
+        """What resizes a decoded image, unless its centre square is wanted."""
+        return self.processor.fit if self.processor else None
 
     def save(self, folder: Path) -> None:
         """Write the image processor with which transformers makes the same of any image."""

@@ -1,9 +1,10 @@
 """The image processor that a model was saved with, as two steps: geometry on bytes, and a linear map."""
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
 
 import numpy as np
 import torch
@@ -14,6 +15,9 @@ from protocol.experiment.learning import Model
 
 if TYPE_CHECKING:
     from PIL.Image import Image
+
+Fit: TypeAlias = Callable[["Image"], Array]
+"""Resizes an RGB image to pixels of shape (height, width, 3)."""
 
 _PIXEL_STEPS = ("do_rescale", "do_normalize", "do_flip_channel_order", "do_flip_channels", "include_top")
 """Switches of processors that change the values of pixels."""

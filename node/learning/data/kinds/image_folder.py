@@ -8,6 +8,7 @@ import numpy as np
 
 from node.learning.data.items import ItemReader
 from node.learning.data.reader import Array, Found, fingerprint
+from node.learning.pretrained.processor import Fit
 from protocol.errors import BadInput
 from protocol.experiment.learning import Data
 from protocol.host.progress import advanced
@@ -20,10 +21,10 @@ TRAIN = ("train", "training")
 TEST = ("test", "testing", "val", "valid", "validation")
 
 
-def find_images(data: Data) -> Found:
+def find_images(data: Data, fit: Fit | None = None) -> Found:
     """List the images of a folder of classes, or of one with such folders for training and testing."""
     train, test = split_folders(data)
-    folders = [_Folder(one, data.image_size) for one in (train, test) if one is not None]
+    folders = [_Folder(one, data.image_size, fit) for one in (train, test) if one is not None]
     readers = [ItemReader(one, str(one.path), content=one.content()) for one in folders]
     return Found(
         readers[0],
@@ -52,14 +53,17 @@ def files_below(folder: Path) -> list[Path]:
     return [file for one in inner for file in (files_below(one) if one.is_dir() else [one])]
 
 
-def read_image(image: "Path | Image", side: int) -> Array:
-    """Return the centre square of an image, upright, as RGB of shape (side, side, 3); raises BadInput."""
+def read_image(image: "Path | Image", side: int, fit: Fit | None = None) -> Array:
+    """Return the centre square of an image, upright, as RGB of shape (side, side, 3); raises BadInput.
+
+    fit: resizes the image instead.
+    """
     from PIL import Image, ImageOps
 
     if isinstance(image, Path):
         try:
             with Image.open(image) as opened:
-                return read_image(opened, side)
+                return read_image(opened, side, fit)
         except (OSError, ValueError, SyntaxError, Image.DecompressionBombError) as error:
             raise BadInput(f"{image}: is no readable image ({error}); replace or remove it") from error
     image = ImageOps.exif_transpose(image)
@@ -68,7 +72,7 @@ def read_image(image: "Path | Image", side: int) -> Array:
         image = Image.fromarray((np.asarray(image) * scale).round().clip(0, 255).astype(np.uint8))
     if image.has_transparency_data:
         image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
-    return np.asarray(ImageOps.fit(image.convert("RGB"), (side, side)))
+    return fit(image.convert("RGB")) if fit else np.asarray(ImageOps.fit(image.convert("RGB"), (side, side)))
 
 
 def _is_visible(name: str) -> bool:
@@ -78,15 +82,16 @@ def _is_visible(name: str) -> bool:
 class _Folder:
     """Pairs of an image and the name of its subfolder."""
 
-    def __init__(self, path: Path, side: int) -> None:
-        self.path, self._side = path, side
+    def __init__(self, path: Path, side: int, fit: Fit | None) -> None:
+        self.path, self._side, self._fit = path, side, fit
         files = [file.relative_to(path) for file in files_below(path)]
         images = [file for file in files if file.suffix.lower() in SUFFIXES and len(file.parts) > 1]
         if not images:
             raise BadInput(f"{path}: has no subfolder with images; sort them by class, as in cat/1.jpg")
         self._names, self.targets = list(map(str, images)), [file.parts[0] for file in images]
         others = f"; {len(files) - len(images):,} other files are left out" * (len(files) > len(images))
-        self.note = f"{path.name}: {len(images):,} images, cropped and scaled to {side} x {side}{others}"
+        how = "resized by the model's image processor" if fit else f"cropped and scaled to {side} x {side}"
+        self.note = f"{path.name}: {len(images):,} images, {how}{others}"
         deeper = (
             f"{path.name}: all images lie in folders such as {images[0].parent}, and the class is "
             f"{self.targets[0]}; if not, name the folders of classes in data.file and data.test_file"
@@ -97,7 +102,7 @@ class _Folder:
         return len(self._names)
 
     def __getitem__(self, row: int) -> tuple[Array, str]:
-        return read_image(self.path / self._names[row], self._side), self.targets[row]
+        return read_image(self.path / self._names[row], self._side, self._fit), self.targets[row]
 
     def content(self) -> str:
         """Return a hash of all files: hosts may decode the same file to other pixels."""
