@@ -1,6 +1,8 @@
 """Decides who may see the page, and tells browsers what it may do."""
 
 import re
+from base64 import b64encode
+from hashlib import sha256
 from secrets import compare_digest
 
 from starlette.datastructures import MutableHeaders
@@ -10,6 +12,11 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from coordinator.page.address import ALLOW_HOST, LOOPBACK, Address
 
+ADD_SLASH = (
+    'if (!location.pathname.endsWith("/")) '
+    'location.replace(location.origin + location.pathname + "/" + location.search + location.hash)'
+)
+"""Script for a proxy's address without the final slash, which relative links need."""
 POLICY = (
     "default-src 'none'; script-src 'self'; connect-src 'self'; img-src 'self' data:; "
     "style-src 'self' 'unsafe-inline'; "  # the chart library makes its own styles
@@ -37,6 +44,9 @@ class Guard:
         self._token = address.token
         self._hosts = {LOOPBACK, "localhost", "[::1]", address.host.lower(), *address.proxy_hosts}
         self._has_proxy = bool(address.proxy_hosts)
+        digest = b64encode(sha256(ADD_SLASH.encode()).digest()).decode()
+        policy = POLICY.replace("script-src 'self'", f"script-src 'self' 'sha256-{digest}'")
+        self._headers = HEADERS | {"Content-Security-Policy": policy} if self._has_proxy else HEADERS
         self._cookie = f"hearsay-{address.port}"  # browsers share cookies among the ports of a host
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -45,7 +55,7 @@ class Guard:
         async def send_with_headers(message: Message) -> None:
             if message["type"] == "http.response.start":
                 headers = MutableHeaders(scope=message)
-                for name, value in HEADERS.items():
+                for name, value in self._headers.items():
                     headers.setdefault(name, value)
             await send(message)
 

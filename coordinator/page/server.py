@@ -11,7 +11,7 @@ from types import FrameType
 import uvicorn
 from starlette.applications import Starlette
 from starlette.requests import Request
-from starlette.responses import FileResponse, PlainTextResponse, Response, StreamingResponse
+from starlette.responses import FileResponse, HTMLResponse, PlainTextResponse, Response, StreamingResponse
 from starlette.routing import Mount, Route
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
@@ -20,7 +20,7 @@ from coordinator.page.address import Address
 from coordinator.page.assets import CHART_LIBRARY, STATIC, chart_library
 from coordinator.page.catalogue import Catalogue
 from coordinator.page.feed import MAX_RUNS, Feed
-from coordinator.page.guard import Guard
+from coordinator.page.guard import ADD_SLASH, Guard
 from protocol.host.threads import start_thread
 
 LINGER_WALL_S = 2.0
@@ -33,7 +33,10 @@ def make_app(feed: Feed, address: Address) -> ASGIApp:
     """Return the routes, none of which changes anything. A run is named by its id, and never by a path."""
 
     async def page(_: Request) -> Response:
-        return FileResponse(STATIC / "index.html")
+        if not address.proxy_hosts:
+            return FileResponse(STATIC / "index.html")
+        html = (STATIC / "index.html").read_text(encoding="utf-8")
+        return HTMLResponse(html.replace("<link ", f"<script>{ADD_SLASH}</script>\n<link ", 1))
 
     async def library(_: Request) -> Response:
         file = chart_library()
