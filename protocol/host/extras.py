@@ -22,6 +22,8 @@ NODE_MODULES = (
     "requests",
     "pyarrow",
     "python_calamine",
+    "imagecodecs",
+    "tifffile",
 )
 """What the extra `node` adds."""
 

@@ -79,6 +79,8 @@ class Welcome(Message):
     """Length of x in the rounds so far; 0 before the first."""
     follows_pretrained: bool = True
     """False if the run began with a schema without `pretrained`, which a device must then leave out."""
+    encodes_pixels: bool = True
+    """False if the run began with a schema without `pixels`; images are then decoded as in release 0.3."""
 
 
 class Refuse(Message):

@@ -77,6 +77,8 @@ class Found:
     test_groups: Array | None = None
     files: str = ""
     """Which parts of a built-in image set were found."""
+    has_images: bool = False
+    """Whether samples are decoded from image files or PIL images."""
     input_names: tuple[str, ...] = ()
     """Columns of samples that are a DataFrame."""
     output_names: tuple[str, ...] = ()

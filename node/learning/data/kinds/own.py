@@ -11,6 +11,7 @@ import torch
 
 from node.learning.data.arrays import ArrayReader
 from node.learning.data.collate import Collate, Item, label_key, without_label
+from node.learning.data.image_reader import GREY_MODES, ImageReader, ImageUse, image_modes, is_passed_on
 from node.learning.data.items import ItemReader, class_names
 from node.learning.data.kinds.problems import is_text, read_problems
 from node.learning.data.reader import Array, Found, Reader, as_numpy
@@ -45,19 +46,30 @@ def call_own(data: Data, seed: int, device: int | None) -> Dataset:
 
 
 def find_own(
-    data: Data, seed: int, device: int | None, of_texts: Model | None, *, has_problems: bool = False
+    data: Data,
+    seed: int,
+    device: int | None,
+    of_texts: Model | None,
+    *,
+    has_problems: bool = False,
+    image_use: ImageUse | None = None,
 ) -> Found:
     """Return the data set of the user's function; device: None for common data. Raises BadInput.
 
-    of_texts: the model whose tokenizer reads the samples.
+    of_texts: the model whose tokenizer reads the samples. image_use: None if PIL images are not decoded.
     """
     dataset, parameter = call_own(data, seed, device), _device_parameter(data)
-    where, test = f"data.kind = {short(data.kind)}", None
+    where = f"data.kind = {short(data.kind)}"
     read = _problems if has_problems else partial(_reader, of_texts=of_texts)
-    samples = read(dataset.x, dataset.y, dataset.collate, where)
-    if dataset.test_x is not None:
+    images, has_images = _image_readers(dataset, where, image_use) if image_use else ([], False)
+    samples = images[0] if images else read(dataset.x, dataset.y, dataset.collate, where)
+    if len(images) > 1:
+        test: Reader | None = images[1]
+    elif dataset.test_x is not None:
         test_x = in_order(dataset.test_x, column_names(dataset.x))
         test = read(test_x, dataset.test_y, dataset.collate, f"{where}: test set")
+    else:
+        test = None
     may_mean_number = parameter is not None and isinstance(parameter.default, int | None)
     common = f"{where}: all devices share its data; for data of each device, give `device` no default"
     return Found(
@@ -65,6 +77,7 @@ def find_own(
         test,
         groups=_groups(dataset.groups, len(samples), where),
         test_groups=_groups(dataset.test_groups, len(test or ()), f"{where}: test set"),
+        has_images=has_images,
         input_names=column_names(dataset.x),
         output_names=class_names(dataset.x) if dataset.y is None else (),
         warnings=(*[common] * may_mean_number, *_other_numbering(dataset, where), *_unused(dataset, where)),
@@ -112,6 +125,28 @@ def _unused_text(dataset: Dataset, where: str) -> Iterator[str]:
     used = inputs if isinstance(inputs, Mapping) else [name for name in item if item[name] is inputs]
     if names := [str(name) for name in item if name != label and name not in used]:
         yield f"text beside numbers is not used: {', '.join(names)}; a `collate` function can encode it"
+
+
+def _image_readers(dataset: Dataset, where: str, use: ImageUse) -> tuple[list[ImageReader], bool]:
+    """Return readers of the training and test set if they need decoding, and whether samples are images."""
+    sets = {where: (dataset.x, dataset.y), f"{where}: test set": (dataset.test_x, dataset.test_y)}
+    found, modes, are_listed = dict[str, Item](), set[str](), True
+    for name, (x, y) in sets.items():
+        if x is None:
+            continue
+        items = as_items(x, name)
+        if dataset.collate is not None or isinstance(items, np.ndarray | torch.Tensor):
+            return [], False
+        found[name] = items if y is None else _Pairs(items, _by_position(y), name)
+        is_listed = isinstance(items, list | tuple)
+        if not (own := image_modes(found[name], name, of_all=is_listed)):
+            return [], False
+        modes, are_listed = modes | own, are_listed and is_listed and y is not None
+    if is_passed_on(modes, use):
+        return [], False
+    if are_listed and modes in ({"L"}, {"RGB"}):  # as one array, which is faster
+        return [], True
+    return [ImageReader(items, name, grey=modes <= GREY_MODES) for name, items in found.items()], True
 
 
 def _other_numbering(dataset: Dataset, where: str) -> list[str]:
