@@ -97,6 +97,7 @@ class Reporter:
                 cost=tally.round_cost(),
                 averaged=outcome.averaged,
                 finite=finite,
+                values_out_of_range=tally.values_out_of_range,
                 calibration=learned.calibration,
                 deadlines_missed=outcome.deadlines_missed,
                 wall_s=sum(stages.values()),

@@ -63,7 +63,7 @@ def plan_digital_or_analog(
             network = lay_out(other, tables if scheme == "digital" else ())
         except BadInput:
             return None
-        layout = frame_layout(other, setting.num_exchanged)
+        layout = frame_layout(other, setting.num_exchanged, setting.described.num_statistics)
         epochs = Epochs(other, network, CostInputs(other, layout, network, tables))
         per_norm_sq = noise_per_norm_sq(other, network) if scheme == "analog" else 0.0
         forecasts[scheme] = forecast(

@@ -35,7 +35,9 @@ class Setting:
     @property
     def payload_bits(self) -> int:
         """Bits of one frame on the air, without headers."""
-        return 8 * frame_layout(self.experiment, self.num_exchanged).payload_bytes
+        return (
+            8 * frame_layout(self.experiment, self.num_exchanged, self.described.num_statistics).payload_bytes
+        )
 
     @property
     def training(self) -> Training:

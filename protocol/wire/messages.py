@@ -20,7 +20,7 @@ from protocol.radio.modulation import ROBUST
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.radio.replay import Replay
 
-PROTOCOL_VERSION = 18
+PROTOCOL_VERSION = 19
 MAX_PART_BYTES = 16 * 2**20
 """A message of a device with a larger part ends its connection."""
 DATA_READ = b'{"kind":"data_read",'
@@ -77,6 +77,8 @@ class Welcome(Message):
     gpu: GpuAssignment = None
     num_parameters: NonNegativeInt = 0
     """Length of x in the rounds so far; 0 before the first."""
+    statistics_apart: bool = True
+    """False if the rounds so far have treated running statistics like parameters, as 0.3 always did."""
     follows_pretrained: bool = True
     """False if the run began with a schema without `pretrained`, which a device must then leave out."""
     encodes_pixels: bool = True
@@ -137,6 +139,8 @@ class Ready(Message):
     """Local and frozen tensors, which the device's files may contain besides x."""
     num_exchanged: int
     """Parameters in a frame."""
+    num_statistics: NonNegativeInt = 0
+    """The last of them that are treated apart, as running statistics."""
     payload_bytes: int
     num_samples: int
     num_test: NonNegativeInt = 0
@@ -426,6 +430,8 @@ class Report(Message):
     """None in rounds in which the device only gossiped."""
     finite: bool = True
     """Whether all parameters were finite, after training and after mixing."""
+    values_out_of_range: NonNegativeInt = 0
+    """Finite values in the frames of this round that the codec could not represent (out_of_range.py)."""
     calibration: Calibration | None = None
     """Only in calibration rounds (`training.calibration_rounds`)."""
     deadlines_missed: int = 0
@@ -571,8 +577,10 @@ class Description(Message):
     num_parameters: int
     num_exchanged: int
     """Parameters in a frame."""
+    num_statistics: NonNegativeInt = 0
+    """The last of them that are running statistics."""
     parameters_norm_sq: float
-    """Squared norm of the initial parameters, which are the same for all devices."""
+    """Squared norm of the initial parameters without running statistics; the same for all devices."""
     num_train: int
     num_test: int
     samples_per_class: tuple[tuple[int, ...], ...]

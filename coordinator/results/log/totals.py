@@ -72,6 +72,7 @@ class DeviceTotals:
     bytes_sent: int = 0
     frames_dropped: int = 0
     deadlines_missed: int = 0
+    values_out_of_range: int = 0
     faults: set[int] = field(default_factory=set)
     diverged: int | None = None
     """First round in which its parameters or losses were not finite."""
@@ -122,6 +123,7 @@ class DeviceTotals:
         self.local_steps = None if so_far is None or more is None else so_far + more
         self.bytes_sent += rounds.bytes_sent
         self.deadlines_missed += rounds.deadlines_missed
+        self.values_out_of_range += rounds.values_out_of_range
         self.loss = self.loss if rounds.loss is None else rounds.loss
         self.faults.update(rounds.faults)
         self.metrics |= rounds.metrics
