@@ -6,6 +6,7 @@ import lzma
 import re
 import zlib
 from collections.abc import Sequence
+from datetime import date, datetime, time, timedelta
 from io import BufferedIOBase, BytesIO
 from typing import IO
 from zipfile import BadZipFile, ZipFile
@@ -24,7 +25,7 @@ from protocol.host.progress import advanced
 
 MAX_UNPACKED_BYTES = 2**30
 MAX_SHEET_CELLS = 50_000_000
-_PACKED = {b"\x1f\x8b": gzip, b"BZh9": bz2, b"\xfd7zXZ": lzma}
+_PACKED = {b"\x1f\x8b": gzip, b"\xfd7zXZ": lzma} | {b"BZh%d1AY&SY" % level: bz2 for level in range(1, 10)}
 _DAMAGED = (OSError, EOFError, RuntimeError, ValueError, BadZipFile, zlib.error, lzma.LZMAError)
 
 
@@ -119,4 +120,15 @@ def _sheet_rows(grid: Sequence[Sequence[object]], decimal: str) -> list[Row]:
     for line, cells in enumerate(grid, start=1):
         advanced()
         rows.append(Row(line, list(map(text, cells))))
+    for k, column in enumerate(zip(*grid, strict=False)):
+        if time in set(map(type, column)):
+            for row, cell in zip(rows, column, strict=True):
+                if isinstance(cell, date) and cell.year == 1900:
+                    row.cells[k] = str(_as_duration(cell))
     return rows
+
+
+def _as_duration(cell: date) -> timedelta:
+    """Return what a cell of 24 hours or more holds; in the format of a time of day, it is a date in 1900."""
+    moment = cell if isinstance(cell, datetime) else datetime.combine(cell, time())
+    return moment - datetime(1899, 12, 31 if cell.month < 3 else 30)  # spreadsheets count a 29 February 1900

@@ -27,6 +27,8 @@ _NUMBER = {
     for mark, other in (".,", ",.")
 }
 _CLOCK = re.compile(r"(\d{1,3}):([0-5]\d)(?::([0-5]\d(?:\.\d+)?))? ?([ap]m)?", re.IGNORECASE)
+_DURATION = re.compile(r"(?:(-?\d+) days?,? \+?|(-))?(\d+):([0-5]\d):([0-5]\d(?:\.\d+)?)")
+"""As Python, pandas and spreadsheets write them: `1 day, 0:27:00`, `-1 days +23:30:00`, `-1200:30:00`."""
 _MAX_CHARACTERS = 400
 
 
@@ -45,6 +47,10 @@ def number(text: str, decimal: str) -> float:
     if clock := _CLOCK.fullmatch(plain):
         hours = int(clock[1]) % 12 + 12 * (clock[4].lower() == "pm") if clock[4] else int(clock[1])
         return hours + int(clock[2]) / 60 + float(clock[3] or 0) / 3600
+    if duration := _DURATION.fullmatch(plain):
+        days, minus, *parts = duration.groups()
+        span = float(parts[0]) + int(parts[1]) / 60 + float(parts[2]) / 3600
+        return 24 * float(days or 0) + (-span if minus else span)
     return nan
 
 

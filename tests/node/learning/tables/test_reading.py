@@ -1,5 +1,8 @@
 """What layouts and cells mean, and what is refused."""
 
+import bz2
+from datetime import time, timedelta
+
 import numpy as np
 import openpyxl
 import pandas as pd
@@ -54,6 +57,7 @@ def test_layouts(file, text, settings, said):
         (["50%", "0", "0.25", "200%", "3"], {}, [0.5, 0, 0.25, 2, 3]),
         (["5 kg", "1.5kg"], {}, [5, 1.5]),
         (["06:30", "1:15 PM"], {}, [6.5, 13.25]),
+        (["1 day, 0:30:00", "-1 days +23:30:00", "-0:15:00", "1200:30:00"], {}, [24.5, -0.5, -0.25, 1200.5]),
         (["1,250", "2,5", "1.000"], {}, [1.25, 2.5, 1000]),
         (["1,250", "7"], {"decimal": "."}, [1250, 7]),
         (["1,250", "7"], {"decimal": ","}, [1.25, 7]),
@@ -232,6 +236,22 @@ def test_sheets(file):
     book.save(file)
     with pytest.raises(BadInput, match="reaches to ZZ100000"):
         read(file)
+
+
+def test_durations_and_times_in_a_sheet_are_hours(file):
+    book, hours = openpyxl.Workbook(), [0, 6.5, 24, 24.25, 1500, 23.75]
+    book.active.append(["duration", "duration as clock", "clock", "label"])
+    for row, one in enumerate(hours, start=2):
+        book.active.append([timedelta(hours=one), one / 24, time(int(one % 24), int(one % 1 * 60)), 0])
+        book.active.cell(row, 2).number_format = "h:mm"
+    book.save(file)
+    assert read(file).x.tolist() == [[one, one, one % 24] for one in hours]
+
+
+@pytest.mark.parametrize("level", [1, 5, 9])
+def test_bzip2_of_each_level(file, level):
+    assert read(file, bz2.compress(f"a,b,y\n{BODY}".encode(), level)).x.tolist() == X
+    assert read(file, f"BZh{level},b,y\n{BODY}").x.tolist() == X
 
 
 def test_each_column_gives_signs_of_life(tmp_path, monkeypatch):
