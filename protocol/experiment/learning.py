@@ -93,6 +93,9 @@ class Data(Section):
     """With a workbook: name of the sheet; empty: the one that has the labels."""
     decimal: Literal["auto", ".", ","] = "auto"
     """With `table`: the decimal mark; the other one separates thousands."""
+    quoting: Literal["auto", "csv", "none"] = "auto"
+    """With `table`: whether quotation marks enclose cells, as in CSV, or are text, as in most TSV files;
+    `auto`: as the lines show."""
     date_format: str = ""
     """With `table`: how dates are written, such as `%d/%m/%Y`; empty: as their column shows."""
     standardise: bool = True

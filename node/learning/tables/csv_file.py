@@ -15,6 +15,7 @@ import pyarrow.csv
 from node.learning.tables.cells import MAX_CELL_CHARACTERS, Cells, numbered_names
 from node.learning.tables.layout import Layout, Row, find_layout, head_of, usual_width
 from node.learning.tables.notation import evident_decimal
+from node.learning.tables.quotes import escape_stray_quotes
 from protocol.data.spelling import match_names
 from protocol.errors import BadInput
 from protocol.experiment.learning import Data
@@ -35,9 +36,14 @@ def read_csv(content: bytes, source: str, data: Data, expected: Sequence[str]) -
     limit = csv.field_size_limit(MAX_CELL_CHARACTERS)
     try:
         separator = max(SEPARATORS, key=lambda one: _fit(text, one, data, expected))
+        text, of_quotes, warnings = escape_stray_quotes(text, separator, data.quoting)
         head = head_of(_rows(text, separator, source), data)
         layout = find_layout(head, source, data, expected)
         cells = _regular(text, separator, layout) or layout.gather(_rows(text, separator, source))
+    except csv.Error as error:
+        raise BadInput(
+            f"{source}: has a cell of over {MAX_CELL_CHARACTERS:,} characters; shorten it"
+        ) from error
     finally:
         csv.field_size_limit(limit)
     ignored = set(match_names(data.ignore, layout.names).values())
@@ -46,7 +52,8 @@ def read_csv(content: bytes, source: str, data: Data, expected: Sequence[str]) -
     cells.decimal = evident_decimal(sample) or (";" if separator == ";" else "")
     if cells.decimal == ";" and data.decimal == "auto" and any(map(_THOUSANDS.fullmatch, sample)):
         cells.warnings.append('1.234 is read with a decimal point; for thousands, set data.decimal = ","')
-    cells.notes += notes
+    cells.notes += [*notes, *of_quotes]
+    cells.warnings += warnings
     return cells
 
 
@@ -80,6 +87,8 @@ def _fit(text: bytes, separator: str, data: Data, expected: Sequence[str]) -> tu
     if separator.encode() in text[:MAX_CELL_CHARACTERS]:
         with suppress(BadInput):  # reported if this separator is chosen
             head = head_of(_rows(text, separator, "", strict=False), data)
+            if len(head) == 1 and head[0].num_breaks:  # a stray quotation mark may have taken up all lines
+                head = head_of(_rows(text.replace(b'"', b""), separator, ""), data)
     width = usual_width(head)
     even = [row for row in head if len(row.cells) == width]
     if width < 2 or len(even) < len(head) / 2 - 10:
@@ -114,7 +123,10 @@ def _rows(text: bytes, separator: str, source: str, *, strict: bool = True) -> I
             taken.clear()
     except csv.Error as error:
         if len(taken) > 1:
-            raise BadInput(f'{source}: line {number} opens a quote that no cell closes; add a "') from error
+            raise BadInput(
+                f'{source}: line {number} opens a quote that no cell closes; add a ", or set '
+                f'data.quoting = "none"'
+            ) from error
         raise BadInput(
             f"{source}: line {number} has a cell of over {MAX_CELL_CHARACTERS:,} characters; shorten it"
         ) from error

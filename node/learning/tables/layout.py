@@ -83,7 +83,7 @@ class Layout:
         if is_total and any(_is_sum(column) for column in columns[1:]):
             cells.warnings.append(f"{cells.place(-1)} is left out as a row of totals")
             cells = cells.only(cells.lines < cells.lines[-1])
-        return cells if all(map(_is_value, cells.columns)) else cells.without(list(cells.columns))
+        return cells if all(map(is_value, cells.columns)) else cells.without(list(cells.columns))
 
     def _body(self, rows: Iterable[Row], skipped: list[int]) -> Iterator[Row]:
         width, footer = len(self.names), list[Row]()
@@ -100,7 +100,7 @@ class Layout:
             elif (
                 not fits
                 and row.num_filled == 1
-                and not _is_value(row.cells[0])
+                and not is_value(row.cells[0])
                 and len(footer) < MAX_FOOTER_ROWS
             ):
                 footer.append(row)
@@ -177,7 +177,7 @@ def _start(head: Sequence[Row], data: Data, expected: Sequence[str]) -> tuple[in
     start = next((k for k in wide if not head[k].is_remark), wide[0])
     if data.header == "auto" and _differs(head[start], head[start + 1 :], are_named=bool(data.columns)):
         return start, True
-    while start and len(head[start - 1].cells) == width and any(map(_is_value, head[start - 1].cells)):
+    while start and len(head[start - 1].cells) == width and any(map(is_value, head[start - 1].cells)):
         start -= 1  # a sample with many gaps is no title
     return start, False
 
@@ -186,7 +186,7 @@ def _has_name(row: Row, below: Sequence[Row], expected: Sequence[str]) -> bool:
     """Return whether a row has an expected name that is no value of its column, as `y` among `y` and `n`."""
     names = [cell.removeprefix("# ").strip() for cell in row.cells]
     places = match_names(expected, names).values()
-    if any(not _is_value(names[k]) and not _recurs(row, below, k) for k in places):
+    if any(not is_value(names[k]) and not _recurs(row, below, k) for k in places):
         return True
     numbers = [int(name) for name in names if name.isdecimal() and len(name) < 9]  # 0, 1, 2, or years
     return bool(places) and len(numbers) > max(1, len(names) - 2) and numbers == sorted(set(numbers))
@@ -199,12 +199,12 @@ def _differs(row: Row, below: Sequence[Row], *, are_named: bool) -> bool:
         return True
     if len(cells) > 2 and cells == list(map(str, range(len(cells)))):  # as pandas names columns
         return True
-    words = [k for k, cell in enumerate(cells) if cell.lower() not in NO_NUMBER and not _is_value(cell)]
+    words = [k for k, cell in enumerate(cells) if cell.lower() not in NO_NUMBER and not is_value(cell)]
     for k in words:
-        values = [_is_value(other.cells[k]) for other in below[:20] if len(other.cells) > k]
+        values = [is_value(other.cells[k]) for other in below[:20] if len(other.cells) > k]
         if sum(values) > len(values) / 2 and not _recurs(row, below, k):
             return True
-    if are_named or any(map(_is_value, cells)):
+    if are_named or any(map(is_value, cells)):
         return False
     return sum(_recurs(row, below, k) for k in words) < len(words) / 2
 
@@ -215,12 +215,13 @@ def _recurs(row: Row, below: Sequence[Row], k: int) -> bool:
     return name_key(row.cells[k]) in (name_key(cells[k]) for cells in others)
 
 
-def _is_value(cell: str) -> bool:
+def is_value(cell: str) -> bool:
+    """Return whether a cell is a number or a date."""
     return bool(decimal_marks(cell)) or is_date(cell.strip())
 
 
 def _is_sample(row: Row, width: int) -> bool:
-    return len(row.cells) == width and sum(map(_is_value, row.cells)) > width / 2
+    return len(row.cells) == width and sum(map(is_value, row.cells)) > width / 2
 
 
 def _are_row_names(cells: Sequence[str]) -> bool:

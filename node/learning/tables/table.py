@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 FAR_DEVIATIONS = 10
 """Distance from the mean, in standard deviations, that suggests another unit."""
 _SETTINGS = {"label", "group", "test", "ignore", "categories", "missing", "match_case"}
-_SETTINGS |= {"header", "columns", "sheet", "decimal", "date_format", "text"}
+_SETTINGS |= {"header", "columns", "sheet", "decimal", "date_format", "quoting", "text", "standardise"}
 _COUNTS = TypeAdapter(tuple[ColumnCounts, ...])
 _COLUMNS = TypeAdapter(tuple[Column, ...])
 
