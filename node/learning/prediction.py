@@ -87,7 +87,10 @@ def _decode(outputs: torch.Tensor, schema: Schema, names: Array) -> tuple[Array,
     """Return labels, and probabilities where outputs are logits."""
     flat = outputs.reshape(len(outputs), -1)
     if schema.labels.kind == "numbers":
-        return (flat[:, 0] if flat.shape[1] == 1 else outputs).numpy(), None
+        numbers, offsets = (flat[:, 0] if flat.shape[1] == 1 else outputs).numpy(), schema.labels.offsets
+        if len(offsets) == flat.shape[1]:
+            numbers = numbers.astype(np.float64) + np.reshape(offsets, numbers.shape[1:])
+        return numbers, None
     if schema.labels.kind == "multilabel":
         return (flat > 0).long().numpy(), flat.sigmoid().numpy()
     if flat.shape[1] < len(names):  # as with an own task, which alone knows what they mean

@@ -1,15 +1,16 @@
 """What labels mean: the task decides it, from counts of the labels of all devices."""
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from math import prod
 from typing import Annotated, Literal, TypeAlias
 from unicodedata import normalize
 
-from pydantic import FailFast
+from pydantic import FailFast, FiniteFloat
 
 from protocol.data.record import Record
-from protocol.data.spelling import name_key, shown, usual_spellings, value_key
+from protocol.data.spelling import listed, name_key, shown, usual_spellings, value_key
 from protocol.errors import BadInput
 
 LabelKind: TypeAlias = Literal["classes", "multilabel", "numbers", "auto"]
@@ -23,10 +24,14 @@ MAX_CLASS_INDEX = 2_000_000
 """Far above any vocabulary; larger labels are identifiers or amounts."""
 FEW_NUMBERS = 20
 """Number of different whole numbers up to which labels of a file may be classes; above, a tenth of them."""
+MEASUREMENTS = "labels look like measurements"
+"""Start of the warning after which `hearsay init` chooses a regression."""
+_AMOUNT = re.compile(r"[^\w\s]{0,2} ?\d[\d.,: ]*[^\d]{0,5}|-?\d+ days?,? \+?[\d:.]+")
+"""Texts such as `12.5 kg`, `$1,200`, `<5` and `6:30`."""
 
 
 class LabelCounts(Record):
-    """Counts of some labels. For a task of numbers, they say nothing about the values."""
+    """Counts of some labels. For a task of numbers, only `offsets` depends on the values."""
 
     num_samples: int
     shape: Annotated[tuple[int, ...], FailFast()]
@@ -42,6 +47,8 @@ class LabelCounts(Record):
     """Samples with each label, if that is one text or whole number."""
     unit: str = ""
     """What a table writes beside labels that are numbers, such as kg."""
+    offsets: Annotated[tuple[FiniteFloat, ...], FailFast()] = ()
+    """A round number near the mean of each output, if labels are too close together for float32."""
 
     @property
     def is_text(self) -> bool:
@@ -61,16 +68,19 @@ class LabelCode(Record):
     """The user's label of each class; empty if labels reach the task as they are."""
     match_case: bool = True
     """Whether classes may differ in letter case only."""
+    offsets: tuple[float, ...] = ()
+    """For each output, what is subtracted from labels in float64, and added to predictions."""
 
     @property
     def meaning(self) -> str:
         """What the labels are, in words."""
+        offsets = listed((f"{offset:.15g}" for offset in self.offsets), 5)
         return {
             "classes": f"{self.num_outputs:,} classes",
             "tokens": f"one of {self.num_outputs:,} classes for each token",
             "probabilities": f"probabilities of {self.num_outputs:,} classes",
             "multilabel": f"{self.num_outputs:,} of 0 or 1 for each sample",
-            "numbers": "numbers",
+            "numbers": f"numbers minus {offsets}, which predictions add again" if offsets else "numbers",
         }[self.kind]
 
 
@@ -111,6 +121,7 @@ def add_counts(counts: Sequence[LabelCounts]) -> LabelCounts:
         largest=max(one.largest for one in counts),
         values=tuple(sorted(values.items())) if all(one.values for one in counts) else (),
         unit=unit,
+        offsets=max(counts, key=lambda one: one.num_samples).offsets,
     )
 
 
@@ -122,7 +133,7 @@ def agree_on_labels(
     are_names: whether whole numbers only name classes, as in a table, or are their indices, as in torch.
     """
     size, is_binary = prod(counts.shape), counts.is_whole and 0 <= counts.least <= counts.largest <= 1
-    numbers = LabelCode(kind="numbers", num_outputs=size, is_float=True)
+    numbers = LabelCode(kind="numbers", num_outputs=size, is_float=True, offsets=counts.offsets)
     if wanted == "numbers":
         return numbers, []
     if wanted == "multilabel":
@@ -146,6 +157,32 @@ def agree_on_labels(
     else:
         _refuse_numbers(counts, where, are_names=are_names and is_single)
     return LabelCode(kind="classes" if is_single else "tokens", num_outputs=counts.largest + 1), []
+
+
+def measurement_warnings(counts: LabelCounts, *, are_names: bool) -> list[str]:
+    """Return a warning if the classes of a classification seem to be values of a quantity.
+
+    Classes are usually numbered from 0 or 1 without gaps, and none is rare.
+    are_names: as in `agree_on_labels`.
+    """
+    labels, sizes = [label for label, _ in counts.values], [size for _, size in counts.values]
+    are_many, are_rare = len(labels) > FEW_NUMBERS, len(labels) > max(5, counts.num_samples / 2)
+    if not are_many and not are_rare:
+        return []
+    if counts.is_text:
+        amounts = sum(bool(_AMOUNT.fullmatch(str(label))) for label in labels)
+        is_measured, span = are_names and amounts > 0.9 * len(labels), f"such as {shown(str(labels[0]))}"
+    else:
+        first, last = int(labels[0]), int(labels[-1])
+        is_even = last - first + 1 == len(labels) and 10 * min(sizes) > max(sizes)
+        is_measured, span = first not in (0, 1) or (are_names and not is_even), f"from {first} to {last}"
+    remedy = "set task.kind = regression" + ", or name the label in data.categories" * are_names
+    found = f"{len(labels):,} different numbers {span}"
+    if is_measured:
+        return [f"{MEASUREMENTS} ({found}), but each is a class of its own; {remedy}"]
+    if are_names and are_many and not counts.is_text:
+        return [f"labels: {found} are classes; if they are measurements, {remedy}"]
+    return []
 
 
 def _refuse_numbers(counts: LabelCounts, where: str, *, are_names: bool) -> None:

@@ -5,9 +5,11 @@ from collections.abc import Callable, Iterator
 import numpy as np
 import torch
 
-from node.learning.data.labels import as_labels, count_labels
+from node.learning.data.labels import as_labels, count_labels, merged_labels
 from node.learning.data.reader import Array, Reader, Scan, fingerprint, form_of
+from node.learning.tables.collapse import merged_by_float32
 from protocol.data.labels import LabelKind, add_counts
+from protocol.data.spelling import listed
 from protocol.errors import BadInput
 from protocol.host.progress import advanced
 from protocol.partition import Indices
@@ -70,7 +72,19 @@ class ArrayReader(Reader):
                     f"{self._where}: numbers of sample {first} are not finite; fill or remove them"
                 )
             parts.append(fingerprint(x))
-        return Scan(form_of(self.read(rows[:1], 0)[0]), counts, fingerprint(parts))
+        of_samples = () if self._checked_as else merged_samples(self._x, self._where)
+        warnings = (*of_samples, *merged_labels(self._y, wanted, self._where))
+        return Scan(form_of(self.read(rows[:1], 0)[0]), counts, fingerprint(parts), warnings=warnings)
+
+
+def merged_samples(x: Array, where: str) -> tuple[str, ...]:
+    """Return a warning if samples have numbers that are too close together for float32."""
+    if not (places := merged_by_float32(x)):
+        return ()
+    return (
+        f"{where}: the numbers at index {listed(map(str, places), 5)} of the samples are large and close "
+        f"together, and merge as float32; subtract an offset from them",
+    )
 
 
 def as_inputs(x: Array, where: str) -> Array:

@@ -8,6 +8,7 @@ import numpy as np
 import torch
 from torch.utils.data import ConcatDataset, Subset
 
+from node.learning.data.arrays import merged_samples
 from node.learning.data.collate import (
     Collate,
     Item,
@@ -15,12 +16,14 @@ from node.learning.data.collate import (
     have_one_shape,
     is_concatenation,
     label_key,
+    split_item,
     stack_labels,
 )
-from node.learning.data.labels import as_labels, count_labels
-from node.learning.data.reader import Array, Reader, Scan, fingerprint, form_of
+from node.learning.data.labels import as_labels, count_labels, merged_labels
+from node.learning.data.reader import Array, Reader, Scan, as_numpy, fingerprint, form_of
 from node.learning.inputs import Inputs
 from node.learning.seeded import seeded
+from node.learning.tables.collapse import spread
 from protocol.data.labels import LabelCounts, LabelKind, add_counts
 from protocol.data.schema import SampleForm
 from protocol.errors import BadInput
@@ -109,8 +112,10 @@ class ItemReader(Reader):
                 singles.append(y)
             else:
                 counts = [add_counts([*counts, count_labels(y, wanted, self._where)])]
+        merged: tuple[str, ...] = ()
         if singles:
             labels = np.concatenate(singles)
+            merged = merged_labels(labels, wanted, self._where)
             counts.append(count_labels(labels, wanted, self._where))
             self._labels = np.zeros(len(self), labels.dtype)
             self._labels[rows[: len(labels)]] = labels
@@ -122,7 +127,17 @@ class ItemReader(Reader):
             f"only labels are compared; draw from torch, numpy.random or random"
         )
         notes = (padded,) if form.varies and not self._collate else ()
-        return Scan(form, add_counts(counts), digest, notes, () if first == again else (unseeded,))
+        warnings = (*[unseeded] * (first != again), *self._merged_samples(rows, form), *merged)
+        return Scan(form, add_counts(counts), digest, notes, warnings)
+
+    def _merged_samples(self, rows: Indices, form: SampleForm) -> tuple[str, ...]:
+        """Inspect some samples before collation rounds them, if they are vectors."""
+        if self._collate or len(form.shape) != 1:
+            return ()
+        with seeded(0):
+            items = [self._item(row) for row in spread(rows, SCAN_BATCH).tolist()]
+        x = [as_numpy(split_item(item, self._where)[0]) for item in items]
+        return merged_samples(np.stack(x), self._where) if len({one.shape for one in x}) == 1 else ()
 
     @cached_property
     def _varies(self) -> bool:

@@ -1,12 +1,16 @@
 """Arrays of labels: counted for the agreement of devices, and encoded as agreed."""
 
 from collections.abc import Callable
+from math import floor, log10
 
 import numpy as np
 import numpy.typing as npt
 
 from node.learning.data.reader import Array, as_numpy
+from node.learning.tables.collapse import merged_by_float32
+from node.learning.tables.values import moments_of
 from protocol.data.labels import IGNORED, MAX_CLASSES, LabelCode, LabelCounts, LabelKind, speller
+from protocol.data.precision import is_narrow, pooled
 from protocol.data.spelling import name_key
 from protocol.errors import BadInput
 from protocol.partition import Labels
@@ -61,6 +65,29 @@ def count_labels(y: Array, wanted: LabelKind, where: str) -> LabelCounts:
     )
 
 
+def label_offsets(y: Array) -> tuple[float, ...]:
+    """Return a round number near the mean of each output that float32 would blur, and 0 for the others.
+
+    The result is empty if no output needs an offset.
+    """
+
+    def offset(x: npt.NDArray[np.float64]) -> float:
+        if np.abs(x).max() > np.finfo(np.float32).max or np.array_equal(x, x.astype(np.float32)):
+            return 0
+        mean, deviation = pooled([(len(x), moments_of(x))])
+        return round(mean, -floor(log10(deviation))) if deviation and is_narrow(mean, deviation) else 0
+
+    offsets = tuple(map(offset, y.reshape(len(y), -1).astype(np.float64).T))
+    return offsets if any(offsets) else ()
+
+
+def merged_labels(y: Array, wanted: LabelKind, where: str) -> tuple[str, ...]:
+    """Return a warning if the task gets labels as float32, and they are too close together for it."""
+    if (wanted == "numbers" or (wanted == "auto" and y.dtype.kind == "f")) and merged_by_float32(y):
+        return (f"{where}: labels are large and close together, and merge as float32; subtract an offset",)
+    return ()
+
+
 def label_encoder(code: LabelCode) -> Callable[[Array], Labels]:
     """Return the function that turns the user's labels into those of the task."""
     spell = speller(code.classes)
@@ -74,6 +101,8 @@ def label_encoder(code: LabelCode) -> Callable[[Array], Labels]:
 
     def encode(y: Array) -> Labels:
         y = y.reshape(len(y)) if code.kind == "classes" else y
+        if code.offsets:
+            y = y - np.reshape(code.offsets, y.shape[1:])
         if not index:
             return y.astype(np.float32 if code.is_float else np.int64)
         values, inverse = np.unique(y, return_inverse=True)

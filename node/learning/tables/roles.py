@@ -1,6 +1,6 @@
 """What each column is for: labels, groups, marks of the test set, or features."""
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import TypeVar
 
@@ -8,6 +8,7 @@ import numpy as np
 import pyarrow as pa
 
 from node.learning.tables.cells import USUAL_LABELS, CellFault, Cells, numbered_names
+from node.learning.tables.collapse import is_squeezed, merged_by_float32
 from node.learning.tables.layout import MAX_FOOTER_ROWS
 from node.learning.tables.notation import decimal_marks
 from node.learning.tables.parsing import ColumnParser
@@ -243,11 +244,35 @@ class Reader:
                 f"column {listed(counters)} only counts or identifies rows, and can give away the labels of "
                 f"a sorted table; set data.ignore = {as_setting([*self.data.ignore, *counters])}"
             )
+        cells.warnings += self._collapsed([one for one in values if one.kind == "numbers"])
         doubtful = ("NA", "na", "None", "none", "Null", "-") if labels.dtype.kind == "U" else ()
         if words := [word for word in doubtful if (labels == word).any()]:
             cells.warnings.append(
                 f"{listed(words)} is a class; if it means no label, name it in data.missing"
             )
+
+    def _collapsed(self, numbers: Sequence[Values]) -> Iterator[str]:
+        """Yield warnings of columns that lose most of their different values on the way to the model."""
+        if long := [one.name for one in numbers if _has_lost_digits(one, self.cells.columns[one.name])]:
+            yield f"values differ only beyond the 15 digits of float64 in: {listed(long)}; subtract an offset"
+        if self.data.standardise:
+            if squeezed := [one.name for one in numbers if is_squeezed(one.array)]:
+                yield (
+                    f"a few extreme values make the others almost constant after standardising in: "
+                    f"{listed(squeezed)}; if they stand for missing cells, name them in data.missing"
+                )
+        elif merged := [one.name for one in numbers if merged_by_float32(one.array)]:
+            yield (
+                f"values are large and close together, and merge as float32 in: {listed(merged)}; subtract "
+                f"an offset, or set data.standardise = true"
+            )
+
+
+def _has_lost_digits(values: Values, cells: pa.ChunkedArray) -> bool:
+    if not (np.abs(values.array) > 2**53).any():
+        return False
+    is_filled = ~np.isnan(values.array)
+    return 2 * len(np.unique(values.array[is_filled])) <= len(cells.filter(pa.array(is_filled)).unique())
 
 
 def _are_classes(column: pa.ChunkedArray) -> bool:

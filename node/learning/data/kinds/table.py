@@ -3,7 +3,7 @@
 import torch
 
 from node.learning.data.arrays import ArrayReader
-from node.learning.data.labels import as_labels, count_labels
+from node.learning.data.labels import as_labels, count_labels, label_offsets, merged_labels
 from node.learning.data.reader import Array, Found, Reader, Scan
 from node.learning.pretrained.texts import TextReader
 from node.learning.tables.table import Table, read_table
@@ -27,7 +27,7 @@ def find_table(
         if of_texts:
             return TextReader(list(zip(table.texts(), table.labels, strict=True)), table.file, of_texts)
         if table.samples is None or (table.is_whole_array and takes_floats):
-            return _TableReader(table)
+            return _TableReader(table, centres_labels=data.standardise)
         return ArrayReader(table.samples, table.labels, table.file)
 
     numeric = wanted in ("numbers", "multilabel")
@@ -48,7 +48,8 @@ def find_table(
 class _TableReader(Reader):
     """A table before the agreement: it has labels and counts, and no features yet."""
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: Table, *, centres_labels: bool) -> None:
+        self._centres_labels = centres_labels
         self._table, self._file, self._labels = table, table.file, as_labels(table.labels, table.file)
 
     def __len__(self) -> int:
@@ -62,8 +63,12 @@ class _TableReader(Reader):
 
     def scan(self, rows: Indices, wanted: LabelKind) -> Scan:
         counts = count_labels(self._labels, wanted, self._file)
+        offsets = label_offsets(self._labels) if self._centres_labels and wanted == "numbers" else ()
         return Scan(
-            SampleForm(), counts.model_copy(update={"unit": self._table.label_unit}), self._table.fingerprint
+            SampleForm(),
+            counts.model_copy(update={"unit": self._table.label_unit, "offsets": offsets}),
+            self._table.fingerprint,
+            warnings=() if offsets else merged_labels(self._labels, wanted, self._file),
         )
 
     def count_columns(self, rows: Indices) -> tuple[ColumnCounts, ...]:
