@@ -12,7 +12,7 @@ import numpy as np
 from node.learning.data.collate import Item, split_item
 from node.learning.data.items import NUM_PROBES, ItemReader
 from node.learning.data.reader import Found, Reader, Scan, fingerprint
-from node.learning.images.decoding import BYTES, Loss, Planes, Source, count_pixels, decode
+from node.learning.images.decoding import BYTES, Loss, Planes, Resize, Source, count_pixels, decode
 from node.learning.images.high_depth import has_high_depth
 from node.learning.seeded import seeded
 from protocol.data.labels import LabelKind
@@ -40,8 +40,8 @@ WARNINGS: Mapping[Loss, str] = {
 class Inspection:
     """Decodes images, and warns of those that have lost their content."""
 
-    def __init__(self, encoding: PixelEncoding | None, *, side: int | None, grey: bool) -> None:
-        self._encoding, self._side, self._grey = encoding, side, grey
+    def __init__(self, encoding: PixelEncoding | None, *, resize: Resize, grey: bool) -> None:
+        self._encoding, self._resize, self._grey = encoding, resize, grey
         self._losses: dict[int, set[Loss]] = {}
         self._names: dict[int, str] = {}
         self._hashes: set[str] = set()
@@ -49,9 +49,9 @@ class Inspection:
     def decode(self, row: int, image: Source) -> Planes:
         """Return the decoded image; the first NUM_PROBES different rows are inspected."""
         if row in self._losses or len(self._losses) >= NUM_PROBES:
-            return decode(image, self._encoding, side=self._side, grey=self._grey)
+            return decode(image, self._encoding, resize=self._resize, grey=self._grey)
         losses = set[Loss]()
-        planes = decode(image, self._encoding, side=self._side, grey=self._grey, losses=losses)
+        planes = decode(image, self._encoding, resize=self._resize, grey=self._grey, losses=losses)
         self._losses[row], self._names[row] = losses, "/".join(getattr(image, "parts", ())[-2:])
         self._hashes.add(fingerprint(planes))
         return planes
@@ -71,11 +71,11 @@ class ImageReader(ItemReader):
     """Items of one image and its label."""
 
     def __init__(
-        self, items: Item, where: str, *, side: int | None = None, grey: bool = False, content: str = ""
+        self, items: Item, where: str, *, resize: Resize = None, grey: bool = False, content: str = ""
     ) -> None:
-        """side, grey: as of `decode`. content: a hash of all files, if the images are files."""
+        """resize, grey: as of `decode`. content: a hash of all files, if the images are files."""
         super().__init__(items, where, content=content)
-        self._side, self._grey = side, grey
+        self._resize, self._grey = resize, grey
         self._encoding: PixelEncoding | None = None
         self._inspection: Inspection | None = None
 
@@ -95,7 +95,7 @@ class ImageReader(ItemReader):
     def scan(self, rows: Indices, wanted: LabelKind) -> Scan:
         """Also inspect images from all over these rows."""
         scan = super().scan(rows, wanted) if len(rows) > NUM_PROBES and not self._content else None
-        self._inspection = inspection = Inspection(self._encoding, side=self._side, grey=self._grey)
+        self._inspection = inspection = Inspection(self._encoding, resize=self._resize, grey=self._grey)
         try:
             if scan is None:  # it reads just these images
                 scan = super().scan(rows, wanted)
@@ -120,7 +120,7 @@ class ImageReader(ItemReader):
         try:
             if self._inspection is not None:
                 return self._inspection.decode(row, image), label
-            return decode(image, self._encoding, side=self._side, grey=self._grey), label
+            return decode(image, self._encoding, resize=self._resize, grey=self._grey), label
         except (BadInput, OSError) as error:
             raise BadInput(f"{self._where}: sample {row} cannot be read: {error}") from error
 

@@ -1,6 +1,6 @@
 """Decodes image files and PIL images of any depth or transparency to floats in [0, 1], channels first."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from PIL.Image import Image
 
 Source: TypeAlias = "Path | Image | Raster"
+Resize: TypeAlias = "int | Callable[[Image], npt.NDArray[np.uint8]] | None"
+"""The side of the centre square, or a function that resizes RGB images; None keeps an image as it is."""
 Planes: TypeAlias = npt.NDArray[np.float32]
 Loss: TypeAlias = Literal["blank", "clipped", "hidden", "not finite", "part", "other depth"]
 """A way in which decoding may have lost the content of an image."""
@@ -42,21 +44,21 @@ def decode(
     source: Source,
     encoding: PixelEncoding | None,
     *,
-    side: int | None = None,
+    resize: Resize = None,
     grey: bool = False,
     losses: set[Loss] | None = None,
 ) -> Planes:
     """Return an image with 3 channels, or with 1 if grey; raises BadInput.
 
-    encoding: None for runs of release 0.3, which rounded the nominal range to 8 bits. side: of the upright
-    centre square; None keeps the image as it is. losses: gets what an inspection of the image finds.
+    encoding: None for runs of release 0.3, which rounded the nominal range to 8 bits. An image that
+    is resized is also turned upright. losses: gets what an inspection of the image finds.
     """
     used = encoding or PixelEncoding()
     with _opened(source, exactly=encoding is not None) as image:
         if isinstance(image, Raster) or used.range_of("8-bit") != (0, 255):
-            planes = _from_raster(_as_raster(image, upright=side is not None), used, side, grey)
+            planes = _from_raster(_as_raster(image, upright=resize is not None), used, resize, grey)
         else:
-            planes = _from_bytes(image, used.background, side, grey)
+            planes = _from_bytes(image, used.background, resize, grey)
         if losses is not None:
             losses.update(_inspect(image, planes, used))
     return planes
@@ -106,33 +108,40 @@ def _opened(source: Source, *, exactly: bool = True) -> "Iterator[Image | Raster
         raise BadInput(f"{source}: is no readable image ({error}); replace or remove it") from error
 
 
-def _from_bytes(image: "Image", background: int, side: int | None, grey: bool) -> Planes:
+def _from_bytes(image: "Image", background: int, resize: Resize, grey: bool) -> Planes:
     from PIL import Image, ImageOps
 
-    if side:
+    if resize:
         image = ImageOps.exif_transpose(image)
     if image.mode[0] in "IF":  # only without an encoding
         scale = 255 if image.mode == "F" else 1 / 257
         image = Image.fromarray((np.asarray(image) * scale).round().clip(0, 255).astype(np.uint8))
     if image.has_transparency_data:
         image = Image.alpha_composite(Image.new("RGBA", image.size, (background,) * 3), image.convert("RGBA"))
-    if side:
-        image = ImageOps.fit(image.convert("RGB"), (side, side))
+    if callable(resize):
+        image = Image.fromarray(resize(image.convert("RGB")))
+    elif resize:
+        image = ImageOps.fit(image.convert("RGB"), (resize, resize))
     pixels = np.atleast_3d(np.asarray(image.convert("L" if grey else "RGB")))
     return pixels.transpose(2, 0, 1).astype(np.float32, order="C") / 255
 
 
-def _from_raster(raster: Raster, encoding: PixelEncoding, side: int | None, grey: bool) -> Planes:
+def _from_raster(raster: Raster, encoding: PixelEncoding, resize: Resize, grey: bool) -> Planes:
     from PIL import Image, ImageOps
 
     values = np.nan_to_num(_scaled(raster, raster.values, encoding)).clip(0, 1)
     if raster.alpha is not None:
         values = raster.alpha * values + (1 - raster.alpha) * encoding.background / 255
+    if callable(resize):  # image processors take bytes
+        pixels = np.broadcast_to((255 * values).round().astype(np.uint8), (*values.shape[:2], 3))
+        return _from_bytes(Image.fromarray(pixels), encoding.background, resize, grey)
     if grey and values.shape[2] == 3:
         values = values @ [[0.299], [0.587], [0.114]]  # as Pillow does
     planes = values.transpose(2, 0, 1).astype(np.float32, order="C")
-    if side:
-        planes = np.stack([ImageOps.fit(Image.fromarray(plane), (side, side)) for plane in planes]).clip(0, 1)
+    if resize:
+        planes = np.stack([ImageOps.fit(Image.fromarray(plane), (resize, resize)) for plane in planes]).clip(
+            0, 1
+        )
     return planes if grey or len(planes) == 3 else planes.repeat(3, axis=0)
 
 
