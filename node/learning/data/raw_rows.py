@@ -17,7 +17,9 @@ from node.learning.data.kinds.own import as_items, in_order
 from node.learning.data.reader import Array, form_of
 from node.learning.images.catalogue import IMAGE_SETS
 from node.learning.inputs import Inputs
-from node.learning.pretrained.texts import tokenise
+from node.learning.pretrained.images import image_format
+from node.learning.pretrained.processor import Fit
+from node.learning.pretrained.texts import count_truncated, tokenise, truncation_warning
 from node.learning.tables.table import encode_rows, texts_of_rows
 from node.learning.task import EVALUATION_BATCH
 from protocol.data.schema import SampleForm, Schema
@@ -71,7 +73,7 @@ def read_for_pretrained(rows: Item, data: Data, schema: Schema, model: Model) ->
     if schema.form.dtype != "other":
         are_files = isinstance(first, str | Path) and Path(first).suffix not in (".npy", ".npz", ".json")
         if data.kind == "image_folder" or are_files or hasattr(first, "getbands"):
-            return _images(rows, data, schema.form)
+            return _images(rows, data, schema.form, _fit_of(model, data, schema.form))
         return read_rows(rows, data, schema)
     has_columns = isinstance(first, Mapping) or any(hasattr(rows, n) for n in ("columns", "column_names"))
     if is_named and rows.suffix.lower() == ".txt" != Path(data.file).suffix.lower():
@@ -82,11 +84,22 @@ def read_for_pretrained(rows: Item, data: Data, schema: Schema, model: Model) ->
         rows = rows.to_dict("records")
     elif isinstance(rows, Mapping) and any(isinstance(value, str) for value in rows.values()):
         rows = [rows]
+    items = as_items(in_order(rows, schema.input_names), WHERE)
+    num_truncated = count_truncated((items[k] for k in range(len(items))), model, WHERE)
     return RawRows(
-        _batches(
-            as_items(in_order(rows, schema.input_names), WHERE), partial(tokenise, model=model, where=WHERE)
-        )
+        _batches(items, partial(tokenise, model=model, where=WHERE)),
+        warnings=truncation_warning({"texts": (num_truncated, len(items))}, model, WHERE),
     )
+
+
+def _fit_of(model: Model, data: Data, form: SampleForm) -> Fit | None:
+    """Return what gives an image the size of the training samples, if the model has its own processor."""
+    from PIL import ImageOps
+
+    fit = image_format(model).fit
+    if fit is None or data.kind == "image_folder":
+        return fit
+    return lambda image: np.asarray(ImageOps.fit(image, (form.shape[2], form.shape[1])))
 
 
 def _batches(rows: Item, to_inputs: Collate, size: int = EVALUATION_BATCH) -> Iterator[Inputs]:
@@ -98,7 +111,7 @@ def _batches(rows: Item, to_inputs: Collate, size: int = EVALUATION_BATCH) -> It
         yield to_inputs(some)
 
 
-def _images(rows: Item, data: Data, form: SampleForm) -> RawRows:
+def _images(rows: Item, data: Data, form: SampleForm, fit: Fit | None = None) -> RawRows:
     from PIL import Image
 
     def pixels(one: Item) -> Array:
@@ -109,7 +122,7 @@ def _images(rows: Item, data: Data, form: SampleForm) -> RawRows:
             raise BadInput(
                 f"{WHERE}: one is a {type(one).__name__}; give files, PIL images or pixels of uint8"
             )
-        rgb = read_image(one, min(form.shape[1:]))
+        rgb = read_image(one, min(form.shape[1:]), fit)
         return np.asarray(Image.fromarray(rgb).convert("L")) if form.shape[0] == 1 else rgb
 
     files: list[Path] = []
