@@ -251,7 +251,8 @@ def agree_on_data(control: Control, welcome: Welcome, summary: DataSummary) -> S
         control.send_summary(summary)
     if summary.is_local:
         return control.wait_for_schema(experiment.runtime.join_wall_s)
-    schema = agree([summary], experiment.data)
+    is_private = experiment.privacy.is_on and not welcome.has_table_statistics
+    schema = agree([summary], experiment.data, is_private=is_private)
     return schema if welcome.follows_pretrained else schema.model_copy(update={"pretrained": None})
 
 

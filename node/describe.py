@@ -10,6 +10,7 @@ from node.learning.privacy.accountant import Accountant, sampling_rate
 from node.learning.tasks import create_task, introduce, score_of
 from node.learning.trained import build_model
 from node.learning.trial import try_step
+from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.schema import Schema
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.own_options import device_parts
@@ -51,6 +52,7 @@ def describe(experiment: Experiment) -> Description:
         score=score_of(task),
         private_steps=tuple(one.steps for one in private),
         epsilon=max((one.epsilon for one in private), default=None),
+        epsilon_caveats=epsilon_caveats(experiment, schema, [sum(row) for row in samples_per_class]),
     )
 
 

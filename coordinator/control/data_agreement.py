@@ -55,7 +55,7 @@ class DataAgreement:
         self.agreed = StoredData(
             is_local=summary.is_local,
             fingerprints=tuple(one.fingerprint for one in summaries),
-            encoding=agree(summaries, self.experiment.data),
+            encoding=agree(summaries, self.experiment.data, is_private=self.experiment.privacy.is_on),
         )
         for other, fingerprint in self._common.items():
             self.check(other, fingerprint)

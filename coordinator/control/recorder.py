@@ -23,6 +23,7 @@ from coordinator.results.resume_point import find_planned_kill
 from coordinator.results.round_log import RoundLog
 from coordinator.results.run_folder import COMPARE, RunFolder
 from coordinator.results.validity import late_warnings, privacy_spent, spent_budgets
+from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.errors import BadInput
 from protocol.experiment.attacks import attackers
 from protocol.experiment.cycles import cycles_warnings
@@ -120,6 +121,9 @@ class Recorder:
             notes, warnings = (data.encoding.notes, data.encoding.warnings) if data else ((), ())
             warnings += tuple(cycles_warnings(self._roster.experiment, started.flops_per_sample))
             warnings += (*ready[0].warnings, *self._roster.warnings())
+            warnings += epsilon_caveats(
+                self._roster.experiment, data.encoding if data else None, started.num_samples
+            )
             noted = started.model_copy(update={"data_notes": notes, "warnings": warnings})
             self._folder.record(noted)
             is_repetition = self._folder.path.parent.name == COMPARE  # the first run has shown the notes

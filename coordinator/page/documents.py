@@ -112,7 +112,7 @@ def run_document(id_: str, follower: Follower) -> Object:
     return document | {
         "valid": summary.valid,
         "invalid_reason": summary.invalid_reason,
-        "warnings": [*summary.warnings, *faults],
+        "warnings": [*dict.fromkeys((*summary.warnings, *summary.epsilon_caveats)), *faults],
         "summary": summary.model_dump(exclude=_NOT_SHOWN),
     }
 

@@ -10,6 +10,7 @@ from coordinator.planning.plan import Plan, PlannedDevice
 from coordinator.planning.profile_costs import profiles_table
 from coordinator.planning.tables import MAX_DEVICES, aggregation_parts, left_out, theory_table, work_table
 from coordinator.results.data_lines import data_lines
+from protocol.data.epsilon_caveats import MARK
 
 MAX_LINKS = 40
 
@@ -54,7 +55,7 @@ def plan_tables(plan: Plan) -> list[RenderableType]:
     if plan.collided is not None:
         totals.add_row("packets destroyed by collisions", f"{plan.collided:.2%}")
     if plan.epsilon is not None:
-        totals.add_row("epsilon, at most", f"{plan.epsilon:.4g}")
+        totals.add_row("epsilon, at most", f"{plan.epsilon:.4g}" + f" ({MARK})" * bool(plan.epsilon_caveats))
     more_devices = "\n".join(left_out(plan.devices, MAX_DEVICES)) or None
     samples = Table(title="training samples per class", title_justify="left", caption=more_devices)
     samples.add_column("device", justify="right")
@@ -63,7 +64,10 @@ def plan_tables(plan: Plan) -> list[RenderableType]:
     samples.add_column("all", justify="right")
     for device, counts in enumerate(plan.samples_per_class[:MAX_DEVICES]):
         samples.add_row(str(device), *(str(n) if n else "·" for n in counts), str(sum(counts)))
-    below = [*left_out(len(plan.links), MAX_LINKS), *plan.warnings]
+    below = [
+        *left_out(len(plan.links), MAX_LINKS),
+        *(one for one in plan.warnings if one not in plan.epsilon_caveats),
+    ]
     links = Table(title="links", title_justify="left", caption="\n".join(below) or None)
     directed = any(snr_db != back_db for snr_db, back_db in (link.mean_sinr_db for link in plan.links))
     at = ", at both ends" if directed else ""
@@ -86,7 +90,7 @@ def plan_tables(plan: Plan) -> list[RenderableType]:
     differ = len(set(plan.hardware)) > 1
     return [
         totals,
-        *map(Text, data_lines(plan.data_notes, plan.data_warnings)),
+        *map(Text, data_lines(plan.data_notes, (*plan.data_warnings, *plan.epsilon_caveats))),
         samples,
         *([_hardware_table(plan.hardware)] if differ else []),
         *([links] if plan.links else []),

@@ -112,6 +112,8 @@ class Plan(BaseModel):
     """The correction after mixing, with `auto` decided."""
     epsilon: float | None = None
     """With `[privacy]`: the largest epsilon of a device, if it trains in every round, and in none twice."""
+    epsilon_caveats: tuple[str, ...] = ()
+    """Why that epsilon is no guarantee; these are among the warnings, too."""
     graph_kind: str
     degree_min: int
     degree_max: int
@@ -214,6 +216,7 @@ def make_plan(
         correction=experiment.correction,
         graph_kind="star" if has_server else short(experiment.graph.kind),
         epsilon=described.epsilon,
+        epsilon_caveats=described.epsilon_caveats,
         degree_min=int(degrees.min()),
         degree_max=int(degrees.max()),
         degree_mean=float(degrees.mean()),
@@ -280,6 +283,7 @@ def _device_weights(experiment: Experiment, described: Description) -> tuple[flo
 
 
 def _privacy_warnings(experiment: Experiment, described: Description) -> Iterator[str]:
+    yield from described.epsilon_caveats
     share = num_chosen(experiment) / experiment.devices if experiment.aggregation.kind == "server" else 1
     rounds = [
         most / (share * max(own.local_steps, 1))

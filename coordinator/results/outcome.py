@@ -15,6 +15,7 @@ from coordinator.results.late_reports import add_late_reports
 from coordinator.results.log.event_log import has_log, is_written, read_events
 from coordinator.results.run_folder import COMPARE, REPORT, SUMMARY, parameter_files, write_whole
 from coordinator.results.summary import Summary, summarise
+from coordinator.results.validity import caveats_of_run
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.stages import last_stage
@@ -44,7 +45,7 @@ def read_summary(folder: Path) -> Summary:
 
 
 def _completed(stored: Object, folder: Path) -> Summary:
-    """Return a summary in which fields that format 1 lacks are computed from the log."""
+    """Return a summary in which fields that earlier releases lack are computed from the log."""
     if format1.is_summary(stored):
         logged = {}
         if has_log(folder):
@@ -54,6 +55,9 @@ def _completed(stored: Object, folder: Path) -> Summary:
             name: _completed(one, folder / COMPARE / name) for name, one in stored.get("compare", {}).items()
         }
         stored = logged | format1.summary(stored) | {"compare": others}
+    if stored.get("epsilon") is not None and "epsilon_caveats" not in stored:
+        run = history(read_events(folder)) if has_log(folder) else None
+        stored = stored | {"epsilon_caveats": caveats_of_run(run, stored_experiment(folder), folder)}
     return Summary.model_validate(stored)
 
 

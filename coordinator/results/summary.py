@@ -15,7 +15,13 @@ from coordinator.results.energy_totals import by_device, by_link
 from coordinator.results.history import LOSS, History
 from coordinator.results.log.totals import LinkTotals
 from coordinator.results.means import mean_over_devices
-from coordinator.results.validity import invalid_reasons, late_warnings, privacy_spent, spent_budgets
+from coordinator.results.validity import (
+    caveats_of_run,
+    invalid_reasons,
+    late_warnings,
+    privacy_spent,
+    spent_budgets,
+)
 from protocol.experiment.experiment import Experiment
 from protocol.wire.messages import Score, Way
 
@@ -142,6 +148,8 @@ class Summary(Modelled):
     """With `aggregation.staleness_rounds`: mean age of a mixed frame in rounds."""
     epsilon: float | None = None
     """With `[privacy]`: the largest epsilon of a device, for `privacy.delta`."""
+    epsilon_caveats: tuple[str, ...] = ()
+    """With `[privacy]`: why epsilon is no guarantee, each with its remedy."""
     epsilon_per_device: tuple[float, ...] = ()
     """With `[privacy]`: epsilon of each device."""
     private_steps_per_device: tuple[int, ...] = ()
@@ -215,6 +223,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         stale_rounds_mean=_mean_stale_rounds(links) if experiment.aggregation.staleness_rounds else None,
         **_modelled(run, experiment).model_dump(),
         epsilon=max((one.epsilon for one in spent), default=None),
+        epsilon_caveats=caveats_of_run(run, experiment, run_dir),
         epsilon_per_device=tuple(one.epsilon for one in spent),
         private_steps_per_device=tuple(one.steps for one in spent),
         pids=run.started.pids,

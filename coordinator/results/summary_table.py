@@ -6,8 +6,10 @@ from pathlib import Path
 from rich.console import Console
 from rich.table import Table
 
+from coordinator.results.data_lines import data_lines
 from coordinator.results.differences import shown
 from coordinator.results.summary import Summary
+from protocol.data.epsilon_caveats import MARK
 from protocol.host.run_files import SAMPLE
 from protocol.wire.messages import Way
 
@@ -22,6 +24,8 @@ _WAYS: dict[Way, str] = {
 def print_summary(summary: Summary, console: Console) -> None:
     """Print the table, the sample of what a model does, if there is one, and the run folder."""
     console.print(summary_table(summary))
+    for line in data_lines(summary.epsilon_caveats, ()):
+        console.print(line, soft_wrap=True, highlight=False, markup=False)
     if (sample := Path(summary.run_dir) / SAMPLE).is_file():
         console.print(sample.read_text("utf-8"), soft_wrap=True, highlight=False, markup=False)
     console.print(f"run folder: {summary.run_dir}", soft_wrap=True, highlight=False, markup=False)
@@ -80,7 +84,9 @@ def summary_table(summary: Summary) -> Table:
     if any(s.large_payload_bytes for s in columns.values()):
         rows["large payloads"] = lambda s: _ways(s.large_payload_bytes or {})
     if summary.epsilon is not None:
-        rows["epsilon, worst device"] = lambda s: _number(s.epsilon, ".4g")
+        rows["epsilon, worst device"] = lambda s: (
+            _number(s.epsilon, ".4g") + f" ({MARK})" * bool(s.epsilon_caveats)
+        )
         rows["private steps, fewest of a device"] = lambda s: _number(
             min(s.private_steps_per_device, default=None), ","
         )

@@ -4,9 +4,13 @@ Each kind of reason has one function, and `invalid_reasons` lists all of them.
 """
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from coordinator.results.history import History
+from protocol.data.epsilon_caveats import epsilon_caveats
+from protocol.data.stored import read_schema
+from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.learning import EQUAL_REWARDS
 from protocol.host.run_files import privacy_file
@@ -45,6 +49,14 @@ def privacy_spent(run_dir: Path, experiment: Experiment) -> list[PrivacySpent]:
     """Return what each device has spent; nothing without `[privacy]`. Raises BadInput."""
     private = range(experiment.devices if experiment.privacy.is_on else 0)
     return [read_privacy_spent(run_dir / privacy_file(device)) for device in private]
+
+
+def caveats_of_run(run: History | None, experiment: Experiment, run_dir: Path) -> tuple[str, ...]:
+    """Return why the epsilon of a run is no guarantee; nothing without `[privacy]`."""
+    schema = None
+    with suppress(BadInput):  # a caveat then says that the encoding is unknown
+        schema = read_schema(run_dir) if experiment.privacy.is_on else None
+    return epsilon_caveats(experiment, schema, run.started.num_samples if run else ())
 
 
 def spent_budgets(spent: Sequence[PrivacySpent], experiment: Experiment) -> tuple[str, ...]:

@@ -19,6 +19,8 @@ MAX_COLUMNS = 2_000_000
 MAX_CATEGORIES = 10_000
 DAYS_PER_YEAR = 365.2425
 FEW_CELLS = 20
+FIXED_DATES = {"fill": 18262.0, "mean": 18262.0, "deviation": 10 * DAYS_PER_YEAR}
+"""Scaling of dates that needs no statistics: decades since 1 January 2020."""
 
 
 class ColumnCounts(Record):
@@ -74,10 +76,11 @@ class Column(Record):
 
 
 def agree_on_columns(
-    sites: Sequence[Sequence[ColumnCounts]], data: Data
+    sites: Sequence[Sequence[ColumnCounts]], data: Data, *, is_private: bool = False
 ) -> tuple[tuple[Column, ...], list[str], list[str]]:
     """Return the columns in the order of the first site, notes on what became of them, and warnings.
 
+    is_private: whether `data.standardise = false` keeps all statistics of numbers and dates out of features.
     Raises BadInput that names all columns on which sites cannot agree.
     """
     aligned = _aligned(sites, data.file)
@@ -89,6 +92,8 @@ def agree_on_columns(
     if units := [fault for counts in aligned if (fault := _unlike_units(counts))]:
         raise BadInput(f"{data.file}: {'; '.join(units[:20])}; use one unit in a column, or data.ignore")
     columns = tuple(_column(counts, data) for counts in aligned)
+    if is_fixed := is_private and not data.standardise:
+        columns = tuple(map(_without_statistics, columns))
     if large := [column.name for column in columns if column.num_features > MAX_CATEGORIES]:
         raise BadInput(
             f"{data.file}: a column may have {MAX_CATEGORIES:,} categories at all devices together; set "
@@ -101,7 +106,7 @@ def agree_on_columns(
             f'text with model.kind = "pretrained"'
         )
     pairs = list(zip(columns, aligned, strict=True))
-    return columns, list(_notes(pairs, data)), list(_warnings(pairs))
+    return columns, list(_notes(pairs, data, is_fixed=is_fixed)), list(_warnings(pairs))
 
 
 def _aligned(sites: Sequence[Sequence[ColumnCounts]], file: str) -> list[list[ColumnCounts]]:
@@ -185,6 +190,18 @@ def _unrounded(filled: Sequence[ColumnCounts]) -> tuple[float, float] | None:
     return (mean, deviation) if deviation and needs_float64(mean, deviation) else None
 
 
+def _without_statistics(column: Column) -> Column:
+    """Return a column of numbers or dates in which the features of a row depend on no other row."""
+    if column.kind == "dates":
+        return column.model_copy(update=FIXED_DATES | {"periods_days": (DAYS_PER_YEAR, 7, 1)})
+    return column.model_copy(update={"fill": 0.0, "mean": 0.0, "deviation": 1.0, "is_float64": False})
+
+
+def has_statistics(column: Column) -> bool:
+    """Say whether a column is scaled or filled by statistics of the training rows."""
+    return column != _without_statistics(column)
+
+
 def _texts(counts: Sequence[ColumnCounts]) -> Counter[str]:
     texts = Counter[str]()
     for one in counts:
@@ -192,7 +209,9 @@ def _texts(counts: Sequence[ColumnCounts]) -> Counter[str]:
     return texts
 
 
-def _notes(pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]], data: Data) -> Iterator[str]:
+def _notes(
+    pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]], data: Data, *, is_fixed: bool
+) -> Iterator[str]:
     titles = {
         "numbers": "numbers, standardised" if data.standardise else "numbers",
         "categories": "categories, one-hot",
@@ -203,7 +222,8 @@ def _notes(pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]], data: Data) -
         if names := [one.name + (f" ({one.num_features})" if one.categories else "") for one in of_kind]:
             yield f"{title}: {listed(names)}"
     gaps = [(column, sum(one.num_missing for one in counts)) for column, counts in pairs]
-    for kinds, title in (("numbers", "dates"), "filled with the mean"), (("categories",), "in no category"):
+    filled = "with the feature 0" if is_fixed else "filled with the mean"
+    for kinds, title in (("numbers", "dates"), filled), (("categories",), "in no category"):
         if names := [f"{one.name} ({number:,})" for one, number in gaps if number and one.kind in kinds]:
             yield f"missing cells of training rows, {title}: {listed(names)}"
     if empty := [column.name for column, counts in pairs if not any(one.num_filled for one in counts)]:

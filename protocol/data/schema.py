@@ -79,9 +79,11 @@ class Schema(Record):
     """Commit of a pretrained model of the hub."""
     pretrained: PretrainedUse | None = None
     """None for other models, and in runs of release 0.3, which keep their way of preparing inputs."""
+    has_single_sample_class: bool = False
+    """In a private run: whether the model has an output that it would lack without one sample."""
 
 
-def agree(summaries: Sequence[DataSummary], data: Data) -> Schema:
+def agree(summaries: Sequence[DataSummary], data: Data, *, is_private: bool = False) -> Schema:
     """Return the schema for common data, or for the data of each device in order; raises BadInput."""
     first = summaries[0]
     for device, one in enumerate(summaries):
@@ -96,7 +98,9 @@ def agree(summaries: Sequence[DataSummary], data: Data) -> Schema:
             )
     form = common_form({f"device {device}": one.form for device, one in enumerate(summaries)})
     columns, notes, warnings = (
-        agree_on_columns([one.columns for one in summaries], data) if first.columns else ((), [], [])
+        agree_on_columns([one.columns for one in summaries], data, is_private=is_private)
+        if first.columns
+        else ((), [], [])
     )
     labels, of_labels = _agree_on_labels(summaries, data)
     names = first.output_names if len(first.output_names) >= labels.num_outputs and not labels.classes else ()
@@ -104,6 +108,10 @@ def agree(summaries: Sequence[DataSummary], data: Data) -> Schema:
         shown = [*map(str, labels.classes or names)][: labels.num_outputs]
         listed = ", ".join(shown[:NUM_SHOWN]) + ", …" * (len(shown) > NUM_SHOWN)
         notes.append(f"labels: {labels.meaning}{listed and f' ({listed})'}")
+    if is_private and (form.varies or form.is_collated):
+        notes.append(
+            "private steps collate each training sample alone, so none is padded or mixed with another"
+        )
     if len(summaries) > 1 and len({one.fingerprint for one in summaries}) == 1:
         warnings.append("each device has data of its own, but all have the same content")
     if first.model_revision:
@@ -121,6 +129,7 @@ def agree(summaries: Sequence[DataSummary], data: Data) -> Schema:
         columns=columns,
         model_revision=first.model_revision,
         pretrained=pretrained,
+        has_single_sample_class=is_private and _has_single_sample_class(summaries, labels),
         input_names=first.input_names,
         output_names=names[: labels.num_outputs],
         notes=(*dict.fromkeys(line for one in summaries for line in one.notes), *notes),
@@ -167,6 +176,13 @@ def _agree_on_labels(summaries: Sequence[DataSummary], data: Data) -> tuple[Labe
                 f"{one.labels.shape}; give both the same"
             )
     return labels, warnings
+
+
+def _has_single_sample_class(summaries: Sequence[DataSummary], labels: LabelCode) -> bool:
+    """Named classes have an output each; of indices, only the largest decides the number of outputs."""
+    values = add_counts([one.labels for one in summaries]).values
+    deciding = values if labels.classes else values[-1:]
+    return labels.kind == "classes" and any(number == 1 for _, number in deciding)
 
 
 def _numbers_beside_names(summaries: Sequence[DataSummary]) -> list[str]:

@@ -77,6 +77,8 @@ class Welcome(Message):
     gpu: GpuAssignment = None
     num_parameters: NonNegativeInt = 0
     """Length of x in the rounds so far; 0 before the first."""
+    has_table_statistics: bool = False
+    """Whether the run began with exact statistics in its encoding, as private runs of release 0.3 all did."""
     statistics_apart: bool = True
     """False if the rounds so far have treated running statistics like parameters, as 0.3 always did."""
     follows_pretrained: bool = True
@@ -596,6 +598,7 @@ class Description(Message):
     """With privacy: local steps of each device in the whole run, within its budget."""
     epsilon: float | None = None
     """With privacy: the largest epsilon of a device after these."""
+    epsilon_caveats: tuple[str, ...] = ()
 
 
 class Survey(Message):

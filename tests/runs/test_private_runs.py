@@ -47,6 +47,14 @@ def test_terminal_says_that_the_budget_ended_training(whole_run):
     )
 
 
+def test_seeded_noise_is_a_warning_and_a_mark(whole_run):
+    run = whole_run(*PRIVATE, "privacy.max_epsilon=4")
+    [caveat] = run.summary["epsilon_caveats"]
+    assert "privacy.secret" in caveat
+    assert caveat in run.summary["warnings"]
+    assert "(no guarantee)" in run.table
+
+
 def test_plan_counts_only_steps_within_the_budget():
     file = ROOT / "experiments/private.toml"
     limited, free = (make_plan(load(file, settings)) for settings in ((), ("privacy.max_epsilon=inf",)))

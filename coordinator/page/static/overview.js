@@ -73,7 +73,7 @@ export function drawTotals({ summary }) {
     ["joules", "energy", joules],
     ["bytes_sent", "sent", bytes],
     ["packets_lost", "packets lost", (lost) => percent(lost / summary.packets_sent)],
-    ["epsilon", "epsilon", number],
+    ["epsilon", summary?.epsilon_caveats?.length ? "epsilon (no guarantee)" : "epsilon", number],
   ];
   fill(
     byId("totals"),

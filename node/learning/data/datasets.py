@@ -148,7 +148,9 @@ def open_all(experiment: Experiment, label_kind: LabelKind) -> tuple[list[Device
     """Open the common data, or those of each device if all are on this host; return them and their schema."""
     devices = range(experiment.devices if is_local(experiment) else 1)
     opened = [open_data(experiment, label_kind, device) for device in devices]
-    return opened, agree([one.summary for one in opened], experiment.data)
+    return opened, agree(
+        [one.summary for one in opened], experiment.data, is_private=experiment.privacy.is_on
+    )
 
 
 def forget_data() -> None:

@@ -1,18 +1,27 @@
 """The premise of epsilon: replacing one sample moves a step's sum of gradients by at most two clip norms."""
 
+from unittest.mock import Mock
+
 import numpy as np
 import pytest
 import torch
 from torch.nn.utils import parameters_to_vector
 
-from node.learning.data.datasets import forget_data, open_all
+from coordinator.control.roster import Roster
+from coordinator.network.network import lay_out
+from node.assembly import agree_on_data
+from node.learning.data.datasets import forget_data, open_all, open_data
 from node.learning.privacy.steps import private_steps
 from node.learning.seeded import seeded
 from node.learning.supervised import Classification
 from node.learning.trained import build_model
 from node.learning.trial import try_step
+from protocol.data.epsilon_caveats import epsilon_caveats
+from protocol.data.schema import agree
+from protocol.data.stored import StoredData
 from protocol.errors import BadInput
 from protocol.experiment.resolve import parse
+from protocol.wire.messages import Hello
 from tests.support.private_parts import NUM_SAMPLES
 
 PARTS = "tests.support.private_parts"
@@ -57,7 +66,7 @@ def noisy_sum(experiment, *, tried=False):
     steps.begin_round(0)
     with seeded(experiment.seed):
         steps.set_gradients(task, steps.draw(task, samples))
-    total = parameters_to_vector(p.grad for p in module.parameters()) * steps.batch_size
+    total = parameters_to_vector(p.grad for p in module.parameters() if p.requires_grad) * steps.batch_size
     return total / experiment.privacy.clip_norm
 
 
@@ -105,3 +114,63 @@ def test_samples_of_one_shape_share_a_pass(kind):
 def test_collate_function_that_mixes_samples_is_refused(kind):
     with pytest.raises(BadInput, match="`collate` function that mixes samples"):
         noisy_sum(own(kind), tried=True)
+
+
+def table(folder, first_row, **settings):
+    """Return an experiment whose table has numbers with gaps, dates with gaps, and categories."""
+    rows = [
+        f"{k / 10 if k % 2 else ''},{f'{13 + k % 9}/0{1 + k % 7}/2021' * bool(k % 3)},{'ab'[k % 2]},{k % 2}"
+        for k in range(NUM_SAMPLES)
+    ]
+    for name, lines in ("train", [first_row, *rows[1:]]), ("test", rows):
+        (folder / f"{name}.csv").write_text("\n".join(["dose,day,ward,label", *lines]))
+    files = {"kind": "table", "file": str(folder / "train.csv"), "test_file": str(folder / "test.csv")}
+    return private(files | settings, {"kind": "mlp", "hidden": [5]})
+
+
+def caveats(experiment, **privacy):
+    """Return those of the experiment with secret noise."""
+    update = {"privacy": experiment.privacy.model_copy(update={"secret": True} | privacy)}
+    return epsilon_caveats(experiment.model_copy(update=update), opened(experiment)[1], [10, NUM_SAMPLES])
+
+
+def test_remedies_for_a_table_remove_the_marks_and_bound_the_sensitivity(tmp_path):
+    usual, other = "0.5,20/01/2021,a,0", "-5000,20/01/1900 06:30,c,1"
+
+    def sensitivity(**settings):
+        return (
+            noisy_sum(table(tmp_path, usual, **settings)) - noisy_sum(table(tmp_path, other, **settings))
+        ).norm()
+
+    scaled, named, ordered = caveats(table(tmp_path, usual))
+    assert "scale or fill dose, day; set data.standardise = false" in scaled
+    assert named.endswith('set data.ignore = ["ward"]')
+    assert ordered.endswith('set data.date_format = "%d/%m/%Y"')
+    assert sensitivity(ignore=["ward", "day"]) > BOUND
+    remedies = {"standardise": False, "ignore": ["ward"], "date_format": "%d/%m/%Y"}
+    assert caveats(table(tmp_path, other, **remedies)) == ()
+    assert 0 < sensitivity(**remedies) <= BOUND
+    [rare] = caveats(table(tmp_path, "1,,a,7", **remedies))
+    assert "a class has one sample" in rare
+
+
+def test_run_that_began_with_statistics_keeps_them(tmp_path):
+    """Release 0.3 filled empty cells with the mean, and its private runs resume and predict with that."""
+    experiment = table(tmp_path, "1,,a,0", standardise=False, ignore=["ward", "day"])
+    summary, network = open_data(experiment, "classes").summary, lay_out(experiment)
+    for is_private in False, True:
+        schema = agree([summary], experiment.data, is_private=is_private)
+        stored = StoredData(is_local=False, fingerprints=(summary.fingerprint,), encoding=schema)
+        roster = Roster(experiment, "a-run", str(tmp_path), network, data_before=stored)
+        *_, sent = roster.receive(b"0", Hello(pid=1, host="h"), 0.0)
+        assert agree_on_data(Mock(), sent.message, summary) == schema
+        assert (schema.columns[0].fill == 0) == is_private
+        assert any("fill dose" in line for line in epsilon_caveats(experiment, schema, [1])) != is_private
+
+
+def test_marks_of_seed_and_delta():
+    experiment = own("arrays")
+    assert caveats(experiment, delta=0.99 / NUM_SAMPLES) == ()
+    seed, delta = caveats(experiment, secret=False, delta=1.01 / NUM_SAMPLES)
+    assert seed.endswith("set privacy.secret = true")
+    assert delta.endswith("set privacy.delta = 1e-3 or less")

@@ -1,0 +1,61 @@
+"""Reasons for which the epsilon of a private run is no guarantee, each with its remedy."""
+
+from collections.abc import Iterator, Sequence
+from math import ceil, log10
+
+from protocol.data.columns import has_statistics
+from protocol.data.schema import Schema
+from protocol.data.spelling import as_setting, listed
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.learning import Data
+
+MARK = "no guarantee"
+"""What stands beside an epsilon that has caveats."""
+
+
+def epsilon_caveats(
+    experiment: Experiment, schema: Schema | None, num_samples: Sequence[int]
+) -> tuple[str, ...]:
+    """Return a sentence for each reason; none without `[privacy]`.
+
+    schema: None if the run folder has lost it. num_samples: training samples of each device.
+    """
+    reasons = _reasons(experiment, schema, max(num_samples, default=1)) if experiment.privacy.is_on else ()
+    return tuple(f"epsilon is {MARK}: {reason}" for reason in reasons)
+
+
+def _reasons(experiment: Experiment, schema: Schema | None, num_samples: int) -> Iterator[str]:
+    privacy, data = experiment.privacy, experiment.data
+    if not privacy.secret:
+        yield "whoever knows the seed can subtract the noise; set privacy.secret = true"
+    if privacy.delta * num_samples >= 1:
+        yield (
+            f"privacy.delta = {privacy.delta:g} is not below 1 / {num_samples:,} samples of a device, which "
+            f"permits publishing some of them; set privacy.delta = 1e-{ceil(log10(num_samples)) + 1} or less"
+        )
+    if schema is not None:
+        yield from _of_columns(schema, data)
+        if schema.has_single_sample_class:
+            yield "a class has one sample, which the model's outputs reveal; merge or remove that class"
+    elif data.kind == "table":
+        yield "the encoding of the table is unknown, and may rest on its exact statistics; restore data.json"
+
+
+def _of_columns(schema: Schema, data: Data) -> Iterator[str]:
+    scaled = [column for column in schema.columns if column.kind in ("numbers", "dates")]
+    if exact := [column.name for column in scaled if data.standardise or has_statistics(column)]:
+        remedy = "set data.standardise = false, and scale the columns by public constants in the file"
+        yield (
+            f"exact means and deviations of the rows scale or fill {listed(exact)}; "
+            f"{remedy if data.standardise else 'start a new run, which uses constants'}"
+        )
+    if named := [column.name for column in schema.columns if column.kind == "categories"]:
+        yield (
+            f"the rows decide which categories get a feature in {listed(named)}; write a column of 0 and 1 "
+            f"for each public category, or set data.ignore = {as_setting([*data.ignore, *named])}"
+        )
+    if guessed := [column for column in scaled if column.date_format and not data.date_format]:
+        yield (
+            f"the rows decide the order of day and month in {listed(column.name for column in guessed)}; "
+            f'set data.date_format = "{guessed[0].date_format}"'
+        )
