@@ -246,6 +246,8 @@ def _check_table(experiment: Experiment) -> Iterator[str]:
     data = experiment.data
     if data.kind in ("image_folder", "leaf") and not data.file:
         yield f"data.kind = {data.kind}: needs data.file, the folder with the samples"
+    if data.image_range and not (len(data.image_range) == 2 and data.image_range[0] < data.image_range[1]):
+        yield f"data.image_range = {list(data.image_range)}: expected two rising values, as in [0, 4095]"
     if "{device}" in data.test_file and "{device}" not in data.file:
         yield "data.test_file: names {device}, and data.file does not; name it in both, or in data.file only"
     if data.kind != "table":

@@ -70,6 +70,8 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "data.test_file": {"data.kind": IN_FILES},
     "data.text": (_TABLE, _PRETRAINED),
     "data.image_size": ({"data.kind": ("image_folder",)}, {"model.kind": Not("pretrained")}),
+    "data.image_range": {"data.kind": ("image_folder", OWN)},
+    "data.image_background": {"data.kind": ("image_folder", OWN)},
     "data.test_by": {"data.kind": ("table", "leaf", "problems", OWN)},
     "data.context": {"data.kind": ("python", "shakespeare", "text")},
     "data.terms": _SUMS,

@@ -60,6 +60,15 @@ class Data(Section):
     device."""
     image_size: Annotated[int, Field(ge=5, le=4096)] = 32
     """With `image_folder`: side in pixels to which the centre square of each image is scaled."""
+    image_range: tuple[Annotated[float, Field(ge=-1e38, le=1e38)], ...] = ()
+    """With `image_folder` and PIL images: the two pixel values that become 0 and 1, such as [0, 4095]; empty:
+    from the bit depth and the values of all images."""
+    image_background: Annotated[
+        Annotated[int, Field(ge=0, le=255), Tag("number")] | Annotated[Literal["auto"], Tag("word")],
+        NUMBER_OR_WORD,
+    ] = "auto"
+    """With `image_folder` and PIL images: grey level of transparent pixels; `auto`: white, unless that hides
+    shapes."""
     context: Annotated[int, Field(ge=2, le=65_536)] = 128
     """With `python`, `shakespeare` and `text`: bytes that a sample predicts."""
     terms: Annotated[int, Field(ge=2, le=100)] = 5

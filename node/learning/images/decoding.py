@@ -34,6 +34,8 @@ Loss: TypeAlias = Literal["blank", "clipped", "hidden", "not finite", "part", "o
 BYTES = PixelCounts(ranges=(PixelRange(depth="8-bit", low=0, high=255),))
 """The counts of an opaque image with 8 bits."""
 _SAME_COLOUR = 1 / 8
+_NEARLY_OPAQUE = 0.95
+"""Mean opacity from which a picture has its content in its colours, as one with rounded corners does."""
 _MAX_HIDDEN_OUTLINE = 1 / 4
 """Share of the outline of an image's shapes that may have the colour of the background."""
 _OUTLIERS = 0.002
@@ -174,6 +176,10 @@ def _is_hidden(raster: Raster, encoding: PixelEncoding) -> bool:
     if raster.alpha is None:
         return False
     alpha = raster.alpha[..., 0]
+    if alpha.mean() > _NEARLY_OPAQUE:
+        colours = _scaled(raster, _visible_values(raster), encoding)
+        if colours.size and np.ptp(colours) > _SAME_COLOUR:
+            return False
     around = np.pad(alpha, 1, mode="edge")
     outline = alpha > np.minimum.reduce(
         (around[2:, 1:-1], around[:-2, 1:-1], around[1:-1, 2:], around[1:-1, :-2])

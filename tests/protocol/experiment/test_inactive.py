@@ -385,7 +385,7 @@ def test_needs_are_covered():
     untried = re.compile(
         r"(transport|runtime|resources|theory|data.label|data.test$|graph.changes|graph.directed)"
         r"|task.(max_tokens|chat_template|completions|mean_over|kl_penalty)$|model.(balance_loss|query_latent)$"
-        r"|data.(categories|missing|match_case|header|columns|sheet|decimal|date_format|image_size|test_by)$"
+        r"|data.(categories|missing|match_case|header|columns|sheet|decimal|date_format|image_.*|test_by)$"
         r"|trace"  # tests/coordinator/network/traces has their files
         r"|data.(text|quoting)$|model.(name|revision|train|image_size|max_tokens|lora_.*)$"
         r"|.*(file|folder|compute|context|balance_step|teacher|reward|prompts|frequency|packet_errors|options|rule|turns)$"
