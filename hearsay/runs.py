@@ -15,7 +15,7 @@ from coordinator.control.interrupt import Interrupt
 from coordinator.planning.plan import Plan
 from coordinator.planning.profiles import parse_battery_wh, plan_with_profiles, profiles_named
 from coordinator.results.choices import Choices
-from coordinator.results.differences import find_differences
+from coordinator.results.differences import DIFFERS, find_differences
 from coordinator.results.run_folder import REPORT
 from coordinator.results.summary import Summary
 from coordinator.run import continue_run, run_and_compare
@@ -90,6 +90,9 @@ def run(
             sys.stderr.write(f'hearsay: stopped; hearsay.load("{folder}") has the results so far\n')
     if reasons := summary.all_invalid_reasons():
         warnings.warn(f"the results are not valid: {reasons}", stacklevel=2)
+    for warning in summary.warnings:
+        if DIFFERS in warning:
+            warnings.warn(warning, stacklevel=2)
     return load_run(folder)
 
 
