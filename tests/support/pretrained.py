@@ -4,7 +4,14 @@ import json
 
 import torch
 
+import hearsay
+from node.learning.data.datasets import open_all
+from node.learning.model.model_file import save_model
+from node.learning.pretrained.build import build_pretrained
 from node.learning.seeded import seeded
+from node.learning.tasks import create_task
+from protocol.data.stored import DATA, StoredData
+from protocol.experiment.toml_file import dump
 
 SIZES = {"hidden_size": 32, "intermediate_size": 64, "num_hidden_layers": 2, "num_attention_heads": 2}
 SPECIAL = ["<|pad|>", "<|start|>", "<|end|>"]
@@ -46,7 +53,7 @@ def tiny(folder, kind, head, **changes):
     import transformers
 
     settings = SIZES | save_tokenizer(folder) | {"initializer_range": 0.2} | changes
-    config = transformers.AutoConfig.for_model(kind, **{k: v for k, v in settings.items() if v != "absent"})
+    config = transformers.AutoConfig.for_model(kind, **settings)
     with seeded(0):
         getattr(transformers, f"AutoModelFor{head}").from_config(config).save_pretrained(folder)
     return folder
@@ -62,8 +69,8 @@ def tiny_bert(folder):
     return folder
 
 
-def tiny_for_images(folder, kind):
-    """Save a `vit` or a `resnet` for images of 16 pixels, with a head for 7 classes."""
+def tiny_for_images(folder, kind, **changes):
+    """Save a `vit` or a `resnet` for images of 16 pixels, with 7 classes; changes: of its processor."""
     from transformers import AutoConfig, AutoModelForImageClassification
 
     sizes = {
@@ -73,6 +80,19 @@ def tiny_for_images(folder, kind):
     with seeded(0):
         config = AutoConfig.for_model(kind, num_labels=7, **sizes[kind])
         AutoModelForImageClassification.from_config(config).save_pretrained(folder)
-    processor = {"size": 16, "image_mean": [0.4, 0.5, 0.6], "image_std": [0.3, 0.2, 0.1]}
+    processor = {"size": 16, "image_mean": [0.4, 0.5, 0.6], "image_std": [0.3, 0.2, 0.1]} | changes
     (folder / "preprocessor_config.json").write_text(json.dumps(processor))
     return folder
+
+
+def as_if_trained(experiment, folder, noise=0.05, **stored):
+    """Return a run whose devices have moved x at random; stored: changes of its schema."""
+    folder.mkdir()
+    schema = open_all(experiment, create_task(experiment.task).label_kind)[1].model_copy(update=stored)
+    (folder / "experiment.toml").write_text(dump(experiment))
+    (folder / DATA).write_text(StoredData(is_local=False, fingerprints=(), encoding=schema).model_dump_json())
+    model, generator = build_pretrained(experiment, schema), torch.Generator().manual_seed(0)
+    for device in range(2):
+        model.parameters.add_(noise * torch.randn(len(model.parameters), generator=generator))
+        save_model(model, folder / f"device-{device}.safetensors", {})
+    return hearsay.load(folder)

@@ -22,8 +22,11 @@ from node.learning.data.source import InMemory, OnDemand, Share, Source
 from node.learning.data.split import Split, split
 from node.learning.data.unlike_sets import unlike_columns, unlike_samples
 from node.learning.inputs import Inputs
+from node.learning.pretrained.build import pinned
+from node.learning.pretrained.head import saved_head
 from node.learning.pretrained.hub import revision_of
 from node.learning.pretrained.images import image_format, takes_images
+from node.learning.pretrained.texts import truncated_texts
 from node.learning.task import EVALUATION_BATCH, Samples, evaluation_batch
 from protocol.data.labels import LabelKind, add_counts
 from protocol.data.schema import DataSummary, Schema, agree, common_form
@@ -55,7 +58,7 @@ class DeviceData:
 
     def share(self, schema: Schema) -> Share:
         """Return the samples that the device trains and tests on; raises BadInput."""
-        experiment, found = self.experiment, self.found
+        experiment, found = self.experiment, self._found(schema)
         mine = self.rows.train[self.parts(schema)[0 if self.summary.is_local else self.device]]
         weighted = experiment.training.device_weights == "samples" and experiment.aggregation.kind != "none"
         samples = found.samples.encoded(schema.columns)
@@ -93,8 +96,16 @@ class DeviceData:
 
     def example(self, schema: Schema, num_samples: int = 2) -> Inputs:
         """Return the model's inputs for some training samples."""
-        samples = self.found.samples.encoded(schema.columns)
+        samples = self._found(schema).samples.encoded(schema.columns)
         return self._source(samples, self.rows.train[:num_samples], schema).whole().x
+
+    def _found(self, schema: Schema) -> Found:
+        """Return the samples as the run reads them; one of an earlier release may crop images otherwise."""
+        experiment, model = self.experiment, self.experiment.pretrained_classifier
+        if not model or experiment.data.kind != "image_folder" or schema.pretrained:
+            return self.found
+        as_begun = experiment.model_copy(update={"model": pinned(model, schema)})
+        return open_data(as_begun, self.summary.label_kind, self.device).found
 
     def _labels(self, schema: Schema) -> Labels:
         return label_encoder(schema.labels)(self.found.samples.labels(self.rows.train))
@@ -198,6 +209,7 @@ def _open(
     beyond = Path(of_device(data.file, num_devices))
     is_left_out = site == 0 and is_per_device(data.file) and beyond.exists()
     left_out = [f"{beyond.name} is not used, since devices = {num_devices}"] * is_left_out
+    where = "data" if site is None else f"data of device {site}"
     summary = DataSummary(
         is_local=site is not None,
         fingerprint=fingerprint([scan.fingerprint for scan in scans], rows.groups, found.is_test),
@@ -210,6 +222,7 @@ def _open(
         labels=add_counts([scan.counts for scan in scans]),
         input_names=found.input_names,
         output_names=found.output_names,
+        saved_head=saved_head(pretrained) if pretrained else None,
         notes=(*found.notes, *(line for scan in scans for line in scan.notes)),
         warnings=(
             *found.warnings,
@@ -217,6 +230,7 @@ def _open(
             *rows.warnings,
             *unlike,
             *left_out,
+            *(truncated_texts(found, rows.train, rows.test, pretrained, where) if pretrained else ()),
         ),
     )
     return found, rows, summary
@@ -241,7 +255,8 @@ def _find(
         case "table":
             return find_table(file, test_file, data, wanted, of_texts, takes_floats=takes_floats)
         case "image_folder" if pretrained and not of_texts:
-            return find_images(mine.model_copy(update={"image_size": image_format(pretrained).side}))
+            images = image_format(pretrained)
+            return find_images(mine.model_copy(update={"image_size": images.side}), images.fit)
         case "image_folder":
             return find_images(mine)
         case "problems":

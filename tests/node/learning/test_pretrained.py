@@ -16,17 +16,16 @@ from node.describe import describe
 from node.learning.data.datasets import open_all
 from node.learning.images.catalogue import IMAGE_SETS
 from node.learning.model.frozen import _private
-from node.learning.model.model_file import save_model
 from node.learning.pretrained import weights
 from node.learning.pretrained.build import build_pretrained
 from node.learning.pretrained.images import ImageClassifier
 from node.learning.pretrained.library import load_tokenizer
 from node.learning.pretrained.texts import tokenise
 from node.survey import survey
-from protocol.data.stored import DATA, StoredData, read_schema
+from protocol.data.stored import read_schema
 from protocol.errors import BadInput
 from protocol.experiment.toml_file import dump, files_copied, load
-from tests.support.pretrained import tiny_bert, tiny_for_images, tiny_llama
+from tests.support.pretrained import as_if_trained, tiny_bert, tiny_for_images, tiny_llama
 
 CAUSAL = ("data.kind=sums", "task.kind=solutions")
 TEXTS = [f"{word}, {k}" for k in range(30) for word in ("good", "плохо")]
@@ -50,19 +49,6 @@ def setting(models, write, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     pd.DataFrame({"id": range(60), "review": TEXTS, "label": LABELS}).to_csv("reviews.csv", index=False)
     return lambda name, *more: load(write(f'devices = 2\nmodel.name = "{models / name}"'), more)
-
-
-def as_if_trained(experiment, folder):
-    """Return a run whose devices have moved x at random."""
-    folder.mkdir()
-    schema = open_all(experiment, "auto")[1]
-    (folder / "experiment.toml").write_text(dump(experiment))
-    (folder / DATA).write_text(StoredData(is_local=False, fingerprints=(), encoding=schema).model_dump_json())
-    model, generator = build_pretrained(experiment, schema), torch.Generator().manual_seed(0)
-    for device in range(2):
-        model.parameters.add_(0.05 * torch.randn(len(model.parameters), generator=generator))
-        save_model(model, folder / f"device-{device}.safetensors", {})
-    return hearsay.load(folder)
 
 
 @pytest.mark.parametrize(
