@@ -2,9 +2,11 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
+from unicodedata import normalize
 
+from coordinator.network.traces.reading import Reading
 from coordinator.network.traces.table import Table
 from coordinator.network.traces.values import in_order, read_name
 from protocol.data.dates import is_date
@@ -69,9 +71,8 @@ def read_names(table: Table, *columns: str) -> tuple[Roll, list[list[str]]]:
         if first in others:
             raise table.error(row, f"device {first[:40]!r} is at both ends; expected two different devices")
     roll = roll_of((name, row.line) for names in found for name, row in zip(names, table.rows, strict=True))
-    for doubt in _doubts(roll.names):
-        places = " and ".join(str(table.places[column] + 1) for column in columns)
-        table.reading.warn(f"the names of devices, from column{'s' * (len(columns) > 1)} {places}, {doubt}")
+    _warn_of_values(roll.names, table, columns)
+    warn_of_spellings(roll.names, table.reading)
     is_certain = table.labels or "event" in table.places  # the word CONN shows the order
     return replace(roll, assumed=() if is_certain else tuple(table.places)), found
 
@@ -86,16 +87,25 @@ def roll_of(mentions: Iterable[tuple[str, int]]) -> Roll:
     return Roll(tuple(sorted(counts, key=in_order)), f"{rarest[:40]!r}, in line {lines[rarest]}")
 
 
-def _doubts(names: Sequence[str]) -> Iterator[str]:
-    """Yield what suggests that names are another column, or that a device has two."""
+def _warn_of_values(names: Sequence[str], table: Table, columns: Sequence[str]) -> None:
+    """Warn if names look like the cells of another column."""
     values = [name for name in names if _MEASUREMENT.fullmatch(name) or is_date(name)]
     if values := values or (list(names) if all(map(_UNIX_TIME.fullmatch, names)) else []):
-        yield (
-            f"look like measurements or times ({listed(map(repr, values), _NUM_SHOWN)}); name the columns in "
-            "a header if their order is another, or else rename the devices"
+        places = " and ".join(f"column {table.places[column] + 1}" for column in columns)
+        table.reading.warn(
+            f"the names of devices in {places} look like measurements or times "
+            f"({listed(map(repr, values), _NUM_SHOWN)}); name the columns in a header if their order is "
+            "another, or else rename the devices"
         )
+
+
+def warn_of_spellings(names: Sequence[str], reading: Reading) -> None:
+    """Warn if two names differ only in letter case, spaces, leading zeros or punctuation at their ends."""
     spellings = dict[str | int, str]()
     for name in names:
-        if (other := spellings.setdefault(value_key(name), name)) != name:
-            yield f"make two devices of {other[:40]!r} and {name[:40]!r}; spell each device in one way"
-            break
+        key = value_key(normalize("NFKC", name).strip(".,;:*'\""))
+        if (other := spellings.setdefault(key, name)) != name:
+            reading.warn(
+                f"{other[:40]!r} and {name[:40]!r} are two devices; if they are one, spell it in one way"
+            )
+            return

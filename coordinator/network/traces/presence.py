@@ -34,10 +34,10 @@ def absences_of(
                 f'({listed(in_run, 4)}); set trace.presence = "recorded" if they enter and leave, or "always"'
             )
         return []
-    num_absent = np.zeros(len(names), np.int64)
+    num_absent = [0] * len(names)
     for device, first, after in absences:
         num_absent[device] += max(min(after, window.num_rounds) - first, 0)
-    if never := [repr(names[device]) for device in np.flatnonzero(num_absent == window.num_rounds)]:
+    if never := [repr(name) for name, num in zip(names, num_absent, strict=True) if num == window.num_rounds]:
         reading.warn(
             f"{len(never)} of {len(names)} devices are absent at the beginning of every round "
             f"({listed(never, 4)}); change rounds, trace.round_s, trace.start_s or trace.devices"

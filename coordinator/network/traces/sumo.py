@@ -10,7 +10,7 @@ from xml.parsers import expat
 import numpy as np
 
 from coordinator.network.traces.degrees import in_metres
-from coordinator.network.traces.names import roll_of
+from coordinator.network.traces.names import roll_of, warn_of_spellings
 from coordinator.network.traces.reading import Reading
 from coordinator.network.traces.table import TIME_NAMES, Format, has_header, read_table
 from coordinator.network.traces.tracks import PositionTrace, Waypoint, tracks_of
@@ -83,6 +83,7 @@ def read_sumo(text: str, reading: Reading) -> PositionTrace:
         waypoints.append(Waypoint(line, time_us, name, tuple(numbers.values())))
     begin_us = min(steps_us)
     tracks = in_metres(tracks_of(waypoints, begin_us, reading), reading)
+    warn_of_spellings([name for name in tracks if "." not in name[:-1]], reading)  # flows count 1.0, 1.1, ...
     stationary = {name for name, track in tracks.items() if not track.times_us[-1]} - moving
     return PositionTrace(
         roll_of((waypoint.name, waypoint.line) for waypoint in waypoints),

@@ -65,18 +65,17 @@ class Times:
             return False
         is_short = np.ptp(days) <= 366
         has_many_digits = (np.abs(days - days.round(4)) > 1e-9).any()
-        are_evident = "date" in label.lower() or (
-            is_short and has_many_digits and all(map(self._is_whole_second, self._lines))
-        )
+        has_clocks = has_many_digits and all(map(self._is_whole_second, self._lines))
+        are_evident = "date" in label.lower() or (is_short and has_clocks)
         if reading.is_former:
             if are_evident:
                 reading.warn_of_former("reads Excel's serial dates as seconds")
             return False
         if are_evident:
             reading.warn(f"times like {shown(first)} are read as Excel's serial dates, in days; {_EITHER}")
-        elif np.ptp(days) <= 31 and (days % 1).any():
+        elif np.ptp(days) <= 31 and (days % 10).any():  # clocks of sensors step by 10 or 20 s
             raise reading.error(line, f"{shown(first)} may be seconds or a serial date of Excel; {_EITHER}")
-        elif is_short:
+        elif is_short or has_clocks:
             reading.warn(f"times like {shown(first)} are read as seconds, not as Excel's dates; {_EITHER}")
         return bool(are_evident)
 
@@ -84,7 +83,7 @@ class Times:
         """Say whether a serial date is a whole second, as far as its digits tell."""
         seconds = read_number(cell, separator=self._separator) * _DAY_S
         num_decimals = len(re.split("[.,]", cell)[-1]) if re.fullmatch(r"\d+[.,]\d+", cell) else 15
-        return abs(seconds - round(seconds)) <= max(0.51 * _DAY_S / 10**num_decimals, 5e-4)
+        return abs(seconds - round(seconds)) <= max(0.51 * _DAY_S / 10.0**num_decimals, 5e-4)
 
     def _serial_us(self, cell: str) -> int:
         with suppress(ValueError):
