@@ -100,8 +100,8 @@ def _refuse_absences(experiment: Experiment, replay: Replay, names: Sequence[str
     first = Absences(replay).first
     if first is None or first[0] >= experiment.rounds:
         return
-    if experiment.aggregation.kind == "server":
-        why, remedy = "a server needs a link to every device in every round", "use gossip"
+    if (kind := experiment.aggregation.kind) != "gossip":
+        why, remedy = f"aggregation.kind = {kind} needs all devices in every round", "use gossip"
     else:
         why = f"graph.kind = {short(experiment.graph.kind)} keeps its links"
         remedy = 'set graph.range_m, or trace.presence = "recorded" to remove the links of absent devices'

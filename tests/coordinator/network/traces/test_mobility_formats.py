@@ -130,7 +130,7 @@ def test_absent_devices_have_no_links(tmp_path, sections):
 
 
 def test_links_that_cannot_change_refuse_absent_devices(tmp_path):
-    for override, said in (("graph.kind=ring", "ring keeps its links"), ("method=fedavg", "a server needs")):
+    for override, said in (("graph.kind=ring", "ring keeps its links"), ("method=fedavg", "server needs")):
         with pytest.raises(BadInput, match=f"'1.10' is absent in round 0, but .*{said}"):
             measured_of(traced(tmp_path, "positions", XML, rounds=4, overrides=[override]))
         always = traced(
