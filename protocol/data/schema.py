@@ -7,11 +7,19 @@ from pydantic import FailFast
 
 from protocol.data.columns import Column, ColumnCounts, agree_on_columns
 from protocol.data.head import PretrainedUse, SavedHead, match_head
-from protocol.data.labels import LabelCode, LabelCounts, LabelKind, add_counts, agree_on_labels
+from protocol.data.labels import (
+    LabelCode,
+    LabelCounts,
+    LabelKind,
+    add_counts,
+    agree_on_labels,
+    measurement_warnings,
+)
 from protocol.data.record import Record
-from protocol.data.spelling import value_key
+from protocol.data.spelling import match_names, value_key
 from protocol.errors import BadInput
 from protocol.experiment.learning import Data
+from protocol.experiment.own_part import is_own
 
 NUM_SHOWN = 8
 """Classes that a note names."""
@@ -163,6 +171,11 @@ def _agree_on_labels(summaries: Sequence[DataSummary], data: Data) -> tuple[Labe
     )
     if first.label_kind == "classes" and len(counts.values) == 1:
         warnings.append("labels: all samples have the same class, so the score says nothing")
+    is_declared = bool(
+        first.output_names or match_names(data.label_columns or ("label", "y"), data.categories)
+    )
+    if first.label_kind == labels.kind == "classes" and (is_table or is_own(data.kind)) and not is_declared:
+        warnings += measurement_warnings(counts, are_names=is_table)
     warnings += _numbers_beside_names(summaries)
     for device, one in enumerate(summaries):
         if one.output_names != first.output_names and not is_table:  # as two ImageFolders that lack a class

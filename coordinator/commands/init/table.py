@@ -11,6 +11,7 @@ from pathlib import Path
 import tomli_w
 
 from coordinator.launch.describe import describe
+from protocol.data.labels import MEASUREMENTS
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.inactive import inactive
@@ -24,7 +25,7 @@ MAX_DEVICES = 4
 
 
 def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: Path) -> tuple[str, str]:
-    """Return the text of an experiment in a folder, and a line on what the table holds; raises BadInput."""
+    """Return the text of an experiment in a folder, and lines on what the table holds; raises BadInput."""
     path = Path(os.path.realpath(file.parent), file.name)
     try:
         "".join([str(path), label, *overrides]).encode()
@@ -53,6 +54,14 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
             described = describe(_experiment(table, overrides))
         except BadInput:
             raise for_classes from None
+    notes = []
+    if any(line.startswith(MEASUREMENTS) for line in described.data_warnings):
+        as_numbers: Table = table | {"task": {"kind": "regression"}}
+        with suppress(BadInput):  # a label is no number; the warning stays
+            if (changed := _experiment(as_numbers, overrides)).task.kind == "regression":
+                table, described = as_numbers, describe(changed)
+                notes = [f"note: {MEASUREMENTS}; if they are classes, add --set task.kind=classification"]
+    notes += [f"warning: {line}" for line in described.data_warnings]
     if (model := _experiment(table, overrides).model).is_pretrained:
         table["training"] = {"optimiser": "adamw", "learning_rate": 3e-5 if model.train == "all" else 1e-3}
     elif _experiment(table, overrides).task.kind == "regression":
@@ -76,7 +85,7 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     data, base = table["data"], Path(os.path.realpath(folder))
     if isinstance(data, dict) and data.get("file") == str(path) and path.is_relative_to(base.parent):
         data["file"] = os.path.relpath(path, base)  # so that both can be moved together
-    return tomli_w.dumps(table), f"{file}: {_found(experiment, described)}"
+    return tomli_w.dumps(table), "\n".join([f"{file}: {_found(experiment, described)}", *notes])
 
 
 def _num_sites(path: Path) -> int:

@@ -121,3 +121,12 @@ def test_settings_that_rule_out_two_bits(setting, tmp_path, monkeypatch):
     )
     written = load(tmp_path / "experiment.toml")
     assert (written.codec.kind, written.aggregation.kind == "server") == ("float32", "fedavg" in setting)
+
+
+@pytest.mark.parametrize("options", [(), ("--set", "task.kind=classification")])
+def test_whole_measurements_are_a_regression(options, tmp_path, monkeypatch):
+    monkeypatch.setattr("coordinator.commands.init.table.describe", describe)
+    pd.DataFrame({"wind": np.arange(400) % 7, "dust": 30 + np.arange(400) % 25}).to_csv(tmp_path / "air.csv")
+    done = init(tmp_path, "--data", tmp_path / "air.csv", "--label", "dust", *options)
+    assert "labels look like measurements" in done.output
+    assert load(tmp_path / "experiment.toml").task.kind == ("classification" if options else "regression")

@@ -114,3 +114,45 @@ def test_single_class_gets_a_warning(own, label):
     assert "all samples have the same class" in str(
         load(own(dataset_of([label] * 2)), 1, "classes").schema.warnings
     )
+
+
+@pytest.mark.parametrize("lazy", [False, True])
+def test_numbers_of_a_function_that_merge_as_float32(own, lazy):
+    close, x = 2.44e9 + np.arange(40.0), np.random.default_rng(0).normal(size=(40, 3))
+
+    def warnings(x, y):
+        dataset = Dataset(list(zip(x, y, strict=True))) if lazy else Dataset(x, y)
+        return " ".join(load(own(dataset), 1, "numbers").schema.warnings)
+
+    assert not warnings(x, x[:, 0])
+    assert "labels are large and close together" in warnings(x, close)
+    assert "numbers at index 3 of the samples" in warnings(np.c_[x, close], x[:, 0])
+
+
+@pytest.mark.parametrize(
+    ("labels", "keys", "warning"),
+    [
+        ([*range(18, 60)] * 3, {}, "look like measurements (42 different numbers from 18 to 59)"),
+        ([*range(30)] * 2 + [3] * 50, {}, "look like measurements"),
+        ([*range(0, 90, 3)] * 3, {}, "look like measurements"),
+        (
+            [f"{k}.5 kg" for k in range(30)],
+            {},
+            "look like measurements (30 different numbers such as 0.5 kg)",
+        ),
+        ([*range(1, 27)] * 3, {}, "26 different numbers from 1 to 26 are classes; if they are measurements"),
+        ([*range(18, 60)] * 3, {"categories": ["Label"]}, ""),
+        ([f"class {k}" for k in range(30)], {}, ""),
+        ([3, 4, 5, 6, 7, 9], {}, ""),
+    ],
+)
+def test_measurements_as_classes_get_a_warning(tmp_path, labels, keys, warning):
+    found = " ".join(load(table_of(tmp_path, labels, **keys), 1, "classes").schema.warnings)
+    assert warning in found if warning else not found
+
+
+def test_measurements_of_a_function(own):
+    assert "task.kind = regression" in str(
+        load(own(dataset_of([*range(50, 80)])), 1, "classes").schema.warnings
+    )
+    assert "regression" not in str(load(own(dataset_of([*range(0, 90, 3)])), 1, "classes").schema.warnings)
