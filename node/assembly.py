@@ -46,6 +46,7 @@ from node.transport.torchdist import TorchTransport
 from node.transport.transport import Transport
 from node.transport.zmq import Context, ZmqTransport
 from protocol.data.schema import DataSummary, Schema, agree
+from protocol.data.stored import as_decoded
 from protocol.errors import BadInput
 from protocol.experiment.cycles import with_flops
 from protocol.experiment.experiment import Experiment
@@ -92,7 +93,7 @@ def _run_device(
     torch.set_num_threads(experiment.runtime.torch_threads)
     processor = select_processor(welcome, place.torchrun)
     task = create_task(experiment.task, device)
-    data = open_data(experiment, task.label_kind, device)
+    data = open_data(as_decoded(experiment, welcome.data_before), task.label_kind, device)
     summary = data.summary
     schema = agree_on_data(control, welcome, summary)
     mine = as_attacked(data.share(schema), experiment, schema.labels, device)
@@ -251,9 +252,9 @@ def agree_on_data(control: Control, welcome: Welcome, summary: DataSummary) -> S
         control.send_summary(summary)
     if summary.is_local:
         return control.wait_for_schema(experiment.runtime.join_wall_s)
-    is_private = experiment.privacy.is_on and not welcome.has_table_statistics
-    schema = agree([summary], experiment.data, is_private=is_private)
-    return schema if welcome.follows_pretrained else schema.model_copy(update={"pretrained": None})
+    if (before := welcome.data_before) and before.fingerprint(welcome.device) == summary.fingerprint:
+        return before.encoding
+    return agree([summary], experiment.data, is_private=experiment.privacy.is_on)
 
 
 @contextmanager

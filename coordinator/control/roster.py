@@ -24,7 +24,6 @@ from coordinator.results.energy_totals import by_device, joules_of
 from coordinator.results.history import History
 from coordinator.results.log.events import Scheduled
 from coordinator.results.resume_point import ResumePoint
-from protocol.data.columns import has_statistics
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput, DevicesLost, HearsayError, RunError
 from protocol.experiment.cycles import with_flops
@@ -451,8 +450,7 @@ class Roster:
             folder_id=folder_id(self.run_dir),
             gpu=self.gpus[member.device] if self.gpus else None,
             num_parameters=self.num_parameters,
-            has_table_statistics=bool(self.data and any(map(has_statistics, self.data.encoding.columns))),
-            follows_pretrained=self.data is None or self.data.encoding.pretrained is not None,
+            data_before=self.data_before,
         )
         return [*messages, OutgoingMessage(peer, welcome)]
 

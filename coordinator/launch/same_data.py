@@ -5,7 +5,7 @@ from pathlib import Path
 from coordinator.control.data_agreement import changed_data
 from coordinator.launch.describe import fingerprints
 from coordinator.results.run_folder import say_not_compared
-from protocol.data.stored import StoredData, read_data
+from protocol.data.stored import StoredData, as_decoded, read_data
 from protocol.errors import HearsayError
 from protocol.experiment.experiment import Experiment
 
@@ -23,10 +23,10 @@ class CurrentData:
 
     def find_change(self, experiment: Experiment, stored: StoredData) -> int | None:
         """Return the first device whose data are not the stored ones; raises BadInput or RunError."""
-        e = experiment
+        e = as_decoded(experiment, stored)
         key = e.data, e.task, e.model.kind, e.seed, e.devices, e.folder
         if key not in self._known:
-            self._known[key] = fingerprints(experiment)
+            self._known[key] = fingerprints(e)
         return next((k for k, now in enumerate(self._known[key]) if now != stored.fingerprint(k)), None)
 
 

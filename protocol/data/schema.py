@@ -87,6 +87,8 @@ class Schema(Record):
     """Commit of a pretrained model of the hub."""
     pretrained: PretrainedUse | None = None
     """None for other models, and in runs of release 0.3, which keep their way of preparing inputs."""
+    finds_stray_quotes: bool = False
+    """False in runs of release 0.3, which read each quotation mark in a table as a quote."""
     has_single_sample_class: bool = False
     """In a private run: whether the model has an output that it would lack without one sample."""
 
@@ -137,6 +139,7 @@ def agree(summaries: Sequence[DataSummary], data: Data, *, is_private: bool = Fa
         columns=columns,
         model_revision=first.model_revision,
         pretrained=pretrained,
+        finds_stray_quotes=True,
         has_single_sample_class=is_private and _has_single_sample_class(summaries, labels),
         input_names=first.input_names,
         output_names=names[: labels.num_outputs],

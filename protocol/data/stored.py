@@ -7,6 +7,7 @@ from pydantic import ValidationError
 from protocol.data.record import Record
 from protocol.data.schema import Schema
 from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
 
 DATA = "data.json"
 
@@ -24,6 +25,13 @@ class StoredData(Record):
         """Return the hash of the data that a device read; empty if the file has none."""
         place = device if self.is_local else 0
         return self.fingerprints[place] if place < len(self.fingerprints) else ""
+
+
+def as_decoded(experiment: Experiment, stored: StoredData | None) -> Experiment:
+    """Return the experiment that reads the same rows of a table as a run did when it began."""
+    if stored is None or stored.encoding.finds_stray_quotes or experiment.data.kind != "table":
+        return experiment
+    return experiment.model_copy(update={"data": experiment.data.model_copy(update={"quoting": "csv"})})
 
 
 def read_data(run_dir: Path) -> StoredData | None:

@@ -11,6 +11,7 @@ from typing import Annotated, Literal, TypeAlias
 from pydantic import BaseModel, ConfigDict, Field, NonNegativeInt, PositiveInt, TypeAdapter, ValidationError
 
 from protocol.data.schema import DataSummary, Schema
+from protocol.data.stored import StoredData
 from protocol.errors import FrameError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.radio import Modulation
@@ -77,12 +78,10 @@ class Welcome(Message):
     gpu: GpuAssignment = None
     num_parameters: NonNegativeInt = 0
     """Length of x in the rounds so far; 0 before the first."""
-    has_table_statistics: bool = False
-    """Whether the run began with exact statistics in its encoding, as private runs of release 0.3 all did."""
+    data_before: StoredData | None = None
+    """The data with which a resumed run began; its devices keep that encoding, whichever release made it."""
     statistics_apart: bool = True
     """False if the rounds so far have treated running statistics like parameters, as 0.3 always did."""
-    follows_pretrained: bool = True
-    """False if the run began with a schema without `pretrained`, which a device must then leave out."""
     encodes_pixels: bool = True
     """False if the run began with a schema without `pixels`; images are then decoded as in release 0.3."""
 
