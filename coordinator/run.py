@@ -264,6 +264,7 @@ def _serve(
             folder.resumes_at,
             folder.data,
             num_parameters=folder.history.started.num_parameters if folder.resumes_at.rounds else 0,
+            statistics_apart=not folder.resumes_at.rounds or folder.history.started.num_statistics > 0,
         )
         Server(socket, roster, folder, view, launched_s=launched_s, on_start=on_start).serve(
             processes, interrupt

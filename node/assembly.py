@@ -12,7 +12,7 @@ from node.agent import Agent
 from node.aggregation.correction import create_corrector
 from node.aggregation.create import create_aggregator
 from node.aggregation.duties import Duties
-from node.aggregation.exchanged_part import exchanged_part
+from node.aggregation.exchanged_part import exchanged_part, needs_statistics_apart
 from node.aggregation.gossip.gossip import Gossip
 from node.aggregation.methods.choice import OwnMethod
 from node.aggregation.server.create import create_role, create_scaffold
@@ -121,14 +121,16 @@ def _run_device(
         private=private,
     )
     return_free_memory()  # of reading the data, and of the trial
-    part = exchanged_part(model, experiment.codec, experiment.seed)
-    layout = frame_layout(experiment, len(part.values))
+    apart = welcome.statistics_apart and needs_statistics_apart(experiment)
+    part = exchanged_part(model, experiment.codec, experiment.seed, statistics_apart=apart)
+    layout = frame_layout(experiment, len(part.values), part.num_statistics)
     ready = Ready(
         address="",
         schema_hash=model.schema_hash + code_hash(device_parts(experiment)),
         num_parameters=model.x.numel(),
         unshared_bytes=model.num_bytes(model.roles.local + model.roles.frozen),
         num_exchanged=len(part.values),
+        num_statistics=part.num_statistics,
         payload_bytes=layout.payload_bytes,
         num_samples=len(mine.train),
         num_test=len(mine.test),
@@ -150,7 +152,7 @@ def _run_device(
                 experiment, device, model, num_samples=len(mine.train), weight=mine.weight
             )
             (aggregator, peers, membership), corrector = create_role(
-                welcome, start, transport, radio, model, control, watch, scaffold
+                welcome, start, transport, radio, model, control, watch, scaffold, part.num_statistics
             )
         else:
             aggregator, peers, membership = create_aggregator(
@@ -163,6 +165,7 @@ def _run_device(
                 control,
                 watch,
                 can_gossip=planner.can_gossip,
+                num_statistics=part.num_statistics,
             )
             corrector = create_corrector(
                 experiment, start.correction_step, part.interval_rounds, ready.num_samples

@@ -30,8 +30,10 @@ def describe(experiment: Experiment) -> Description:
     flops_per_sample = try_step(experiment, share.train, schema, checks=is_users)
     model = build_model(experiment, schema)
     introduce(task, model.module, share)
-    exchanged = exchanged_part(model, experiment.codec, experiment.seed).values
-    frame_layout(experiment, len(exchanged))  # raises BadInput where a run would
+    exchanged = exchanged_part(model, experiment.codec, experiment.seed)
+    frame_layout(
+        experiment, len(exchanged.values), exchanged.num_statistics
+    )  # raises BadInput where a run would
     samples_per_class = tuple(row for one in opened for row in _count(one, schema))
     private = [
         _plan_privacy(experiment, device, sum(row))
@@ -40,8 +42,9 @@ def describe(experiment: Experiment) -> Description:
     ]
     return Description(
         num_parameters=model.x.numel(),
-        num_exchanged=len(exchanged),
-        parameters_norm_sq=float(model.x.double().square().sum()),
+        num_exchanged=len(exchanged.values),
+        num_statistics=exchanged.num_statistics,
+        parameters_norm_sq=float(model.parameters.double().square().sum()),
         num_train=schema.num_train,
         num_test=sum(one.summary.num_test for one in opened),
         samples_per_class=samples_per_class,

@@ -87,6 +87,7 @@ class Recorder:
         started = Started(
             run_id=self._roster.run_id,
             num_parameters=ready[0].num_parameters,
+            num_statistics=ready[0].num_statistics,
             payload_bytes=ready[0].payload_bytes,
             pids=tuple(m.pid for m in members),
             addresses=tuple(r.address for r in ready),

@@ -102,6 +102,8 @@ class Roster:
     """When the rounds began."""
     changed: list[Member] = field(default_factory=list)
     """Devices that were lost or have returned, until the event log has it."""
+    statistics_apart: bool = True
+    """False for a run whose rounds so far have treated running statistics like parameters."""
     num_parameters: int = 0
     """Size of the devices' models, known from the start."""
     _by_peer: dict[bytes, Member] = field(default_factory=dict)
@@ -306,7 +308,7 @@ class Roster:
         """Let a lost device take part again, if the run still goes on."""
         if not self.can_return(member.device):
             return [OutgoingMessage(member.peer, Stop())]
-        self._scheduler.begin(ready.num_exchanged)  # a new coordinator may not have done that
+        self._scheduler.begin(ready)  # a new coordinator may not have done that
         messages = self._returns.readmit(member, ready, now_s)
         if member.active:
             member.was_terminated = False
@@ -450,6 +452,7 @@ class Roster:
             folder_id=folder_id(self.run_dir),
             gpu=self.gpus[member.device] if self.gpus else None,
             num_parameters=self.num_parameters,
+            statistics_apart=self.statistics_apart,
             data_before=self.data_before,
         )
         return [*messages, OutgoingMessage(peer, welcome)]
@@ -474,6 +477,7 @@ class Roster:
         """Continue a run whose coordinator died; those of its devices that live will rejoin."""
         self.phase, self.started_s = Phase.RUNNING, now_s - run.ended.wall_s
         self.num_parameters = run.started.num_parameters
+        self.statistics_apart = run.started.num_statistics > 0
         self._begin_with(run.started.num_samples, run.started.flops_per_sample)
         lost = {event.device: event.reason for event in run.died}
         left = {event.device: event.reason for event in run.left}
@@ -512,7 +516,7 @@ class Roster:
         member.scheduled_until = rejoin.scheduled_until
         self._checkpoints.every = max(self._checkpoints.every, rejoin.checkpoint_every)
         self._balance.epoch = max(self._balance.epoch, rejoin.correction_epoch)
-        self._scheduler.begin(rejoin.ready.num_exchanged)
+        self._scheduler.begin(rejoin.ready)
         if any(m.lost for m in self.members):  # it may have missed that corrections begin anew
             self._balance.disturb([member.device])
         return [*self._returns.reconnect(member), *self._scheduler.answer(self.members)]
@@ -550,7 +554,7 @@ class Roster:
                 for d, host in detours.items()
             ]
         self._begin_with([r.num_samples for r in ready], ready[0].flops_per_sample)
-        places = self._scheduler.begin(ready[0].num_exchanged)
+        places = self._scheduler.begin(ready[0])
         self.num_parameters = min(r.num_parameters for r in ready)
         self.phase, self.started_s = Phase.RUNNING, now_s  # from here on nothing refuses the run
         runtime = self.experiment.runtime

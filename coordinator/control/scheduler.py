@@ -14,7 +14,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.link.channel import frame_layout
 from protocol.radio.hardware import fleet
 from protocol.radio.packet_errors import PacketErrorTable
-from protocol.wire.messages import CostEstimate, Schedule
+from protocol.wire.messages import CostEstimate, Ready, Schedule
 
 
 @dataclass
@@ -33,17 +33,17 @@ class Scheduler:
     """What the expected costs say against the settings."""
     _epochs: Epochs | None = None
 
-    def begin(self, num_exchanged: int) -> Mapping[int, SchedulePosition]:
+    def begin(self, ready: Ready) -> Mapping[int, SchedulePosition]:
         """Plan the first epoch, unless that is done; return the place of each device, none with gossip.
 
-        num_exchanged: number of parameters in a frame.
+        ready: of any device; it has the size of a frame.
         """
         if self.cost_estimates:
             return {}
         if self.experiment.aggregation.kind == "server":
             self.cost_estimates.update(_fixed_steps(self.experiment))
             return {}
-        layout = frame_layout(self.experiment, num_exchanged)
+        layout = frame_layout(self.experiment, ready.num_exchanged, ready.num_statistics)
         inputs = CostInputs(self.experiment, layout, self.network, self.packet_errors)
         if not self.experiment.aggregation.is_scheduled:
             cost = plan_gossip(inputs).cost

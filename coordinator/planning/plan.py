@@ -162,7 +162,7 @@ def make_plan(
     experiment = with_sizes(experiment, [sum(row) for row in described.samples_per_class])
     has_links = next(_planned_links(experiment, network), None) is not None
     degrees = network.rounds.degrees if network.rounds else np.array(network.usual_degrees)
-    layout = frame_layout(experiment, described.num_exchanged)
+    layout = frame_layout(experiment, described.num_exchanged, described.num_statistics)
     grid = SlotGrid(experiment, layout, network)
     access = fullest_access(grid, network.rounds) if network.rounds else grid.of_gossip
     inputs = CostInputs(experiment, layout, network, tables)

@@ -130,6 +130,8 @@ class Summary(Modelled):
     """Radio packets that were corrupted in either direction, or late by the modelled clock."""
     packets_not_finite: int = 0
     """Radio packets that arrived but were not mixed, since they hold NaN or infinity."""
+    values_out_of_range: int = 0
+    """Finite values that the codec could not represent, counted in each frame that was encoded."""
     packets_corrupted: int
     """Radio packets that failed their CRC."""
     bit_errors: int
@@ -213,6 +215,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         packets_sent=sum(link.packets_sent for link in links),
         packets_lost=sum(link.packets_lost for link in links),
         packets_not_finite=sum(link.packets_not_finite for link in links),
+        values_out_of_range=sum(device.values_out_of_range for device in run.devices),
         packets_corrupted=sum(link.packets_corrupted for link in links),
         bit_errors=sum(link.bit_errors for link in links),
         frames_missing_air=missing["air"],

@@ -94,6 +94,8 @@ def summary_table(summary: Summary) -> Table:
         rows["devices with each planned fault"] = lambda s: ", ".join(map(str, s.faults_met))
     if any(s.packets_not_finite for s in columns.values()):
         rows["packets with non-finite numbers"] = lambda s: _share(s.packets_not_finite, s.packets_sent)
+    if any(s.values_out_of_range for s in columns.values()):
+        rows["values out of the codec's range"] = lambda s: f"{s.values_out_of_range:,}"
     for name, value in rows.items():
         table.add_row(name, *(value(s) for s in columns.values()))
     for key in sorted({key for s in columns.values() for key in s.choices}):

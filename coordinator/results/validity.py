@@ -13,6 +13,7 @@ from protocol.data.stored import read_schema
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.learning import EQUAL_REWARDS
+from protocol.host.own_code import short
 from protocol.host.run_files import privacy_file
 from protocol.stored.privacy_spent import PrivacySpent, read_privacy_spent
 
@@ -36,6 +37,38 @@ def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
 
 def late_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
     """Return what only the rounds have shown to be wrong with a run that is valid."""
+    return (
+        *_equal_rewards(run, experiment),
+        *(_values_out_of_range(run, experiment) or _unmixed_packets(run)),
+    )
+
+
+def _values_out_of_range(run: History, experiment: Experiment) -> tuple[str, ...]:
+    """Warn if the codec of an honest device could not represent some values."""
+    count = sum(run.devices[device].values_out_of_range for device in run.honest(range(run.num_devices)))
+    if not count:
+        return ()
+    kind = experiment.codec.kind
+    fate = "were clipped at 65,504" if kind == "float16" else "were lost beside much larger ones"
+    return (
+        f"codec.kind = {short(kind)} could not represent {count:,} of the values sent: they {fate}; use "
+        'codec.kind = "float32", keep tensors with large values in model.local, or standardise the data',
+    )
+
+
+def _unmixed_packets(run: History) -> tuple[str, ...]:
+    """Warn of packets that were not finite, unless a divergence or an attack explains them."""
+    count = sum(link.packets_not_finite for link in run.links.values())
+    if not count or run.diverged or run.started.attackers:
+        return ()
+    return (
+        f"{count:,} packets were not mixed, since finite values became infinite or NaN in their encoding; "
+        'use codec.kind = "float32" with a digital radio, or keep tensors with large values in model.local',
+    )
+
+
+def _equal_rewards(run: History, experiment: Experiment) -> tuple[str, ...]:
+    """Warn if GRPO never saw different rewards."""
     shares = {one.metrics[EQUAL_REWARDS] for one in run.devices if EQUAL_REWARDS in one.metrics}
     if experiment.task.kind != "grpo" or shares != {1}:
         return ()

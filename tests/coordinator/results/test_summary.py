@@ -301,6 +301,27 @@ def test_all_reasons_are_given():
     assert second.startswith("no frame")
 
 
+def test_values_out_of_range_are_counted_with_a_remedy():
+    summary = summary_of(
+        *(report(k, 0, values_out_of_range=600) for k in range(2)), codec={"kind": "float16"}
+    )
+    assert summary.values_out_of_range == 1200
+    assert "values out of the codec's range 1,200" in printed(summary)
+    [warning] = summary.warnings
+    assert "1,200 of the values sent: they were clipped at 65,504" in warning
+    assert 'use codec.kind = "float32"' in warning
+
+
+@pytest.mark.parametrize("diverged", [False, True])
+def test_packets_that_encoding_made_infinite_get_a_warning(diverged):
+    summary = summary_of(
+        report(0, 0, links={1: heard(0, packets_not_finite=3)}), report(1, 0, finite=not diverged)
+    )
+    assert [warning[:24] for warning in summary.warnings] == (
+        [] if diverged else ["3 packets were not mixed"]
+    )
+
+
 def test_table_shows_validity():
     compared = paced(100, 2).model_copy(update={"compare": {"ideal": paced(100, 3)}})
     assert "results valid INVALID" in printed(compared)
