@@ -190,11 +190,14 @@ def _open(
         )
     found = _find(data, seed, wanted, site, pretrained, takes_floats=takes_floats, has_problems=has_problems)
     max_samples = data.max_samples if site is None else -(-data.max_samples // num_devices)
-    rows = split(found, data, seed=seed, max_samples=max_samples)
+    file = of_device(data.file, site or 0)
+    whose = "" if site is None else f"device {site}" + f" ({file})" * bool(file)
+    rows = split(found, data, seed=seed, max_samples=max_samples, site=whose)
     if site is not None and len(rows.train) < data.min_samples_per_device:
         raise BadInput(
-            f"data.min_samples_per_device = {data.min_samples_per_device}: device {site} has only "
-            f"{len(rows.train)} training samples; lower it"
+            f"data.min_samples_per_device = {data.min_samples_per_device}: {whose} has only "
+            f"{len(rows.train)} training sample{'s' * (len(rows.train) > 1)}; lower it to {len(rows.train)}, "
+            f"or add samples"
         )
     if found.test is None:
         scans = [found.samples.scan(np.concatenate((rows.train, rows.test)), wanted)]

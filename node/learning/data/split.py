@@ -25,8 +25,11 @@ class Split:
     warnings: tuple[str, ...]
 
 
-def split(found: Found, data: Data, *, seed: int, max_samples: int) -> Split:
-    """Hold a test set out unless there is one, and limit both sets; raises BadInput."""
+def split(found: Found, data: Data, *, seed: int, max_samples: int, site: str = "") -> Split:
+    """Hold a test set out unless there is one, and limit both sets; raises BadInput.
+
+    site: names the device and its file, if the data are its own.
+    """
     has_test = found.test is not None or found.is_test is not None
     if found.test is not None and found.is_test is not None:
         raise BadInput(f"data.test_file: {data.file} has a test set, too; keep one of them")
@@ -36,30 +39,37 @@ def split(found: Found, data: Data, *, seed: int, max_samples: int) -> Split:
     if found.test is not None:
         train, test = np.arange(len(found.samples)), np.arange(len(found.test))
     else:
-        is_test = _held_out(found, data, seed) if found.is_test is None else found.is_test
+        is_test = _held_out(found, data, seed, site) if found.is_test is None else found.is_test
         train, test = np.flatnonzero(~is_test), np.flatnonzero(is_test)
+    warnings: tuple[str, ...] = ()
+    if site and not has_test and not len(train):  # the other sites can still learn with it
+        if len(test) == 1:
+            warnings = (f"{site} has one sample, on which it is both trained and tested",)
+        train, test = test[:1], test if warnings else test[1:]
     if not len(train):
-        raise BadInput(f"data: all {len(test)} samples are held out for testing; give more samples")
+        where = site or data.file or "data"
+        raise BadInput(f"{where}: all {len(test)} samples are held out for testing; give more samples")
     chosen = _drawn(len(train), max_samples, seed, a=1)
     test = test[_drawn(len(test), data.max_test_samples, seed, a=2)]
     if found.groups is None:
-        return Split(train[chosen], test, train, None, ())
+        return Split(train[chosen], test, train, None, warnings)
     numbers = _numbered(found.groups[train]) if has_test else _numbered(found.groups)[train]
     of_test = found.groups if found.test is None else found.test_groups
     leak = (
         () if of_test is None else _leak(found.groups[train[chosen]], of_test[test], data, has_test=has_test)
     )
-    return Split(train[chosen], test, train, numbers[chosen], leak)
+    return Split(train[chosen], test, train, numbers[chosen], warnings or leak)
 
 
-def _held_out(found: Found, data: Data, seed: int) -> Array:
+def _held_out(found: Found, data: Data, seed: int, site: str) -> Array:
     """Mark `data.test_fraction` of the samples, or of the groups, at random."""
     by_groups = data.test_by == "groups"
     units = _whole_groups(found.groups, data) if by_groups and found.groups is not None else None
     num_units = len(found.samples) if units is None else int(units.max()) + 1
     num_test = max(1, round(num_units * data.test_fraction))
     if by_groups and num_test == num_units:
-        raise BadInput(f"data.test_by = groups: leaves none of {num_units} groups for training; give more")
+        groups = f"{num_units} groups" + f" of {site}" * bool(site)
+        raise BadInput(f"data.test_by = groups: leaves none of {groups} for training; give more")
     marks = np.zeros(num_units, np.bool_)
     marks[stream(seed, Purpose.TEST_SPLIT).permutation(num_units)[:num_test]] = True
     return marks if units is None else marks[units]

@@ -7,7 +7,7 @@ import pytest
 
 from protocol.errors import BadInput
 from protocol.experiment.learning import Data
-from tests.support.data import load
+from tests.support.data import load, opened
 from tests.support.rehearsal import experiment_of
 from tests.support.tables import column_of
 
@@ -94,3 +94,19 @@ def test_run(shell, tmp_path):
     assert "column a only counts" in stdout + stderr
     assert json.loads((tmp_path / "run" / "summary.json").read_text())["valid"]
     assert not list((tmp_path / "run").glob("*.csv"))
+
+
+@pytest.mark.parametrize(("num_rows", "fraction"), [(1, 0.2), (2, 0.9)])
+def test_site_with_very_few_rows(file, num_rows, fraction):
+    for site, text in enumerate([column_of(*range(100)), column_of(*range(num_rows))]):
+        file.with_name(f"site-{site}.csv").write_text(text)
+    data = Data(kind="table", file=str(file.with_name("site-{device}.csv")), test_fraction=fraction)
+    with pytest.raises(
+        BadInput, match=r"device 1 \(.*site-1.csv\) has only 1 training sample; lower it to 1"
+    ):
+        opened(data, 1, 2)
+    mine, schema = opened(data.model_copy(update={"min_samples_per_device": 1}), 1, 2)
+    share = mine.share(schema)
+    assert (len(share.train), len(share.test)) == (1, 1)
+    is_same = share.train.whole().x.equal(share.test.whole().x)
+    assert is_same == ("both trained and tested" in str(schema.warnings)) == (num_rows == 1)
