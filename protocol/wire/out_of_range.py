@@ -14,6 +14,9 @@ from protocol.wire.codec import FLOAT16_MAX, Layout
 MAX_STEP = 0.25
 """Largest quantisation step that is not examined. Weights are seldom above 1, so noise of a larger step ruins
 them; a relative limit would also count ordinary rounding, such as that of a bias beside a weight of 1."""
+ROTATED_MARGIN = 8
+"""Steps of `rotated` count so many times smaller: by design they are as large as the typical difference,
+which is the value itself when a memory begins at zero, and later frames correct the error."""
 _FLOAT16_MAX_BITS, _SIGN_BIT = 0x7BFF, 0x8000
 
 
@@ -33,7 +36,11 @@ def count_out_of_range(payload: Bytes, layout: Layout, values: Callable[[], Floa
         magnitudes = np.abs(values())
         return int(np.count_nonzero(np.isfinite(magnitudes) & (magnitudes > FLOAT16_MAX)))
     steps = layout.quantisation_steps(payload)
-    if steps is None or steps.max() <= MAX_STEP:
+    if steps is None:
+        return 0
+    if layout.kind == "rotated":
+        steps /= ROTATED_MARGIN
+    if steps.max() <= MAX_STEP:
         return 0
     blocks, steps = _blocks(np.abs(values()), layout), steps.reshape(-1, 1)
     is_diverged = ~np.isfinite(blocks).all(axis=1)  # receivers count these as `packets_not_finite`

@@ -48,6 +48,6 @@ def test_diverged_values_are_not_counted(kind):
     assert count(kind, {0: np.nan, 299: np.inf}) == 0
 
 
-@pytest.mark.parametrize("kind", ["float16", "int8", "fp8"])
+@pytest.mark.parametrize("kind", ["float16", "int8", "fp8", "rotated"])
 def test_large_values_of_one_magnitude_fit(kind):
     assert count(kind, {}, scale=5e4) == 0
