@@ -14,7 +14,6 @@ from coordinator.results.log.events import (
     Ended,
     Event,
     Left,
-    Resumed,
     Returned,
     Started,
     sum_by_way,
@@ -110,14 +109,7 @@ class Recorder:
         self._folder.begin(data)
         if point.rounds:  # the log has it from the first start
             self._view.show(started)
-            self.note(
-                Resumed(
-                    round=point.rounds,
-                    pids=started.pids,
-                    returned=point.returned,
-                    faults_from=tuple(start.faults_from for _, start in sorted(point.devices.items())),
-                )
-            )
+            self.note(point.resumed(pids=started.pids))
         else:
             notes, warnings = (data.encoding.notes, data.encoding.warnings) if data else ((), ())
             warnings += tuple(cycles_warnings(self._roster.experiment, started.flops_per_sample))

@@ -35,6 +35,16 @@ class ResumePoint:
     wall_s: float = 0.0
     """Host seconds that the rounds took."""
 
+    def resumed(self, *, pids: tuple[int, ...]) -> Resumed:
+        """Return the event that records a resume from here."""
+        return Resumed(
+            round=self.rounds,
+            pids=pids,
+            returned=self.returned,
+            faults_from=tuple(start.faults_from for _, start in sorted(self.devices.items())),
+            resets_corrections=any(start.anew for start in self.devices.values()),
+        )
+
     def includes(self, event: Event) -> bool:
         """Say whether an event of the log remains: it belongs to a round that is not done again."""
         match event:
@@ -89,6 +99,8 @@ class _Logged:
     """Whether frames were missing on the host; only the first time is a trouble."""
     resumed_at: int = 0
     """Rounds after which the run has continued last."""
+    inexact: set[int] = field(default_factory=set)
+    """Checkpoints that an earlier resume found troubled; it has removed the reports that showed this."""
     checkpointed: set[int] = field(default_factory=set)
     """Numbers of rounds after which some device wrote a checkpoint; it may be removed by now."""
     measured: set[int] = field(default_factory=set)
@@ -113,6 +125,8 @@ class _Logged:
                 self.lost -= set(event.returned)
                 self.faults_from = list(event.faults_from)
                 self.resumed_at = event.round
+                if event.resets_corrections:
+                    self.inexact.add(event.round)
                 for trouble in self.troubles:
                     trouble.resumed_at = min(trouble.resumed_at, event.round)
             case Left():
@@ -165,7 +179,9 @@ def _usable_cuts(
         donor = next((device for device in devices if device not in absent | gone.keys()), None)
         if absent <= logged.died and donor is not None and not (has_server and SERVER in absent):
             is_troubled = any(trouble.may_be_in(rounds, experiment) for trouble in logged.troubles)
-            yield _Cut(rounds, absent, donor, gone, is_exact=not (absent or is_troubled))
+            yield _Cut(
+                rounds, absent, donor, gone, is_exact=not (absent or is_troubled or rounds in logged.inexact)
+            )
 
 
 def _choose(cuts: Sequence[_Cut], logged: _Logged, experiment: Experiment) -> _Cut:

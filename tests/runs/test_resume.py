@@ -366,6 +366,17 @@ def test_trouble_before_an_earlier_resume(interrupted, trouble, exact):
     assert (point.rounds, is_exact(point)) == (40, exact)
 
 
+@pytest.mark.parametrize(("rounds", "exact"), [(40, False), (50, True)])
+def test_second_resume_after_a_missing_frame(interrupted, rounds, exact):
+    """The first resume has removed the report of that frame, which its checkpoint may have seen."""
+    log = [*rounds_of(range(3), 0, 39), *(make_report(k, at) for at in (39, 40) for k in (1, 2))]
+    log += [out_of_step(2, 41), *rounds_of([0], 39, 41)]
+    first = interrupted({k: [40] for k in range(3)}, *log)
+    log = [*filter(first.includes, log), first.resumed(pids=(1, 2, 3)), *rounds_of(range(3), 40, rounds + 2)]
+    second = interrupted({k: [rounds] for k in range(3)}, *log)
+    assert (is_exact(first), second.rounds, is_exact(second)) == (False, rounds, exact)
+
+
 @pytest.mark.parametrize(("slowest", "anew"), [(30, True), (41, False)])
 def test_a_death_far_ahead_on_a_changing_graph(interrupted, slowest, anew):
     """A device that is behind resets its correction before the checkpoint, and the others after it."""

@@ -10,6 +10,7 @@ import pytest
 
 from coordinator.control.roster import Phase, Roster
 from coordinator.launch.local import LocalProcesses
+from coordinator.launch.takeover import state_file
 from coordinator.network.network import lay_out
 from coordinator.results.history import History
 from coordinator.results.log.events import Died, Left, Started
@@ -40,6 +41,10 @@ def test_coordinator_is_killed_twice(hold, hearsay, small, whole_run):
     second.wait_for_round(8)
     assert alive(pids) == pids
     kill(second)
+    state = state_file(run.events("started")[0]["run_id"])  # as release 0.2 writes it
+    state.write_text(
+        json.dumps({k: v for k, v in json.loads(state.read_text()).items() if k != "is_gathering"})
+    )
     hold.after(13)
     third = hearsay(small, "rounds=20", options=("--resume",))
     third.wait_for_round(13)

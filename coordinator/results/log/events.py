@@ -109,6 +109,8 @@ class Resumed(Message):
     """Devices that had been lost, and take part again."""
     faults_from: tuple[NonNegativeInt, ...]
     """First round of each device whose planned faults had not happened yet."""
+    resets_corrections: bool = False
+    """Whether corrections were reset, since the checkpoints may have seen a death or a missing frame."""
 
 
 class Consensus(Message):
