@@ -1,6 +1,7 @@
 #!/bin/sh
 # Usage: quickstart.sh ENVIRONMENT [OPTION of `uv pip install`]...
-# Installs this checkout into an environment that has uv, and runs the quickstart outside the checkout.
+# Installs this checkout into an environment that has uv, and uses it outside the checkout: the quickstart,
+# tables in three formats, and the dashboard.
 set -eu
 bin=$(cd "$1/bin" && pwd)
 shift
@@ -17,6 +18,8 @@ cd "$folder"
 "$bin/hearsay" run "$root/experiments/quickstart.toml" --out zmq
 "$bin/hearsay" run "$root/experiments/quickstart.toml" --out gloo --no-figure \
     --set transport.kind=gloo --set devices=2 --set rounds=2
+"$bin/uv" pip install --python "$bin/python" openpyxl
+"$bin/python" "$root/tests/tools/table_and_dashboard.py"
 "$bin/python" - <<'END'
 import sys
 
