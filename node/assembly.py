@@ -93,7 +93,9 @@ def _run_device(
     torch.set_num_threads(experiment.runtime.torch_threads)
     processor = select_processor(welcome, place.torchrun)
     task = create_task(experiment.task, device)
-    data = open_data(as_decoded(experiment, welcome.data_before), task.label_kind, device)
+    before = welcome.data_before
+    encodes_pixels = before is None or before.encoding.pixels is not None
+    data = open_data(as_decoded(experiment, before), task.label_kind, device, encodes_pixels=encodes_pixels)
     summary = data.summary
     schema = agree_on_data(control, welcome, summary)
     mine = as_attacked(data.share(schema), experiment, schema.labels, device)

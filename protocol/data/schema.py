@@ -15,6 +15,7 @@ from protocol.data.labels import (
     agree_on_labels,
     measurement_warnings,
 )
+from protocol.data.pixels import PixelCounts, PixelEncoding, agree_on_pixels
 from protocol.data.record import Record
 from protocol.data.spelling import match_names, value_key
 from protocol.errors import BadInput
@@ -66,6 +67,8 @@ class DataSummary(Record):
     """Commit of a pretrained model of the hub."""
     saved_head: SavedHead | None = None
     """None unless the model is a pretrained classifier."""
+    pixels: PixelCounts | None = None
+    """None unless samples are decoded from image files or PIL images."""
 
 
 class Schema(Record):
@@ -87,6 +90,8 @@ class Schema(Record):
     """Commit of a pretrained model of the hub."""
     pretrained: PretrainedUse | None = None
     """None for other models, and in runs of release 0.3, which keep their way of preparing inputs."""
+    pixels: PixelEncoding | None = None
+    """None without decoded images, and in runs of release 0.3, which keep their way of decoding them."""
     finds_stray_quotes: bool = False
     """False in runs of release 0.3, which read each quotation mark in a table as a quote."""
     has_single_sample_class: bool = False
@@ -132,6 +137,10 @@ def agree(summaries: Sequence[DataSummary], data: Data, *, is_private: bool = Fa
             first.saved_head, labels, names[: labels.num_outputs]
         )
         notes, warnings = [*notes, *head_notes], [*warnings, *head_warnings]
+    pixels = None
+    if counts := [one.pixels for one in summaries if one.pixels is not None]:
+        pixels, pixel_notes, pixel_warnings = agree_on_pixels(counts, data)
+        notes, warnings = [*notes, *pixel_notes], [*warnings, *pixel_warnings]
     return Schema(
         form=SampleForm(shape=(sum(column.num_features for column in columns),)) if columns else form,
         labels=labels,
@@ -139,6 +148,7 @@ def agree(summaries: Sequence[DataSummary], data: Data, *, is_private: bool = Fa
         columns=columns,
         model_revision=first.model_revision,
         pretrained=pretrained,
+        pixels=pixels,
         finds_stray_quotes=True,
         has_single_sample_class=is_private and _has_single_sample_class(summaries, labels),
         input_names=first.input_names,

@@ -28,7 +28,8 @@ CAUSES = {
     "node.aggregation": _EXCHANGE,
     "node.radio": _EXCHANGE,
     "node.transport": _EXCHANGE,
-    "node.learning.data.kinds.image_folder": _IMAGES,
+    "node.learning.images.decoding": _IMAGES,
+    "node.learning.data.image_reader": _IMAGES,
     "node.learning.data": _DATA,
     "node.learning.tables": _DATA,
     "node.learning.model.flat_model": _MODEL,
@@ -85,7 +86,8 @@ def explain_out_of_memory(error: BaseException) -> str:
         if file in own_files:
             details = [f"{Path(file).name}, line {number}"]
     if size := _SIZE.search(message):
-        details.append(f"{size[2] or f'{int(size[1]) / 2**30:,.2f} GiB'} could not be allocated")
+        amount = size[2].replace(". ", " ") if size[2] else f"{int(size[1]) / 2**30:,.2f} GiB"
+        details.append(f"{amount} could not be allocated")
     memory = "GPU memory" if re.search("CUDA|CUBLAS|CUDNN", message) else "memory"
     where = f" ({': '.join(details)})" if details else ""
     return f"not enough {memory} for {what}{where}; {remedy}"

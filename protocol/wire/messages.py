@@ -82,8 +82,6 @@ class Welcome(Message):
     """The data with which a resumed run began; its devices keep that encoding, whichever release made it."""
     statistics_apart: bool = True
     """False if the rounds so far have treated running statistics like parameters, as 0.3 always did."""
-    encodes_pixels: bool = True
-    """False if the run began with a schema without `pixels`; images are then decoded as in release 0.3."""
 
 
 class Refuse(Message):

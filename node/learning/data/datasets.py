@@ -10,6 +10,7 @@ from threading import Lock
 import numpy as np
 import torch
 
+from node.learning.data.image_reader import ImageUse, decoded, with_pixel_encoding
 from node.learning.data.kinds.built_in import find_built_in
 from node.learning.data.kinds.image_folder import find_images
 from node.learning.data.kinds.leaf import find_leaf
@@ -111,7 +112,7 @@ class DeviceData:
         return label_encoder(schema.labels)(self.found.samples.labels(self.rows.train))
 
     def _source(self, reader: Reader, rows: Indices, schema: Schema) -> Source:
-        encode, form = label_encoder(schema.labels), schema.form
+        reader, encode, form = decoded(reader, schema.pixels), label_encoder(schema.labels), schema.form
         converts = self.experiment.model.takes_floats and form.dtype == "int64"
 
         def as_samples(x: Inputs, y: Array) -> Samples:
@@ -136,8 +137,13 @@ def is_local(experiment: Experiment) -> bool:
     return takes_device(data, experiment.seed) if is_own(data.kind) else is_per_device(data.file)
 
 
-def open_data(experiment: Experiment, label_kind: LabelKind, device: int = 0) -> DeviceData:
-    """Open and check the data of a device for a task; downloads nothing. Raises BadInput."""
+def open_data(
+    experiment: Experiment, label_kind: LabelKind, device: int = 0, *, encodes_pixels: bool = True
+) -> DeviceData:
+    """Open and check the data of a device for a task; downloads nothing. Raises BadInput.
+
+    encodes_pixels: False for a run that began with release 0.3.
+    """
     data, site = experiment.data, device if is_local(experiment) else None
     pretrained = experiment.pretrained_classifier
     with _opening:
@@ -150,6 +156,8 @@ def open_data(experiment: Experiment, label_kind: LabelKind, device: int = 0) ->
             experiment.model.takes_floats,
             pretrained,
             experiment.task.has_problems,
+            encodes_pixels,
+            experiment.privacy.is_on,
         )
     summary = summary.model_copy(update={"model_revision": revision_of(experiment.model)})
     return DeviceData(experiment, device, found, rows, summary)
@@ -179,6 +187,8 @@ def _open(
     takes_floats: bool,
     pretrained: Model | None,
     has_problems: bool,
+    encodes_pixels: bool,
+    is_private: bool,
 ) -> tuple[Found, Split, DataSummary]:
     """site: the device whose own data these are; None for common data."""
     if site is not None and data.partition != "iid":
@@ -188,7 +198,19 @@ def _open(
         raise BadInput(
             f"{first}: there is no such file, but {second.name}; number the files from 0, as devices"
         )
-    found = _find(data, seed, wanted, site, pretrained, takes_floats=takes_floats, has_problems=has_problems)
+    found = _find(
+        data,
+        seed,
+        wanted,
+        site,
+        pretrained,
+        takes_floats=takes_floats,
+        has_problems=has_problems,
+        encodes_pixels=encodes_pixels,
+    )
+    found, pixels = (
+        with_pixel_encoding(found, data, is_private=is_private) if encodes_pixels else (found, None)
+    )
     max_samples = data.max_samples if site is None else -(-data.max_samples // num_devices)
     file = of_device(data.file, site or 0)
     whose = "" if site is None else f"device {site}" + f" ({file})" * bool(file)
@@ -221,6 +243,7 @@ def _open(
         num_test=len(rows.test),
         form=common_form({"the training set": scans[0].form, "the test set": scans[-1].form}),
         columns=columns,
+        pixels=pixels,
         label_kind=wanted,
         labels=add_counts([scan.counts for scan in scans]),
         input_names=found.input_names,
@@ -248,10 +271,13 @@ def _find(
     *,
     takes_floats: bool,
     has_problems: bool,
+    encodes_pixels: bool,
 ) -> Found:
     of_texts = pretrained if pretrained and not takes_images(pretrained) else None
     if is_own(data.kind):
-        return find_own(data, seed, site, of_texts, has_problems=has_problems)
+        use: ImageUse = "pretrained" if pretrained else "built-in" if takes_floats else "own"
+        image_use = use if encodes_pixels and not (of_texts or has_problems) else None
+        return find_own(data, seed, site, of_texts, has_problems=has_problems, image_use=image_use)
     file, test_file = (of_device(name, site or 0) for name in (data.file, data.test_file))
     mine = data.model_copy(update={"file": file, "test_file": test_file})
     match data.kind:

@@ -11,11 +11,14 @@ import numpy as np
 import torch
 
 from node.learning.data.collate import LABEL_KEYS, Collate, Item, collate, stack_samples, without_label
-from node.learning.data.kinds.image_folder import SUFFIXES, files_below, read_image
+from node.learning.data.image_reader import Inspection, is_pil_image, probed_rows
+from node.learning.data.kinds.image_folder import SUFFIXES, files_below
 from node.learning.data.kinds.leaf import leaf_samples, read_leaf
 from node.learning.data.kinds.own import as_items, in_order
 from node.learning.data.reader import Array, form_of
 from node.learning.images.catalogue import IMAGE_SETS
+from node.learning.images.decoding import Source, decode
+from node.learning.images.high_depth import Raster
 from node.learning.inputs import Inputs
 from node.learning.pretrained.images import image_format
 from node.learning.pretrained.processor import Fit
@@ -26,6 +29,7 @@ from protocol.data.schema import SampleForm, Schema
 from protocol.data.spelling import shown
 from protocol.errors import BadInput
 from protocol.experiment.learning import Data, Model
+from protocol.experiment.own_part import is_own
 from protocol.host.text_file import read_text
 
 WHERE = "rows"
@@ -49,7 +53,7 @@ def read_rows(rows: Item, data: Data, schema: Schema, own: Collate | None = None
         features, warnings = encode_rows(rows, schema.columns, data)
         return RawRows(_batches(features, torch.tensor), warnings=tuple(warnings))
     if data.kind == "image_folder":
-        return _images(rows, data, schema.form)
+        return _images(rows, data, schema)
     if isinstance(rows, Path):
         rows = (
             read_leaf(rows)[0]
@@ -60,7 +64,23 @@ def read_rows(rows: Item, data: Data, schema: Schema, own: Collate | None = None
     size = 1 if schema.labels.kind == "tokens" else EVALUATION_BATCH  # or padding would get labels
     if own is not None:
         return RawRows(_batches(items, lambda some: collate(list(some), own, WHERE)[0], size))
-    return RawRows(_batches(items, partial(_inputs, data=data, form=schema.form), size))
+    form = schema.form
+    # Without an encoding, a user's function has passed its PIL images on as they were.
+    takes_pixels = (
+        len(form.shape) == 3 and form.shape[0] in (1, 3) and (schema.pixels or not is_own(data.kind))
+    )
+    if takes_pixels and is_pil_image(_without_label(items[0], form)):
+        inspection = Inspection(schema.pixels, resize=None, grey=form.shape[0] == 1)
+        for row in probed_rows(len(items)):
+            inspection.decode(row, _as_image(_without_label(items[row], form)))
+        pixels = partial(decode, encoding=schema.pixels, grey=form.shape[0] == 1)
+        batches = _batches(
+            items,
+            lambda some: _inputs([pixels(_as_image(_without_label(one, form))) for one in some], data, form),
+            size,
+        )
+        return RawRows(batches, warnings=tuple(inspection.warnings(WHERE)))
+    return RawRows(_batches(items, partial(_inputs, data=data, form=form), size))
 
 
 def read_for_pretrained(rows: Item, data: Data, schema: Schema, model: Model) -> RawRows:
@@ -73,7 +93,7 @@ def read_for_pretrained(rows: Item, data: Data, schema: Schema, model: Model) ->
     if schema.form.dtype != "other":
         are_files = isinstance(first, str | Path) and Path(first).suffix not in (".npy", ".npz", ".json")
         if data.kind == "image_folder" or are_files or hasattr(first, "getbands"):
-            return _images(rows, data, schema.form, _fit_of(model, data, schema.form))
+            return _images(rows, data, schema, _fit_of(model, data, schema.form))
         return read_rows(rows, data, schema)
     has_columns = isinstance(first, Mapping) or any(hasattr(rows, n) for n in ("columns", "column_names"))
     if is_named and rows.suffix.lower() == ".txt" != Path(data.file).suffix.lower():
@@ -111,29 +131,40 @@ def _batches(rows: Item, to_inputs: Collate, size: int = EVALUATION_BATCH) -> It
         yield to_inputs(some)
 
 
-def _images(rows: Item, data: Data, form: SampleForm, fit: Fit | None = None) -> RawRows:
-    from PIL import Image
+def _images(rows: Item, data: Data, schema: Schema, fit: Fit | None = None) -> RawRows:
+    form = schema.form
+    resize, grey = fit or min(form.shape[1:]), form.shape[0] == 1
 
     def pixels(one: Item) -> Array:
-        one = Path(one) if isinstance(one, str) else one
-        if isinstance(one, np.ndarray) and one.dtype == np.uint8:
-            one = Image.fromarray(one)
-        if not isinstance(one, Path | Image.Image):
-            raise BadInput(
-                f"{WHERE}: one is a {type(one).__name__}; give files, PIL images or pixels of uint8"
-            )
-        rgb = read_image(one, min(form.shape[1:]), fit)
-        return np.asarray(Image.fromarray(rgb).convert("L")) if form.shape[0] == 1 else rgb
+        return decode(_as_image(one), schema.pixels, resize=resize, grey=grey)
 
     files: list[Path] = []
     if isinstance(rows, Path):
         rows = files = (
             [f for f in files_below(rows) if f.suffix.lower() in SUFFIXES] if rows.is_dir() else [rows]
         )
-    images = rows if isinstance(rows, Sized) else [rows]
+    images: Item = rows if isinstance(rows, Sized) else [rows]
     square = form.model_copy(update={"varies": True})  # a pretrained model crops oblong samples
     batches = _batches(images, lambda some: _inputs(list(map(pixels, some)), data, square))
-    return RawRows(batches, tuple(map(str, files)))
+    inspection = Inspection(schema.pixels, resize=resize, grey=grey)
+    for row in probed_rows(len(images)):
+        inspection.decode(row, _as_image(images[row]))
+    return RawRows(batches, tuple(map(str, files)), tuple(inspection.warnings(WHERE)))
+
+
+def _as_image(one: Item) -> Source:
+    from PIL import Image
+
+    if isinstance(one, np.ndarray) and (one.ndim == 2 or (one.ndim == 3 and one.shape[2] <= 4)):
+        if one.dtype == np.uint8 and one.shape[2:] != (1,):
+            return Image.fromarray(one)
+        if one.dtype.kind in "uf":
+            return Raster.of(one)
+    if not isinstance(one, str | Path | Image.Image):
+        raise BadInput(
+            f"{WHERE}: one is a {type(one).__name__}; give files, PIL images, or pixels with channels last"
+        )
+    return Path(one) if isinstance(one, str) else one
 
 
 def _array_in(file: Path) -> Array:
@@ -176,6 +207,7 @@ def _without_label(item: Item, form: SampleForm) -> Item:
         return without_label(item, next((key for key in LABEL_KEYS if key in item), None))
     is_pair = isinstance(item, tuple) and len(item) == 2
     has_label = is_pair and (
-        isinstance(item[0], Mapping | tuple) or (form.dtype != "other" and np.ndim(item[0]))
+        isinstance(item[0], Mapping | tuple)
+        or (form.dtype != "other" and (is_pil_image(item[0]) or np.ndim(item[0])))
     )
     return item[0] if has_label else item

@@ -2,19 +2,13 @@
 
 from hashlib import file_digest
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-import numpy as np
-
-from node.learning.data.items import ItemReader
-from node.learning.data.reader import Array, Found, fingerprint
+from node.learning.data.image_reader import ImageReader
+from node.learning.data.reader import Found, fingerprint
 from node.learning.pretrained.processor import Fit
 from protocol.errors import BadInput
 from protocol.experiment.learning import Data
 from protocol.host.progress import advanced
-
-if TYPE_CHECKING:
-    from PIL.Image import Image
 
 SUFFIXES = (".bmp", ".gif", ".jpeg", ".jpg", ".pgm", ".png", ".ppm", ".tif", ".tiff", ".webp")
 TRAIN = ("train", "training")
@@ -25,10 +19,14 @@ def find_images(data: Data, fit: Fit | None = None) -> Found:
     """List the images of a folder of classes, or of one with such folders for training and testing."""
     train, test = split_folders(data)
     folders = [_Folder(one, data.image_size, fit) for one in (train, test) if one is not None]
-    readers = [ItemReader(one, str(one.path), content=one.content()) for one in folders]
+    readers = [
+        ImageReader(one, str(one.path), resize=fit or data.image_size, content=one.content())
+        for one in folders
+    ]
     return Found(
         readers[0],
         readers[1] if test else None,
+        has_images=True,
         notes=tuple(one.note for one in folders),
         warnings=folders[0].warnings,
     )
@@ -53,37 +51,15 @@ def files_below(folder: Path) -> list[Path]:
     return [file for one in inner for file in (files_below(one) if one.is_dir() else [one])]
 
 
-def read_image(image: "Path | Image", side: int, fit: Fit | None = None) -> Array:
-    """Return the centre square of an image, upright, as RGB of shape (side, side, 3); raises BadInput.
-
-    fit: resizes the image instead.
-    """
-    from PIL import Image, ImageOps
-
-    if isinstance(image, Path):
-        try:
-            with Image.open(image) as opened:
-                return read_image(opened, side, fit)
-        except (OSError, ValueError, SyntaxError, Image.DecompressionBombError) as error:
-            raise BadInput(f"{image}: is no readable image ({error}); replace or remove it") from error
-    image = ImageOps.exif_transpose(image)
-    if image.mode[0] in "IF":  # 16 bits, or floats in [0, 1], which a conversion would clip
-        scale = 255 if image.mode == "F" else 1 / 257
-        image = Image.fromarray((np.asarray(image) * scale).round().clip(0, 255).astype(np.uint8))
-    if image.has_transparency_data:
-        image = Image.alpha_composite(Image.new("RGBA", image.size, "white"), image.convert("RGBA"))
-    return fit(image.convert("RGB")) if fit else np.asarray(ImageOps.fit(image.convert("RGB"), (side, side)))
-
-
 def _is_visible(name: str) -> bool:
     return not name.startswith((".", "__MACOSX"))
 
 
 class _Folder:
-    """Pairs of an image and the name of its subfolder."""
+    """Pairs of an image file and the name of its subfolder."""
 
     def __init__(self, path: Path, side: int, fit: Fit | None) -> None:
-        self.path, self._side, self._fit = path, side, fit
+        self.path = path
         files = [file.relative_to(path) for file in files_below(path)]
         images = [file for file in files if file.suffix.lower() in SUFFIXES and len(file.parts) > 1]
         if not images:
@@ -101,8 +77,8 @@ class _Folder:
     def __len__(self) -> int:
         return len(self._names)
 
-    def __getitem__(self, row: int) -> tuple[Array, str]:
-        return read_image(self.path / self._names[row], self._side, self._fit), self.targets[row]
+    def __getitem__(self, row: int) -> tuple[Path, str]:
+        return self.path / self._names[row], self.targets[row]
 
     def content(self) -> str:
         """Return a hash of all files: hosts may decode the same file to other pixels."""

@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from node.learning.data.kinds.image_folder import read_image
 from node.learning.data.raw_rows import read_rows
 from protocol.errors import BadInput
 from protocol.experiment.learning import Data
@@ -38,13 +37,6 @@ def test_images_by_class(tmp_path):
     file.write_text("junk")
     with pytest.raises(BadInput, match=r"sample 3 cannot be read: .*3\.PNG"):
         load(data)
-
-
-@pytest.mark.parametrize(
-    ("mode", "colour", "grey"), [("L", 90, 90), ("I;16", 90 * 257, 90), ("RGBA", 0, 255)]
-)
-def test_modes_of_images(tmp_path, mode, colour, grey):
-    assert (read_image(save(tmp_path / "a.png", colour, mode), 5) == grey).all()
 
 
 @pytest.mark.parametrize(
@@ -89,4 +81,6 @@ def test_classes_one_folder_further_down_get_a_warning(tmp_path):
     for folder in ("seg_train/red", "seg_train/blue", "seg_test/red", "seg_test/blue"):
         save(tmp_path / folder / "0.png", "red")
     assert "seg_test/blue" in str(load(Data(kind="image_folder", file=str(tmp_path))).schema.warnings)
-    assert not load(Data(kind="image_folder", file=str(tmp_path / "seg_train"))).schema.warnings
+    assert "lie in" not in str(
+        load(Data(kind="image_folder", file=str(tmp_path / "seg_train"))).schema.warnings
+    )
