@@ -56,8 +56,8 @@ def _completed(stored: Object, folder: Path) -> Summary:
         }
         stored = logged | format1.summary(stored) | {"compare": others}
     if stored.get("epsilon") is not None and "epsilon_caveats" not in stored:
-        run = history(read_events(folder)) if has_log(folder) else None
-        stored = stored | {"epsilon_caveats": caveats_of_run(run, stored_experiment(folder), folder)}
+        logged_run = history(read_events(folder)) if has_log(folder) else None
+        stored = stored | {"epsilon_caveats": caveats_of_run(logged_run, stored_experiment(folder), folder)}
     return Summary.model_validate(stored)
 
 

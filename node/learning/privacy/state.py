@@ -75,7 +75,7 @@ def _checksum(value: object) -> Hashable:
         return value.shape, zlib.crc32(value.tobytes())
     if isinstance(value, Number | np.generic | str | bytes):
         return repr(value)  # NaN equals itself
-    return frozenset(value) if isinstance(value, set) else type(value)
+    return frozenset(value) if isinstance(value, set) else type(value).__qualname__
 
 
 def _is_large_and_frozen(value: torch.Tensor) -> bool:
@@ -90,6 +90,7 @@ def _restorer(value: Any) -> Callable[[], object] | None:  # noqa: ANN401  # of 
         return partial(_restore_tensor_, value, value.detach().clone())
     if isinstance(value, np.ndarray):
         return partial(np.copyto, value, value.copy()) if value.flags.writeable else None
+    tables: list[Any]
     if isinstance(value, nn.Module):
         tables = [vars(value), value._parameters, value._buffers, value._modules]
     elif isinstance(value, dict | list | deque | set):
@@ -97,7 +98,12 @@ def _restorer(value: Any) -> Callable[[], object] | None:  # noqa: ANN401  # of 
     else:
         tables = [vars(value)] if _has_attributes(value) else []
     saved = [(table, dict(table) if isinstance(table, dict) else list(table)) for table in tables]
-    return lambda: [_refill_(table, content) for table, content in saved]
+
+    def restore() -> None:
+        for table, content in saved:
+            _refill_(table, content)
+
+    return restore
 
 
 def _restore_tensor_(tensor: torch.Tensor, values: torch.Tensor) -> None:

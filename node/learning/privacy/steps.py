@@ -133,7 +133,7 @@ class PrivateSteps:
     def set_gradients(self, task: Task, batch: PrivateBatch) -> torch.Tensor:
         """Set the noisy gradients, and return the loss; an empty batch has only noise, and the loss 0."""
         parameters, parts = self._gradients.parameters, batch.parts
-        loss, sums = parameters[0].new_zeros(()), [torch.zeros_like(p) for p in parameters]
+        loss, sums = parameters[0].new_zeros(()), list[torch.Tensor]()
         num_samples = sum(len(part.y) for part in parts)
         # A seed for each part, or the length of one sample would shift the dropout masks of all later ones.
         seeds: list[int] = torch.randint(2**62, (len(parts),)).tolist() if len(parts) > 1 else []
@@ -141,10 +141,9 @@ class PrivateSteps:
             with seeded(seeds[k]) if seeds else nullcontext():
                 mean, clipped_sums = self._gradients.clipped_sums(task, part)
             loss += mean * (len(part.y) / num_samples)
-            for total, clipped in zip(sums, clipped_sums, strict=True):
-                total += clipped
+            sums = list(map(torch.Tensor.add_, sums, clipped_sums)) if sums else clipped_sums
         std = self._privacy.noise_multiplier * self._privacy.clip_norm
-        for p, clipped in zip(parameters, sums, strict=True):
+        for p, clipped in zip(parameters, sums or map(torch.zeros_like, parameters), strict=True):
             # Added in float64 and then rounded, so that the last bits do not show what was added.
             noisy = torch.from_numpy(std * ndtri(self._uniform(p.numel()))).view(p.shape)
             p.grad = noisy.add_(clipped.cpu()).div_(self.batch_size).to(p.device, p.dtype)
