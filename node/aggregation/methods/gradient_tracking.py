@@ -27,7 +27,7 @@ class GradientTracking(Method):
         """num_exact: running statistics at the end of x that end the message too; they are only mixed."""
         self._scale, self._end = scale, len(x) - num_exact
         self._message = torch.cat((x[: self._end], x))
-        self._y, self._z, self._statistics = self._message.split([self._end, self._end, num_exact])
+        self._y, self._z, self._statistics = torch.split(self._message, [self._end, self._end, num_exact])
         self.bias: torch.Tensor = torch.zeros_like(x)
 
     def state_dict(self) -> dict[str, Any]:
