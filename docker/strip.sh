@@ -7,6 +7,15 @@ find /opt/hearsay -name "_yaml*.so" -delete
 find "$packages/fontTools" \( -name "*.c" -o -name "*.so" \) -delete  # each is also there in Python
 rm -rf "$packages/torch/include"  # the images have no compiler
 
+# Of imagecodecs, only the codecs of PNG and of the usual TIFF files stay, with the libraries that they load.
+if [ -d "$packages/imagecodecs.libs" ]; then
+    find "$packages/imagecodecs" -name "*.so" | grep -Ev '/_(shared[a-z_]*|imcd|png|zlib|deflate|zstd|lzma|lerc|jpeg8|ljpeg)\.' | xargs rm
+    loaded=$(ldd "$packages"/imagecodecs/*.so)
+    for library in "$packages"/imagecodecs.libs/*; do
+        case "$loaded" in *"${library##*/}"*) ;; *) rm "$library" ;; esac
+    done
+fi
+
 # Of plotly, the page reads one file, and imports nothing.
 gzip -9 <"$packages/plotly/package_data/plotly.min.js" >/tmp/plotly.min.js.gz
 about=$(echo "$packages"/plotly-*.dist-info)

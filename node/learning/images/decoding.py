@@ -125,7 +125,9 @@ def _from_bytes(image: "Image", background: int, resize: Resize, grey: bool) -> 
     elif resize:
         image = ImageOps.fit(image.convert("RGB"), (resize, resize))
     pixels = np.atleast_3d(np.asarray(image.convert("L" if grey else "RGB")))
-    return pixels.transpose(2, 0, 1).astype(np.float32, order="C") / 255
+    planes = pixels.transpose(2, 0, 1).astype(np.float32, order="C")
+    planes /= 255
+    return planes
 
 
 def _from_raster(raster: Raster, encoding: PixelEncoding, resize: Resize, grey: bool) -> Planes:
@@ -141,9 +143,8 @@ def _from_raster(raster: Raster, encoding: PixelEncoding, resize: Resize, grey: 
         values = values @ [[0.299], [0.587], [0.114]]  # as Pillow does
     planes = values.transpose(2, 0, 1).astype(np.float32, order="C")
     if resize:
-        planes = np.stack([ImageOps.fit(Image.fromarray(plane), (resize, resize)) for plane in planes]).clip(
-            0, 1
-        )
+        fitted = [ImageOps.fit(Image.fromarray(plane), (resize, resize)) for plane in planes]
+        planes = np.array(fitted, np.float32).clip(0, 1)
     return planes if grey or len(planes) == 3 else planes.repeat(3, axis=0)
 
 
