@@ -63,8 +63,9 @@ def _has_open_quote(text: bytes, separator: str) -> bool:
     """Return whether a cell begins with a quotation mark, and does not end with one in its line."""
     s = re.escape(separator)
     tab = r"\t" * (separator == "\t")  # a tab between quotation marks may still separate cells
-    cell = rf' *+(?:"(?:[^"\n{tab}]++|"")*+" *?|(?!")[^\n{s}]*+)'
-    return not re.fullmatch(rf"(?:{cell}(?:[\n{s}]|\Z))*+".encode(), text)
+    opening, inside = rf'[\n{s}]{" *" * (separator != " ")}"', rf'[^"\n{tab}]*'
+    closed = rf'{opening}{inside}(?:""{inside})*" *(?![^\n{s}])'
+    return bool(re.search(opening.encode(), re.sub(closed.encode(), b"\n", b"\n" + text)))
 
 
 def _escaped(text: str, separator: str) -> str:
@@ -107,6 +108,8 @@ class _Lines:
 
     def _is_stray(self, start: int, end: int, *, is_sound: bool) -> bool:
         """Return whether the first line of a record is a row of its own, with quotation marks as text."""
+        if is_sound and not all(self.separator in line for line in self.lines[start:end] if line.strip()):
+            return False
         if len(self._literal(start)) != self._width:
             return False
         is_tsv = self.separator == "\t"
@@ -115,7 +118,7 @@ class _Lines:
         # Texts have commas but rarely tabs, so in CSV a line of a quoted text may be as wide as a row.
         if not is_sound:
             return is_tsv or (bool(self._known_cells) and self._is_row(self._literal(start)))
-        if self._width == 1 or any(len(cells) != self._width for cells in self._rows(start, end)):
+        if any(len(cells) != self._width for cells in self._rows(start, end)):
             return False
         if is_tsv:
             return not any('""' in line for line in self.lines[start:end]) or self.has_rows(start, end)
@@ -123,8 +126,10 @@ class _Lines:
 
     def has_rows(self, start: int, end: int) -> bool:
         """Return whether most lines of a record look like rows; by their width alone, it takes several."""
-        rows = self._rows(start, end)
-        return sum(map(self._is_row, rows)) >= max(2 if self._known_cells else FEW_ROWS, MOST * len(rows))
+        filled = [k for k in range(start, end) if self.lines[k].strip()]
+        least = max(2 if self._known_cells else FEW_ROWS, MOST * len(filled))
+        wide = [k for k in filled if self.lines[k].count(self.separator) >= self._width - 1]
+        return len(wide) >= least and sum(self._is_row(self._alone(k)) for k in wide) >= least
 
     def _reader(self, start: int, *, strict: bool) -> "Reader":
         lines = (self.lines[k] for k in range(start, len(self.lines)))
