@@ -89,10 +89,10 @@ def run(
         if interrupt.count:
             sys.stderr.write(f'hearsay: stopped; hearsay.load("{folder}") has the results so far\n')
     if reasons := summary.all_invalid_reasons():
-        warnings.warn(f"the results are not valid: {reasons}", stacklevel=2)
+        warnings.warn(f"the results are not valid: {reasons}", stacklevel=3)
     for warning in summary.warnings:
         if DIFFERS in warning:
-            warnings.warn(warning, stacklevel=2)
+            warnings.warn(warning, stacklevel=3)
     return load_run(folder)
 
 
@@ -112,7 +112,7 @@ def resume(folder: str | Path, *, rounds: int | None = None, progress: bool = Tr
             draws=(Path(folder) / REPORT).exists(),
         )
     if summary is not None and not summary.valid:
-        warnings.warn(f"the results are not valid: {summary.invalid_reason}", stacklevel=2)
+        warnings.warn(f"the results are not valid: {summary.invalid_reason}", stacklevel=3)
     return load_run(folder)
 
 
@@ -154,10 +154,10 @@ def run_all(
     invalid = {name: summary.invalid_reason for name, summary in finished.items() if not summary.valid}
     if bad := failed | invalid:
         reasons = "; ".join(f"{name}: {reason}" for name, reason in bad.items())
-        warnings.warn(f"runs that failed or are not valid: {reasons}", stacklevel=2)
+        warnings.warn(f"runs that failed or are not valid: {reasons}", stacklevel=3)
     differences = find_differences(with_results(compared, results), _as_settings)
     for warning in differences.warnings:
-        warnings.warn(warning, stacklevel=2)
+        warnings.warn(warning, stacklevel=3)
     choices = dict(zip(requests, differences.values, strict=True))
     return Runs({name: Run(folder / name) for name in finished}, failed, choices)
 
@@ -197,9 +197,9 @@ def sweep(
             target=target,
         )
     if bad := len(done.record.failed) + len(done.record.invalid):
-        warnings.warn(f"runs that failed or are not valid: {bad}; see `reason` in the table", stacklevel=2)
+        warnings.warn(f"runs that failed or are not valid: {bad}; see `reason` in the table", stacklevel=3)
     for warning in done.record.warnings:
-        warnings.warn(warning, stacklevel=2)
+        warnings.warn(warning, stacklevel=3)
     return Sweep(done.folder)
 
 
