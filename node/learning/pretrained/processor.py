@@ -93,7 +93,7 @@ def load_processor(model: Model) -> SavedProcessor | None:
         saved = SavedProcessor(
             processor,
             (height, width),
-            keeps_shape=np.array_equal(_fit(processor, same_shape), same_shape),
+            keeps_shape=np.array_equal(_fit(processor, same_shape), np.asarray(same_shape)),
             channels=(0,) if mode == "L" else (0, 1, 2) if red[0] != black[0] else (2, 1, 0),
             mean=_as_stated(mean, getattr(processor, "image_mean", None)),
             std=_as_stated(std, getattr(processor, "image_std", None)),

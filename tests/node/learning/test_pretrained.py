@@ -184,7 +184,8 @@ def test_a_table_of_texts_is_learned_and_comes_out(setting, tmp_path, commands):
     (tmp_path / "new.txt").write_text("\n".join(TEXTS[:2]), encoding="utf-8")
     for rows in TEXTS[:2], "new.txt", pd.DataFrame({"review": TEXTS[:2]}), pd.Series(TEXTS[:2]):
         assert run.predict(rows).tolist() == LABELS[:2]
-    assert len(run.predict(["long " * 100, ""])) == 2
+    with pytest.warns(UserWarning, match="1 of 2 texts are truncated to 40 tokens"):
+        assert len(run.predict(["long " * 100, ""])) == 2
     [theirs] = pipeline("text-classification", str(run.save_model("out")))("good")
     ours = run.predict_proba(["good"], "mean")
     assert theirs == {"label": "praise", "score": pytest.approx(ours["praise"][0], abs=1e-4)}

@@ -15,6 +15,7 @@ from node.learning.pretrained.build import build_pretrained
 from node.learning.pretrained.texts import tokenise
 from protocol.data.head import SavedHead, match_head
 from protocol.data.labels import LabelCode
+from protocol.data.stored import read_data
 from protocol.experiment.toml_file import load
 from protocol.wire.messages import Welcome
 from tests.support.pretrained import as_if_trained, tiny, tiny_for_images
@@ -223,7 +224,8 @@ def test_a_run_of_release_0_3_keeps_the_centre_square(experiment, tmp_path):
     squares = [image.crop((8, 0, 32, 24)) for image in images]
     np.testing.assert_allclose(run.predict_proba(images, 1), run.predict_proba(squares, 1), atol=1e-2)
     [opened], _ = open_all(settings, "classes")
-    welcome = Welcome.model_construct(experiment=settings, device=1, follows_pretrained=False)
+    stored = read_data(run.folder).model_copy(update={"fingerprints": (opened.summary.fingerprint,)})
+    welcome = Welcome.model_construct(experiment=settings, device=1, data_before=stored)
     resumed = opened.share(agree_on_data(None, welcome, opened.summary)).test.whole().x
     [as_before], schema = open_all(
         experiment((), "data.kind=image_folder", "data.file=photos", "model.image_size=16"), "classes"
