@@ -54,7 +54,7 @@ def data(form, replaced=-1, scale=1.0):
         if form in ("arrays", "unlabelled", "stacked", "mixup", "standardised"):
             length = 3
         if form == "rare lengths, mixup":
-            length += 3 * row
+            length += 3 * row + 100 * is_other
         if form == "unlabelled":
             label = -100 if row % 8 > 2 or is_other else label
         x = torch.tensor(rng.normal(2, 1, (length, WIDTH)) * (scale if is_other else 1), dtype=torch.float32)

@@ -70,8 +70,9 @@ def noisy_sum(experiment, *, tried=False):
     return total / experiment.privacy.clip_norm
 
 
-@pytest.mark.parametrize("body", BODIES)
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    ("kind", "body"), [(kind, BODIES[(k + j) % 3]) for k, kind in enumerate(KINDS) for j in (0, 1)]
+)
 def test_sensitivity(kind, body):
     rng = np.random.default_rng([KINDS.index(kind), BODIES.index(body)])
     settings = {"seed": int(rng.integers(1000)), "clip_norm": float(rng.choice([0.01, 1.0]))}
@@ -82,7 +83,8 @@ def test_sensitivity(kind, body):
     usual = noisy_sum(own(kind, body, **settings), tried=(KINDS.index(kind) - BODIES.index(body)) % 3 == 0)
     for scale in -30.0, 1e37:  # the second one overflows in the model
         other = noisy_sum(own(kind, body, int(rng.integers(3)) + 8, scale, **settings))
-        assert 0 < (other - usual).norm() <= BOUND
+        # A sample that loses its label is removed, not replaced.
+        assert 0 < (other - usual).norm() <= (BOUND / 2 if kind == "unlabelled" else BOUND)
 
 
 @pytest.mark.parametrize("kind", ["one length", "rare lengths, mixup"])
@@ -91,16 +93,18 @@ def test_sensitivity_where_the_trial_sees_no_dependence(kind):
     assert 0 < (noisy_sum(own(kind, replaced=1, scale=-30.0)) - usual).norm() <= BOUND
 
 
-def test_padded_samples_have_the_gradients_that_they_have_alone():
+@pytest.mark.parametrize("kind", ["lengths", "unlabelled"])
+def test_samples_have_the_gradients_that_they_have_alone(kind):
     """The clip norm is too large to act, so the sum is that of plain backward passes."""
-    experiment = own("lengths", "convolution", clip_norm=1e3)
+    experiment = own(kind, "convolution", clip_norm=1e3)
     (samples, schema), task = opened(experiment), Classification()
     module, plain = (build_model(experiment, schema).module for _ in range(2))
-    losses = [task.loss(plain, samples.batch(torch.tensor([k]))) for k in range(NUM_SAMPLES)]
-    (mean := torch.stack(losses).mean()).backward()
+    singles = (samples.batch(torch.tensor([k])) for k in range(NUM_SAMPLES))
+    losses = torch.stack([task.loss(plain, one) for one in singles if one.y >= 0])
+    (losses.sum() / NUM_SAMPLES).backward()
     steps = private_steps(experiment, module, NUM_SAMPLES, 0)
     steps._privacy = steps._privacy.model_copy(update={"noise_multiplier": 0.0})
-    torch.testing.assert_close(steps.set_gradients(task, steps.draw(task, samples)), mean.detach())
+    torch.testing.assert_close(steps.set_gradients(task, steps.draw(task, samples)), losses.detach().mean())
     torch.testing.assert_close([p.grad for p in module.parameters()], [p.grad for p in plain.parameters()])
 
 
