@@ -2,7 +2,8 @@
 
 1  has other names for settings and results (format1.py).
 2  is read as it is: later fields have defaults, and later files may be absent.
-3  is the first one that states its number.
+3  is the first one that states its number. It is read as it is, and its runs keep their decoding of data.
+4  has further fields, which a reader of format 3 would take for damage.
 """
 
 import json
@@ -11,7 +12,7 @@ from pathlib import Path
 from protocol.errors import BadInput
 from protocol.host.files import atomic_file
 
-FORMAT = 3
+FORMAT = 4
 FORMAT_FILE = "format.json"
 
 
