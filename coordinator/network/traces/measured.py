@@ -124,11 +124,18 @@ def _cached(read: Callable[[_Asked, Reading], Measured], asked: _Asked) -> Measu
     return replace(measured, warnings=tuple(reading.warnings), is_former=asked.is_former)
 
 
+def _check_length(last_us: int, window: Window, reading: Reading) -> None:
+    try:
+        window.check(last_us, reading.source)
+    except BadInput as error:
+        raise BadInput(". Its ".join([str(error), *reading.doubts_of_length])) from None
+
+
 def _links(asked: _Asked, reading: Reading) -> Measured:
     trace = read_links(asked.text, reading)
     numbers, whole = asked.numbers(trace.roll), np.zeros(1, np.int64)
     if trace.length_us:  # a single measurement holds for ever
-        asked.window.check(trace.length_us, asked.source)
+        _check_length(trace.length_us, asked.window, reading)
     usable = {
         (numbers[src], numbers[dst]): steps
         for (src, dst), steps in delivery_over_time(trace, asked.settings, asked.source).items()
@@ -142,7 +149,7 @@ def _links(asked: _Asked, reading: Reading) -> Measured:
 def _contacts(asked: _Asked, reading: Reading) -> Measured:
     trace, window = read_contacts(asked.text, reading), asked.window
     numbers = asked.numbers(trace.roll)
-    window.check(trace.length_us - 1, asked.source)
+    _check_length(trace.length_us - 1, window, reading)
     spans = defaultdict[tuple[int, int], list[tuple[int, int]]](list)
     for i, j, begin_us, end_us in trace.contacts:
         if i in numbers and j in numbers and end_us > window.start_us:
@@ -178,7 +185,7 @@ def _positions(asked: _Asked, reading: Reading) -> Measured:
     trace, window = read_positions(asked.text, reading), asked.window
     numbers, tracks = asked.numbers(trace.roll), []
     if trace.length_us:  # devices that are placed once stay for ever
-        window.check(trace.length_us, asked.source)
+        _check_length(trace.length_us, window, reading)
     for name in numbers:
         times_us, places_m = trace.tracks[name]
         # Between the rounds before and after each row, a device goes straight.

@@ -16,6 +16,8 @@ class Reading:
     is_former: bool = False
     """Whether the trace belongs to a run of release 0.3, which read only columns, and numbers as seconds."""
     warnings: list[str] = field(default_factory=list)
+    doubts_of_length: list[str] = field(default_factory=list)
+    """Those warnings that may explain why a trace is too short for a run."""
 
     def warn(self, what: str) -> None:
         """Add a warning."""

@@ -55,7 +55,7 @@ class Times:
 
     def _are_serials(self, label: str) -> bool:
         """Say whether numbers count days as Excel does; seconds of a day have the same range."""
-        reading, (first, line) = self._reading, next(iter(self._lines.items()))
+        reading, first = self._reading, next(iter(self._lines))
         try:
             days = np.array([read_number(cell, separator=self._separator) for cell in self._lines])
         except ValueError:  # reading them as seconds names the line
@@ -73,10 +73,10 @@ class Times:
             return False
         if are_evident:
             reading.warn(f"times like {shown(first)} are read as Excel's serial dates, in days; {_EITHER}")
-        elif np.ptp(days) <= 31 and (days % 10).any():  # clocks of sensors step by 10 or 20 s
-            raise reading.error(line, f"{shown(first)} may be seconds or a serial date of Excel; {_EITHER}")
         elif is_short or has_clocks:
-            reading.warn(f"times like {shown(first)} are read as seconds, not as Excel's dates; {_EITHER}")
+            doubt = f"times like {shown(first)} are read as seconds, not as Excel's dates; {_EITHER}"
+            reading.warn(doubt)
+            reading.doubts_of_length.append(doubt)
         return bool(are_evident)
 
     def _is_whole_second(self, cell: str) -> bool:

@@ -53,6 +53,12 @@ def test_notations_of_time(tmp_path, text, form, warns):
     assert ["Excel" in warning for warning in found.warnings] == [True] * warns
 
 
+def test_short_trace_in_seconds_of_the_day(tmp_path):
+    found = read(tmp_path, walk(["45322", "45325"]), round_s=1)
+    assert found.replay == read(tmp_path, walk(["0", "3"]), round_s=1).replay
+    assert ["not as Excel" in warning for warning in found.warnings] == [True]
+
+
 def test_serial_dates_in_contacts_and_links(tmp_path):
     text = "start,end,a,b\n{0},{1},7,10\n{2},{3},7,300\n"
     plain, serial = (
@@ -71,8 +77,8 @@ def test_serial_dates_in_contacts_and_links(tmp_path):
             dates("%d/%m/%Y %H:%M", "2024-02-01 23:58"),
             "line 2: .* the day or the month; set trace.date_format",
         ),
-        (["45322.25", "45322.5"], "line 2: 45322.25 may be seconds or a serial date"),
-        (["45322", "45325"], "line 2: 45322 may be seconds or a serial date"),
+        (["45322.25", "45322.5"], "lasts 0.25 s, .* 45322.25 are read as seconds, not as Excel"),
+        (["45322", "45325"], "lasts 3 s, .* 45322 are read as seconds, not as Excel"),
         (["2024-01-31", "2024-02-30"], "line 3: time is '2024-02-30'; expected a date like"),
         (["0", "2024-01-31"], "line 3: time is .* expected seconds"),
     ],
