@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from coordinator.launch.footprint import MIB, footprint
-from coordinator.launch.launcher import require_own_files
 from coordinator.launch.render.containers import (
     PORT,
     Group,
@@ -29,6 +28,7 @@ from protocol.experiment.own_options import device_parts, own_parts
 from protocol.experiment.own_part import PART_KEYS
 from protocol.experiment.site_files import is_per_device, of_device
 from protocol.experiment.toml_file import files_copied, files_imported, files_read, with_files
+from protocol.host.notes import note
 from protocol.wire.messages import Survey
 
 KEY_FILE = "/key/run"
@@ -87,6 +87,7 @@ def render_compose(
     Raises BadInput for an experiment that containers cannot run.
     """
     _refuse(experiment, source)
+    _warn(experiment, source)
     groups = device_groups(experiment, footprint(experiment, survey).container_bytes, cores=cores)
     in_all = sum(group.replicas * group.cores for group in groups)
     name = experiment.name.lower().replace(".", "-")
@@ -186,12 +187,20 @@ def _is_site(experiment: Experiment) -> bool:
     return is_per_device(experiment.data.file)
 
 
+def _installed_parts(experiment: Experiment) -> dict[str, str]:
+    """Return the custom components of devices that are no files; only the run folder can name these."""
+    read = files_read(experiment)
+    return {key: name for key, name in device_parts(experiment).items() if key not in read}
+
+
 def _site_files(experiment: Experiment, device: int) -> dict[Path, Path]:
     """Return the files of a device with its own data, by the path at which it expects each."""
     read, folder = files_read(experiment), Path(experiment.folder)
     files = {
         file: file for file in (*(Path(of_device(one, device)) for one in read.values()), *_code(experiment))
     }
+    if _installed_parts(experiment):
+        return files
     # As in a run folder, `--parts` has all custom components side by side.
     beside = {read[key].name: read[key] for key in device_parts(experiment)} | files_imported(experiment)
     return files | {folder / name: file for name, file in beside.items()}
@@ -215,7 +224,8 @@ def _device_mounts(experiment: Experiment, group: Group, source: Source) -> list
     read = files_read(experiment)
     if group.device is not None and _is_site(experiment):
         files = sorted(_site_files(experiment, group.device).items())
-        return ["key:/key:ro", *(_bind(file, seen_as, source) for seen_as, file in files)]
+        runs = ["./runs:/runs"] if _installed_parts(experiment) else []
+        return [*runs, "key:/key:ro", *(_bind(file, seen_as, source) for seen_as, file in files)]
     reads_beside = own_parts(experiment) or read.keys() - files_copied(experiment).keys()
     return [
         "./runs:/runs",
@@ -262,7 +272,7 @@ def _node(experiment: Experiment, group: Group, source: Source) -> dict[str, Yam
     command, environment = node_command(experiment, group), {"HEARSAY_DATA": "/data"}
     if _shares_memory(experiment):
         environment["HEARSAY_SHARED_MEMORY"] = PAYLOADS
-    if group.device is not None and _is_site(experiment):
+    if group.device is not None and _is_site(experiment) and not _installed_parts(experiment):
         own_file = _inside(Path(of_device(experiment.data.file, group.device)), source)
         environment["HEARSAY_OWNER_OF"] = _plain(own_file) if experiment.transport.in_step else KEY_FILE
         command += ["--parts", _inside(Path(experiment.folder), source)] if device_parts(experiment) else []
@@ -279,16 +289,25 @@ def _node(experiment: Experiment, group: Group, source: Source) -> dict[str, Yam
     }
 
 
+def _warn(experiment: Experiment, source: Source) -> None:
+    model = experiment.model
+    if model.is_pretrained and not model.folder:
+        note(
+            f"warning: model.name = {model.name}: these containers cannot reach the hub; unless their image "
+            f"has the model, save it in a folder in {source.folder}, as by hf download --local-dir, and name "
+            f"that"
+        )
+    for key, name in _installed_parts(experiment).items() if _is_site(experiment) else ():
+        note(
+            f"warning: {key} = {name}: with an installed module, each device mounts the run folder, and sees "
+            f"the checkpoints and privacy records of all; import it in a file beside the experiment, and "
+            f"name that"
+        )
+
+
 def _refuse(experiment: Experiment, source: Source) -> None:
     refuse_in_containers(experiment)
-    if _is_site(experiment):
-        require_own_files(experiment)
-    folder, model = source.folder, experiment.model
-    if model.is_pretrained and not model.folder:
-        raise BadInput(
-            f"model.name = {model.name}: these containers cannot reach the hub; save the model in a folder "
-            f"in {folder}, as by hf download --local-dir, and name that"
-        )
+    folder = source.folder
     for key, file in _files(experiment).items():
         if not file.is_relative_to(folder):
             raise BadInput(f"{key} = {file}: containers see only {folder}; put it there")

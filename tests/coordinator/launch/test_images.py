@@ -10,7 +10,6 @@ import yaml
 
 from coordinator.launch.render.compose import Source, render_compose
 from coordinator.launch.render.kubernetes import Cluster, render_kubernetes
-from protocol.errors import BadInput
 from protocol.experiment.toml_file import load
 from tests.support import ROOT
 from tests.support.rendering import SURVEY
@@ -54,10 +53,25 @@ def test_other_extras_get_a_command_that_installs_them(write, monkeypatch, text,
     assert package not in packages(target)
 
 
-def test_compose_cannot_reach_the_hub(write):
-    file = write(PRETRAINED % "owner/model")
-    with pytest.raises(BadInput, match=r"model\.name = owner/model: .* cannot reach the hub; save"):
-        render_compose(load(file), SURVEY, Source(file), cores=1)
+def test_compose_cannot_reach_the_hub(write, monkeypatch):
+    monkeypatch.setattr("coordinator.launch.render.compose.note", (notes := []).append)
+    file = write(FOUR + PRETRAINED % "owner/model")
+    render_compose(load(file), SURVEY, Source(file), cores=1)
+    assert ["owner/model: these containers cannot reach the hub" in note for note in notes] == [True]
+
+
+def test_sites_load_an_installed_module_through_the_run_folder(write, tmp_path, monkeypatch):
+    monkeypatch.setattr("coordinator.launch.render.compose.note", (notes := []).append)
+    for device in range(4):
+        (tmp_path / f"site{device}.csv").touch()
+    sites = 'data = {kind = "table", file = "site{device}.csv"}\n'
+    file = write(FOUR + sites + 'training.optimiser = "torch.optim:Adagrad"')
+    services = yaml.safe_load(render_compose(load(file), SURVEY, Source(file), cores=1))["services"]
+    nodes = [one for one in services.values() if one["image"] == "hearsay-node"]
+    assert [("./runs:/runs" in one["volumes"], "--parts" in one["command"]) for one in nodes] == [
+        (True, False)
+    ] * 4
+    assert ["mounts the run folder" in note for note in notes] == [True]
 
 
 def test_all_gpus_are_requested(write):
