@@ -9,6 +9,7 @@ from torch.optim.lr_scheduler import LRScheduler
 
 from node.learning.data.source import Source
 from node.learning.model.flat_model import FlatModel
+from node.learning.model.modes import on_trial
 from node.learning.optimiser import own_optimiser
 from node.learning.seeded import seeded
 from node.learning.supervised import Supervised
@@ -44,8 +45,9 @@ def unused_results(experiment: Experiment, task: Task, samples: Source, schema: 
         if reads_logits or has_batches or is_own(training.optimiser):
             model = build_untrained(experiment, schema)
             lines += _scheduler(model, training) if is_own(training.optimiser) else ()
-            lines += _other_outputs(experiment, model, samples) if reads_logits else ()
-            lines += _surplus_batches(experiment, model, samples) if has_batches else ()
+            with on_trial(model.module):  # a function may return the same layers to the run
+                lines += _other_outputs(experiment, model, samples) if reads_logits else ()
+                lines += _surplus_batches(experiment, model, samples) if has_batches else ()
     return tuple(lines)
 
 
@@ -103,7 +105,8 @@ def _has_gradient(value: object) -> bool:
 def _surplus_batches(experiment: Experiment, model: FlatModel, samples: Source) -> Iterator[str]:
     """Yield a line if a round has a finite number of batches, and more of them than local steps."""
     task, generator = create_task(experiment.task), torch.Generator().manual_seed(experiment.seed)
-    data, steps = task.prepare(samples.whole(), generator), experiment.training.steps_per_round(len(samples))
+    copied = samples.batch(torch.arange(len(samples)))  # a task may change its data in place
+    data, steps = task.prepare(copied, generator), experiment.training.steps_per_round(len(samples))
     passes, count = list[None](), 0
     with model.module.register_forward_pre_hook(lambda *_: passes.append(None)):
         batches = task.batches(model.module, data, generator)

@@ -9,6 +9,7 @@ from coordinator.results.log.events import Consensus
 from coordinator.results.sink import metrics_by_round
 from node.learning.data.datasets import forget_data, open_all
 from node.learning.tasks import create_task
+from node.learning.trained import build_untrained
 from node.learning.unused_results import unused_results
 from protocol.experiment.toml_file import load
 from tests.support.builders import make_report
@@ -79,6 +80,11 @@ class Heads(torch.nn.Linear):
         logits = super().forward(x)
         return Outputs(logits, 2 * logits if self.aux else None)
 
+NORM = torch.nn.BatchNorm1d(10)
+
+def reusing(sample_shape):
+    return torch.nn.Sequential(torch.nn.Linear(sample_shape[0], 10), NORM)
+
 def warming(parameters, hooked=False):
     optimiser = torch.optim.SGD(parameters, lr=0.4)
     scheduler = LinearLR(optimiser, start_factor=0.25)
@@ -95,6 +101,11 @@ class Batches(Classification):
 class Listed(Classification):
     def batches(self, model, data, generator):
         return [data] * 2000
+
+class Scaling(Listed):
+    def prepare(self, data, generator):
+        data.x.div_(255)
+        return data
 
 class Levels(hearsay.NumberFormat):
     def __init__(self, top):
@@ -130,6 +141,7 @@ SMALL = 'devices = 2\nrounds = 1\n[model]\nkind = "mlp"\n[data]\nkind = "synthet
         ("task.kind=parts:Batches task.number=5", ""),
         ("task.kind=parts:Batches", ""),
         ("task.kind=parts:Listed", "2,000 batches in a round"),
+        ("task.kind=parts:Scaling", "2,000 batches in a round"),
         ("codec.kind=parts:Levels codec.top=1000", "from -1000 to 1000, of which only the lowest byte"),
         ("codec.kind=parts:Levels codec.top=127", ""),
         ("data.kind=parts:data data.case=whole", ""),
@@ -146,9 +158,20 @@ def test_components_of_a_device(write, tmp_path, settings, wanted):
     forget_data()
     experiment = load(write(SMALL), settings.split())
     [opened], schema = open_all(experiment, "classes")
-    lines = unused_results(experiment, create_task(experiment.task), opened.share(schema).train, schema)
+    samples = opened.share(schema).train
+    before = samples.whole().x.clone()
+    lines = unused_results(experiment, create_task(experiment.task), samples, schema)
+    assert samples.whole().x.equal(before)
     lines += tuple(line for line in (*schema.notes, *schema.warnings) if "not used" in line)
     assert [wanted in line for line in lines] == [True] * bool(wanted)
+
+
+def test_layers_that_a_function_reuses_keep_their_statistics(write, tmp_path):
+    (tmp_path / "parts.py").write_text(PARTS)
+    experiment = load(write(SMALL), ["model.kind=parts:reusing"])
+    [opened], schema = open_all(experiment, "classes")
+    unused_results(experiment, create_task(experiment.task), opened.share(schema).train, schema)
+    assert not build_untrained(experiment, schema).module[1].running_mean.any()
 
 
 def test_sinks_get_metrics_that_are_named_like_their_own_numbers():
