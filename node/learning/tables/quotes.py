@@ -129,6 +129,9 @@ class _Lines:
         filled = [k for k in range(start, end) if self.lines[k].strip()]
         least = max(2 if self._known_cells else FEW_ROWS, MOST * len(filled))
         wide = [k for k in filled if self.lines[k].count(self.separator) >= self._width - 1]
+        if self.separator != "\t" and all(row.cells[-1].strip() for row in self._head):
+            # `Dear John,` is a line of a text, and no row with an empty last cell.
+            wide = [k for k in wide if not self.lines[k].rstrip("\r\n ").endswith(self.separator)]
         return len(wide) >= least and sum(self._is_row(self._alone(k)) for k in wide) >= least
 
     def _reader(self, start: int, *, strict: bool) -> "Reader":

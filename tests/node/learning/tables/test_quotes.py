@@ -66,6 +66,12 @@ def test_quoted_files_are_read_as_they_were_written(file, separator, quoting):
         assert (found, notes, warnings) == (list(frame.text), "", "")
 
 
+@pytest.mark.parametrize("others", [{}, {9: "first\nsecond"}], ids=["alone", "among others"])
+def test_line_of_a_text_may_end_with_a_comma(file, others):
+    frame = frame_of({3: "Dear John,\nthank you"} | others, ("text", "label")).assign(label=np.arange(30) % 2)
+    assert texts(file, frame.to_csv(index=False)) == (list(frame.text), "", "")
+
+
 def test_rows_in_a_quoted_cell_get_a_warning_and_the_setting_decides(file):
     content = unquoted(frame_of(STRAYS["closed by a later row"]), ",").replace("review 9,4", "review 9")
     found, _, warnings = texts(file, content)
