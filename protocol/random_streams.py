@@ -11,6 +11,8 @@ devices are the upper words of the counter, so streams never overlap.
 from enum import IntEnum
 
 import numpy as np
+from numpy.random.bit_generator import ISeedSequence
+from numpy.typing import DTypeLike, NDArray
 
 
 class Purpose(IntEnum):
@@ -47,6 +49,21 @@ class Purpose(IntEnum):
     SLEEP = 62
 
 
+class _Key(ISeedSequence):
+    """Gives Philox the seed as its key.
+
+    With its argument `key`, Philox first seeds itself from the system's entropy, which takes three quarters
+    of its time. Each frame needs new streams.
+    """
+
+    def __init__(self, seed: int) -> None:
+        self._words = np.array(divmod(int(seed), 2**64)[::-1], dtype=np.uint64)
+
+    def generate_state(self, n_words: int, dtype: DTypeLike = np.uint32) -> NDArray[np.uint64]:
+        """Return the key."""
+        return self._words.view(dtype)[:n_words]
+
+
 def stream(
     seed: int, purpose: Purpose, *, round_: int = 0, attempt: int = 0, a: int = 0, b: int = 0
 ) -> np.random.Generator:
@@ -55,7 +72,7 @@ def stream(
     For draws that both ends of a link must share, use `link_stream`, which sorts the pair.
     """
     counter = [0, round_ << 32 | attempt, a << 32 | b, int(purpose)]
-    return np.random.Generator(np.random.Philox(key=seed, counter=counter))
+    return np.random.Generator(np.random.Philox(_Key(seed), counter=counter))  # type: ignore[arg-type]
 
 
 def link_stream(seed: int, purpose: Purpose, a: int, b: int, *, round_: int = 0) -> np.random.Generator:
