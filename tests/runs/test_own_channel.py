@@ -153,7 +153,7 @@ def test_threshold_above_all_own_gains(study):
 
 def test_coordinator_loads_no_torch(study):
     """In a new Python, since `shell` has torch loaded. The second time shows that the file was not kept."""
-    command = json.dumps(["plan", str(study), "--set", "graph.kind=with_torch:graph"])
+    command = json.dumps([["plan", str(study), "--set", "graph.kind=with_torch:graph"], True])
     done = subprocess.run(
         [sys.executable, "-c", SHELL], input=f"{command}\n" * 2, capture_output=True, text=True
     )

@@ -142,7 +142,7 @@ def test_finished_results_follow_the_content(sites, shell):
     point = out / "points" / "rounds=1"
 
     def sweep():
-        code, _, stderr = shell("sweep", sites, "rounds=1", "--out", out)
+        code, _, stderr = shell("sweep", sites, "rounds=1", "--out", out, draws=False)
         assert code == 0, stderr
         return events(point, "started")[0]["run_id"], stderr
 

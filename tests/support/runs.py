@@ -113,14 +113,17 @@ def new_python(*arguments):
 
 SHELL = """\
 import contextlib, io, json, sys, traceback
+from unittest.mock import patch
 from typer.main import get_command
 from coordinator.cli import app
 command = get_command(app)  # `app()` would build it for each line
 for line in sys.stdin:
     out, err, code = io.StringIO(), io.StringIO(), 0
-    with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
+    arguments, draws = json.loads(line)
+    figures = contextlib.nullcontext() if draws else patch("coordinator.sweep.figure.draw")
+    with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err), figures:
         try:
-            command(json.loads(line))
+            command(arguments)
         except SystemExit as end:
             code = end.code or 0
         except Exception:  # a test reads of the crash, and the next command still runs
@@ -137,9 +140,12 @@ class Shell:
         self.folder = folder
         self.process = commands.start(program=SHELL, cwd=folder)
 
-    def __call__(self, *arguments):
-        """Run one command; return its exit code, stdout and stderr."""
-        self.process.stdin.write(json.dumps([str(argument) for argument in arguments]) + "\n")
+    def __call__(self, *arguments, draws=True):
+        """Run one command; return its exit code, stdout and stderr.
+
+        draws: whether a sweep draws its figure, which costs as much as a small run.
+        """
+        self.process.stdin.write(json.dumps([[str(argument) for argument in arguments], draws]) + "\n")
         self.process.stdin.flush()
         assert select([self.process.stdout], [], [], RUN_WALL_S)[0], "no end within the time allowed"
         return json.loads(self.process.stdout.readline())

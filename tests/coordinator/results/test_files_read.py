@@ -85,7 +85,7 @@ def test_sweep_after_graph_changed(shell, tmp_path):
     def sweep(edges):
         (tmp_path / "graph.txt").write_text(edges)
         setting = ("--set", "graph.kind=edges", "--set", f"graph.file={tmp_path / 'graph.txt'}")
-        code, _, stderr = shell("sweep", tmp_path / "e.toml", "seed=1", *setting, "--out", out)
+        code, _, stderr = shell("sweep", tmp_path / "e.toml", "seed=1", *setting, "--out", out, draws=False)
         assert code == 0, stderr
         return json.loads((point / "summary.json").read_text())
 

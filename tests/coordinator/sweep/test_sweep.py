@@ -86,7 +86,9 @@ def swept(shell, tmp_path_factory):
 def test_finished_sweep_gets_a_target(swept, shell, tmp_path):
     file, out = swept[0], shutil.copytree(swept[1], tmp_path / "sweep")
     before, best = run_ids(out), max(point["numbers"]["score_mean"] for point in record(out)["points"])
-    code, stdout, stderr = shell("sweep", file, *AXES, "--out", out, "--set", "rounds=2", "--target", "0")
+    code, stdout, stderr = shell(
+        "sweep", file, *AXES, "--out", out, "--set", "rounds=2", "--target", "0", draws=False
+    )
     assert (code, run_ids(out)) == (0, before), stderr
     assert "J to 0" in stdout
     assert [cell["estimates"]["rounds_to_target"]["mean"] for cell in record(out)["cells"]] == [1, 1]
@@ -158,7 +160,9 @@ def test_plot_of_sweep(shell, swept, tmp_path):
 def test_parallel_jobs_change_no_result(shell, swept, tmp_path):
     file, out, *_ = swept
     both = tmp_path / "both"
-    code, _, stderr = shell("sweep", file, *AXES, "--out", both, "--set", "rounds=2", "--jobs", "2")
+    code, _, stderr = shell(
+        "sweep", file, *AXES, "--out", both, "--set", "rounds=2", "--jobs", "2", draws=False
+    )
     assert code == 0, stderr
     for one, other in zip(record(out)["points"], record(both)["points"], strict=True):
         assert one["settings"] == other["settings"]
@@ -191,7 +195,7 @@ def test_extended_axes_run_new_points_only(shell, swept, tmp_path):
         assert (code, stdout, len(stderr.splitlines())) == (2, "", 1)
         assert what in stderr
     assert run_ids(out) == before
-    code, _, stderr = shell("sweep", file, "seed=1:3", "radio.tx_power_dbm=-5:5:10", *sets)
+    code, _, stderr = shell("sweep", file, "seed=1:3", "radio.tx_power_dbm=-5:5:10", *sets, draws=False)
     assert code == 0, stderr
     after = run_ids(out)
     assert after.keys() - before.keys() == {f"radio.tx_power_dbm={power},seed=3" for power in (-5, 5)}
@@ -201,7 +205,7 @@ def test_extended_axes_run_new_points_only(shell, swept, tmp_path):
     # A point whose folder contains another experiment is run again.
     changed = out / "points" / "radio.tx_power_dbm=5,seed=3" / "experiment.toml"
     changed.write_text(changed.read_text().replace("rounds = 2", "rounds = 3"))
-    code, _, stderr = shell("sweep", file, "seed=1:3", "radio.tx_power_dbm=-5:5:10", *sets)
+    code, _, stderr = shell("sweep", file, "seed=1:3", "radio.tx_power_dbm=-5:5:10", *sets, draws=False)
     assert code == 0, stderr
     assert [name for name, run_id in run_ids(out).items() if after[name] != run_id] == [changed.parent.name]
 
@@ -238,7 +242,7 @@ def test_killed_sweep_is_resumed(hold, shell, start, small):
     before = run_ids(sweep.out)
     assert states(sweep.out) == {"rounds=4,seed=1": "finished", "rounds=10,seed=1": "waiting"}
     # The devices of the half point go on, until this removes its folder.
-    code, stdout, stderr = shell("sweep", small, *axes, "--out", sweep.out, "--json")
+    code, stdout, stderr = shell("sweep", small, *axes, "--out", sweep.out, "--json", draws=False)
     assert code == 0, stderr
     assert "2 of 2: rounds=10, seed=1" in stderr
     assert "1 of 2: " not in stderr
@@ -277,7 +281,7 @@ def test_interrupted_sweep_is_resumed(hold, shell, start, small):
     stopped = [json.loads((half / "summary.json").read_text()) for half in halves]
     assert [summary["how"] for summary in stopped] == ["stopped", "stopped"]
     before = run_ids(sweep.out)
-    code, _, stderr = shell("sweep", small, *axes, "--out", sweep.out, "--jobs", "2")
+    code, _, stderr = shell("sweep", small, *axes, "--out", sweep.out, "--jobs", "2", draws=False)
     assert code == 0, stderr
     after = run_ids(sweep.out)
     assert {name: after[name] for name in before} == before
