@@ -81,6 +81,9 @@ def test_broken_contracts(tmp_path):
             testing.check_task(broken.Unscored, torch.nn.Linear(2, 1), samples)
 
 
+ENOUGH_ROUNDS = {"regression.toml": 16, "learning.toml": 8}
+
+
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "file",
@@ -98,6 +101,7 @@ def test_examples_run(shell, tmp_path, file):
         "run",
         tmp_path / "mine" / file,
         "--set=training.evaluate_every=0",
+        *([f"--set=rounds={ENOUGH_ROUNDS[file.name]}"] if file.name in ENOUGH_ROUNDS else []),
         "--json",
         "--no-figure",
         "--out",

@@ -21,6 +21,7 @@ from protocol.host.run_files import folder_id
 from protocol.wire.messages import Welcome
 from tests.support.data import schema_of
 from tests.support.quadratic import EXAMPLES, QUADRATIC
+from tests.support.rehearsal import rehearse
 from tests.support.runs import parameters
 
 LAB = """
@@ -333,6 +334,12 @@ def test_error_in_a_sample(shell, study, tmp_path):
     assert summary["consensus_distance"] > 0
 
 
+def quadratic_losses():
+    """Return curvatures and minima, shape (devices, parameters)."""
+    i, k = np.meshgrid(np.arange(8), np.arange(8), indexing="ij")
+    return 0.5 + (3 * i + 5 * k) % 8 / 8, (5 * i + 3 * k) % 8 - 3.5
+
+
 def minima(shell, out, *settings):
     """Run the quadratic losses; return the parameters of all devices, and the summary."""
     overrides = [part for one in settings for part in ("--set", one)]
@@ -348,8 +355,7 @@ def test_gossip_stops_where_algebra_says(shell, tmp_path):
     eta = 0.25  # large, so that few rounds reach the fixed point
     settings = ("rounds=60", f"training.learning_rate={eta}", "aggregation.correction=none")
     found, summary = minima(shell, tmp_path / "run", *settings)
-    i, k = np.meshgrid(np.arange(8), np.arange(8), indexing="ij")
-    a, b = 0.5 + (3 * i + 5 * k) % 8 / 8, (5 * i + 3 * k) % 8 - 3.5
+    a, b = quadratic_losses()
     W = sum(np.roll(np.eye(8), shift, axis=0) for shift in (-1, 0, 1)) / 3
     right = eta * W @ (a * b)
     rest = [np.linalg.solve(np.eye(8) - W @ np.diag(1 - eta * a[:, k]), right[:, k]) for k in range(8)]
@@ -358,7 +364,6 @@ def test_gossip_stops_where_algebra_says(shell, tmp_path):
     assert summary["score_worst"] == pytest.approx(distance, abs=1e-3)
 
 
-@pytest.mark.processes
 @pytest.mark.parametrize(
     "settings",
     [
@@ -371,11 +376,15 @@ def test_gossip_stops_where_algebra_says(shell, tmp_path):
         ),
     ],
 )
-def test_exact_diffusion_finds_minimum(shell, tmp_path, settings):
-    found, summary = minima(shell, tmp_path / "run", *settings)
-    assert summary["score_worst"] < 1e-4
+def test_exact_diffusion_finds_minimum(settings):
+    run = rehearse(load(QUADRATIC, (*settings, "runtime.checkpoint_every=0")))
+    found = np.array(list(run.parameters.values()))
+    a, b = quadratic_losses()
+    assert found.shape == (8, 8)
+    assert np.abs(found - (a * b).sum(0) / a.sum(0)).max() < 1e-4
     assert np.ptp(found, axis=0).max() < 1e-4
-    assert summary["packets_lost"] > 100 or "radio.kind=digital" not in settings
+    links = [link for reports in run.reports.values() for one in reports for link in one.links.values()]
+    assert sum(link.packets_lost for link in links) > 100 or "radio.kind=digital" not in settings
 
 
 @pytest.mark.parametrize(("radio", "correction"), [("ideal", "none"), ("digital", "exact_diffusion")])

@@ -264,7 +264,9 @@ def test_budget_below_one_round(planned):
 
 
 @pytest.mark.parametrize("rounds", [30_000, 1_000_000])
-def test_long_runs(planned, rounds):
+def test_long_runs(planned, rounds, monkeypatch):
+    """With fewer decisions than usual, each stands for more rounds, and must still use up the budget."""
+    monkeypatch.setattr("coordinator.planning.rehearsal.MOST_DECISIONS", 5000)
     joules, seconds = f"budget.joules={0.02 * rounds}", f"rounds={rounds}"
     run = planned(*LOSSLESS, "training.local_steps=adaptive", joules, seconds).run
     assert run.devices[0].rounds == rounds

@@ -235,7 +235,10 @@ def test_untrained_model_knows_nothing():
     assert found["bits_per_byte"] == pytest.approx(log(256, 2), abs=1)
 
 
-SHORT = ("rounds=1", "devices=2", "data.num_samples=200", "training.warmup_steps=0")
+SHORT = (
+    *("rounds=1", "devices=2", "data.num_samples=200", "data.max_test_samples=8"),
+    *("training.warmup_steps=0", "training.local_steps=1", "training.batch_size=4"),
+)
 
 
 @pytest.mark.processes

@@ -213,6 +213,13 @@ BESIDE = {
     "radio.interference_margin_db": SHARE_SLOTS,
 }
 """Key -> other settings that the key needs."""
+SMALLEST = {"devices": 2, "rounds": 1}
+NEEDS_MORE = re.compile(
+    r"graph\.|mobility.kind|training.(averaging|device_weights|reset_momentum)"
+    r"|aggregation.(tolerated|epoch_rounds|correction_|step_exponent|.*momentum)"
+    r"|radio.(coherence_|burst_share|cast|contention.(window_max|max_repeats)|analog.gain_threshold)"
+)
+"""Keys that have no effect in the smallest run."""
 ANY_BUT = {
     "aggregation.kind": "gossip",
     "aggregation.step_decay_rounds": 2.0,
@@ -301,7 +308,7 @@ ALTERNATIVES = [
 
 @pytest.mark.parametrize(("key", "other", "value"), ALTERNATIVES, ids=map(str, ALTERNATIVES))
 def test_effect_where_needs_are_met(key, other, value):
-    settings = active(other, value) | BESIDE.get(key, {})
+    settings = ({} if NEEDS_MORE.match(key) else SMALLEST) | active(other, value) | BESIDE.get(key, {})
     if key.startswith("radio.analog."):
         settings["radio.kind"] = "analog"
     assert inactive(built(settings), key) is None

@@ -5,6 +5,7 @@ import math
 import re
 import struct
 import zlib
+from contextlib import suppress
 
 import pytest
 from hypothesis import example, given, settings
@@ -335,18 +336,16 @@ def test_message_of_arbitrary_bytes(read, data):
         read(data)
 
 
-@pytest.mark.parametrize("message", FROM_DEVICE + FROM_COORDINATOR, ids=lambda message: message.kind)
 @fixed
-@given(data=st.data())
-def test_message_with_replaced_field(message, data):
-    read = messages.from_device if message in FROM_DEVICE else messages.from_coordinator
-    fields = json.loads(messages.pack(message))
-    key = data.draw(st.sampled_from([*fields, "another"]))
-    fields[key] = data.draw(json_values)
-    try:
-        assert read(json.dumps(fields).encode()) is not None
-    except FrameError:
-        return
+@given(value=json_values)
+def test_message_with_replaced_field(value):
+    """Each value is tried in every field of every message."""
+    for read, sent in ((messages.from_device, FROM_DEVICE), (messages.from_coordinator, FROM_COORDINATOR)):
+        for message in sent:
+            fields = json.loads(messages.pack(message))
+            for key in (*fields, "another"):
+                with suppress(FrameError):
+                    assert read(json.dumps(fields | {key: value}).encode()) is not None
 
 
 @fixed
