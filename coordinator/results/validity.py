@@ -174,6 +174,8 @@ def _what_diverges(experiment: Experiment) -> Iterator[str]:
     """Yield every setting that can cause divergence, with its value."""
     training, radio = experiment.training, experiment.radio
     yield f"training.learning_rate (now {training.learning_rate:g})"
+    if experiment.task.kind == "regression":
+        yield "the labels, by dividing them by their typical size"
     if training.momentum:
         yield f"training.momentum (now {training.momentum:g})"
     if radio.kind == "digital" and radio.bad_packets == "accept":

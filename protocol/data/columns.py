@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from math import sqrt
+from math import hypot, sqrt
 from typing import Annotated, Literal, TypeAlias
 
 from pydantic import FailFast, Field, FiniteFloat, NonNegativeInt, PositiveInt
@@ -19,6 +19,7 @@ MAX_COLUMNS = 2_000_000
 MAX_CATEGORIES = 10_000
 DAYS_PER_YEAR = 365.2425
 FEW_CELLS = 20
+LARGE_NUMBER = 10
 FIXED_DATES = {"fill": 18262.0, "mean": 18262.0, "deviation": 10 * DAYS_PER_YEAR}
 """Scaling of dates that needs no statistics: decades since 1 January 2020."""
 
@@ -106,7 +107,11 @@ def agree_on_columns(
             f'text with model.kind = "pretrained"'
         )
     pairs = list(zip(columns, aligned, strict=True))
-    return columns, list(_notes(pairs, data, is_fixed=is_fixed)), list(_warnings(pairs))
+    return (
+        columns,
+        list(_notes(pairs, data, is_fixed=is_fixed)),
+        [*_warnings(pairs), *_unscaled(pairs if is_fixed else ())],
+    )
 
 
 def _aligned(sites: Sequence[Sequence[ColumnCounts]], file: str) -> list[list[ColumnCounts]]:
@@ -241,6 +246,22 @@ def are_unlike(counts: Sequence[ColumnCounts]) -> bool:
         return max(mean - reach for mean, reach in spans) > min(mean + reach for mean, reach in spans)
     texts = [{name_key(text) for text, _ in one.categories} for one in sites if len(one.categories) > 1]
     return any(one.isdisjoint(texts[0]) for one in texts)
+
+
+def _unscaled(pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]]) -> list[str]:
+    """Return a warning of columns whose raw numbers would use up the clip norm of a private step."""
+    large = [
+        column.name
+        for column, counts in pairs
+        if column.kind == "numbers" and any(one.num_filled and _size(one) > LARGE_NUMBER for one in counts)
+    ]
+    remedy = "which slows private training; scale them in the file by public constants, to about 1"
+    return [f"numbers far above 1 are not standardised in {listed(large)}, {remedy}"] if large else []
+
+
+def _size(counts: ColumnCounts) -> float:
+    """Return the root mean square of a column's numbers."""
+    return hypot(counts.moments.mean, sqrt(counts.moments.squares / counts.num_filled))
 
 
 def _warnings(pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]]) -> Iterator[str]:

@@ -167,6 +167,8 @@ def measurement_warnings(counts: LabelCounts, *, are_names: bool) -> list[str]:
     """
     labels, sizes = [label for label, _ in counts.values], [size for _, size in counts.values]
     are_many, are_rare = len(labels) > FEW_NUMBERS, len(labels) > max(5, counts.num_samples / 2)
+    if not counts.is_text and len(labels) > FEW_NUMBERS / 2:  # such as levels in dBm, or ages
+        are_many |= int(labels[0]) not in (0, 1)
     if not are_many and not are_rare:
         return []
     if counts.is_text:
@@ -177,6 +179,7 @@ def measurement_warnings(counts: LabelCounts, *, are_names: bool) -> list[str]:
         is_even = last - first + 1 == len(labels) and 10 * min(sizes) > max(sizes)
         is_measured, span = first not in (0, 1) or (are_names and not is_even), f"from {first} to {last}"
     remedy = "set task.kind = regression" + ", or name the label in data.categories" * are_names
+    remedy += "; `hearsay init --data` also chooses a model and a learning rate for a regression" * are_names
     found = f"{len(labels):,} different numbers {span}"
     if is_measured:
         return [f"{MEASUREMENTS} ({found}), but each is a class of its own; {remedy}"]

@@ -15,6 +15,8 @@ MARKS = {  # UTF-32 first, since its marks begin like those of UTF-16
     codecs.BOM_UTF8: "utf-8-sig",
 }
 _GZIP = b"\x1f\x8b"
+_WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")
+"""The first bytes of xlsx and ods, which are zip archives, and of xls."""
 
 
 def read_text(file: Path, source: str) -> str:
@@ -31,6 +33,8 @@ def read_text(file: Path, source: str) -> str:
         data = gzip.decompress(data) if data.startswith(_GZIP) else data
     except (OSError, EOFError, zlib.error) as error:
         raise BadInput(f"{source}: is no whole gzip file ({error}); fetch or pack it again") from error
+    if data.startswith(_WORKBOOKS):
+        raise BadInput(f"{source}: is a workbook or a zip archive, not text; save it as CSV, or unpack it")
     encoding = next((encoding for mark, encoding in MARKS.items() if data.startswith(mark)), "utf-8")
     try:
         text = data.decode(encoding)

@@ -93,7 +93,9 @@ def truncation_warning(counts: Mapping[str, tuple[int, int]], model: Model, wher
     limit, most = max_tokens(model), model_limit(model)
     lost = "beginning" if load_tokenizer(model).truncation_side == "left" else "end"
     remedy = (
-        "the model takes no more, so split or shorten them" if limit == most else "model.max_tokens sets this"
+        "the model or its tokenizer takes no more, so split or shorten them"
+        if limit == most
+        else "model.max_tokens sets this"
     )
     return (f"{where}: {shares} are truncated to {limit:,} tokens, and lose their {lost}; {remedy}",)
 

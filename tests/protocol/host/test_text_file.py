@@ -3,6 +3,7 @@
 import codecs
 
 import pytest
+from openpyxl import Workbook
 
 from protocol.errors import BadInput
 from protocol.experiment.toml_file import load
@@ -51,3 +52,9 @@ def test_unknown_encodings_are_refused(tmp_path, data, says):
     with pytest.raises(BadInput) as error:
         load(file)
     assert str(error.value) == f"{file}: {says}"
+
+
+def test_workbook_is_named_as_one(tmp_path):
+    Workbook().save(tmp_path / "trace.xlsx")
+    with pytest.raises(BadInput, match=r"^trace: is a workbook .* save it as CSV"):
+        read_text(tmp_path / "trace.xlsx", "trace")

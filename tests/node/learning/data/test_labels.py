@@ -144,6 +144,8 @@ def test_numbers_of_a_function_that_merge_as_float32(own, lazy):
         ([*range(18, 60)] * 3, {"categories": ["Label"]}, ""),
         ([f"class {k}" for k in range(30)], {}, ""),
         ([3, 4, 5, 6, 7, 9], {}, ""),
+        ([*range(-77, -61)] * 9, {}, "look like measurements (16 different numbers from -77 to -62)"),
+        ([*range(1, 13)] * 9, {}, ""),
     ],
 )
 def test_measurements_as_classes_get_a_warning(tmp_path, labels, keys, warning):
