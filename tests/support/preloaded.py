@@ -1,8 +1,8 @@
 """Starts `hearsay` commands from a process that has all modules loaded, since importing torch takes seconds.
 
-A command is a process in a session of its own, with pipes, as with subprocess.Popen. Only the imports are
-shared, its own and those of the server that it forks its devices from. Some tests start commands in the usual
-way, so that this way is tested, too (test_environment.py, test_launcher.py).
+A command is a process in a session of its own, with pipes, as with subprocess.Popen. Only imports and warm
+caches are shared, its own and those of the server that it forks its devices from. Some tests start commands
+in the usual way, so that this way is tested, too (test_environment.py, test_launcher.py).
 """
 
 import json
@@ -191,10 +191,19 @@ def fork_server(path, arguments, descriptors, *, usual=multiprocessing.util.spaw
         os._exit(0)
 
 
+def rehearse_once():
+    """Do the work of a first run, such as lazy imports and filling caches, or each device would repeat it."""
+    from tests.support.rehearsal import experiment_of, rehearse  # after PRELOAD, whose order matters
+
+    if not Path("/dev/nvidiactl").exists():  # with a GPU, a backward pass starts threads that no fork has
+        rehearse(experiment_of(rounds=3, resources={"gpus": "none"}))
+
+
 def main():
     """Load everything, and turn each fork into a command."""
     for module in PRELOAD:
         import_module(module)
+    rehearse_once()
     hold.install()
     program, arguments, folder, environment = serve(socket.socket(fileno=int(sys.argv[1])))
     os.chdir(folder)
