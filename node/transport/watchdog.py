@@ -68,15 +68,25 @@ class Watchdog:
                 return
 
     def _run(self) -> None:
-        while (transfers := self._requests.get()) is not None:
-            try:
-                for position, transfer in enumerate(transfers):
-                    self.position = position
-                    transfer.wait(ENDLESS)
-            except RuntimeError as error:
-                self._results.put(error)
-            else:
-                self._results.put(None)
+        while self._serve(self._requests.get()):
+            pass
+
+    def _serve(self, transfers: Sequence[dist.Work] | None) -> bool:
+        """Wait for some transfers; False at the end.
+
+        No transfer may outlive this call: it would keep the links open after the rank has left its group.
+        """
+        if transfers is None:
+            return False
+        try:
+            for position, transfer in enumerate(transfers):
+                self.position = position
+                transfer.wait(ENDLESS)
+        except RuntimeError as error:
+            self._results.put(error.with_traceback(None))
+        else:
+            self._results.put(None)
+        return True
 
 
 def _cut_links() -> None:

@@ -1,7 +1,9 @@
 """The torch.distributed transport within one process; test_transport_core.py tests the common contract."""
 
 import re
+import weakref
 from collections import deque
+from threading import Event
 
 import numpy as np
 import pytest
@@ -13,6 +15,7 @@ from node.transport import torchdist
 from node.transport.payloads import SendBuffer
 from node.transport.torchdist import ENVELOPE_BYTES, INLINE_BYTES, TorchTransport
 from node.transport.transport import PeerLost
+from node.transport.watchdog import Watchdog
 from protocol.errors import EXIT_BAD_INPUT, RunError
 from protocol.experiment.experiment import Runtime, Transport
 from protocol.experiment.radio import Radio
@@ -157,3 +160,14 @@ def test_wait_for_a_transfer_that_has_begun_ends(commands):
     """Closing the link does not end this wait: gloo only fails transfers that have not begun."""
     stdout, stderr = commands.python(AMID_TRANSFER, cwd=ROOT).communicate(RUN_WALL_S)
     assert stdout == "device 1 sent nothing for 0.5 s (runtime.liveness_wall_s)\n", stderr
+
+
+def test_watchdog_keeps_no_transfer():
+    """A transfer holds its links open, so neighbours would wait for a rank that has left."""
+    transfer, released = type("Transfer", (), {"wait": lambda *_: True})(), Event()
+    weakref.finalize(transfer, released.set)
+    watchdog = Watchdog(RUN_WALL_S, bool)
+    with watchdog.at_work():
+        watchdog.wait([transfer])
+        del transfer
+        assert released.wait(10)
