@@ -32,7 +32,8 @@ class Watchdog:
         self._wall_s = wall_s
         self._others_work = others_work
         self._requests: SimpleQueue[Sequence[dist.Work] | None] = SimpleQueue()
-        self._results: SimpleQueue[RuntimeError | None] = SimpleQueue()
+        self._results: SimpleQueue[str | None] = SimpleQueue()
+        """Why a wait has failed. An exception would keep its transfers, by a reference cycle."""
         self.position = 0
         """Index of the transfer that is awaited, or of the one that has failed."""
 
@@ -48,14 +49,14 @@ class Watchdog:
     def wait(self, transfers: Sequence[dist.Work]) -> None:
         """Wait until all transfers are complete.
 
-        Raises gloo's RuntimeError if a link has closed. After wall_s, closes all and raises TimeoutError.
+        Raises RuntimeError if a link has closed. After wall_s, closes all and raises TimeoutError.
         """
         self.position = 0
         self._requests.put(transfers)
         clock, since_s = RunningClock(monotonic), 0.0
         while True:
             try:
-                error = self._results.get(timeout=MAX_GAP_S / 2)
+                failure = self._results.get(timeout=MAX_GAP_S / 2)
             except Empty:
                 if self._others_work():
                     since_s = clock()
@@ -63,8 +64,8 @@ class Watchdog:
                     _cut_links()
                     raise TimeoutError from None
             else:
-                if error is not None:
-                    raise error
+                if failure is not None:
+                    raise RuntimeError(failure)
                 return
 
     def _run(self) -> None:
@@ -83,7 +84,7 @@ class Watchdog:
                 self.position = position
                 transfer.wait(ENDLESS)
         except RuntimeError as error:
-            self._results.put(error.with_traceback(None))
+            self._results.put(str(error))
         else:
             self._results.put(None)
         return True

@@ -3,6 +3,7 @@
 import re
 import weakref
 from collections import deque
+from contextlib import suppress
 from threading import Event
 
 import numpy as np
@@ -162,12 +163,26 @@ def test_wait_for_a_transfer_that_has_begun_ends(commands):
     assert stdout == "device 1 sent nothing for 0.5 s (runtime.liveness_wall_s)\n", stderr
 
 
-def test_watchdog_keeps_no_transfer():
+class Transfer:
+    """Stands in for the work object of a send or a receive."""
+
+    def __init__(self, fails):
+        self.fails = fails
+
+    def wait(self, timeout):
+        if self.fails:
+            raise RuntimeError("Connection closed by peer")
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_watchdog_keeps_no_transfer(fails):
     """A transfer holds its links open, so neighbours would wait for a rank that has left."""
-    transfer, released = type("Transfer", (), {"wait": lambda *_: True})(), Event()
+    transfer, released = Transfer(fails), Event()
     weakref.finalize(transfer, released.set)
     watchdog = Watchdog(RUN_WALL_S, bool)
     with watchdog.at_work():
-        watchdog.wait([transfer])
+        with suppress(RuntimeError):
+            watchdog.wait([transfer])
+            assert not fails
         del transfer
         assert released.wait(10)
