@@ -13,6 +13,7 @@ import zmq
 from coordinator.centralized import CENTRALIZED, centralized, check_poolable
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.recorder import View
+from coordinator.control.relay import relay_of_run
 from coordinator.control.roster import Roster
 from coordinator.control.server import Server, control_socket
 from coordinator.launch.fork_server import server_socket
@@ -242,10 +243,12 @@ def _serve(
     with (
         zmq.Context() as context,
         control_socket(context, launcher.bind, keys, num_devices=folder.experiment.devices) as (socket, url),
+        relay_of_run(launcher.relay, url, keys) as relay,
         watch() as view,
         launcher.launch(folder.experiment, url, join_key, folder.logs) as processes,
         CoordinatorState(
             url=url,
+            relay=relay.url if relay else "",
             own_key=keys.own if keys else None,
             join_key=join_key,
             packet_errors=prepared.packet_errors,
@@ -265,6 +268,7 @@ def _serve(
             folder.data,
             num_parameters=folder.history.started.num_parameters if folder.resumes_at.rounds else 0,
             statistics_apart=not folder.resumes_at.rounds or folder.history.started.num_statistics > 0,
+            relay=relay,
         )
         Server(socket, roster, folder, view, launched_s=launched_s, on_start=on_start).serve(
             processes, interrupt

@@ -17,7 +17,7 @@ from node.transport.own_key import find_own_key
 from protocol.errors import EXIT_BAD_INPUT, EXIT_FAILED, BadInput, HearsayError, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.toml_file import load
-from protocol.host.addresses import is_host
+from protocol.host.addresses import MAX_PORT, is_host
 from protocol.host.extras import explain_missing
 from protocol.host.out_of_memory import explain_out_of_memory
 from protocol.host.output import require_output, tolerate_lost_output
@@ -118,6 +118,13 @@ def main(arguments: list[str] | None = None) -> int:
         help="name or address at which other devices reach this host (default: found by the route to them)",
     )
     parser.add_argument(
+        "--port",
+        type=int,
+        default=0,
+        metavar="N",
+        help="listen for neighbours at ports N and N + 1, which a firewall can then open (default: any)",
+    )
+    parser.add_argument(
         "--parts",
         metavar="DIR",
         type=Path,
@@ -154,8 +161,10 @@ def main(arguments: list[str] | None = None) -> int:
         if args.advertise and not is_host(args.advertise):
             raise BadInput(
                 f"--advertise {args.advertise!r}: not a host; use a name or an address alone, such as beta, "
-                f"10.0.0.2 or fd00::2; the system chooses the port"
+                f"10.0.0.2 or fd00::2; --port sets the port"
             )
+        if not 0 <= args.port < MAX_PORT:
+            raise BadInput(f"--port {args.port}: must be >= 0 and < {MAX_PORT}")
         replaces_key = args.secret is not None or args.insecure  # also if the variable names a key file
         terminated, key = _until_terminated(), None
         if args.key is None and not replaces_key:
@@ -175,6 +184,7 @@ def main(arguments: list[str] | None = None) -> int:
             device=args.device,
             advertised=args.advertise,
             parts=args.parts,
+            port=args.port,
         )
     except HearsayError as error:
         sys.stderr.write(f"{program}: {explain_out_of_memory(error) or error}\n")

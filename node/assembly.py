@@ -68,6 +68,7 @@ from protocol.wire.messages import (
     Done,
     Ready,
     Resume,
+    Routes,
     Start,
     Way,
     Welcome,
@@ -207,6 +208,9 @@ def _run_device(
         if start.resume is not None:
             resume(agent, start.resume)
         try:
+            if isinstance(transport, ZmqTransport) and transport.is_between_hosts:
+                signs.tell_neighbours = transport.send_heartbeat
+                report_routes(agent, transport, start)
             agent.run()
         except Leave:
             transport.break_off()
@@ -225,6 +229,19 @@ def _run_device(
         control.wait_for_bye(done)
         if control.absent and (planner.leave_reason or agent.rounds_done == experiment.rounds):
             transport.flush(FLUSH_WALL_S)  # without Bye, neighbours may still need the last frames
+
+
+def report_routes(agent: Agent, transport: ZmqTransport, start: Start) -> None:
+    """Find the routes of all links before the first round, and send them to the coordinator; raises Leave."""
+    if start.links_change or (start.resume and start.resume.joins):  # links open as they are needed
+        return
+
+    def attend() -> None:
+        agent.membership.handle_news()
+        agent.signs.advance()
+
+    agent.signs.begin(agent.rounds_done)
+    agent.control.send(Routes(routes=transport.find_routes(attend)))
 
 
 def ways_of(transport: Transport, experiment: Experiment) -> dict[Way, int] | None:
@@ -311,7 +328,7 @@ def open_transport(
         context,
         f"inproc://{welcome.run_id}/{welcome.device}"
         if experiment.transport.kind == "memory"
-        else tcp_url(place.listens_at, "*"),
+        else tcp_url(place.listens_at, place.port or "*"),
         host=place.advertised,
         name=str(welcome.device),
         frame_bytes=frame_bytes,
@@ -321,6 +338,7 @@ def open_transport(
         shares_memory=shares_memory,
         folder=SharedFolder.named_in(os.environ) if shares_memory else None,
         keys=Keys() if experiment.transport.kind == "zmq" and control.has_key else None,
+        relay=control.resolve(welcome.relay),
     ) as transport:
         transport.wake_on(control.socket)
         yield transport

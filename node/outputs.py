@@ -75,11 +75,7 @@ class Reporter:
         welcome, peers, trained = self._welcome, self._peers, learned.trained
         # Mixing finite parameters gives finite ones, unless they are about to overflow; training shows that.
         finite = learned.finite and (not is_last or self._model.is_finite)
-        bytes_sent, round_trips_wall_s, dropped = (
-            peers.bytes_sent(),
-            peers.round_trips_wall_s(),
-            peers.dropped(),
-        )
+        bytes_sent, traffic, dropped = peers.bytes_sent(), peers.traffic(), peers.dropped()
         tally, stages = self._radio.tally(), self._watch.stages()
 
         def build() -> Report:
@@ -92,7 +88,10 @@ class Reporter:
                 metrics=metrics,
                 bytes_sent=bytes_sent,
                 links=tally.link_reports(),
-                round_trips_wall_s=round_trips_wall_s,
+                traffic=traffic,
+                round_trips_wall_s={
+                    n: one.round_trip_wall_s for n, one in traffic.items() if one.round_trip_wall_s
+                },
                 dropped=dropped,
                 cost=tally.round_cost(),
                 averaged=outcome.averaged,

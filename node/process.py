@@ -40,6 +40,7 @@ def serve(
     device: int | None = None,
     advertised: str = "",
     parts: Path | None = None,
+    port: int = 0,
 ) -> int:
     """Join the run at url and run this process's devices until they leave; return the exit code.
 
@@ -49,6 +50,7 @@ def serve(
     without both and without key, connections are neither encrypted nor authenticated.
     device: device number to ask for; None: any.
     advertised: host name or address at which neighbours reach this host; empty: its own address.
+    port: port for frames; 0: any.
     parts: folder with own parts; None: the run folder. Raises BadInput if no coordinator answers at url, or
     if it refuses the process.
     """
@@ -63,7 +65,7 @@ def serve(
         welcome = control.join(connect_wall_s, among, device=device)
         if welcome.experiment.transport.kind != "memory":
             host = own_address(urlsplit(url).hostname or "")
-            return _run_device(control, welcome, context, ProcessInfo(host, among, advertised, parts))
+            return _run_device(control, welcome, context, ProcessInfo(host, among, advertised, parts, port))
         # The threads share the interpreter lock, so this mode is for debugging, not for timing.
         others, place = welcome.experiment.devices - 1, replace(SHARED_PROCESS, parts=parts)
         with ThreadPoolExecutor(max(1, others), thread_name_prefix="device") as pool:

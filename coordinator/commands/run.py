@@ -12,6 +12,7 @@ from coordinator.commands.exits import EXIT_SIGNAL, report_errors
 from coordinator.commands.options import AsJson, Figure, File, Overrides
 from coordinator.commands.serve import Port
 from protocol.errors import BadInput, RunError
+from protocol.host.addresses import MAX_PORT
 from protocol.host.run_files import CHECKPOINTS
 
 if TYPE_CHECKING:
@@ -50,6 +51,16 @@ def run(
             "python -P -m node --coordinator tcp://HOST:PORT --key FILE.",
         ),
     ] = "",
+    relay_port: Annotated[
+        int | None,
+        typer.Option(
+            metavar="N",
+            min=1,
+            max=MAX_PORT,
+            help="With --listen: port of the relay, which connects devices that cannot dial each other "
+            "(default: any free one).",
+        ),
+    ] = None,
     as_many_as: Annotated[
         str,
         typer.Option(
@@ -118,7 +129,7 @@ def run(
         if listen and launcher != "local":
             raise BadInput(f"--launcher {launcher}: starts all devices itself; leave out --listen")
         starter = (
-            ExternalLauncher(listen, insecure, key, secret)
+            ExternalLauncher(listen, insecure, key, secret, relay=f"tcp://:{relay_port or 0}")
             if listen
             else RayLauncher(insecure=insecure)
             if launcher == "ray"
@@ -131,8 +142,10 @@ def run(
             raise BadInput("--as-many-as: needs external devices; add --listen tcp://HOST:PORT")
         if key and secret:
             raise BadInput(f"--key {key}: has no effect with --secret")
-        if (key or secret) and (insecure or not listen):
-            given = f"--key {key}" if key else f"--secret {secret}"
+        if (key or secret or relay_port) and (insecure or not listen):
+            given = (
+                f"--key {key}" if key else f"--secret {secret}" if secret else f"--relay-port {relay_port}"
+            )
             raise BadInput(f"{given}: has no effect {'with --insecure' if insecure else 'without --listen'}")
         if as_many_as and secret:
             raise BadInput(f"--secret {secret}: cannot be combined with --as-many-as; use --key FILE")

@@ -9,8 +9,7 @@ import typer
 
 from coordinator.commands.exits import report_errors
 from protocol.errors import BadInput
-
-MAX_PORT = 65_535
+from protocol.host.addresses import MAX_PORT
 
 Port = Annotated[
     int | None,

@@ -16,6 +16,7 @@ from coordinator.control.hang_detector import HangDetector
 from coordinator.control.member import Member, OutgoingMessage
 from coordinator.control.reachability import find_address_changes
 from coordinator.control.returns import Returns, can_return
+from coordinator.control.route_report import RouteReport
 from coordinator.control.scheduler import Scheduler
 from coordinator.control.slow_work import SlowWork
 from coordinator.control.start_messages import StartMessages
@@ -31,6 +32,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
 from protocol.experiment.sized import with_sizes
 from protocol.host.out_of_memory import sigkill_hint
+from protocol.host.relay_tickets import RelayAccess
 from protocol.host.run_files import folder_id
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
@@ -53,6 +55,7 @@ from protocol.wire.messages import (
     Rejoin,
     Report,
     ResetCorrections,
+    Routes,
     Stop,
     Waiting,
     Welcome,
@@ -94,8 +97,8 @@ class Roster:
     """Why the run failed; empty if it did not."""
     fails_with: type[HearsayError] = DevicesLost
     """RunError if it failed because of the user's code, BadInput for other input; it would fail again."""
-    refusals: list[str] = field(default_factory=list)
-    """Why devices could not return, or a parameter was not averaged, until the user is told."""
+    notices: list[str] = field(default_factory=list)
+    """Lines for the user, until they are shown: routes, or why a device could not return."""
     members: list[Member] = field(default_factory=list)
     """Devices that have joined, in order of device number."""
     started_s: float = 0.0
@@ -106,6 +109,7 @@ class Roster:
     """False for a run whose rounds so far have treated running statistics like parameters."""
     num_parameters: int = 0
     """Size of the devices' models, known from the start."""
+    relay: RelayAccess | None = None
     _by_peer: dict[bytes, Member] = field(default_factory=dict)
     _by_process: dict[tuple[str, int], Member] = field(default_factory=dict)
     """Device of each process, by host and process id."""
@@ -119,8 +123,14 @@ class Roster:
         self._checkpoints = CheckpointSchedule(every == "auto", 0 if every == "auto" else every)
         self._scheduler = Scheduler(experiment, network, self.packet_errors, self.resumes_at.scheduled)
         self._starts = StartMessages(
-            experiment, network, self.packet_errors, self.members, self._scheduler.cost_estimates
+            experiment,
+            network,
+            self.packet_errors,
+            self.members,
+            self._scheduler.cost_estimates,
+            relay=self.relay,
         )
+        self._routes = RouteReport(experiment.devices, self.relay.url if self.relay else "")
         self._returns = Returns(self.run_dir, self._starts)
         self._data = DataAgreement(experiment, self.data_before)
         self._slow = SlowWork(experiment.runtime.life_sign_wall_s / 2)
@@ -174,13 +184,16 @@ class Roster:
                 return self._slow.pass_on(message, self.members, now_s)
             case Waiting():
                 return []
+            case Routes():
+                self.notices += self._routes.add(member.device, message.routes)
+                return []
             case Gains():
                 member.gains = message
                 return self._scheduler.answer(self.members)
             case Done():
                 member.rounds, member.large_payload_bytes = message.rounds, message.large_payload_bytes
                 if message.thawed:
-                    self.refusals.append(
+                    self.notices.append(
                         f"{message.thawed!r} began frozen and has changed; to average it, set model.shared"
                     )
                 if message.why_early:
@@ -225,7 +238,7 @@ class Roster:
             if self.phase is Phase.GATHERING:
                 raise
             if not member.was_terminated:
-                self.refusals.append(str(error))
+                self.notices.append(str(error))
             member.was_terminated, member.loads_since_s = True, float("-inf")
             return [OutgoingMessage(member.peer, Stop(failure=str(error), bad_input=True))]
         if member.lost:
@@ -454,6 +467,7 @@ class Roster:
             num_parameters=self.num_parameters,
             statistics_apart=self.statistics_apart,
             data_before=self.data_before,
+            relay=self.relay.url if self.relay else "",
         )
         return [*messages, OutgoingMessage(peer, welcome)]
 

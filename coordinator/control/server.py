@@ -19,6 +19,7 @@ from coordinator.control.restarts import Restarts
 from coordinator.control.roster import Phase, Roster
 from coordinator.results.run_folder import RunFolder
 from protocol.errors import BadInput, DevicesLost, FrameError, Interrupted, RunError
+from protocol.host.addresses import is_local
 from protocol.host.connections import Keys, new_key_pair, protected, receive_parts
 from protocol.host.keys import JoinKey, KeyPair
 from protocol.host.out_of_memory import sigkill_hint
@@ -330,8 +331,8 @@ class Server:
 
     def _note_changes(self) -> None:
         """Note which devices were lost or have returned."""
-        while self._roster.refusals:
-            sys.stderr.write(f"hearsay: {self._roster.refusals.pop(0)}\n")
+        while self._roster.notices:
+            sys.stderr.write(f"hearsay: {self._roster.notices.pop(0)}\n")
         changed, self._roster.changed = self._roster.changed, []
         for member in changed:
             if member.lost:
@@ -392,7 +393,8 @@ def control_socket(
     socket.set(zmq.MAXMSGSIZE, MAX_PART_BYTES)
     socket.set(zmq.BACKLOG, 100 + num_devices)  # all may connect at once
     try:
-        with protected(socket, MAX_UNREAD_BYTES, keys, num_peers=num_devices):
+        is_remote = not is_local(bind.removeprefix("tcp://").rpartition(":")[0].strip("[]"))
+        with protected(socket, MAX_UNREAD_BYTES, keys, num_peers=num_devices, is_remote=is_remote):
             try:
                 socket.set(zmq.IPV6, "[" in bind)
                 socket.bind(bind)

@@ -13,9 +13,10 @@ from protocol.experiment.compression import max_correction_step
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
 from protocol.experiment.sized import sizes_of
+from protocol.host.relay_tickets import RelayAccess, issue_ticket
 from protocol.link.rhythm import needs_all_slots
 from protocol.radio.packet_errors import PacketErrorTable
-from protocol.wire.messages import CostEstimate, Neighbour, Resume, Schedule, Start
+from protocol.wire.messages import CostEstimate, Neighbour, Ready, Resume, Schedule, Start
 
 
 @dataclass
@@ -28,6 +29,7 @@ class StartMessages:
     members: Sequence[Member]
     cost_estimates: Mapping[int, CostEstimate] = field(default_factory=dict)
     flops_per_sample: float = 0.0
+    relay: RelayAccess | None = None
 
     def of(self, device: int, place: SchedulePosition | None, resume: Resume | None) -> Start:
         """Return the message for a device; place: in the schedule of the first rounds; None: gossip."""
@@ -104,6 +106,7 @@ class StartMessages:
                     incarnation=neighbour.incarnation,
                     address=ready.address if ready else "",
                     public_key=ready.public_key if ready else None,
+                    relay_ticket=self._ticket(member.ready, ready),
                     weight=link.weight,
                     mean_snr_db=link.mean_snr_db,
                     mean_snr_there_db=link.mean_snr_there_db,
@@ -114,3 +117,9 @@ class StartMessages:
                 )
             )
         return tuple(neighbours)
+
+    def _ticket(self, own: Ready | None, other: Ready | None) -> str:
+        """Return the ticket with which one process reaches another through the relay, if it can have one."""
+        if self.relay and own and other and own.public_key and other.public_key:
+            return issue_ticket(self.relay.secret, own.public_key, other.public_key)
+        return ""

@@ -51,6 +51,10 @@ class Launcher(Protocol):
     def bind(self) -> str:
         """Address at which the coordinator listens for devices."""
 
+    @property
+    def relay(self) -> str:
+        """URL of the relay: `tcp://:PORT` for one in the coordinator, with 0 for any port; empty for none."""
+
     def keys(self) -> tuple[Keys | None, JoinKey | None]:
         """Return the keys of the coordinator's socket, and the key for devices; None without keys."""
 
@@ -77,6 +81,7 @@ class LocalLauncher:
     insecure: bool = False
     """Whether connections are neither encrypted nor authenticated."""
     bind: ClassVar = "tcp://127.0.0.1:*"
+    relay: ClassVar = ""
     starts_devices: ClassVar = True
 
     def keys(self) -> tuple[Keys | None, JoinKey | None]:
@@ -127,6 +132,7 @@ class ExternalLauncher:
     """Where to write the key for the devices; None: a temporary file."""
     secret: Path | None = None
     """File from which devices derive their key themselves."""
+    relay: str = "tcp://:0"
     starts_devices: ClassVar = False
 
     def keys(self) -> tuple[Keys | None, JoinKey | None]:

@@ -40,6 +40,8 @@ class CoordinatorState(OwnRun):
     own_key: KeyPair | None
     packet_errors: tuple[PacketErrorTable, ...]
     gpus: tuple[GpuAssignment, ...]
+    relay: str = ""
+    """URL of the relay, as devices were given it."""
     fork_socket: str = ""
     """Socket of the fork server, which stays behind if all processes are killed at once."""
     is_gathering: bool = False
@@ -128,6 +130,11 @@ class TakeoverLauncher:
     def bind(self) -> str:
         """Address at which the coordinator listens for devices."""
         return self.state.url
+
+    @property
+    def relay(self) -> str:
+        """The relay of the dead coordinator."""
+        return self.state.relay
 
     def keys(self) -> tuple[Keys | None, JoinKey | None]:
         """Return the keys of the dead coordinator."""

@@ -139,7 +139,7 @@ def _silent_links(run: History, experiment: Experiment) -> str:
     more = [f"{len(silent) - MAX_NAMED} more"] if len(silent) > MAX_NAMED else []
     return (
         f"no frame arrived in any round {', '.join(ways + more)}: check routes and firewalls to these "
-        f"addresses, or start the devices there with --advertise HOST"
+        f"addresses and to the relay; see --advertise and --port of the devices, and --relay-port"
     )
 
 

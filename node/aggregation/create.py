@@ -80,7 +80,7 @@ def create_aggregator(
     if aggregation.staleness_rounds:
         later = async_inbox(welcome, start, layout, radio.grid.access)
         async_peers = Peers(welcome, start.neighbours, transport, layout, later)
-        transport.meet(start, tuple)
+        transport.meet(start, lambda: later.waits_for)
         peers, exchange = (
             async_peers,
             AsyncExchange(async_peers, radio, layout, arrived, aggregation, runtime),

@@ -12,8 +12,9 @@ from node.transport.control import FLUSH_WALL_S, SLICE_WALL_S, Control, Terminat
 from node.transport.inbox import Inbox
 from node.transport.membership import Membership
 from node.transport.neighbours import Peers
-from node.transport.transport import PeerLost
+from node.transport.transport import Outlook, PeerLost
 from protocol.errors import RunError
+from protocol.host.progress import advanced
 from protocol.host.running_clock import RunningClock
 from protocol.wire.messages import Gains, Schedule
 
@@ -62,8 +63,8 @@ class ExchangeLoop:
     def run(self, exchange: Exchange, give_up: Callable[[], object]) -> None:
         """Receive frames until the exchange is complete, then advance the modelled clock to its end.
 
-        give_up: called if the exchange is not complete after `runtime.liveness_wall_s` without a sign of
-        life; it must then complete.
+        give_up: called if the exchange is not complete after `runtime.liveness_wall_s` without progress, or
+        if all awaited neighbours have closed their connections; the exchange must then complete.
         Raises Leave when the coordinator ends the run, or is absent for longer than the grace period.
         """
         try:
@@ -94,7 +95,12 @@ class ExchangeLoop:
             watch.lap("wait")
             now = clock()
             if not received or now >= next_look:  # the latter if frames keep coming
-                if membership.handle_news():
+                is_slow, outlook = membership.handle_news(), peers.look()
+                if outlook is Outlook.ARRIVING:
+                    advanced()  # others may wait for this device meanwhile
+                if outlook is Outlook.CLOSED and not received:
+                    give_up()
+                elif is_slow or outlook in (Outlook.ARRIVING, Outlook.WORKING):
                     deadline = now + self._liveness_wall_s
                 next_look = now + SLICE_WALL_S
             if now >= deadline:

@@ -35,6 +35,8 @@ class ProcessInfo:
     """Name or address of this host that the user sets for its neighbours (--advertise); empty: `host`."""
     parts: Path | None = None
     """Folder with the files of own parts; None: the run folder."""
+    port: int = 0
+    """Port for frames (--port); streams use the next one. 0: the system chooses both."""
 
     @property
     def listens_at(self) -> str:

@@ -26,8 +26,10 @@ from node.host.addresses import look_up, needs_ipv6
 from node.host.process_info import TorchrunEnv
 from node.host.run_folder import sees_run_folder
 from node.transport.outbox import MAX_KEPT_BYTES, Outbox
+from node.transport.remote.connection import Connection
 from protocol.data.schema import DataSummary, Schema
 from protocol.errors import BadInput, FrameError, HearsayError, RunError
+from protocol.host.addresses import tcp_url
 from protocol.host.connections import CONNECT_TIMEOUT_MS, monitored, use_key
 from protocol.host.keys import JoinKey
 from protocol.host.running_clock import MAX_GAP_S, RunningClock
@@ -79,6 +81,8 @@ START_GRACE_WALL_S = 5.0
 """How long a device waits for the return of the coordinator before the rounds begin."""
 FLUSH_WALL_S = 5.0
 """How long the last messages may take to leave."""
+FILE_STALL_WALL_S = 20.0
+"""A connection for files ends if its bytes remain unacknowledged for so long; keepalives do not run then."""
 Answer = TypeVar("Answer", bound=Message)
 
 
@@ -115,6 +119,8 @@ class Control:
         self._reported_s = float("-inf")
         self._was_away = False
         """Whether the coordinator may be a new one, which does not know this device."""
+        self._connection: Connection | None = None
+        """The connection on which the last message came."""
         self._outbox: Outbox | None = None
         self._rejoin: Rejoin | None = None
         self._scheduled_until = self._correction_epoch = 0
@@ -149,11 +155,21 @@ class Control:
         """Open another connection, which the coordinator knows as this device's; any thread may call this."""
         dealer = _kept_alive(self.socket.context, self._key)
         dealer.set(zmq.ROUTING_ID, self._id + _random_id())
+        dealer.set(zmq.TCP_MAXRT, round(1000 * FILE_STALL_WALL_S))
         try:
             _connect(dealer, self._url)
             yield dealer
         finally:
             dealer.close(linger=0)
+
+    def resolve(self, url: str) -> str:
+        """Return a URL with the coordinator's host, as this device dials it, in place of a missing one."""
+        parts = urlsplit(url)
+        return (
+            tcp_url(urlsplit(self._url).hostname or "", parts.port or 0)
+            if url and not parts.hostname
+            else url
+        )
 
     @property
     def absent(self) -> bool:
@@ -430,6 +446,7 @@ class Control:
             raise Leave("the coordinator is away, and the run folder was deleted") from error
         self._reports = []
         if is_there:
+            self._replace_lost_connection()
             self._outbox.release()
             self._was_away = False
             changes = {
@@ -440,6 +457,18 @@ class Control:
             self._send([pack(self._rejoin.model_copy(update=changes))])
             self._reports = self._outbox.parts
         return is_there
+
+    def _replace_lost_connection(self) -> None:
+        """Dial again if the connection has lost its path, as after a change of this host's address.
+
+        It has unacknowledged bytes, so it sends no keepalives, and TCP would keep trying for many minutes.
+        """
+        old = self._connection
+        if old and old.refresh() and old.state.silent_wall_s > MAX_UNANSWERED * KEEPALIVE_WALL_S:
+            self.socket.set(zmq.LINGER, 0)  # the outbox has all that is dropped
+            self.socket.disconnect(self._url)
+            self.socket.connect(self._url)
+            self._connection = None
 
     def _send(self, parts: list[bytes]) -> bool:
         try:
@@ -457,8 +486,11 @@ class Control:
                 if left_s <= SLICE_WALL_S or self._terminated.is_set():
                     return None
                 continue
+            part = self.socket.recv_multipart(copy=False)[0]
+            if not (self._connection and self._connection.refresh()):
+                self._connection = Connection(int(part.get(zmq.SRCFD)))
             try:
-                return from_coordinator(self.socket.recv_multipart()[0])
+                return from_coordinator(part.bytes)
             except FrameError as error:
                 raise RunError(f"{self._url} does not speak protocol {PROTOCOL_VERSION}: {error}") from error
 

@@ -16,7 +16,7 @@ from node.transport.frame_faults import FrameFaults
 from node.transport.frame_filter import FrameStatus, signed_frame
 from node.transport.inbox import Inbox
 from node.transport.payloads import BufferPool, SendBuffer
-from node.transport.transport import Transport
+from node.transport.transport import Outlook, Transport
 from protocol.arrays import Bytes
 from protocol.errors import FrameError
 from protocol.experiment.radio import Modulation
@@ -36,6 +36,7 @@ from protocol.wire.frame import (
     unpack,
 )
 from protocol.wire.messages import Neighbour, Welcome
+from protocol.wire.traffic import LinkTraffic
 
 InboxT_co = TypeVar("InboxT_co", bound=Inbox, covariant=True)
 
@@ -278,9 +279,13 @@ class Peers(Generic[InboxT_co]):
         sent, self._bytes_before = now - self._bytes_before, now
         return sent
 
-    def round_trips_wall_s(self) -> dict[int, float]:
-        """Return the host seconds of a round trip to each neighbour on another host, if that is known."""
-        return self._transport.round_trips_wall_s()
+    def look(self) -> Outlook:
+        """Say what the connections show of the frames that this round waits for."""
+        return self._transport.look(self.inbox.round)
+
+    def traffic(self) -> dict[int, LinkTraffic]:
+        """Return the real traffic with each neighbour on another host since the last call."""
+        return self._transport.traffic()
 
     def dropped(self) -> dict[str, int]:
         """Return the frames dropped since the last call, as `device N: reason` -> count."""

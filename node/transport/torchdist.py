@@ -39,7 +39,7 @@ from node.host.addresses import interface_of
 from node.host.process_info import ProcessInfo
 from node.host.processor import CPU
 from node.transport.payloads import SendBuffer, in_host_memory
-from node.transport.transport import Awaited, Delivery, PeerLost
+from node.transport.transport import Awaited, Delivery, Outlook, PeerLost
 from node.transport.watchdog import Watchdog
 from node.transport.zmq import OVERSIZE_FACTOR
 from protocol.arrays import Bytes
@@ -49,6 +49,7 @@ from protocol.host.addresses import tcp_url
 from protocol.host.threads import start_thread
 from protocol.wire.frame import HEADER_BYTES
 from protocol.wire.messages import Neighbour, Start
+from protocol.wire.traffic import LinkTraffic
 
 _SIZES = struct.Struct("<?BxxI")
 """Start of an envelope: whether it has a frame, bytes of the header, bytes of the payload."""
@@ -173,8 +174,12 @@ class TorchTransport:
             self._go_through_phase()
         return self._deliveries.popleft() if self._deliveries else None
 
-    def round_trips_wall_s(self) -> dict[int, float]:
-        """Return nothing: torch does not show its connections."""
+    def look(self, round_: int) -> Outlook:
+        """Report nothing: torch does not show its connections."""
+        return Outlook.QUIET
+
+    def traffic(self) -> dict[int, LinkTraffic]:
+        """Return nothing, likewise."""
         return {}
 
     def settle(self) -> None:

@@ -2,12 +2,14 @@
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import Protocol, TypeAlias
 
 from node.transport.payloads import SendBuffer
 from protocol.arrays import Bytes
 from protocol.errors import RunError
 from protocol.wire.messages import Neighbour, Start
+from protocol.wire.traffic import LinkTraffic
 
 Awaited: TypeAlias = Callable[[], Iterable[int]]
 """Returns the neighbours from which a frame may still come."""
@@ -20,6 +22,18 @@ class Delivery:
     peer: str
     header: bytes
     payload: Bytes
+
+
+class Outlook(Enum):
+    """What the connections show of the frames that a device waits for."""
+
+    QUIET = auto()
+    ARRIVING = auto()
+    """Bytes of an awaited neighbour have arrived."""
+    WORKING = auto()
+    """A device on which the round may depend has sent a heartbeat."""
+    CLOSED = auto()
+    """All awaited neighbours have closed their connections."""
 
 
 class PeerLost(RunError):
@@ -61,8 +75,11 @@ class Transport(Protocol):
     def receive(self, timeout_s: float) -> Delivery | None:
         """Return the next received frame; None if none came in time."""
 
-    def round_trips_wall_s(self) -> dict[int, float]:
-        """Return the host seconds of a round trip to each neighbour on another host, if that is known."""
+    def look(self, round_: int) -> Outlook:
+        """Say what has happened on the connections since the last call, for a wait in a round."""
+
+    def traffic(self) -> dict[int, LinkTraffic]:
+        """Return the real traffic with each neighbour on another host since the last call."""
 
     def settle(self) -> None:
         """Send all queued frames at the end of an exchange."""

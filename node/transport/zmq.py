@@ -10,12 +10,12 @@ bytes.
 
 Between processes of one host and user, large payloads stay in shared memory (shared_memory.py). With keys,
 frames are encrypted, and come from neighbours only; other large payloads then go through streams/, since
-CurveZMQ's cipher is slow.
+CurveZMQ's cipher is slow. Links to other hosts find their own route (remote/).
 """
 
 import sys
-from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections import Counter, deque
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from math import ceil
 from time import monotonic
@@ -27,18 +27,22 @@ import zmq
 
 from node.host.addresses import needs_ipv6
 from node.transport.payloads import SendBuffer, in_host_memory
-from node.transport.round_trips import RoundTrips
+from node.transport.remote.dialer import DialSettings, keep_alive
+from node.transport.remote.link import Endpoint
+from node.transport.remote.links import UPDATE_WALL_S, RemoteLinks
 from node.transport.shared_folder import SharedFolder
 from node.transport.shared_memory import MIN_BYTES, Loan, OpenedBuffers, SharedBuffer
 from node.transport.streams.incoming import IncomingStreams, Limits
 from node.transport.streams.outgoing import OutgoingStreams
-from node.transport.transport import Delivery
+from node.transport.transport import Awaited, Delivery, Outlook
 from protocol.arrays import Bytes
+from protocol.errors import BadInput
 from protocol.experiment.experiment import MAX_DEVICES
 from protocol.host.addresses import is_local, tcp_url
 from protocol.host.connections import CONNECT_TIMEOUT_MS, Keys, protected, receive_parts, use_key
 from protocol.wire.frame import HEADER_BYTES
 from protocol.wire.messages import Neighbour, Start, Way
+from protocol.wire.traffic import LinkTraffic, Route
 
 Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
 Socket: TypeAlias = "zmq.Socket[bytes]"
@@ -53,6 +57,10 @@ OVERSIZE_FACTOR = 4
 """Frames up to this many times the right size are received and counted; larger ones close the connection."""
 CURVE_BYTES = 1024
 """Room for what CurveZMQ adds to a message, and for its handshake with messages of up to about 500 bytes."""
+ROUTES_WALL_S = 10.0
+"""How long a device looks for the routes to its neighbours before the first round."""
+ADMISSION_WALL_S = 1.0
+"""How long a device that joins lets its neighbours dial first; they may not have been told of it yet."""
 _ALIGNMENT_BYTES = 8
 _FEW_BYTES = 8192
 """Copying fewer bytes is faster than asking for their address."""
@@ -74,6 +82,8 @@ class ZmqTransport:
         shares_memory: bool,
         folder: SharedFolder | None,
         keys: Keys | None,
+        relay: str,
+        stream_port: int,
     ) -> None:
         self.address = router.get_string(zmq.LAST_ENDPOINT)
         self.public_key = keys.own.public if keys else None
@@ -87,9 +97,9 @@ class ZmqTransport:
         self._dealers: dict[int, Socket] = {}
         self._poller = zmq.Poller()
         self._poller.register(router, zmq.POLLIN)
-        self._router_poller = zmq.Poller()
+        self._frame_poller = zmq.Poller()
         """For a look without waiting, since each socket of a poller costs a system call."""
-        self._router_poller.register(router, zmq.POLLIN)
+        self._frame_poller.register(router, zmq.POLLIN)
         self._shares_memory = shares_memory
         self._folder = folder
         self._opened = OpenedBuffers(folder)
@@ -104,11 +114,20 @@ class ZmqTransport:
         self._dead: set[int] = set()
         """Numbers of processes that died."""
         self._keys = keys
-        self._round_trips = RoundTrips()
         self._incoming = IncomingStreams(limits, self._watch)
         self._outgoing = (
-            OutgoingStreams(_host(self.address), keys.own.public, limits.num_payloads) if keys else None
+            OutgoingStreams(_host(self.address), keys.own.public, limits.num_payloads, stream_port)
+            if keys
+            else None
         )
+        settings = DialSettings(context, name, keys, limits.num_payloads, limits.payload_bytes, relay)
+        self._remote = RemoteLinks(settings, router, self, (self._poller, self._frame_poller))
+        self._awaited: Awaited = tuple
+        self._has_remote_neighbours = False
+        self._early: deque[Delivery] = deque()
+        """Frames that arrived while the device waited for routes."""
+        self._waker: Socket | None = None
+        self._linger_s = 0.0
 
     @classmethod
     @contextmanager
@@ -126,6 +145,7 @@ class ZmqTransport:
         shares_memory: bool = False,
         folder: SharedFolder | None = None,
         keys: Keys | None = None,
+        relay: str = "",
     ) -> "Iterator[ZmqTransport]":
         """Bind to an address (`tcp://HOST:*` lets the system choose the port); closes all sockets at the end.
 
@@ -135,6 +155,8 @@ class ZmqTransport:
         frames per round, if a round needs more than one; queues also hold those of two rounds, with their
         acknowledgements. shares_memory: whether large payloads may stay in shared memory. folder: where they
         lie then; None: in anonymous files. keys: None: frames are neither encrypted nor authenticated.
+        relay: URL of the relay, if there is one. With a fixed port, streams use the next one. Raises BadInput
+        if that port is in use.
         """
         router: Socket = context.socket(zmq.ROUTER)
         queue_frames = max(MIN_QUEUED_FRAMES, queue_bytes // frame_bytes) + 4 * num_pieces
@@ -142,14 +164,28 @@ class ZmqTransport:
         largest = max(OVERSIZE_FACTOR * (frame_bytes + HEADER_BYTES), model_bytes)
         max_part_bytes = largest + CURVE_BYTES
         router.set(zmq.MAXMSGSIZE, max_part_bytes)
+        router.set(zmq.SNDHWM, queue_frames)
+        router.set(zmq.ROUTER_MANDATORY, 1)  # for reversed links: a frame is refused instead of dropped
+        is_reachable = bind.startswith("tcp:")  # by strangers
+        is_remote = is_reachable and not is_local(_host(bind))
+        if is_remote:
+            keep_alive(router)
+        linger_s = 0.0
         try:
             router.set(zmq.IPV6, needs_ipv6(bind))
-            is_reachable = bind.startswith("tcp:")  # by strangers
-            with protected(router, queue_frames * max_part_bytes, keys) if is_reachable else nullcontext():
-                router.bind(bind)
-                limits = Limits(queue_frames, max_part_bytes)
+            guard = protected(router, queue_frames * max_part_bytes, keys, is_remote=is_remote)
+            with guard if is_reachable else nullcontext():
+                port = _bind(router, bind)
                 transport = cls(
-                    context, router, name, limits, shares_memory=shares_memory, folder=folder, keys=keys
+                    context,
+                    router,
+                    name,
+                    Limits(queue_frames, max_part_bytes),
+                    shares_memory=shares_memory,
+                    folder=folder,
+                    keys=keys,
+                    relay=relay,
+                    stream_port=port and port + 1,
                 )
                 if host:
                     transport.address = tcp_url(host, transport.address.rpartition(":")[2])
@@ -158,22 +194,31 @@ class ZmqTransport:
                 try:
                     yield transport
                 finally:
+                    linger_s = transport._linger_s
                     transport.flush(0.0)
                     transport._incoming.close()
                     if folder:
                         folder.leave()
         finally:
-            router.close(linger=0)
+            router.close(linger=round(1000 * linger_s))
+
+    @property
+    def is_between_hosts(self) -> bool:
+        """Whether this device has announced an address that is meant for other hosts."""
+        return _is_remote(self.address)
 
     def wake_on(self, socket: Socket) -> None:
         """Let a message on another socket, such as the coordinator's, end a wait for frames."""
         self._poller.register(socket, zmq.POLLIN)
+        self._waker = socket
 
     def _watch(self, descriptor: int) -> None:
         self._poller.register(descriptor, zmq.POLLIN)
 
-    def meet(self, start: Start, awaited: object) -> None:
-        """Connect to all neighbours, or only when needed if links change; `awaited` is not needed here."""
+    def meet(self, start: Start, awaited: Awaited) -> None:
+        """Connect to all neighbours, or only when needed if links change."""
+        self._awaited = awaited
+        self._has_remote_neighbours = any(_is_remote(n.address) for n in start.neighbours)
         self.admit({n.device: n.public_key for n in start.neighbours if n.public_key})
         joins = start.resume is not None and start.resume.joins
         # A device that joins is admitted once it has been told of; a refusal would cost seconds.
@@ -182,10 +227,36 @@ class ZmqTransport:
         for neighbour in start.neighbours:
             if not neighbour.address:  # it died before the coordinator came
                 continue
-            if awaits_admission or start.links_change:
+            if awaits_admission and _is_remote(neighbour.address):  # it may be unable to dial this device
+                self._connect_to(neighbour, delay_s=ADMISSION_WALL_S)
+            elif awaits_admission or start.links_change:
                 self._unconnected[str(neighbour.device)] = neighbour
             else:
-                self.connect(neighbour.device, neighbour.address, neighbour.public_key)
+                self._connect_to(neighbour)
+
+    def find_routes(self, attend: Callable[[], object]) -> dict[int, Route | None]:
+        """Wait until all links to other hosts have a route, or for ROUTES_WALL_S; return the routes.
+
+        attend: is called meanwhile, and may raise.
+        """
+        end_s = monotonic() + ROUTES_WALL_S
+        while not self._remote.are_settled and monotonic() < end_s:
+            self._advance_links()
+            attend()
+        return self._remote.routes
+
+    def _advance_links(self) -> None:
+        """Wait a moment for connections, and keep the frames that arrive meanwhile."""
+        if len(self._early) >= self._queue_frames * max(1, len(self._remote.routes) + len(self._dealers)):
+            self._early.popleft()  # only a neighbour that is many rounds ahead sends so many
+        if self._waker is not None:  # its messages are for the caller, and would end each wait at once
+            self._poller.unregister(self._waker)
+        try:
+            if delivery := self._receive(UPDATE_WALL_S, until_event=True):
+                self._early.append(delivery)
+        finally:
+            if self._waker is not None:
+                self._poller.register(self._waker, zmq.POLLIN)
 
     def admit(self, public_keys: Mapping[int, str]) -> None:
         """Admit connections of these devices only, if this one has keys."""
@@ -193,20 +264,38 @@ class ZmqTransport:
             self._keys.admitted.update({str(device): key for device, key in public_keys.items()})
             self._keys.are_listed.set()
 
-    def connect(self, device: int, address: str, public_key: str | None = None) -> None:
-        """Connect to one neighbour; returns at once, ZeroMQ connects in the background."""
+    def _connect_to(self, neighbour: Neighbour, *, delay_s: float = 0.0) -> None:
+        self.connect(
+            neighbour.device, neighbour.address, neighbour.public_key, neighbour.relay_ticket, delay_s=delay_s
+        )
+
+    def connect(
+        self,
+        device: int,
+        address: str,
+        public_key: str | None = None,
+        ticket: str = "",
+        *,
+        delay_s: float = 0.0,
+    ) -> None:
+        """Connect to one neighbour; returns at once, ZeroMQ connects in the background.
+
+        ticket: for the relay. delay_s: how long to let a neighbour on another host dial first.
+        """
+        if self._keys and public_key:
+            self._incoming.expect(str(device), _host(address), public_key)
+        if _is_remote(address):
+            self._remote.open(device, Endpoint(address, public_key, ticket), delay_s=delay_s)
+            return
         dealer: Socket = self._context.socket(zmq.DEALER)
         dealer.set(zmq.SNDHWM, self._queue_frames)
         dealer.set(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
         if self._keys and public_key:  # without a name, which another peer could take first
             use_key(dealer, self._keys.own, public_key)
-            self._incoming.expect(str(device), _host(address), public_key)
         else:
             dealer.set_string(zmq.ROUTING_ID, self._name)
         dealer.set(zmq.IPV6, needs_ipv6(address))
         self._dealers[device] = dealer  # first, so that it is closed also if the address is invalid
-        if address.startswith("tcp:") and not is_local(_host(address)):
-            self._round_trips.watch(device, dealer)
         dealer.connect(address)
 
     def allocate(self, num_bytes: int) -> SendBuffer:
@@ -227,26 +316,48 @@ class ZmqTransport:
 
         The payload must not be written until `outgoing.free`: ZeroMQ reads it after this returns.
         """
-        dealer = self._dealers.get(device)
-        if dealer is None:
-            neighbour = self._unconnected.pop(str(device), None) if self._on_demand else None
-            if neighbour is None:
+        if self._on_demand and (neighbour := self._unconnected.pop(str(device), None)):
+            self._connect_to(neighbour)
+        if (dealer := self._dealers.get(device)) is not None:
+            try:
+                self.transmit(device, dealer, header, outgoing, streams=True)
+            except zmq.Again:
                 return False
-            self.connect(device, neighbour.address, neighbour.public_key)
-            dealer = self._dealers[device]
-        try:
-            if len(outgoing.payload) < MIN_BYTES:
-                dealer.send(header, _MORE)
-                dealer.send(outgoing.payload.data, _LAST)  # a copy costs less than a tracker
-            else:
-                way = self._send_large(device, dealer, header, outgoing)
-                self.large_payload_bytes[way] += len(outgoing.payload)
-        except zmq.Again:
+        elif device not in self._remote or not self._remote.send(device, header, outgoing):
             return False
         self.bytes_sent += len(header) + len(outgoing.payload)
         return True
 
-    def _send_large(self, device: int, dealer: Socket, header: bytes, outgoing: SendBuffer) -> Way:
+    def transmit(
+        self, device: int, socket: Socket, header: bytes, outgoing: SendBuffer, streams: bool
+    ) -> None:
+        """Queue a frame on a socket; streams: whether its payload may take a stream. Raises zmq.Again."""
+        if len(outgoing.payload) < MIN_BYTES:
+            socket.send(header, _MORE)
+            socket.send(outgoing.payload.data, _LAST)  # a copy costs less than a tracker
+        else:
+            way = self._send_large(device, socket, header, outgoing, self._outgoing if streams else None)
+            self.large_payload_bytes[way] += len(outgoing.payload)
+
+    def reset_streams(self, device: int) -> None:
+        """Close the streams to and from a neighbour; the next large frame offers a new one."""
+        self._incoming.reset(str(device))
+        if self._outgoing:
+            self._outgoing.forget(device)
+
+    def stream_descriptors(self, device: int) -> list[int]:
+        """Return the descriptors of the streams to and from a neighbour."""
+        both = self._incoming.descriptor(str(device)), self._outgoing and self._outgoing.descriptor(device)
+        return [descriptor for descriptor in both if isinstance(descriptor, int)]
+
+    def _send_large(
+        self,
+        device: int,
+        dealer: Socket,
+        header: bytes,
+        outgoing: SendBuffer,
+        streams: OutgoingStreams | None,
+    ) -> Way:
         """Queue a frame, with its payload on the fastest way there is; raises zmq.Again."""
         shared, receiver = outgoing.shared, self._receivers.get(device, device)
         reference = shared.reference(receiver) if shared else b""
@@ -255,13 +366,13 @@ class ZmqTransport:
             outgoing.sent(loan := shared.lend(receiver))
             self._loans[device].append(loan)
             return "shared_memory"
-        if self._outgoing and (stream := self._outgoing.to(device)):
+        if streams and (stream := streams.to(device)):
             if stream.is_full:
                 raise zmq.Again
             _send_parts(dealer, header, reference, stream.next_place)
             stream.queue(outgoing)
             return "tcp_aes_gcm"
-        offer = self._outgoing.offer(device) if self._outgoing else b""
+        offer = streams.offer(device) if streams else b""
         dealer.send(header, _MORE)
         if reference or offer:
             dealer.send(reference, _MORE)
@@ -280,31 +391,60 @@ class ZmqTransport:
 
     def receive(self, timeout_s: float) -> Delivery | None:
         """Return the next received frame; None after timeout_s, or when `wake_on`'s socket has a message."""
-        incoming, end_s = self._incoming, monotonic() + timeout_s
+        return self._early.popleft() if self._early else self._receive(timeout_s)
+
+    def _receive(self, timeout_s: float, *, until_event: bool = False) -> Delivery | None:
+        """until_event: whether a change of a connection ends the wait, too."""
+        incoming, remote, end_s = self._incoming, self._remote, monotonic() + timeout_s
+        if self._on_demand and timeout_s > 0:
+            self._dial_awaited()
         for _ in range(MAX_WAITING_FRAMES):
             if incoming.waiting and (delivery := incoming.release()):
                 return delivery
-            ready = (
-                self._poller.poll(ceil(timeout_s * 1000)) if timeout_s > 0 else self._router_poller.poll(0)
-            )
-            if ready and ready[0][0] is self._router:  # it was registered first
-                if delivery := self._read():
-                    return delivery
-            elif ready and all(isinstance(source, int) for source, _ in ready):
-                incoming.clear_signals()
+            if timeout_s > 0 and remote:
+                remote.update_all(if_due=True)
+                ready = self._poller.poll(ceil(min(timeout_s, UPDATE_WALL_S) * 1000))
             else:
+                ready = (
+                    self._poller.poll(ceil(timeout_s * 1000)) if timeout_s > 0 else self._frame_poller.poll(0)
+                )
+            sources = [source for source, _ in ready]
+            if readable := next(
+                (one for one in sources if one is self._router or one in remote.dialers), None
+            ):
+                if delivery := self._read(readable):
+                    return delivery
+            elif self._waker in sources or not (sources or (remote and monotonic() < end_s)):
+                return None
+            else:
+                incoming.clear_signals()
+                for device in [remote.monitors[one] for one in sources if one in remote.monitors]:
+                    remote.update(device)
+            if until_event:
                 return None
             timeout_s = end_s - monotonic()
         return None
 
-    def _read(self) -> Delivery | None:
-        """Read a message from the socket, and return its frame unless that has to wait for a payload."""
-        name = self._router.recv()
-        parts = receive_parts(self._router, MAX_PARTS + 1)
-        # Only keys prove who a peer is: the name before a message is what the peer calls itself.
-        peer = str(parts[-1].get("User-Id")) if self._keys else name.decode(errors="replace")
+    def _dial_awaited(self) -> None:
+        """Open the links to awaited neighbours on other hosts, which may be unable to dial this device."""
+        for name in map(str, self._awaited()) if self._has_remote_neighbours else ():
+            if neighbour := self._unconnected.pop(name, None):
+                self._connect_to(neighbour)
+
+    def _read(self, socket: Socket) -> Delivery | None:
+        """Read a message from a socket, and return its frame unless that has to wait for a payload."""
+        routing_id = socket.recv() if socket is self._router else b""
+        parts = receive_parts(socket, MAX_PARTS + 1)
+        if not routing_id:
+            peer = str(self._remote.dialers[socket])
+        elif self._keys:  # only keys prove who a peer is: the routing id is what the peer calls itself
+            peer = str(parts[-1].get("User-Id"))
+        else:
+            peer = routing_id.decode(errors="replace")
         if neighbour := self._unconnected.pop(peer, None):
-            self.connect(neighbour.device, neighbour.address, neighbour.public_key)
+            self._connect_to(neighbour)
+        if len(parts) == 1 and self._is_signal(peer, parts[0], routing_id):
+            return None
         header, payload, place = parts[0].bytes, _aligned(parts[-1]), b""
         if len(parts) == 3:
             payload = self._opened.resolve(peer, parts[1].bytes, payload)
@@ -322,12 +462,30 @@ class ZmqTransport:
             return None
         return delivery
 
-    def round_trips_wall_s(self) -> dict[int, float]:
-        """Return the host seconds of a round trip to each neighbour on another host."""
-        return self._round_trips.wall_s()
+    def _is_signal(self, peer: str, message: zmq.Frame, routing_id: bytes) -> bool:
+        """Handle a greeting or a heartbeat of a neighbour; False for any other message."""
+        device = int(peer) if peer.isdecimal() and len(peer) < 10 else -1
+        is_neighbour = device in self._remote or device in self._dealers
+        return is_neighbour and self._remote.receive_signal(device, message, routing_id)
+
+    def look(self, round_: int) -> Outlook:
+        """Say what the links to other hosts show of the frames that are awaited in a round."""
+        return self._remote.look(self._awaited, round_) if self._remote else Outlook.QUIET
+
+    def send_heartbeat(self, round_: int) -> None:
+        """Tell the devices on other hosts that this one makes progress towards the exchange of a round."""
+        self._remote.send_heartbeat(round_)
+
+    def traffic(self) -> dict[int, LinkTraffic]:
+        """Return the real traffic with each neighbour on another host since the last call."""
+        return self._remote.traffic() if self._remote else {}
 
     def settle(self) -> None:
-        """Do nothing: ZeroMQ sends queued frames in the background."""
+        """Wait for new links that hold frames back; ZeroMQ sends all other frames in the background."""
+        if self._remote:
+            while self._remote.awaits_first_route:
+                self._advance_links()
+            self._remote.end_exchange()
 
     def break_off(self) -> None:
         """Do nothing: the coordinator informs the other devices."""
@@ -343,9 +501,9 @@ class ZmqTransport:
             self._outgoing.forget(device)
         if self._keys:
             self._keys.admitted.pop(str(device), None)
+        self._remote.forget(device)
         dealer = self._dealers.pop(device, None)
         if dealer is not None:
-            self._round_trips.forget(device)
             dealer.close(linger=0)
 
     def readmit(self, neighbour: Neighbour) -> None:
@@ -356,16 +514,38 @@ class ZmqTransport:
         self._receivers[device] = MAX_DEVICES + self._num_returned
         self._num_returned += 1
         self.admit({device: key} if key else {})
-        self.connect(device, neighbour.address, key)
+        self._connect_to(neighbour)
 
     def flush(self, linger_s: float) -> None:
-        """Close all connections to neighbours; queued frames are still sent for up to linger_s."""
-        for device, dealer in self._dealers.items():
-            self._round_trips.forget(device)
+        """Close all connections to neighbours; queued frames are sent unless they stall for linger_s."""
+        if linger_s:
+            self._remote.drain(linger_s, self._advance_links)
+        self._linger_s = linger_s
+        self._remote.close(linger_s)
+        for dealer in self._dealers.values():
             dealer.close(linger=round(linger_s * 1000))
         self._dealers.clear()
         if self._outgoing:
             self._outgoing.close(linger_s)
+
+
+def _bind(router: Socket, bind: str) -> int:
+    """Bind a socket; return its port if that is a fixed one, else 0. Raises BadInput if it is in use."""
+    port = bind.rpartition(":")[2]
+    try:
+        router.bind(bind)
+    except zmq.ZMQError as error:
+        if not port.isdecimal():
+            raise
+        raise BadInput(
+            f"--port {port}: cannot listen at {bind} ({error.strerror}); end the program that uses the port, "
+            f"or choose another one"
+        ) from error
+    return int(port) if port.isdecimal() else 0
+
+
+def _is_remote(address: str) -> bool:
+    return address.startswith("tcp:") and not is_local(_host(address))
 
 
 def _host(address: str) -> str:

@@ -3,6 +3,8 @@
 import re
 from ipaddress import IPv6Address, ip_address
 
+MAX_PORT = 65_535
+
 
 def tcp_url(host: str, port: int | str) -> str:
     """Return the TCP URL of a host (name or address) and port; IPv6 addresses are put in brackets."""

@@ -34,6 +34,8 @@ Socket: TypeAlias = "zmq.Socket[bytes]"
 
 HANDSHAKE_WALL_S = 2.0
 """A longer handshake ends the connection, so that idle connections do not add up."""
+REMOTE_HANDSHAKE_WALL_S = 6.0
+"""The same at an address that other hosts reach: a handshake takes four round trips or more."""
 CONNECT_TIMEOUT_MS = 3000
 """After this, a client looks up the host's address again. Linux would try the old one for two minutes."""
 PEER_HANDSHAKE_WALL_S = 0.005
@@ -90,16 +92,31 @@ def use_key(client: Socket, own: KeyPair, server: str) -> None:
     client.set(zmq.CURVE_SECRETKEY, bytes.fromhex(own.secret))
 
 
+def require_keys(server: Socket, own: KeyPair) -> None:
+    """Let a socket prove its own key, and accept only the peers that the context's guard admits."""
+    server.set(zmq.CURVE_SERVER, 1)
+    server.set(zmq.CURVE_SECRETKEY, bytes.fromhex(own.secret))
+    server.set_string(zmq.ZAP_DOMAIN, "hearsay")
+    server.set(zmq.ZAP_ENFORCE_DOMAIN, 1)  # no peer is admitted without an answer
+
+
 @contextmanager
 def protected(
-    server: Socket, max_unread_bytes: int, keys: Keys | None = None, *, num_peers: int = 1
+    server: Socket,
+    max_unread_bytes: int,
+    keys: Keys | None = None,
+    *,
+    num_peers: int = 1,
+    is_remote: bool = False,
 ) -> Iterator[None]:
     """Protect a socket that is about to be bound, until the context ends.
 
     max_unread_bytes: limit for what a connection sends before another whole message is read from it. keys:
     None: connections are neither encrypted nor authenticated. A ZeroMQ context can have one socket with keys.
+    is_remote: whether other hosts reach the address.
     """
-    server.set(zmq.HANDSHAKE_IVL, round(1000 * (HANDSHAKE_WALL_S + PEER_HANDSHAKE_WALL_S * num_peers)))
+    handshake_wall_s = REMOTE_HANDSHAKE_WALL_S if is_remote else HANDSHAKE_WALL_S
+    server.set(zmq.HANDSHAKE_IVL, round(1000 * (handshake_wall_s + PEER_HANDSHAKE_WALL_S * num_peers)))
     guard = _Guard(server, max_unread_bytes, keys)
     # A thread, since neither connections nor strangers wait for a device that trains.
     thread = start_thread("connections", guard.run)
@@ -176,10 +193,7 @@ class _Guard:
         self._questions: Socket = server.context.socket(zmq.REP)
         self._keys = keys
         if keys is not None:
-            server.set(zmq.CURVE_SERVER, 1)
-            server.set(zmq.CURVE_SECRETKEY, bytes.fromhex(keys.own.secret))
-            server.set_string(zmq.ZAP_DOMAIN, "hearsay")
-            server.set(zmq.ZAP_ENFORCE_DOMAIN, 1)  # nobody is admitted without an answer
+            require_keys(server, keys.own)
             self._questions.bind(_ZAP)
 
     def run(self) -> None:

@@ -16,6 +16,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 from time import clock_gettime, sleep
+from typing import NamedTuple
 
 import psutil
 
@@ -34,8 +35,28 @@ _MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
 _F_ADD_SEALS, _F_GET_SEALS = 1033, 1034
 _F_SEAL_SHRINK, _F_SEAL_GROW = 2, 4
 _FIXED_SIZE = _F_SEAL_SHRINK | _F_SEAL_GROW
-_TCPI_RTT_US = struct.Struct("=68xI")
-_TCPI_BYTES_RECEIVED = struct.Struct("=128xQ")
+_TCP_INFO = struct.Struct("=2xBB20xI28xI8xI48xQQ8xI20xQ")
+"""Of `struct tcp_info`: retransmits, probes, unacked, last_ack_recv, rtt, bytes_acked, bytes_received,
+notsent_bytes and busy_time."""
+_TCP_INFO_MIN_BYTES = 136
+"""Up to bytes_received; old kernels lack the later fields."""
+
+
+class TcpState(NamedTuple):
+    """What the kernel knows of a TCP connection."""
+
+    bytes_acked: int = 0
+    bytes_received: int = 0
+    busy_wall_s: float = 0.0
+    """Time in which the connection had bytes to send."""
+    round_trip_wall_s: float = 0.0
+    """Running mean."""
+    silent_wall_s: float = 0.0
+    """Time since the last acknowledgement."""
+    is_unanswered: bool = False
+    """Whether segments or probes are being repeated."""
+    has_backlog: bool = False
+    """Whether bytes are unsent or unacknowledged."""
 
 
 def num_cores() -> int:
@@ -166,15 +187,31 @@ def can_share_memory() -> bool:
     return True
 
 
+def tcp_state(stream: socket.socket) -> TcpState | None:
+    """Return the state of a TCP connection; None if the system does not tell."""
+    info = b""
+    if _IS_LINUX and hasattr(socket, "TCP_INFO"):
+        with suppress(OSError):
+            info = stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+    if len(info) < _TCP_INFO_MIN_BYTES:
+        return None
+    fields = _TCP_INFO.unpack(info.ljust(_TCP_INFO.size, b"\0"))
+    retransmits, probes, unacked, silent_ms, round_trip_us, acked, received, unsent, busy_us = fields
+    return TcpState(
+        bytes_acked=acked,
+        bytes_received=received,
+        busy_wall_s=busy_us / 1e6,
+        round_trip_wall_s=round_trip_us / 1e6,
+        silent_wall_s=silent_ms / 1e3,
+        is_unanswered=retransmits > 0 or probes > 1,  # a single probe may just be on its way
+        has_backlog=bool(unacked or unsent),
+    )
+
+
 def received_bytes(stream: socket.socket) -> int | None:
     """Return the bytes that a TCP connection has received; None if the system does not tell."""
-    return _tcp_info(stream, _TCPI_BYTES_RECEIVED)
-
-
-def round_trip_wall_s(stream: socket.socket) -> float | None:
-    """Return the running mean of a TCP connection's round trips; None if the system does not tell."""
-    wall_us = _tcp_info(stream, _TCPI_RTT_US)
-    return None if wall_us is None else wall_us / 1e6
+    state = tcp_state(stream)
+    return state.bytes_received if state else None
 
 
 def watch_process(pid: int) -> int:
@@ -263,14 +300,6 @@ def _proc_field(file: str, name: str) -> str:
             if key.strip() == name:
                 return value.strip()
     return ""
-
-
-def _tcp_info(stream: socket.socket, field: struct.Struct) -> int | None:
-    """Return a field of Linux's `struct tcp_info`, which is shorter in old kernels."""
-    if _IS_LINUX and hasattr(socket, "TCP_INFO"):
-        with suppress(OSError, struct.error):
-            return int(field.unpack(stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, field.size))[0])
-    return None
 
 
 def _close_at_end(pid: int, descriptor: int) -> None:

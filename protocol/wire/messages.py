@@ -20,6 +20,7 @@ from protocol.radio.delivery import Delivery
 from protocol.radio.modulation import ROBUST
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.radio.replay import Replay
+from protocol.wire.traffic import LinkTraffic, Route
 
 PROTOCOL_VERSION = 19
 MAX_PART_BYTES = 16 * 2**20
@@ -80,6 +81,8 @@ class Welcome(Message):
     """Length of x in the rounds so far; 0 before the first."""
     data_before: StoredData | None = None
     """The data with which a resumed run began; its devices keep that encoding, whichever release made it."""
+    relay: str = ""
+    """URL of the relay; without a host, it is on that of the coordinator. Empty if there is none."""
     statistics_apart: bool = True
     """False if the rounds so far have treated running statistics like parameters, as 0.3 always did."""
 
@@ -166,6 +169,8 @@ class Neighbour(Message):
     incarnation: NonNegativeInt
     address: str
     public_key: Key | None = None
+    relay_ticket: Annotated[str, Field(pattern="^[0-9a-f]{0,128}$")] = ""
+    """Admits this device to the relay, for its link to this neighbour."""
     weight: float
     mean_snr_db: float
     """Mean Es/N0 of the neighbour's signal at this device; interference counts as noise."""
@@ -438,6 +443,8 @@ class Report(Message):
     wall_s: float
     """Host seconds of this round, without evaluation."""
     stages_wall_s: Stages
+    traffic: dict[int, LinkTraffic] = {}
+    """Real traffic with each neighbour on another host since the previous report."""
     round_trips_wall_s: dict[int, float] = {}
     """Host seconds of a round trip to each neighbour on another host, as the kernel measures it."""
     faults: tuple[NonNegativeInt, ...] = ()
@@ -453,6 +460,13 @@ class Report(Message):
         """Whether training diverged: a parameter or a loss is not finite."""
         losses = (self.loss, self.metrics.get("test_loss"))
         return not self.finite or not all(isfinite(loss) for loss in losses if loss is not None)
+
+
+class Routes(Message):
+    """Device: the route to each neighbour on another host before the first round; None: it has found none."""
+
+    kind: Literal["routes"] = "routes"
+    routes: dict[int, Route | None]
 
 
 class Gains(Message):
@@ -670,7 +684,7 @@ class PredictionRequest(Message):
 
 
 FromDevice: TypeAlias = Annotated[
-    Hello | DataRead | Ready | Rejoin | Report | Gains | Working | Waiting | Done | Failed,
+    Hello | DataRead | Ready | Rejoin | Routes | Report | Gains | Working | Waiting | Done | Failed,
     Field(discriminator="kind"),
 ]
 News: TypeAlias = DeviceDied | DeviceReturned | ResetCorrections | Working

@@ -80,12 +80,12 @@ def run(commands, hosts, tmp_path):
     (tmp_path / "small.toml").write_text(SMALL)
     started = []
 
-    def run(listen, urls, *settings, options=()):
+    def run(listen, urls, *settings, options=(), insecure=False):
         """Return the exit code, the summary, stderr, and the run folder."""
         out = tmp_path / "run"
         overrides = [part for setting in (*SETTINGS, *settings) for part in ("--set", setting)]
         command = ("run", tmp_path / "small.toml", "--listen", listen, "--json", "--out", out)
-        insecure = "transport.kind=gloo" in settings
+        insecure |= "transport.kind=gloo" in settings
         access = ("--insecure",) if insecure else ("--key", tmp_path / "key")
         coordinator = commands.start(*command, "--no-figure", *access, *overrides, before=hosts[0].entry())
         started.append(coordinator)
@@ -124,6 +124,7 @@ def test_run_on_two_hosts(run, listen, urls, setting, places):
     assert (summary["frames_missing_wall"], summary["rounds"], summary["valid"]) == (0, 2, True)
     assert summary["consensus_distance"] < 1e-6  # two connected devices agree after each round
     assert all(place in address for place, address in zip(places, addresses, strict=True))
+    assert ("hearsay: links between hosts: 1 direct\n" in stderr) == ("zmq" in setting)
     for report in events(out, "report"):
         round_trips = report["round_trips_wall_s"]
         assert list(round_trips) == ([] if "gloo" in setting else [str(1 - report["device"])])
@@ -132,15 +133,52 @@ def test_run_on_two_hosts(run, listen, urls, setting, places):
 
 @pytest.mark.long
 @pytest.mark.processes
-def test_unreachable_device_fails_run(run):
+def test_unreachable_device_without_keys_fails_run(run):
     urls, lost = ("tcp://alpha:5555",) * 2, ("--advertise", "10.9.0.9")
-    code, summary, stderr, out = run("tcp://0.0.0.0:5555", urls, "runtime.liveness_wall_s=1", options=lost)
+    code, summary, stderr, out = run(
+        "tcp://0.0.0.0:5555", urls, "runtime.liveness_wall_s=1", options=lost, insecure=True
+    )
     assert (code, summary["valid"]) == (EXIT_FAILED, False)
     assert summary["frames_missing_wall"] >= 2
+    assert (
+        "hearsay: links between hosts: 1 impossible (0-1)\nhearsay: warning: a link is impossible" in stderr
+    )
     addresses = events(out, "started")[0]["addresses"]
     assert addresses[1].startswith("tcp://10.9.0.9:")
     assert f" from device 0 to 1 ({addresses[1]})" in summary["invalid_reason"]
     assert stderr.endswith(f"hearsay: the results are not valid: {summary['invalid_reason']}\n")
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_all_routes_and_a_new_address_give_the_bits_of_one_host(commands, hosts, hold, whole_run, tmp_path):
+    """Devices 1 and 2 advertise addresses that lead nowhere, as behind NAT. Then device 0 is renumbered."""
+    settings = ("devices=3", "rounds=8", "model.hidden=[1024]", "runtime.liveness_wall_s=60")
+    (tmp_path / "small.toml").write_text(SMALL)
+    out, key = tmp_path / "run", ("--key", tmp_path / "key")
+    hold.after(3)
+    with ExitStack() as stack:
+        command = ("run", tmp_path / "small.toml", "--listen", "tcp://0.0.0.0:5556", "--out", out, *key)
+        overrides = [f"--set={setting}" for setting in settings]
+        coordinator = commands.start(*command, *overrides, "--no-figure", before=hosts[0].entry())
+        stack.callback(end_session, coordinator)
+        for device, host in enumerate(hosts[1:]):
+            where = ("--advertise", f"10.9.0.10{device}") if device else ("--port", 7000)
+            arguments = ("--coordinator", "tcp://alpha:5556", *key, "--device", device, *where)
+            stack.callback(end_session, commands.node(*arguments, before=host.entry()))
+        wait_until(lambda: len(events(out, "consensus")) == 4, coordinator)
+        renumber = "ip address flush dev cable to 10.9.0.0/24 && ip address add 10.9.0.{}/24 dev cable"
+        hosts[1].do(renumber.format(22))
+        stack.callback(hosts[1].do, renumber.format(2))
+        hold.release()
+        _, stderr = coordinator.communicate(RUN_WALL_S)
+    assert coordinator.returncode == 0, stderr
+    assert "hearsay: links between hosts: 2 reversed (0-1, 0-2), 1 relayed (1-2)\n" in stderr
+    assert events(out, "started")[0]["addresses"][0] == "tcp://10.9.0.2:7000"
+    last = [report["traffic"] for report in events(out, "report") if report["round"] == 7]
+    assert [link["route"] for traffic in last for link in traffic.values()] == ["relayed"] * 6
+    for name, expected in whole_run(*settings).parameters().items():
+        np.testing.assert_array_equal(parameters(out)[name], expected)
 
 
 DEVICES, ROUNDS = 64, 400

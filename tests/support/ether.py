@@ -9,7 +9,7 @@ import pytest
 
 from node.transport.bundles import BUNDLE, unbundle
 from node.transport.payloads import in_host_memory
-from node.transport.transport import Delivery
+from node.transport.transport import Delivery, Outlook
 from protocol.wire.frame import unpack
 
 PATIENCE_S = 30.0
@@ -133,7 +133,10 @@ class Port:
     def allocate(self, num_bytes):
         return in_host_memory(num_bytes)
 
-    def round_trips_wall_s(self):
+    def look(self, round_):
+        return Outlook.QUIET
+
+    def traffic(self):
         return {}
 
     def settle(self):
@@ -177,7 +180,10 @@ class Script:
     def allocate(self, num_bytes):
         return in_host_memory(num_bytes)
 
-    def round_trips_wall_s(self):
+    def look(self, round_):
+        return Outlook.QUIET
+
+    def traffic(self):
         return {}
 
     def settle(self):

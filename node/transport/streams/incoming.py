@@ -61,6 +61,12 @@ class IncomingStream:
         self._is_closed = False
         self._thread = start_thread("incoming stream", self._run, address, secret, limits.payload_bytes)
 
+    @property
+    def descriptor(self) -> int | None:
+        """The descriptor of the connection; None if there is none."""
+        connection = self._connection
+        return connection.fileno() if connection else None
+
     def take(self, number: int) -> Bytes | None:
         """Return a payload if it has arrived. Earlier ones are dropped, since their frames were lost."""
         while self._payloads and self._num_taken <= number:
@@ -210,6 +216,14 @@ class IncomingStreams:
     def forget(self, peer: str) -> None:
         """Close the stream of a neighbour that died."""
         self._senders.pop(peer, None)
+        self.reset(peer)
+
+    def descriptor(self, peer: str) -> int | None:
+        """Return the descriptor of a neighbour's stream; None if there is none."""
+        return stream.descriptor if (stream := self._streams.get(peer)) else None
+
+    def reset(self, peer: str) -> None:
+        """Close the stream of a neighbour, which may offer another one."""
         if stream := self._streams.pop(peer, None):
             stream.close()
 

@@ -38,6 +38,7 @@ class OutgoingStream:
 
     def __init__(self, connection: socket.socket, secret: bytes, queue_frames: int) -> None:
         self._connection = connection
+        self.descriptor = connection.fileno()
         self._ticket = ticket_of(secret)
         self._queue_frames = queue_frames
         self._queue: SimpleQueue[_Queued | None] = SimpleQueue()
@@ -95,9 +96,9 @@ class OutgoingStream:
 class OutgoingStreams:
     """The streams of one device to its neighbours, and its open offers."""
 
-    def __init__(self, host: str, public_key: str, queue_frames: int) -> None:
-        """host: the address to listen at. queue_frames: limit for the payloads that wait in each stream."""
-        self._host = host
+    def __init__(self, host: str, public_key: str, queue_frames: int, port: int = 0) -> None:
+        """host, port: where to listen; 0: any port. queue_frames: limit for the payloads in each stream."""
+        self._host, self._port = host, port
         self._public_key = bytes.fromhex(public_key)
         self._queue_frames = queue_frames
         self._listener: socket.socket | None = None
@@ -117,13 +118,17 @@ class OutgoingStreams:
             return None
         return stream
 
+    def descriptor(self, device: int) -> int | None:
+        """Return the descriptor of the stream to a neighbour; None if there is none."""
+        return stream.descriptor if (stream := self._streams.get(device)) else None
+
     def offer(self, device: int) -> bytes:
         """Return the note that invites a neighbour to connect; empty if there can be no port."""
         if self._listener is None:
             family = socket.AF_INET6 if ":" in self._host else socket.AF_INET
             try:
                 self._listener = socket.create_server(
-                    (self._host, 0), family=family, dualstack_ipv6=self._host == "::"
+                    (self._host, self._port), family=family, dualstack_ipv6=self._host == "::"
                 )
             except OSError:
                 return b""

@@ -64,7 +64,8 @@ def test_tcp_statistics(is_linux):
         client.sendall(bytes(100))
         server.recv(100, socket.MSG_WAITALL)
         assert system.received_bytes(server) == (100 if is_linux else None)
-        wall_s = system.round_trip_wall_s(client)
+        state = system.tcp_state(client)
+        wall_s = state and state.round_trip_wall_s
         assert 0 < wall_s < 1 if is_linux else wall_s is None
 
 

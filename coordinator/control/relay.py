@@ -1,0 +1,216 @@
+"""The relay: splices two inbound connections that show the tickets of the two ends of one link.
+
+It never dials out, and holds no key of a device, so it sees only ciphertext. Devices name their ticket as the
+host of a SOCKS5 CONNECT request (RFC 1928), which ZeroMQ can send by itself. The relay answers that request
+when the other end has arrived.
+"""
+
+import asyncio
+import os
+import socket
+from collections import Counter, deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from urllib.parse import urlsplit
+
+from protocol.errors import BadInput
+from protocol.host.addresses import is_local, tcp_url
+from protocol.host.connections import Keys
+from protocol.host.relay_tickets import RelayAccess, derive_relay_secret, read_ticket
+from protocol.host.threads import start_thread
+
+TICKET_WALL_S = 5.0
+"""How long a connection may take to show its ticket."""
+MAX_UNNAMED = 256
+"""Connections without a ticket yet. Beyond that, the oldest one is closed."""
+PIECE_BYTES = 2**18
+SILENT_WALL_S = 30
+"""A connection ends if its host does not answer for so long; devices notice earlier, and dial again."""
+CLOSE_WALL_S = 60.0
+"""How long one direction of a link may go on after the other one has ended."""
+FULL_WALL_S = 0.1
+"""Pause before accepting again if the process has no descriptor left."""
+_SOCKS5, _NO_AUTHENTICATION = b"\x05", b"\x05\x00"
+_CONNECT_TO_NAME, _SUCCEEDED = b"\x05\x01\x00\x03", b"\x05\x00\x00\x01" + bytes(6)
+
+
+@dataclass
+class _Pair:
+    """The connections of one link, by their end, and the task that watches or splices them."""
+
+    ends: dict[bool, socket.socket]
+    task: "asyncio.Task[None]"
+
+
+@dataclass
+class Relay:
+    """A running relay; other threads may read its counts."""
+
+    listener: socket.socket
+    secret: bytes = field(repr=False)
+    counts: Counter[str] = field(default_factory=Counter)
+    """`links` that were spliced, `bytes` that were passed on, and connections that were `refused`."""
+    _unnamed: "deque[asyncio.Task[None]]" = field(default_factory=deque)
+    _pairs: dict[bytes, _Pair] = field(default_factory=dict)
+
+    @property
+    def port(self) -> int:
+        """The port at which the relay listens."""
+        return int(self.listener.getsockname()[1])
+
+    async def serve(self, stop: socket.socket) -> None:
+        """Accept connections until a socket becomes readable."""
+        accepting = asyncio.create_task(self._accept())
+        stopped = asyncio.create_task(asyncio.get_running_loop().sock_recv(stop, 1))
+        await asyncio.wait((accepting, stopped), return_when=asyncio.FIRST_COMPLETED)
+        if accepting.done():
+            accepting.result()
+
+    async def _accept(self) -> None:
+        loop = asyncio.get_running_loop()
+        while True:
+            try:
+                connection, _ = await loop.sock_accept(self.listener)
+            except OSError:
+                await asyncio.sleep(FULL_WALL_S)
+                continue
+            self._unnamed.append(task := asyncio.create_task(self._admit(connection)))
+            task.add_done_callback(partial(self._end_admission, connection))
+            if len(self._unnamed) > MAX_UNNAMED:
+                self._unnamed.popleft().cancel()
+            await asyncio.sleep(0)  # a flood of connections must not starve the links
+
+    def _end_admission(self, connection: socket.socket, task: "asyncio.Task[None]") -> None:
+        with suppress(ValueError):
+            self._unnamed.remove(task)
+        if task.cancelled() or task.exception():
+            self.counts["refused"] += 1
+            connection.close()
+
+    async def _admit(self, connection: socket.socket) -> None:
+        """Read a ticket, and pair the connection; raises OSError for a stranger."""
+        async with asyncio.timeout(TICKET_WALL_S):
+            named = read_ticket(self.secret, await _read_request(connection))
+        if named is None:
+            raise ConnectionError("not a ticket")
+        link, end = named
+        _tune(connection)
+        ends = {end: connection}
+        if old := self._pairs.get(link):  # a device that dials again has given up its earlier connection
+            if list(old.ends) == [not end]:
+                ends[not end] = old.ends[not end].dup()
+            old.task.cancel()
+        task = asyncio.create_task(
+            self._splice(*ends.values()) if len(ends) > 1 else _until_closed(connection)
+        )
+        self._pairs[link] = pair = _Pair(ends, task)
+        task.add_done_callback(lambda _: self._end_pair(link, pair))
+
+    def _end_pair(self, link: bytes, pair: _Pair) -> None:
+        if self._pairs.get(link) is pair:
+            del self._pairs[link]
+        for connection in pair.ends.values():
+            connection.close()
+
+    async def _splice(self, one: socket.socket, other: socket.socket) -> None:
+        self.counts["links"] += 1
+        async with asyncio.TaskGroup() as group:
+            both = [group.create_task(self._pass_on(*way)) for way in ((one, other), (other, one))]
+            await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(both, timeout=CLOSE_WALL_S)
+            for task in both:
+                task.cancel()
+
+    async def _pass_on(self, source: socket.socket, sink: socket.socket) -> None:
+        """Copy bytes until the source ends. The other direction goes on, so that no last frame is lost."""
+        loop, piece = asyncio.get_running_loop(), memoryview(bytearray(PIECE_BYTES))
+        with suppress(OSError):
+            await loop.sock_sendall(sink, _SUCCEEDED)
+            while num_bytes := await loop.sock_recv_into(source, piece):
+                await loop.sock_sendall(sink, piece[:num_bytes])
+                self.counts["bytes"] += num_bytes
+                await asyncio.sleep(0)  # neither call yields while data are ready
+        with suppress(OSError):
+            sink.shutdown(socket.SHUT_WR)
+
+
+async def _read_request(connection: socket.socket) -> bytes:
+    """Return the host name of a SOCKS5 request; raises OSError for anything else."""
+    greeting = await _read(connection, 2)
+    if greeting[:1] != _SOCKS5:
+        raise ConnectionError("not SOCKS5")
+    await _read(connection, greeting[1])
+    await asyncio.get_running_loop().sock_sendall(connection, _NO_AUTHENTICATION)
+    request = await _read(connection, len(_CONNECT_TO_NAME) + 1)
+    if not request.startswith(_CONNECT_TO_NAME):
+        raise ConnectionError("not a request for a name")
+    return (await _read(connection, request[-1] + 2))[:-2]  # without the port
+
+
+async def _read(connection: socket.socket, num_bytes: int) -> bytes:
+    found = b""
+    while len(found) < num_bytes:
+        if not (piece := await asyncio.get_running_loop().sock_recv(connection, num_bytes - len(found))):
+            raise ConnectionError("closed")
+        found += piece
+    return found
+
+
+async def _until_closed(connection: socket.socket) -> None:
+    """Wait for the end of a connection; a device sends nothing before its request is answered."""
+    with suppress(OSError):
+        await asyncio.get_running_loop().sock_recv(connection, 1)
+
+
+def _tune(connection: socket.socket) -> None:
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in (("TCP_KEEPIDLE", SILENT_WALL_S - 15), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3)):
+        if hasattr(socket, name):
+            connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+@contextmanager
+def relay_of_run(url: str, control_url: str, keys: Keys | None) -> Iterator[RelayAccess | None]:
+    """Yield the relay for the devices of a run, and run it if it is on this host; raises BadInput.
+
+    url: as in `RelayAccess`, with port 0 for any; empty: no relay. A run without keys has none either, nor
+    one whose coordinator other hosts cannot reach.
+    """
+    host, where = urlsplit(control_url).hostname or "", urlsplit(url)
+    if not url or keys is None or (is_local(host) and not where.hostname):
+        yield None
+    elif where.hostname:
+        yield RelayAccess(url, derive_relay_secret(keys.own.secret))
+    else:
+        with running_relay(host, where.port or 0, derive_relay_secret(keys.own.secret)) as relay:
+            yield RelayAccess(tcp_url("", relay.port), relay.secret)
+
+
+@contextmanager
+def running_relay(host: str, port: int, secret: bytes) -> Iterator[Relay]:
+    """Run a relay in a thread while the context is open; port 0: any. Raises BadInput if it cannot listen."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    try:
+        listener = socket.create_server(
+            (host, port), family=family, backlog=1024, dualstack_ipv6=host == "::"
+        )
+    except (OSError, OverflowError) as error:
+        reason = os.strerror(error.errno) if isinstance(error, OSError) and (error.errno or 0) > 0 else error
+        raise BadInput(
+            f"{tcp_url(host, port)}: the relay cannot listen there ({reason}); end the program that uses the "
+            f"port, or choose another port or an address of this host"
+        ) from error
+    stop, stopping = socket.socketpair()
+    with listener, stop, stopping:
+        listener.setblocking(False)
+        stop.setblocking(False)
+        relay = Relay(listener, secret)
+        thread = start_thread("relay", lambda: asyncio.run(relay.serve(stop)))
+        try:
+            yield relay
+        finally:
+            stopping.send(b"!")
+            thread.join()

@@ -1,0 +1,62 @@
+"""Collects the routes that devices have found before their first round, and describes them."""
+
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from protocol.wire.traffic import Route
+
+MAX_NAMED = 8
+"""Links of one kind that a line names."""
+_BEST_FIRST = ("direct", "reversed", "relayed", "impossible")
+
+
+@dataclass
+class RouteReport:
+    """The routes of a run; relay: the URL that its devices are given, empty if it has none."""
+
+    num_devices: int
+    relay: str = ""
+    _routes: dict[int, Mapping[int, Route | None]] = field(default_factory=dict)
+
+    def add(self, device: int, routes: Mapping[int, Route | None]) -> list[str]:
+        """Take the routes of a device; return the lines for the user once all devices have sent theirs."""
+        is_new, self._routes[device] = device not in self._routes, routes
+        if not is_new or len(self._routes) != self.num_devices:
+            return []
+        links = self._links_by_route()
+        kinds = [
+            f"{len(links[route])} {route}" + ("" if route == "direct" else f" ({_named(links[route])})")
+            for route in _BEST_FIRST
+            if links[route]
+        ]
+        lines = [f"links between hosts: {', '.join(kinds)}"] if kinds else []
+        return lines + ([f"warning: {self._remedy()}"] if links["impossible"] else [])
+
+    def _links_by_route(self) -> dict[str, list[tuple[int, int]]]:
+        """Class each link by the worse of its two directions."""
+        ranks: dict[tuple[int, int], int] = defaultdict(int)
+        for device, routes in self._routes.items():
+            for other, route in routes.items():
+                link = min(device, other), max(device, other)
+                ranks[link] = max(ranks[link], _BEST_FIRST.index(route or "impossible"))
+        return {
+            route: sorted(link for link in ranks if ranks[link] == rank)
+            for rank, route in enumerate(_BEST_FIRST)
+        }
+
+    def _remedy(self) -> str:
+        if not self.relay:
+            return (
+                "a link is impossible, since a device cannot dial its neighbour; open a port for it (--port, "
+                "--advertise), or use keys, with which links are reversed or relayed"
+            )
+        where = self.relay.replace("tcp://:", "this host's port ").removeprefix("tcp://")
+        return (
+            f"a link is impossible: its devices reach neither each other nor both the relay at {where}; "
+            "check that the relay runs and its port is open (--relay-port). The devices keep trying"
+        )
+
+
+def _named(links: list[tuple[int, int]]) -> str:
+    return ", ".join([f"{a}-{b}" for a, b in links[:MAX_NAMED]] + ["..."] * (len(links) > MAX_NAMED))

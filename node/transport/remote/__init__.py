@@ -1,0 +1,1 @@
+"""Links to neighbours on other hosts: their routes, the state of their connections, and their traffic."""

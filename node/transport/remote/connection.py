@@ -1,0 +1,56 @@
+"""The kernel's view of a TCP connection whose descriptor belongs to ZeroMQ or to a stream."""
+
+import socket
+from contextlib import suppress
+
+from protocol.host.connections import borrowed
+from protocol.host.system import TcpState, tcp_state
+
+STALLED_WALL_S = 8.0
+"""A connection whose segments remain unanswered for so long has lost its path, as after a change of address.
+
+A slow link acknowledges something in every round trip, and the host of a stopped process still answers.
+"""
+
+
+class Connection:
+    """One connection; its descriptor may be closed and used again at any time."""
+
+    def __init__(self, descriptor: int) -> None:
+        self.descriptor = descriptor
+        self._ends = self._read_ends()
+        self.state = TcpState()
+        """As of the last `refresh`; all zero if the system does not tell."""
+        self.is_open = self._ends is not None
+
+    @property
+    def local_port(self) -> int | None:
+        """The port at this end; None if the descriptor was no TCP connection."""
+        return self._ends[0][1] if self._ends else None
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the other host has stopped answering."""
+        return self.state.is_unanswered and self.state.silent_wall_s > STALLED_WALL_S
+
+    def refresh(self) -> bool:
+        """Read the state; return whether the connection is still open."""
+        self.is_open = self.is_open and self._read_ends() == self._ends
+        if self.is_open:
+            with suppress(OSError), borrowed(self.descriptor) as stream:
+                self.state = tcp_state(stream) or self.state
+        return self.is_open
+
+    def cut(self) -> None:
+        """End the connection; its owner notices that, and closes the descriptor."""
+        if self.refresh():
+            with suppress(OSError), borrowed(self.descriptor) as stream:
+                stream.shutdown(socket.SHUT_RDWR)
+        self.is_open = False
+
+    def _read_ends(self) -> tuple[tuple[str, int], tuple[str, int]] | None:
+        with suppress(OSError), borrowed(self.descriptor) as stream:
+            here, there = stream.getsockname(), stream.getpeername()
+            if isinstance(here, tuple):
+                return here[:2], there[:2]
+        return None

@@ -1,0 +1,124 @@
+"""An outbound ZeroMQ connection to one neighbour, direct or through the relay. Frames pass both ways."""
+
+from contextlib import ExitStack
+from dataclasses import dataclass
+from math import inf
+from typing import TypeAlias
+from urllib.parse import urlsplit
+
+import zmq
+from zmq.utils.monitor import recv_monitor_message
+
+from node.host.addresses import needs_ipv6
+from node.transport.remote.connection import Connection
+from protocol.host.connections import (
+    CONNECT_TIMEOUT_MS,
+    REMOTE_HANDSHAKE_WALL_S,
+    Keys,
+    monitored,
+    require_keys,
+    use_key,
+)
+
+Socket: TypeAlias = "zmq.Socket[bytes]"
+
+KEEPALIVE_WALL_S = 2
+"""Interval of TCP keepalives. They also keep the mapping in a NAT router alive."""
+MAX_UNANSWERED = 6
+MAX_REDIAL_WALL_S = 2.0
+"""Longest pause between two attempts to reach a neighbour directly."""
+_EVENTS = (
+    zmq.Event.CONNECTED | zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED | zmq.Event.CONNECT_RETRIED
+)
+
+
+@dataclass(frozen=True)
+class DialSettings:
+    """What all outbound connections of one device have in common."""
+
+    context: "zmq.Context[Socket]"
+    name: str
+    """The sender that neighbours see if there are no keys."""
+    keys: Keys | None
+    queue_frames: int
+    max_part_bytes: int
+    relay: str = ""
+    """URL of the relay; empty if there is none."""
+
+
+def keep_alive(socket: Socket) -> None:
+    """Let the connections of a socket end if the host at the other end is gone."""
+    socket.set(zmq.TCP_KEEPALIVE, 1)
+    socket.set(zmq.TCP_KEEPALIVE_IDLE, KEEPALIVE_WALL_S)
+    socket.set(zmq.TCP_KEEPALIVE_INTVL, KEEPALIVE_WALL_S)
+    socket.set(zmq.TCP_KEEPALIVE_CNT, MAX_UNANSWERED)
+
+
+class Dialer:
+    """A DEALER that dials until it is closed, and queues messages only while it is connected."""
+
+    def __init__(self, settings: DialSettings, now_s: float) -> None:
+        self._settings = settings
+        self._opened = ExitStack()
+        self.socket: Socket = settings.context.socket(zmq.DEALER)
+        self.monitor = self._opened.enter_context(monitored(self.socket, _EVENTS))
+        self.connection: Connection | None = None
+        """The connection whose handshake has succeeded; None while there is none."""
+        self._descriptor = -1
+        self.down_since_s = now_s
+        self.retried_s = -inf
+        """When an attempt to connect was last seen to have failed."""
+        self.socket.set(zmq.IMMEDIATE, 1)
+        self.socket.set(zmq.SNDHWM, settings.queue_frames)
+        self.socket.set(zmq.RCVHWM, settings.queue_frames)
+        self.socket.set(zmq.MAXMSGSIZE, settings.max_part_bytes)
+        self.socket.set(zmq.HANDSHAKE_IVL, round(1000 * REMOTE_HANDSHAKE_WALL_S))
+        keep_alive(self.socket)
+
+    def dial(self, address: str, public_key: str | None) -> None:
+        """Connect to the neighbour's own port. An empty message announces each new connection."""
+        if self._settings.keys and public_key:  # without a name, which another peer could take first
+            use_key(self.socket, self._settings.keys.own, public_key)
+        else:
+            self.socket.set_string(zmq.ROUTING_ID, self._settings.name)
+        self.socket.set(zmq.PROBE_ROUTER, 1)
+        self.socket.set(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
+        self.socket.set(zmq.RECONNECT_IVL_MAX, round(1000 * MAX_REDIAL_WALL_S))
+        self.socket.set(zmq.IPV6, needs_ipv6(address))
+        self.socket.connect(address)
+
+    def dial_relay(self, ticket: str, public_key: str) -> None:
+        """Connect through the relay, which answers once the neighbour has dialed it, too.
+
+        ZeroMQ takes the relay for a SOCKS5 proxy, and the ticket for a host name. The end with the smaller
+        public key is the server of the CurveZMQ handshake.
+        """
+        keys, relay = self._settings.keys, self._settings.relay
+        assert keys is not None
+        if keys.own.public < public_key:
+            require_keys(self.socket, keys.own)
+        else:
+            use_key(self.socket, keys.own, public_key)
+        self.socket.set(zmq.IPV6, needs_ipv6(relay))
+        self.socket.set_string(zmq.SOCKS_PROXY, urlsplit(relay).netloc)
+        self.socket.connect(f"tcp://{ticket}:1")
+
+    def update(self, now_s: float) -> None:
+        """Handle the events of the connection."""
+        while self.monitor.get(zmq.EVENTS) & zmq.POLLIN:  # type: ignore[operator]
+            event = recv_monitor_message(self.monitor)
+            match event["event"]:
+                case zmq.Event.CONNECTED:
+                    self._descriptor = event["value"]
+                case zmq.Event.HANDSHAKE_SUCCEEDED:
+                    self.connection = Connection(self._descriptor)
+                case zmq.Event.DISCONNECTED if self.connection:
+                    self.connection.is_open = False
+                    self.connection, self.down_since_s = None, now_s
+                case zmq.Event.CONNECT_RETRIED:
+                    self.retried_s = now_s
+
+    def close(self, linger_s: float) -> None:
+        """Stop dialing; queued messages are still sent for up to linger_s."""
+        self._opened.close()
+        self.socket.close(linger=round(1000 * linger_s))

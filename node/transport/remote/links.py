@@ -1,0 +1,248 @@
+"""All links of one device to other hosts. They advance whenever the device sends or waits for frames."""
+
+import struct
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from math import inf
+from time import monotonic, time_ns
+from typing import Protocol
+from urllib.parse import urlsplit
+
+import zmq
+
+from node.transport.payloads import SendBuffer
+from node.transport.remote.backlog import Backlog
+from node.transport.remote.connection import Connection
+from node.transport.remote.dialer import Dialer, DialSettings, Socket
+from node.transport.remote.link import Endpoint, Link
+from node.transport.transport import Awaited, Outlook
+from protocol.experiment.experiment import MAX_DEVICES
+from protocol.wire.traffic import LinkTraffic, Route
+
+UPDATE_WALL_S = 0.1
+"""Time between two updates of all links while the device waits."""
+STALE_WALL_S = 10.0
+"""A link without a route for so long keeps only recent frames: old ones would delay it after its return."""
+HEARTBEAT = struct.Struct("<4sIIQ")
+"""A mark, the device that makes progress, the round of its next exchange, and its clock [ns]."""
+_MARK = b"BUSY"
+_HEARTBEAT_WIRE_BYTES = 64
+"""With the framing of CurveZMQ."""
+
+
+class Carrier(Protocol):
+    """The part of the transport that turns frames into messages."""
+
+    def transmit(
+        self, device: int, socket: Socket, header: bytes, outgoing: SendBuffer, streams: bool
+    ) -> None:
+        """Queue a frame on a socket; streams: whether its payload may take a stream. Raises zmq.Again."""
+
+    def reset_streams(self, device: int) -> None:
+        """Close the streams to and from a neighbour, since they may have lost their path."""
+
+    def stream_descriptors(self, device: int) -> Iterable[int]:
+        """Return the descriptors of the streams to and from a neighbour."""
+
+
+@dataclass
+class _Remote:
+    link: Link
+    backlog: Backlog = field(default_factory=Backlog)
+    reported: LinkTraffic = field(default_factory=LinkTraffic)
+
+
+class RemoteLinks:
+    """The links of one device, by neighbour."""
+
+    def __init__(
+        self, settings: DialSettings, router: Socket, carrier: Carrier, pollers: tuple[zmq.Poller, zmq.Poller]
+    ) -> None:
+        """pollers: the one in which the device waits, and the one for a look without waiting."""
+        self._settings, self._router, self._carrier, self._pollers = settings, router, carrier, pollers
+        self._port = urlsplit(router.get_string(zmq.LAST_ENDPOINT)).port
+        self._remotes: dict[int, _Remote] = {}
+        self.dialers: dict[Socket, int] = {}
+        """The neighbour at the other end of each outbound socket."""
+        self.monitors: dict[Socket, int] = {}
+        self._updated_s = -inf
+        self._heartbeats_ns: dict[int, int] = {}
+        self._working_round = inf
+        """The earliest round of the heartbeats since the last `look`."""
+
+    def __contains__(self, device: int) -> bool:
+        return device in self._remotes
+
+    def __bool__(self) -> bool:
+        return bool(self._remotes)
+
+    def open(self, device: int, endpoint: Endpoint, *, delay_s: float = 0.0) -> None:
+        """Open the link to a neighbour; delay_s: how long to let the neighbour dial first."""
+        link = Link(
+            self._settings, self._router, endpoint, partial(self._watch, device), dial_s=monotonic() + delay_s
+        )
+        self._remotes[device] = _Remote(link)  # first, so that it is closed also if the address is invalid
+        self.update(device)
+
+    def _watch(self, device: int, dialer: Dialer, is_new: bool) -> None:
+        waiting, looking = self._pollers
+        for poller, socket in ((waiting, dialer.socket), (looking, dialer.socket), (waiting, dialer.monitor)):
+            poller.register(socket, zmq.POLLIN if is_new else 0)
+        if is_new:
+            self.dialers[dialer.socket] = self.monitors[dialer.monitor] = device
+        else:
+            del self.dialers[dialer.socket], self.monitors[dialer.monitor]
+
+    def send(self, device: int, header: bytes, outgoing: SendBuffer) -> bool:
+        """Send a frame, or keep it until the link has a route; False if the queue is full."""
+        remote = self._remotes[device]
+        if remote.backlog.unsent or not remote.link.route:
+            self.update(device)
+        if len(remote.backlog.unsent) >= (1 if remote.link.route else self._settings.queue_frames):
+            return False
+        remote.backlog.add(header, outgoing)
+        self._send_backlog(device, remote)
+        return True
+
+    def _send_backlog(self, device: int, remote: _Remote) -> None:
+        link = remote.link
+
+        def transmit(header: bytes, outgoing: SendBuffer) -> None:
+            self._carrier.transmit(device, link.begin_message(), header, outgoing, link.is_open_both_ways)
+
+        if link.route:
+            with suppress(zmq.Again):  # the queue is full, or the next update finds that the route is gone
+                remote.backlog.send(transmit)
+
+    def update(self, device: int) -> None:
+        """Bring one link up to date, and send the frames that wait for it."""
+        remote = self._remotes[device]
+        if remote.link.update(monotonic()):
+            self._carrier.reset_streams(device)
+            remote.backlog.rewind()
+        self._send_backlog(device, remote)
+
+    def update_all(self, *, if_due: bool = False) -> None:
+        """Read the state of all connections, and bring all links up to date."""
+        if if_due and monotonic() < self._updated_s + UPDATE_WALL_S:
+            return
+        for device, remote in self._remotes.items():
+            remote.link.refresh(self._carrier.stream_descriptors(device))
+            self.update(device)
+        self._updated_s = monotonic()
+
+    def receive_signal(self, device: int, message: zmq.Frame, routing_id: bytes) -> bool:
+        """Handle a message of a single part; False if it is neither a greeting nor a heartbeat.
+
+        routing_id: of the connection, if the message came to this device's own port.
+        """
+        remote = self._remotes.get(device)
+        if not len(message):
+            if remote and routing_id:
+                connection = Connection(int(message.get(zmq.SRCFD)))
+                if connection.local_port == self._port:  # else it has ended, and the descriptor was reused
+                    remote.link.accept(routing_id, connection)
+                    self.update(device)
+            return True
+        if remote is None or len(message) != HEARTBEAT.size or not message.bytes.startswith(_MARK):
+            return False
+        remote.link.discount(_HEARTBEAT_WIRE_BYTES)
+        _, origin, round_, clock_ns = HEARTBEAT.unpack(message.bytes)
+        if self._pass_on(origin, round_, clock_ns):
+            self._working_round = min(self._working_round, round_)
+        return True
+
+    def send_heartbeat(self, round_: int) -> None:
+        """Tell all devices, from neighbour to neighbour, that this one makes progress in a round."""
+        self.update_all(if_due=True)
+        self._pass_on(int(self._settings.name), round_, time_ns())
+
+    def _pass_on(self, origin: int, round_: int, clock_ns: int) -> bool:
+        """Send a heartbeat to all neighbours, unless it has been here before; return whether it is new."""
+        if clock_ns <= self._heartbeats_ns.get(origin, 0):
+            return False
+        if origin not in self._heartbeats_ns and len(self._heartbeats_ns) >= MAX_DEVICES:
+            return False
+        self._heartbeats_ns[origin] = clock_ns
+        for remote in self._remotes.values():
+            if remote.link.route:
+                with suppress(zmq.Again):  # a neighbour whose queue is full has bytes to wait for
+                    remote.link.begin_message().send(
+                        HEARTBEAT.pack(_MARK, origin, round_, clock_ns), zmq.NOBLOCK
+                    )
+        return True
+
+    def look(self, awaited: Awaited, round_: int) -> Outlook:
+        """Say what the links show of the frames that are awaited in a round."""
+        self.update_all(if_due=True)
+        devices, now_s = list(awaited()), monotonic()
+        progressed = {device for device, remote in self._remotes.items() if remote.link.has_progressed()}
+        is_working, self._working_round = self._working_round <= round_, inf
+        if progressed.intersection(devices):
+            return Outlook.ARRIVING
+        if devices and all(
+            device in self and self._remotes[device].link.is_closed(now_s) for device in devices
+        ):
+            return Outlook.CLOSED
+        return Outlook.WORKING if is_working else Outlook.QUIET
+
+    @property
+    def awaits_first_route(self) -> bool:
+        """Whether frames wait for a link that was opened a moment ago."""
+        now_s = monotonic()
+        return any(remote.backlog.unsent and remote.link.is_new(now_s) for remote in self._remotes.values())
+
+    @property
+    def are_settled(self) -> bool:
+        """Whether all links have the route that they are likely to keep."""
+        now_s = monotonic()
+        return all(remote.link.is_settled(now_s) for remote in self._remotes.values())
+
+    @property
+    def routes(self) -> dict[int, Route | None]:
+        """The route on which this device sends to each neighbour."""
+        return {device: remote.link.route for device, remote in self._remotes.items()}
+
+    def end_exchange(self) -> None:
+        """Release the frames that no neighbour needs again."""
+        now_s = monotonic()
+        for remote in self._remotes.values():
+            remote.backlog.end_exchange(drops_unsent=remote.link.down_wall_s(now_s) > STALE_WALL_S)
+
+    def traffic(self) -> dict[int, LinkTraffic]:
+        """Return the traffic of each link since the last call; links that had none are left out."""
+        self.update_all()
+        found = {}
+        for device, remote in self._remotes.items():
+            total = remote.link.traffic
+            since, remote.reported = total - remote.reported, total
+            if since.bytes_sent or since.bytes_received or not since.route:
+                found[device] = since.model_copy(update={"round_trip_wall_s": remote.link.round_trip_wall_s})
+        return found
+
+    def drain(self, stall_wall_s: float, wait: Callable[[], object]) -> None:
+        """Wait until all frames have left this host, for as long as some advance within stall_wall_s."""
+        sent, deadline_s = -1, inf
+        while monotonic() < deadline_s:
+            self.update_all()
+            links = [one for one in self._remotes.values() if one.link.route or one.link.is_new(monotonic())]
+            if not any(one.backlog.unsent or one.link.is_sending for one in links):
+                return
+            if (total := sum(one.link.traffic.bytes_sent for one in links)) != sent:
+                sent, deadline_s = total, monotonic() + stall_wall_s
+            wait()
+
+    def forget(self, device: int) -> None:
+        """Cut the link to a neighbour, if there is one, and drop its frames."""
+        if remote := self._remotes.pop(device, None):
+            remote.link.cut()
+            remote.backlog.clear()
+
+    def close(self, linger_s: float) -> None:
+        """Close all links; queued frames are still sent for up to linger_s."""
+        while self._remotes:
+            _, remote = self._remotes.popitem()
+            remote.link.close(linger_s)
+            remote.backlog.clear()

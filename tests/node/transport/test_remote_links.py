@@ -1,0 +1,247 @@
+"""Links to other hosts, on loopback: routes, replaced connections, and what a wait learns from them."""
+
+import socket
+from contextlib import ExitStack, contextmanager
+from time import monotonic
+
+import numpy as np
+import pytest
+import zmq
+
+from coordinator.control.relay import running_relay
+from node.transport.payloads import SendBuffer
+from node.transport.shared_memory import MIN_BYTES
+from node.transport.transport import Outlook
+from node.transport.zmq import ZmqTransport
+from protocol.errors import BadInput
+from protocol.host.connections import Keys
+from protocol.host.relay_tickets import issue_ticket
+from tests.support.ranks import filled
+from tests.support.tunnel import TIMEOUT_S, open_tunnel
+
+SECRET = b"of the relay"
+LARGE = 2 * MIN_BYTES
+
+
+@pytest.fixture(autouse=True)
+def other_hosts(monkeypatch):
+    monkeypatch.setattr("node.transport.zmq.is_local", lambda host: False)
+    monkeypatch.setattr("node.transport.remote.link.DIRECT_WALL_S", 0.05)
+    monkeypatch.setattr("node.transport.zmq.UPDATE_WALL_S", 0.01)
+    monkeypatch.setattr("node.transport.remote.links.UPDATE_WALL_S", 0.01)
+
+
+class Sites:
+    """Devices in a line, all driven by the test's thread; those behind NAT advertise a closed port."""
+
+    def __init__(self, stack, behind_nat, relay, num_devices, keys):
+        closed = stack.enter_context(socket.socket())
+        closed.bind(("127.0.0.1", 0))
+        self.stacks = [stack.enter_context(ExitStack()) for _ in range(num_devices)]
+        self.devices = [
+            own.enter_context(
+                ZmqTransport.open(
+                    own.enter_context(zmq.Context()),
+                    "tcp://127.0.0.1:*",
+                    name=str(number),
+                    frame_bytes=LARGE,
+                    queue_bytes=8 * LARGE,
+                    keys=Keys() if keys else None,
+                    relay=relay,
+                )
+            )
+            for number, own in enumerate(self.stacks)
+        ]
+        self.living = dict(enumerate(self.devices))
+        self.received = {number: [] for number in self.living}
+        nowhere = f"tcp://127.0.0.1:{closed.getsockname()[1]}"
+        for number, device in self.living.items():
+            others = {k: one for k, one in self.living.items() if abs(k - number) == 1}
+            device.admit({k: one.public_key for k, one in others.items()})
+            device._awaited = lambda others=others: others
+            for k, other in others.items():
+                ticket = issue_ticket(SECRET, device.public_key, other.public_key) if keys else ""
+                device.connect(k, nowhere if k in behind_nat else other.address, other.public_key, ticket)
+
+    @property
+    def routes(self):
+        return [device._remote.routes[1 - number] for number, device in enumerate(self.devices[:2])]
+
+    def until(self, condition):
+        deadline = monotonic() + TIMEOUT_S
+        while not condition():
+            assert monotonic() < deadline
+            for number, device in self.living.items():
+                if delivery := device.receive(0.002):
+                    self.received[number].append(delivery)
+
+    def headers(self, number):
+        return [delivery.header for delivery in self.received[number]]
+
+    def kill(self, number):
+        del self.living[number]
+        self.stacks[number].close()
+
+
+@contextmanager
+def sites(*behind_nat, port=0, num_devices=2, keys=True):
+    with ExitStack() as stack:
+        yield Sites(stack, behind_nat, f"tcp://127.0.0.1:{port}" if port else "", num_devices, keys)
+
+
+@pytest.fixture
+def relay():
+    with running_relay("127.0.0.1", 0, SECRET) as relay:
+        yield relay
+
+
+@pytest.mark.parametrize(
+    ("behind_nat", "routes"),
+    [((), ["direct"] * 2), ((1,), ["reversed", "direct"]), ((0, 1), ["relayed"] * 2)],
+    ids=["direct", "reversed", "relayed"],
+)
+def test_frames_arrive_whole_and_in_order_on_each_route(relay, behind_nat, routes):
+    sizes = (8, LARGE, 0, LARGE, 100)
+    with sites(*behind_nat, port=relay.port) as fleet:
+        fleet.until(lambda: fleet.routes == routes)
+        for number, device in fleet.living.items():
+            for k, size in enumerate(sizes):
+                assert device.send(1 - number, b"%d" % k, SendBuffer(filled(size, number, k)))
+        fleet.until(lambda: all(len(got) >= len(sizes) for got in fleet.received.values()))
+        for number, got in fleet.received.items():
+            assert [(one.peer, one.header) for one in got] == [(str(1 - number), b"%d" % k) for k in range(5)]
+            assert all((one.payload == filled(sizes[k], 1 - number, k)).all() for k, one in enumerate(got))
+            traffic = fleet.devices[number].traffic()[1 - number]
+            assert traffic.route == routes[number]
+            assert sum(sizes) < traffic.bytes_received < sum(sizes) + 4096
+            assert 0 < traffic.round_trip_wall_s < TIMEOUT_S
+            assert fleet.devices[number].traffic().get(1 - number, traffic - traffic).bytes_received == 0
+        assert (relay.counts["bytes"] > 2 * sum(sizes)) == (routes[0] == "relayed")
+
+
+def test_link_without_keys_is_not_reversed(monkeypatch):
+    """Any process could claim to be the neighbour, and would get its frames."""
+    monkeypatch.setattr("node.transport.zmq.ROUTES_WALL_S", 0.2)
+    with sites(1, keys=False) as fleet:
+        fleet.devices[1].send(0, b"up", SendBuffer(filled(8)))
+        fleet.until(lambda: fleet.headers(0) == [b"up"])
+        assert fleet.devices[0].find_routes(tuple) == {1: None}
+
+
+def test_frames_survive_a_restart_of_the_relay(monkeypatch):
+    """The relay's end is no death of the neighbour, and frames of the last two exchanges are sent again."""
+    monkeypatch.setattr("node.transport.remote.link.CLOSED_WALL_S", 0.5)
+    with ExitStack() as first:
+        port = first.enter_context(running_relay("127.0.0.1", 0, SECRET)).port
+        with sites(0, 1, port=port) as fleet:
+            zero, old = fleet.devices[0], SendBuffer(filled(8))
+            for header, buffer in ((b"old", old), (b"previous", SendBuffer(filled(8)))):
+                zero.send(1, header, buffer)
+                fleet.until(lambda header=header: header in fleet.headers(1))
+                assert not old.free
+                zero.settle()
+            assert old.free
+            first.close()
+            fleet.until(lambda: fleet.routes == [None, None])
+            assert zero.send(1, b"current", SendBuffer(filled(LARGE)))
+            fleet.until(lambda: zero._remote._remotes[1].link.down_wall_s(monotonic()) > 0.7)
+            zero.look(0)
+            assert zero.look(0) is Outlook.QUIET
+            with running_relay("127.0.0.1", port, SECRET):
+                fleet.until(lambda: b"current" in fleet.headers(1))
+            assert fleet.headers(1) == [b"old", b"previous", b"previous", b"current"]
+
+
+@pytest.mark.parametrize("behind_nat", [(), (1,), (0, 1)], ids=["direct", "reversed", "relayed"])
+def test_neighbour_that_closes_its_connections_is_dead(monkeypatch, relay, behind_nat):
+    monkeypatch.setattr("node.transport.remote.link.CLOSED_WALL_S", 0.05)
+    with sites(*behind_nat, port=relay.port) as fleet:
+        fleet.until(lambda: all(fleet.routes))
+        assert fleet.devices[0].look(0) is not Outlook.CLOSED
+        fleet.kill(1)
+        fleet.until(lambda: fleet.devices[0].look(0) is Outlook.CLOSED)
+
+
+def test_forgotten_neighbour_loses_the_connection_that_it_opened():
+    with sites(1) as fleet:
+        fleet.until(lambda: fleet.routes == ["reversed", "direct"])
+        fleet.devices[0].forget(1)
+        fleet.until(lambda: fleet.devices[1]._remote.routes == {0: None})
+
+
+def test_bytes_of_an_incomplete_frame_are_progress():
+    """The neighbour speaks ZMTP 3.0 by hand, so that it can stop amid a part."""
+    ready = b"\x05READY\x0bSocket-Type\0\0\0\x06DEALER\x08Identity\0\0\0\x011"
+    greeting = (
+        b"\xff" + bytes(8) + b"\x7f\x03\x00" + b"NULL".ljust(52, b"\0") + bytes([4, len(ready)]) + ready
+    )
+    with sites(num_devices=1, keys=False) as fleet, open_tunnel(fleet.devices[0]._context) as unanswered:
+        zero = fleet.devices[0]
+        zero.connect(1, unanswered.url)
+        zero._awaited = lambda: [1]
+        with socket.create_connection(("127.0.0.1", int(zero.address.rpartition(":")[2]))) as slow:
+            slow.sendall(greeting)
+            assert b"READY" in slow.recv(72, socket.MSG_WAITALL)
+            slow.sendall(b"\0\0" + b"\x02" + LARGE.to_bytes(8))
+            for _ in range(3):
+                slow.sendall(bytes(2000))
+                fleet.until(lambda: zero.look(0) is Outlook.ARRIVING)
+                assert zero.look(0) is Outlook.QUIET
+            assert not fleet.received[0]
+
+
+def test_heartbeat_reaches_devices_beyond_the_neighbours():
+    with sites(1, num_devices=3) as fleet:
+        fleet.until(lambda: all(all(one._remote.routes.values()) for one in fleet.devices))
+        far = fleet.devices[2]
+        fleet.devices[0].send_heartbeat(5)
+        fleet.until(lambda: far._remote._working_round == 5)
+        assert far.look(4) is not Outlook.WORKING  # an earlier round does not depend on that device
+        fleet.devices[0].send_heartbeat(5)
+        fleet.until(lambda: far.look(5) is Outlook.WORKING)
+        assert not any(fleet.received.values())
+
+
+def test_frame_arrives_after_lost_connections():
+    """The events of these connections stay unread while a device trains."""
+    with (
+        zmq.Context() as context,
+        open_tunnel(context) as tunnel,
+        context.socket(zmq.ROUTER) as neighbour,
+        ZmqTransport.open(context, "tcp://127.0.0.1:*", name="0", frame_bytes=100, queue_bytes=1000) as zero,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setattr("node.transport.remote.dialer.MAX_REDIAL_WALL_S", 0)
+        zero.connect(1, tunnel.url)
+        assert zero.send(1, b"last", SendBuffer(np.zeros(8, dtype=np.uint8)))
+        tunnel.hang_up(400)  # three events each; a plain monitor holds 1,000
+        tunnel.lead_to(neighbour)
+        assert zero.find_routes(tuple) == {1: "direct"}
+        zero.flush(TIMEOUT_S)
+        assert neighbour.recv_multipart() == [b"0", b""]
+        assert neighbour.recv_multipart()[:2] == [b"0", b"last"]
+
+
+def test_invalid_address_leaves_no_socket_open():
+    with zmq.Context() as context:
+        with (
+            pytest.raises(zmq.ZMQError),
+            ZmqTransport.open(context, "tcp://127.0.0.1:*", name="0", frame_bytes=1, queue_bytes=1) as zero,
+        ):
+            zero.connect(1, "tcp://no host:5555")
+        assert all(socket.closed for socket in context._sockets)
+
+
+def test_port_in_use_is_refused():
+    with socket.create_server(("127.0.0.1", 0)) as taken, zmq.Context() as context:
+        port = taken.getsockname()[1]
+        with (
+            pytest.raises(BadInput, match=f"--port {port}: .*in use"),
+            ZmqTransport.open(context, f"tcp://127.0.0.1:{port}", name="0", frame_bytes=1, queue_bytes=1),
+        ):
+            pass
+        with (
+            pytest.raises(BadInput, match=f"{port}: the relay .*in use"),
+            running_relay("127.0.0.1", port, b""),
+        ):
+            pass
