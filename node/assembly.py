@@ -4,6 +4,7 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from math import isfinite
 from pathlib import Path
 
 import torch
@@ -339,6 +340,7 @@ def open_transport(
         folder=SharedFolder.named_in(os.environ) if shares_memory else None,
         keys=Keys() if experiment.transport.kind == "zmq" and control.has_key else None,
         relay=control.resolve(welcome.relay),
+        skips_congested=isfinite(experiment.runtime.round_deadline_wall_s),
     ) as transport:
         transport.wake_on(control.socket)
         yield transport

@@ -5,6 +5,7 @@ Each kind of reason has one function, and `invalid_reasons` lists all of them.
 
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from math import isfinite
 from pathlib import Path
 
 from coordinator.results.history import History
@@ -123,6 +124,8 @@ def _silent_links(run: History, experiment: Experiment) -> str:
     A device that returned may be out of step with a neighbour to the end of a short run. A planned fault
     may hit all rounds in which a link is used: beside a tree, that is only while the tree is broken.
     """
+    if isfinite(experiment.runtime.round_deadline_wall_s):  # leaving a slow link out is what it asks for
+        return ""
     lost = {event.device for event in run.died} | run.incarnations.keys()
     silent = sorted(
         (sender, receiver)

@@ -104,7 +104,16 @@ def create_aggregator(
                 link_layer, radio.grid, layout, arrived, aggregation, adaptive=adaptive, needs_acks=needs_acks
             )
     membership = Membership(welcome, peers, transport, control)
-    loop = ExchangeLoop(peers, membership, radio, control, watch, pacer, liveness_wall_s)
+    loop = ExchangeLoop(
+        peers,
+        membership,
+        radio,
+        control,
+        watch,
+        pacer,
+        liveness_wall_s,
+        limit_wall_s=runtime.round_deadline_wall_s,
+    )
     gossip = Gossip(peers, radio, loop, exchange, arrived, method, x, aggregation)
     if not aggregation.is_scheduled:
         return Connected(gossip, peers, membership)

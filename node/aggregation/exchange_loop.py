@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from contextlib import nullcontext, suppress
+from math import inf
 from time import monotonic
 from typing import Protocol
 
@@ -41,7 +42,10 @@ class ExchangeLoop:
         watch: Stopwatch,
         pacer: RealTimeClock,
         liveness_wall_s: float,
+        *,
+        limit_wall_s: float = inf,
     ) -> None:
+        """limit_wall_s: longest time of an exchange, whatever progress there is."""
         self._peers = peers
         self._membership = membership
         self._radio = radio
@@ -49,6 +53,7 @@ class ExchangeLoop:
         self.watch = watch
         self._pacer = pacer
         self._liveness_wall_s = liveness_wall_s
+        self._limit_wall_s = limit_wall_s
 
     def pace(self) -> None:
         """With a paced clock, wait until the host's clock has reached this device's modelled time."""
@@ -87,7 +92,7 @@ class ExchangeLoop:
         membership.handle_news()
         watch.lap("send")
         clock = RunningClock(monotonic)
-        next_look, deadline = SLICE_WALL_S, self._liveness_wall_s
+        next_look, deadline = SLICE_WALL_S, min(self._liveness_wall_s, self._limit_wall_s)
         # A neighbour that was silent may be back: its frames count although they are not awaited.
         peers.drain()
         while not exchange.advance(watch):
@@ -101,7 +106,7 @@ class ExchangeLoop:
                 if outlook is Outlook.CLOSED and not received:
                     give_up()
                 elif is_slow or outlook in (Outlook.ARRIVING, Outlook.WORKING):
-                    deadline = now + self._liveness_wall_s
+                    deadline = min(now + self._liveness_wall_s, self._limit_wall_s)
                 next_look = now + SLICE_WALL_S
             if now >= deadline:
                 give_up()

@@ -84,6 +84,7 @@ class ZmqTransport:
         keys: Keys | None,
         relay: str,
         stream_port: int,
+        skips_congested: bool,
     ) -> None:
         self.address = router.get_string(zmq.LAST_ENDPOINT)
         self.public_key = keys.own.public if keys else None
@@ -120,7 +121,9 @@ class ZmqTransport:
             if keys
             else None
         )
-        settings = DialSettings(context, name, keys, limits.num_payloads, limits.payload_bytes, relay)
+        settings = DialSettings(
+            context, name, keys, limits.num_payloads, limits.payload_bytes, relay, skips_congested
+        )
         self._remote = RemoteLinks(settings, router, self, (self._poller, self._frame_poller))
         self._awaited: Awaited = tuple
         self._has_remote_neighbours = False
@@ -146,6 +149,7 @@ class ZmqTransport:
         folder: SharedFolder | None = None,
         keys: Keys | None = None,
         relay: str = "",
+        skips_congested: bool = False,
     ) -> "Iterator[ZmqTransport]":
         """Bind to an address (`tcp://HOST:*` lets the system choose the port); closes all sockets at the end.
 
@@ -155,8 +159,8 @@ class ZmqTransport:
         frames per round, if a round needs more than one; queues also hold those of two rounds, with their
         acknowledgements. shares_memory: whether large payloads may stay in shared memory. folder: where they
         lie then; None: in anonymous files. keys: None: frames are neither encrypted nor authenticated.
-        relay: URL of the relay, if there is one. With a fixed port, streams use the next one. Raises BadInput
-        if that port is in use.
+        relay, skips_congested: as in `DialSettings`. With a fixed port, streams use the next one. Raises
+        BadInput if that port is in use.
         """
         router: Socket = context.socket(zmq.ROUTER)
         queue_frames = max(MIN_QUEUED_FRAMES, queue_bytes // frame_bytes) + 4 * num_pieces
@@ -186,6 +190,7 @@ class ZmqTransport:
                     keys=keys,
                     relay=relay,
                     stream_port=port and port + 1,
+                    skips_congested=skips_congested,
                 )
                 if host:
                     transport.address = tcp_url(host, transport.address.rpartition(":")[2])

@@ -225,6 +225,8 @@ class Runtime(Section):
     liveness_wall_s: Annotated[float, Field(gt=0, le=86_400)] = 30.0
     """Liveness timeout: after this silence on the host's clock a device stops waiting for a neighbour. After
     twice this the neighbour is lost."""
+    round_deadline_wall_s: Annotated[float, Field(gt=0)] = inf
+    """Longest wait for the frames of a gossip step, even if their bytes are still arriving; inf: no limit."""
     coordinator_grace_s: Annotated[float, Field(ge=0)] = inf
     """Host seconds that a device continues without the coordinator; inf: to the end of the run. Before the
     first round these are at most 5."""

@@ -239,6 +239,7 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "theory": _ADAPTIVE,
     "transport.shared_memory": ({"transport.kind": ("zmq",)}, _EXCHANGES),
     "transport.queue_bytes": ({"transport.kind": ("zmq", "memory")}, _EXCHANGES),
+    "runtime.round_deadline_wall_s": ({"transport.kind": ("zmq", "memory")}, _EXCHANGES),
     "runtime.time_scale": _PACED,
     "runtime.deadline_slack_wall_s": _PACED,
     "resources.devices_per_gpu": {"resources.gpus": Not("none")},

@@ -347,6 +347,13 @@ PARTS: tuple[Part, ...] = (
         breaks=(T.STEADY_SGD, T.PLAIN_SGD),
     ),
     # Hosts and budgets
+    # Only one end of a link misses a late frame.
+    Part(
+        "runtime.round_deadline_wall_s",
+        lambda e: e.runtime.round_deadline_wall_s < inf,
+        needs=(T.GOSSIP,),
+        breaks=(T.KEEPS_MEAN,),
+    ),
     Part("transport.kind", ("zmq", "memory")),
     Part("transport.kind", ("gloo", "nccl"), needs=(T.GOSSIP, T.SAME_ROUND, T.ALL_STAY), instead="zmq"),
     *map(_budget, ("joules", "seconds", "run_joules", "run_seconds")),

@@ -55,8 +55,8 @@ class TcpState(NamedTuple):
     """Time since the last acknowledgement."""
     is_unanswered: bool = False
     """Whether segments or probes are being repeated."""
-    has_backlog: bool = False
-    """Whether bytes are unsent or unacknowledged."""
+    has_unacknowledged: bool = False
+    has_unsent: bool = False
 
 
 def num_cores() -> int:
@@ -204,7 +204,8 @@ def tcp_state(stream: socket.socket) -> TcpState | None:
         round_trip_wall_s=round_trip_us / 1e6,
         silent_wall_s=silent_ms / 1e3,
         is_unanswered=retransmits > 0 or probes > 1,  # a single probe may just be on its way
-        has_backlog=bool(unacked or unsent),
+        has_unacknowledged=unacked > 0,
+        has_unsent=unsent > 0,
     )
 
 

@@ -44,6 +44,8 @@ class DialSettings:
     max_part_bytes: int
     relay: str = ""
     """URL of the relay; empty if there is none."""
+    skips_congested: bool = False
+    """Whether a link that is still busy with an earlier exchange gets no frames of the current one."""
 
 
 def keep_alive(socket: Socket) -> None:

@@ -183,7 +183,12 @@ class Link:
     @property
     def is_sending(self) -> bool:
         """Whether the kernel holds bytes that the other end has not acknowledged."""
-        return any(one.state.has_backlog for one in self._connections)
+        return self.is_congested or any(one.state.has_unacknowledged for one in self._connections)
+
+    @property
+    def is_congested(self) -> bool:
+        """Whether the kernel holds bytes that it could not send yet."""
+        return any(one.state.has_unsent for one in self._connections)
 
     def has_progressed(self) -> bool:
         """Say whether a fair number of bytes have arrived since this was last true."""

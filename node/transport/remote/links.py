@@ -52,6 +52,8 @@ class _Remote:
     link: Link
     backlog: Backlog = field(default_factory=Backlog)
     reported: LinkTraffic = field(default_factory=LinkTraffic)
+    is_skipped: bool | None = None
+    """Whether the link gets no frames in this exchange; None until the first one."""
 
 
 class RemoteLinks:
@@ -98,6 +100,11 @@ class RemoteLinks:
     def send(self, device: int, header: bytes, outgoing: SendBuffer) -> bool:
         """Send a frame, or keep it until the link has a route; False if the queue is full."""
         remote = self._remotes[device]
+        if self._settings.skips_congested and remote.is_skipped is None:
+            remote.link.refresh(self._carrier.stream_descriptors(device))
+            remote.is_skipped = remote.link.is_congested
+        if remote.is_skipped:
+            return False
         if remote.backlog.unsent or not remote.link.route:
             self.update(device)
         if len(remote.backlog.unsent) >= (1 if remote.link.route else self._settings.queue_frames):
@@ -210,6 +217,7 @@ class RemoteLinks:
         now_s = monotonic()
         for remote in self._remotes.values():
             remote.backlog.end_exchange(drops_unsent=remote.link.down_wall_s(now_s) > STALE_WALL_S)
+            remote.is_skipped = None
 
     def traffic(self) -> dict[int, LinkTraffic]:
         """Return the traffic of each link since the last call; links that had none are left out."""

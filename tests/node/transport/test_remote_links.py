@@ -34,7 +34,7 @@ def other_hosts(monkeypatch):
 class Sites:
     """Devices in a line, all driven by the test's thread; those behind NAT advertise a closed port."""
 
-    def __init__(self, stack, behind_nat, relay, num_devices, keys):
+    def __init__(self, stack, behind_nat, relay, num_devices, keys, **options):
         closed = stack.enter_context(socket.socket())
         closed.bind(("127.0.0.1", 0))
         self.stacks = [stack.enter_context(ExitStack()) for _ in range(num_devices)]
@@ -48,6 +48,7 @@ class Sites:
                     queue_bytes=8 * LARGE,
                     keys=Keys() if keys else None,
                     relay=relay,
+                    **options,
                 )
             )
             for number, own in enumerate(self.stacks)
@@ -84,9 +85,11 @@ class Sites:
 
 
 @contextmanager
-def sites(*behind_nat, port=0, num_devices=2, keys=True):
+def sites(*behind_nat, port=0, num_devices=2, keys=True, **options):
     with ExitStack() as stack:
-        yield Sites(stack, behind_nat, f"tcp://127.0.0.1:{port}" if port else "", num_devices, keys)
+        yield Sites(
+            stack, behind_nat, f"tcp://127.0.0.1:{port}" if port else "", num_devices, keys, **options
+        )
 
 
 @pytest.fixture
@@ -188,6 +191,24 @@ def test_bytes_of_an_incomplete_frame_are_progress():
                 fleet.until(lambda: zero.look(0) is Outlook.ARRIVING)
                 assert zero.look(0) is Outlook.QUIET
             assert not fleet.received[0]
+
+
+def test_congested_link_is_skipped_until_it_has_recovered():
+    with sites(1, keys=False, skips_congested=True) as fleet:
+        one, large = fleet.devices[1], SendBuffer(filled(LARGE))
+        fleet.until(lambda: one._remote.routes[0])
+        deadline = monotonic() + TIMEOUT_S
+        while not one._remote._remotes[0].is_skipped:  # device 0 reads nothing, so both kernels fill up
+            assert monotonic() < deadline
+            one.settle()
+            is_sent = one.send(0, b"early", large)
+        assert not is_sent
+
+        def is_taken():
+            one.settle()
+            return one.send(0, b"late", large)
+
+        fleet.until(is_taken)
 
 
 def test_heartbeat_reaches_devices_beyond_the_neighbours():

@@ -1,0 +1,47 @@
+"""How long an exchange waits for a frame, by what the connections show; on a simulated clock."""
+
+import pytest
+
+from node.transport.transport import Outlook
+from protocol.experiment.inactive import inactive
+from tests.support.ether import Port
+from tests.support.rehearsal import experiment_of, rehearse
+
+LIVENESS_S, SIGNS_S = 4, 20
+
+
+@pytest.mark.parametrize(
+    ("outlook", "runtime", "waited_s"),
+    [
+        (Outlook.QUIET, {}, LIVENESS_S),
+        (Outlook.ARRIVING, {}, SIGNS_S + LIVENESS_S),
+        (Outlook.WORKING, {}, SIGNS_S + LIVENESS_S),
+        (Outlook.CLOSED, {}, 0.5),
+        (Outlook.ARRIVING, {"round_deadline_wall_s": 7}, 7),
+        (Outlook.QUIET, {"round_deadline_wall_s": 1}, 1),
+    ],
+)
+def test_wait_for_a_frame_that_never_completes(monkeypatch, outlook, runtime, waited_s):
+    looks_s = []
+
+    def look(port, round_):
+        looks_s.append(port._ether.wall_s)
+        return outlook if looks_s[-1] <= SIGNS_S else Outlook.QUIET
+
+    monkeypatch.setattr(Port, "look", look)
+    runtime |= {"liveness_wall_s": LIVENESS_S}
+    experiment = experiment_of(devices=2, rounds=1, radio={"kind": "ideal"}, runtime=runtime)
+    run = rehearse(experiment, lets_through=lambda *_: False)
+    assert [reports[0].links[1 - device].missing for device, reports in run.reports.items()] == ["wall"] * 2
+    assert looks_s[-1] == waited_s
+
+
+def test_deadline_needs_gossip_and_chooses_no_correction():
+    runtime = {"round_deadline_wall_s": 1}
+    assert (experiment_of().correction, experiment_of(runtime=runtime).correction) == (
+        "exact_diffusion",
+        "none",
+    )
+    with pytest.raises(ValueError, match="round_deadline_wall_s"):
+        experiment_of(runtime=runtime, aggregation={"kind": "tree"})
+    assert inactive(experiment_of(transport={"kind": "gloo"}), "runtime.round_deadline_wall_s")
