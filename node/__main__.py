@@ -130,6 +130,13 @@ def main(arguments: list[str] | None = None) -> int:
         type=Path,
         help="folder with the files of own parts and tables, if this host does not see the run folder",
     )
+    parser.add_argument(
+        "--folder",
+        metavar="DIR",
+        type=Path,
+        help="keep this device's checkpoints, privacy record and model in DIR (default: the run folder if "
+        "this host sees it, else a folder in ~/.local/state/hearsay/sites)",
+    )
     args = parser.parse_args(arguments)
     request = args.generate or args.predict or args.export
     program = "hearsay" if request else "node"  # the user has started this one
@@ -185,6 +192,7 @@ def main(arguments: list[str] | None = None) -> int:
             advertised=args.advertise,
             parts=args.parts,
             port=args.port,
+            folder=args.folder and args.folder.absolute(),
         )
     except HearsayError as error:
         sys.stderr.write(f"{program}: {explain_out_of_memory(error) or error}\n")

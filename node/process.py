@@ -41,6 +41,7 @@ def serve(
     advertised: str = "",
     parts: Path | None = None,
     port: int = 0,
+    folder: Path | None = None,
 ) -> int:
     """Join the run at url and run this process's devices until they leave; return the exit code.
 
@@ -51,6 +52,7 @@ def serve(
     device: device number to ask for; None: any.
     advertised: host name or address at which neighbours reach this host; empty: its own address.
     port: port for frames; 0: any.
+    folder: site folder; None: the default.
     parts: folder with own parts; None: the run folder. Raises BadInput if no coordinator answers at url, or
     if it refuses the process.
     """
@@ -65,9 +67,10 @@ def serve(
         welcome = control.join(connect_wall_s, among, device=device)
         if welcome.experiment.transport.kind != "memory":
             host = own_address(urlsplit(url).hostname or "")
-            return _run_device(control, welcome, context, ProcessInfo(host, among, advertised, parts, port))
+            place = ProcessInfo(host, among, advertised, parts, port, folder)
+            return _run_device(control, welcome, context, place)
         # The threads share the interpreter lock, so this mode is for debugging, not for timing.
-        others, place = welcome.experiment.devices - 1, replace(SHARED_PROCESS, parts=parts)
+        others, place = welcome.experiment.devices - 1, replace(SHARED_PROCESS, parts=parts, folder=folder)
         with ThreadPoolExecutor(max(1, others), thread_name_prefix="device") as pool:
             joined: list[Future[int]] = [
                 pool.submit(_join_and_run_device, context, url, connect_wall_s, terminated, key, place)

@@ -37,6 +37,8 @@ class ProcessInfo:
     """Folder with the files of own parts; None: the run folder."""
     port: int = 0
     """Port for frames (--port); streams use the next one. 0: the system chooses both."""
+    folder: Path | None = None
+    """Site folder (--folder); None: the default."""
 
     @property
     def listens_at(self) -> str:

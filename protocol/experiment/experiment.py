@@ -240,6 +240,9 @@ class Runtime(Section):
     ] = "auto"
     """Rounds between two checkpoints, from which `hearsay resume` continues an interrupted run; 0: none.
     `auto`: none in the first 10 seconds, and so few later that they take at most 2 % of the time."""
+    site_files: Literal["coordinator", "local"] = "coordinator"
+    """`coordinator`: a device with a folder of its own also uploads its checkpoints and final parameters.
+    `local`: they stay in that folder, and reports contain no parameters."""
     torch_threads: Annotated[int, Field(ge=1, le=1024)] = 1
     """Threads that torch uses in each device."""
     clock: Literal["virtual", "paced", "wall"] = "virtual"

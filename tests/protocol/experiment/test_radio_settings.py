@@ -169,6 +169,7 @@ BAD_VALUES = {
         "restarts": ("-1", "must be >= 0 and <= 1000000"),
         "join_wall_s": ("86401", "must be > 0 and <= 86400 seconds"),
         "checkpoint_every": ("-1", "must be >= 0 and <= 10000000"),
+        "site_files": ("'here'", "expected 'coordinator' or 'local'"),
         "torch_threads": ("0", "must be >= 1 and <= 1024"),
         "clock": ("'real'", "expected 'virtual', 'paced' or 'wall'"),
         "time_scale": ("0", "must be > 0 and <= 1e+06"),
@@ -631,6 +632,7 @@ SETTINGS = Experiment(
     runtime=Runtime(
         liveness_wall_s=20,
         coordinator_grace_s=7,
+        site_files="local",
         restarts=5,
         join_wall_s=60,
         clock="paced",
