@@ -198,7 +198,8 @@ def running_relay(host: str, port: int, secret: bytes) -> Iterator[Relay]:
             (host, port), family=family, backlog=1024, dualstack_ipv6=host == "::"
         )
     except (OSError, OverflowError) as error:
-        reason = os.strerror(error.errno) if isinstance(error, OSError) and (error.errno or 0) > 0 else error
+        code = getattr(error, "errno", None) or 0
+        reason = os.strerror(code) if code > 0 else error
         raise BadInput(
             f"{tcp_url(host, port)}: the relay cannot listen there ({reason}); end the program that uses the "
             f"port, or choose another port or an address of this host"

@@ -55,7 +55,7 @@ class RayLauncher(ExternalLauncher):
     """Starts devices as tasks of a Ray cluster."""
 
     bind: str = "tcp://0.0.0.0:*"
-    relay: ClassVar = ""
+    relay: str = ""
     starts_devices: ClassVar = True
 
     def prepare(self, experiment: Experiment, interrupt: Interrupt) -> Prepared:

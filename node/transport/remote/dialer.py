@@ -107,7 +107,7 @@ class Dialer:
 
     def update(self, now_s: float) -> None:
         """Handle the events of the connection."""
-        while self.monitor.get(zmq.EVENTS) & zmq.POLLIN:  # type: ignore[operator]
+        while int(self.monitor.get(zmq.EVENTS)) & zmq.POLLIN:
             event = recv_monitor_message(self.monitor)
             match event["event"]:
                 case zmq.Event.CONNECTED:

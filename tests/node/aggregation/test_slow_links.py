@@ -2,6 +2,7 @@
 
 import pytest
 
+from node.transport.control import SLICE_WALL_S
 from node.transport.transport import Outlook
 from protocol.experiment.inactive import inactive
 from tests.support.ether import Port
@@ -24,16 +25,19 @@ LIVENESS_S, SIGNS_S = 4, 20
 def test_wait_for_a_frame_that_never_completes(monkeypatch, outlook, runtime, waited_s):
     looks_s = []
 
+    def elapsed_s():
+        return looks_s[-1] - looks_s[0] + SLICE_WALL_S
+
     def look(port, round_):
         looks_s.append(port._ether.wall_s)
-        return outlook if looks_s[-1] <= SIGNS_S else Outlook.QUIET
+        return outlook if elapsed_s() <= SIGNS_S else Outlook.QUIET
 
     monkeypatch.setattr(Port, "look", look)
     runtime |= {"liveness_wall_s": LIVENESS_S}
     experiment = experiment_of(devices=2, rounds=1, radio={"kind": "ideal"}, runtime=runtime)
     run = rehearse(experiment, lets_through=lambda *_: False)
     assert [reports[0].links[1 - device].missing for device, reports in run.reports.items()] == ["wall"] * 2
-    assert looks_s[-1] == waited_s
+    assert elapsed_s() == waited_s
 
 
 def test_deadline_needs_gossip_and_chooses_no_correction():
