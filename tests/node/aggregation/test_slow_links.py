@@ -23,21 +23,19 @@ LIVENESS_S, SIGNS_S = 4, 20
     ],
 )
 def test_wait_for_a_frame_that_never_completes(monkeypatch, outlook, runtime, waited_s):
-    looks_s = []
-
-    def elapsed_s():
-        return looks_s[-1] - looks_s[0] + SLICE_WALL_S
+    began_s, elapsed_s = {}, {}
 
     def look(port, round_):
-        looks_s.append(port._ether.wall_s)
-        return outlook if elapsed_s() <= SIGNS_S else Outlook.QUIET
+        now_s = port._ether.wall_s
+        elapsed_s[port] = now_s - began_s.setdefault(port, now_s - SLICE_WALL_S)
+        return outlook if elapsed_s[port] <= SIGNS_S else Outlook.QUIET
 
     monkeypatch.setattr(Port, "look", look)
     runtime |= {"liveness_wall_s": LIVENESS_S}
     experiment = experiment_of(devices=2, rounds=1, radio={"kind": "ideal"}, runtime=runtime)
     run = rehearse(experiment, lets_through=lambda *_: False)
     assert [reports[0].links[1 - device].missing for device, reports in run.reports.items()] == ["wall"] * 2
-    assert elapsed_s() == waited_s
+    assert list(elapsed_s.values()) == [waited_s] * 2
 
 
 def test_deadline_needs_gossip_and_chooses_no_correction():
