@@ -10,6 +10,9 @@ import typer
 from coordinator.commands.bench.command import bench
 from coordinator.commands.doctor.command import doctor
 from coordinator.commands.export import export
+from coordinator.commands.fleet.invite import invite
+from coordinator.commands.fleet.join import join
+from coordinator.commands.fleet.relay import relay
 from coordinator.commands.generate import generate
 from coordinator.commands.init.command import init
 from coordinator.commands.link.command import link
@@ -35,6 +38,9 @@ app.command()(init)
 app.command()(run)
 app.command()(resume)
 app.command()(stop)
+app.command()(invite)
+app.command()(join)
+app.command()(relay)
 app.command()(report)
 app.command()(serve)
 app.command()(plan)

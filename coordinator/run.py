@@ -11,12 +11,14 @@ from typing import TypeAlias
 import zmq
 
 from coordinator.centralized import CENTRALIZED, centralized, check_poolable
+from coordinator.control.admission import Admission, InvitedKeys
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.recorder import View
 from coordinator.control.relay import relay_of_run
 from coordinator.control.roster import Roster
 from coordinator.control.server import Server, control_socket
 from coordinator.launch.fork_server import server_socket
+from coordinator.launch.invited import launcher_to_resume
 from coordinator.launch.launcher import Launcher, LocalLauncher, Prepared
 from coordinator.launch.memory import require_memory_for_graph, require_memory_for_trace
 from coordinator.launch.same_data import refuse_other_data
@@ -154,6 +156,7 @@ def run(
     """
     if out is None or not resumes or not has_run(out):
         return _run(experiment, RunFolder.create(experiment, out), watch, interrupt, launcher, draws=draws)
+    launcher = launcher_to_resume(out, launcher)
     rounds = stored_experiment(out).rounds
     refuse_another(out, experiment.model_copy(update={"rounds": rounds}))
     experiment = with_stored_trace(experiment, out)
@@ -251,6 +254,7 @@ def _serve(
             relay=relay.url if relay else "",
             own_key=keys.own if keys else None,
             join_key=join_key,
+            invitations=keys.file if isinstance(keys, InvitedKeys) else None,
             packet_errors=prepared.packet_errors,
             gpus=prepared.gpus,
             fork_socket=server_socket(),  # known only after the launch
@@ -270,9 +274,10 @@ def _serve(
             statistics_apart=not folder.resumes_at.rounds or folder.history.started.num_statistics > 0,
             relay=relay,
         )
-        Server(socket, roster, folder, view, launched_s=launched_s, on_start=on_start).serve(
-            processes, interrupt
-        )
+        admission = Admission(keys, roster, folder.path) if isinstance(keys, InvitedKeys) else None
+        Server(
+            socket, roster, folder, view, launched_s=launched_s, on_start=on_start, admission=admission
+        ).serve(processes, interrupt)
 
 
 def variant(experiment: Experiment, name: str) -> Experiment:

@@ -19,6 +19,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.toml_file import load
 from protocol.host.addresses import MAX_PORT, is_host
 from protocol.host.extras import explain_missing
+from protocol.host.invitations import Invitation
 from protocol.host.out_of_memory import explain_out_of_memory
 from protocol.host.output import require_output, tolerate_lost_output
 from protocol.host.own_code import explain_own_error
@@ -88,6 +89,9 @@ def main(arguments: list[str] | None = None) -> int:
         "else the key of your own run on this host)",
     )
     access.add_argument(
+        "--invitation", metavar="FILE", type=Path, help="invitation of this device, as for `hearsay join`"
+    )
+    access.add_argument(
         "--secret",
         metavar="FILE",
         type=Path,
@@ -139,7 +143,7 @@ def main(arguments: list[str] | None = None) -> int:
     )
     args = parser.parse_args(arguments)
     request = args.generate or args.predict or args.export
-    program = "hearsay" if request else "node"  # the user has started this one
+    program = "hearsay" if request or args.invitation else "node"  # the user has started this one
     try:
         if args.fetch is not None:
             return _fetch(load(args.fetch))
@@ -172,9 +176,11 @@ def main(arguments: list[str] | None = None) -> int:
             )
         if not 0 <= args.port < MAX_PORT:
             raise BadInput(f"--port {args.port}: must be >= 0 and < {MAX_PORT}")
-        replaces_key = args.secret is not None or args.insecure  # also if the variable names a key file
+        replaces_key = args.secret or args.invitation or args.insecure  # also if the variable names a file
         terminated, key = _until_terminated(), None
-        if args.key is None and not replaces_key:
+        if args.invitation is not None:
+            key = Invitation.read(args.invitation).key
+        elif args.key is None and not replaces_key:
             key = find_own_key(args.coordinator, args.connect_wall_s, terminated)
         gc.disable()  # collections would take a third of the time that torch needs to load
         from node.process import serve
@@ -192,6 +198,7 @@ def main(arguments: list[str] | None = None) -> int:
             advertised=args.advertise,
             parts=args.parts,
             port=args.port,
+            shows_progress=args.invitation is not None,
             folder=args.folder and args.folder.absolute(),
         )
     except HearsayError as error:

@@ -14,6 +14,7 @@ import zmq
 from node.assembly import run_device
 from node.host.addresses import own_address
 from node.host.process_info import SHARED_PROCESS, ProcessInfo, torchrun
+from node.host.site_progress import SiteProgress
 from node.transport.control import Control, Leave, Terminated
 from node.transport.own_key import LOOK_WALL_S
 from node.transport.transport import PeerLost
@@ -41,6 +42,7 @@ def serve(
     advertised: str = "",
     parts: Path | None = None,
     port: int = 0,
+    shows_progress: bool = False,
     folder: Path | None = None,
 ) -> int:
     """Join the run at url and run this process's devices until they leave; return the exit code.
@@ -65,6 +67,10 @@ def serve(
     with context, Control.open(context, url, terminated, key) as control:
         among = torchrun(os.environ)
         welcome = control.join(connect_wall_s, among, device=device)
+        if shows_progress:
+            progress = SiteProgress(welcome)
+            progress.joined()
+            control.on_report = progress.report
         if welcome.experiment.transport.kind != "memory":
             host = own_address(urlsplit(url).hostname or "")
             place = ProcessInfo(host, among, advertised, parts, port, folder)

@@ -1,14 +1,19 @@
 """`hearsay render`: writes an experiment as a file for another launcher."""
 
+import os
+import sys
 from pathlib import Path
 from typing import Annotated, TypeAlias
 
 import typer
 
 from coordinator.commands.exits import report_errors
+from coordinator.commands.fleet.join import Advertise, Coordinator, DevicePort, SiteFolder, device_options
 from coordinator.commands.options import File, Overrides
 
-render = typer.Typer(help="Write an experiment as a file for Docker Compose, Slurm or Kubernetes.")
+render = typer.Typer(
+    help="Write an experiment as a file for Docker Compose, Slurm or Kubernetes, or a site as a systemd unit."
+)
 
 Out: TypeAlias = Annotated[Path | None, typer.Option(metavar="FILE", help="Output file (default: stdout).")]
 Cores: TypeAlias = Annotated[
@@ -93,3 +98,44 @@ def kubernetes(
         given = parse_cores(cores, experiment)
         refuse_output(out, force=force)
         write_output(render_kubernetes(experiment, survey(experiment), cluster, cores=given), out)
+
+
+@render.command()
+def systemd(
+    invitation: Annotated[
+        Path, typer.Argument(metavar="INVITATION", help="This site's invitation; with --relay, relay.key.")
+    ],
+    coordinator: Coordinator = "",
+    port: DevicePort = 0,
+    advertise: Advertise = "",
+    folder: SiteFolder = None,
+    relay: Annotated[bool, typer.Option("--relay", help="Run `hearsay relay` instead of a site.")] = False,
+    user: Annotated[
+        bool, typer.Option("--user", help="Write a unit for `systemctl --user`, which needs no root.")
+    ] = False,
+    out: Out = None,
+    force: Force = False,
+) -> None:
+    """Write a unit that keeps `hearsay join` running in the current folder, also across reboots."""
+    with report_errors():
+        from coordinator.launch.output_file import refuse_output, write_output
+        from coordinator.launch.render.systemd import render_systemd
+        from protocol.errors import BadInput
+        from protocol.host.invitations import Invitation, RelayKey, parse_address
+
+        options = device_options(port, advertise, folder)
+        if coordinator:
+            options.append(f"--coordinator={parse_address(coordinator, '--coordinator')}")
+        if relay and options:
+            raise BadInput(f"{options[0]}: has no effect with --relay")
+        what = (
+            f"relay at {RelayKey.read(invitation).url}"
+            if relay
+            else f"device {Invitation.read(invitation).device}"
+        )
+        command = [sys.executable, "-P", "-m", "coordinator", "relay" if relay else "join"]
+        command += [str(invitation.absolute()), *options]
+        refuse_output(out, force=force)
+        write_output(
+            render_systemd(f"Hearsay {what}", command, Path.cwd(), None if user else os.getuid()), out
+        )

@@ -93,6 +93,17 @@ def run(
             "Start external devices with --insecure, too.",
         ),
     ] = False,
+    invitations: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="DIR",
+            help="Wait for the sites that `hearsay invite` has invited in DIR (default: NAME.invitations "
+            "beside NAME.toml, if it exists).",
+        ),
+    ] = None,
+    no_invitations: Annotated[
+        bool, typer.Option("--no-invitations", help="Ignore the invitations beside the file, as for a trial.")
+    ] = False,
     resumes: Annotated[
         bool,
         typer.Option(
@@ -107,6 +118,7 @@ def run(
 ) -> None:
     """Run an experiment, with a process for each device."""
     from coordinator.control.interrupt import Interrupt
+    from coordinator.launch.invited import COORDINATOR_KEY, InvitedLauncher, invitations_of
     from coordinator.launch.launcher import ExternalLauncher, LocalLauncher
     from coordinator.launch.ray import RayLauncher
     from coordinator.launch.replicas import count_addresses, refuse_replicas
@@ -135,6 +147,19 @@ def run(
             if launcher == "ray"
             else LocalLauncher(insecure)
         )
+        if invitations and no_invitations:
+            raise BadInput("--no-invitations: cannot be combined with --invitations; leave out one of them")
+        is_invited = bool(invitations or (not no_invitations and invitations_of(file).is_dir()))
+        if is_invited:
+            invitations = invitations or invitations_of(file)
+            others = {"--key": key, "--secret": secret, "--insecure": insecure, "--as-many-as": as_many_as}
+            others |= {"--launcher ray": launcher == "ray", "--compare": compare, "[[stage]]": bool(stages)}
+            if what := next((name for name, value in others.items() if value), ""):
+                raise BadInput(
+                    f"{what}: cannot be combined with the invitations in {invitations}; leave it out, or "
+                    f"use --no-invitations"
+                )
+            starter = InvitedLauncher.of(invitations / COORDINATOR_KEY, listen, relay_port)
         if listen and (compare or stages):
             what = "--compare" if compare else "a file with stages"
             raise BadInput(f"{what}: cannot be combined with --listen; leave out one of them")
@@ -142,7 +167,7 @@ def run(
             raise BadInput("--as-many-as: needs external devices; add --listen tcp://HOST:PORT")
         if key and secret:
             raise BadInput(f"--key {key}: has no effect with --secret")
-        if (key or secret or relay_port) and (insecure or not listen):
+        if (key or secret or relay_port) and (insecure or not (listen or is_invited)):
             given = (
                 f"--key {key}" if key else f"--secret {secret}" if secret else f"--relay-port {relay_port}"
             )

@@ -11,6 +11,7 @@ from typing import Protocol, TypeAlias
 
 import zmq
 
+from coordinator.control.admission import Admission
 from coordinator.control.file_server import FileServer
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.member import Member, OutgoingMessage
@@ -21,6 +22,7 @@ from coordinator.results.run_folder import RunFolder
 from protocol.errors import BadInput, DevicesLost, FrameError, Interrupted, RunError
 from protocol.host.addresses import is_local
 from protocol.host.connections import Keys, new_key_pair, protected, receive_parts
+from protocol.host.invitations import KNOCK
 from protocol.host.keys import JoinKey, KeyPair
 from protocol.host.out_of_memory import sigkill_hint
 from protocol.host.running_clock import RunningClock
@@ -95,6 +97,7 @@ class Server:
     """Serves one run, from the first Hello to the last Bye.
 
     launched_s: start of its first process. on_start: called just before devices are told to begin.
+    admission: checks the senders, if devices join with invitations.
     """
 
     def __init__(
@@ -106,7 +109,9 @@ class Server:
         *,
         launched_s: float,
         on_start: Callable[[], None] = lambda: None,
+        admission: Admission | None = None,
     ) -> None:
+        self._admission = admission
         self._socket = socket
         self._roster = roster
         self._folder = folder
@@ -151,6 +156,9 @@ class Server:
         if self._folder.is_taken_over:
             self._take_over(processes)
         while self._roster.phase is not Phase.OVER:
+            if self._admission:
+                self._send(self._admission.follow(self._clock()))
+                self._note_changes()
             has_read_all = self._listen(processes.sentinels, interrupt)
             deaths = processes.deaths()
             if deaths:
@@ -217,14 +225,25 @@ class Server:
             except zmq.Again:
                 return True
             max_parts = MAX_OTHER_PARTS if self._roster.member(peer) is None else MAX_DEVICE_PARTS
-            parts = [frame.bytes for frame in receive_parts(self._socket, max_parts)]
+            frames = receive_parts(self._socket, max_parts)
+            parts = [frame.bytes for frame in frames]
             if interrupt.count:  # a signal to the process group stops devices, too: Done is then no loss
                 self._roster.stopped = True
-            self._receive(peer, parts)
+            if self._admission is None:
+                self._receive(peer, parts)
+            elif (sender := self._admission.sender(peer, frames[0], self._clock())) is None:
+                continue
+            elif parts == [KNOCK]:
+                self._socket.send_multipart([peer, KNOCK], zmq.NOBLOCK)
+            else:
+                self._receive(peer, parts, sender)
         return False
 
-    def _receive(self, peer: bytes, parts: list[bytes]) -> None:
-        """Handle one ZeroMQ message: a single part, or several reports, each followed by its sample."""
+    def _receive(self, peer: bytes, parts: list[bytes], sender: int | None = None) -> None:
+        """Handle one ZeroMQ message: a single part, or several reports, each followed by its sample.
+
+        sender: the device whose invitation the connection has proven.
+        """
         if len(peer) > DEVICE_ID_BYTES:
             answer = self._files.answer(peer, parts, self._clock())
             self._socket.send_multipart([peer, *answer], zmq.NOBLOCK)
@@ -238,6 +257,8 @@ class Server:
                 if len(part) > max_bytes:
                     raise FrameError(f"control message: {len(part)} bytes, more than {max_bytes}")
                 message = from_device(part)
+                if self._admission and sender is not None:
+                    message = self._admission.bind(message, sender)
                 if isinstance(message, Report) and member is None:  # a device that has to rejoin
                     raise FrameError("control message: a report before Hello")
             except FrameError as error:

@@ -8,11 +8,13 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from time import monotonic
 from typing import ClassVar
 
 import zmq
 from pydantic import ConfigDict, ValidationError
 
+from coordinator.control.admission import InvitedKeys
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.server import admit_devices
 from coordinator.launch.fork_server import choose_imports, remove_socket
@@ -21,7 +23,8 @@ from coordinator.launch.local import LocalProcesses
 from coordinator.results.run_folder import find_run_id, has_living_devices
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.host.connections import Keys, monitored
+from protocol.host.connections import Keys, Socket, monitored
+from protocol.host.invitations import KNOCK
 from protocol.host.keys import JoinKey, KeyPair, key_file
 from protocol.host.own_runs import OwnRun, this_process
 from protocol.host.user_folders import state_folder
@@ -42,6 +45,8 @@ class CoordinatorState(OwnRun):
     gpus: tuple[GpuAssignment, ...]
     relay: str = ""
     """URL of the relay, as devices were given it."""
+    invitations: Path | None = None
+    """The coordinator's key file, if devices join with invitations."""
     fork_socket: str = ""
     """Socket of the fork server, which stays behind if all processes are killed at once."""
     is_gathering: bool = False
@@ -90,6 +95,18 @@ def some_devices_live(path: Path) -> bool:
     return takeover.had_begun and (hold_lock or takeover.hears_devices())
 
 
+def _hears_more_than_knocks(router: Socket, handshakes: Socket) -> bool:
+    """Say whether a device connects, which it does twice; `hearsay join` knocks before it has started one."""
+    deadline, num_connections = monotonic() + RECONNECT_WALL_S, 0
+    while (left_s := deadline - monotonic()) > 0:
+        if router.poll(round(1000 * left_s)):
+            num_connections -= router.recv_multipart()[1:] == [KNOCK]
+    while handshakes.poll(0):
+        handshakes.recv_multipart()
+        num_connections += 1
+    return num_connections >= 2
+
+
 @dataclass(frozen=True)
 class TakeoverLauncher:
     """Starts no devices: those of a dead coordinator go on."""
@@ -122,6 +139,8 @@ class TakeoverLauncher:
                 try:
                     router.set(zmq.IPV6, "[" in self.bind)
                     router.bind(self.bind)
+                    if self.state.invitations:
+                        return _hears_more_than_knocks(router, monitor)
                     return monitor.poll(round(1000 * RECONNECT_WALL_S)) > 0
                 except zmq.ZMQError:  # another process uses the address
                     return False
@@ -137,8 +156,13 @@ class TakeoverLauncher:
         return self.state.relay
 
     def keys(self) -> tuple[Keys | None, JoinKey | None]:
-        """Return the keys of the dead coordinator."""
+        """Return the keys of the dead coordinator; raises BadInput."""
         own, join = self.state.own_key, self.state.join_key
+        if file := self.state.invitations:
+            keys = InvitedKeys.read(file)
+            if keys.own != own:
+                raise BadInput(f"{file}: has another key than this run; restore the earlier file")
+            return keys, None
         return admit_devices(own, join) if own and join else (None, None)
 
     def prepare(self, experiment: Experiment, interrupt: Interrupt) -> Prepared:

@@ -31,6 +31,7 @@ from protocol.data.schema import DataSummary, Schema
 from protocol.errors import BadInput, FrameError, HearsayError, RunError
 from protocol.host.addresses import tcp_url
 from protocol.host.connections import CONNECT_TIMEOUT_MS, monitored, use_key
+from protocol.host.invitations import REVOKED
 from protocol.host.keys import JoinKey
 from protocol.host.running_clock import MAX_GAP_S, RunningClock
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
@@ -83,6 +84,8 @@ FLUSH_WALL_S = 5.0
 """How long the last messages may take to leave."""
 FILE_STALL_WALL_S = 20.0
 """A connection for files ends if its bytes remain unacknowledged for so long; keepalives do not run then."""
+ZAP_REFUSED = 400
+"""Status with which a coordinator refuses a revoked invitation."""
 Answer = TypeVar("Answer", bound=Message)
 
 
@@ -124,6 +127,8 @@ class Control:
         self._outbox: Outbox | None = None
         self._rejoin: Rejoin | None = None
         self._scheduled_until = self._correction_epoch = 0
+        self._is_revoked = False
+        self.on_report: Callable[[Report], None] = lambda _: None
         self.grace_s = float("inf")
         self.checkpoint_every = 0
         """Number of rounds between two checkpoints; 0: none."""
@@ -141,7 +146,8 @@ class Control:
         # A routing id of its own, by which the coordinator recognises the device after a reconnect.
         dealer.set(zmq.ROUTING_ID, _random_id())
         lifeline.set(zmq.LINGER, 0)
-        with lifeline, monitored(lifeline, zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED) as monitor:
+        events = zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.HANDSHAKE_FAILED_AUTH | zmq.Event.DISCONNECTED
+        with lifeline, monitored(lifeline, events) as monitor:
             control = cls(dealer, monitor, url, terminated, key)
             try:
                 _connect(dealer, url)
@@ -175,7 +181,9 @@ class Control:
     def absent(self) -> bool:
         """Whether the coordinator is disconnected right now: it is dead or unreachable."""
         while self._has_event(0):
-            event = recv_monitor_message(self._monitor)["event"]
+            found = recv_monitor_message(self._monitor)
+            event = found["event"]
+            self._is_revoked |= event == zmq.Event.HANDSHAKE_FAILED_AUTH and found["value"] == ZAP_REFUSED
             if event == zmq.Event.HANDSHAKE_SUCCEEDED:
                 self._absent_since = None
             elif self._absent_since is None:
@@ -338,7 +346,7 @@ class Control:
         elif isinstance(message, CheckpointEvery):
             self.checkpoint_every = message.rounds
         elif isinstance(message, Stop) and message.failure:
-            raise RunError(message.failure)
+            raise (BadInput if message.bad_input else RunError)(message.failure)
         elif isinstance(message, Stop | Bye):
             raise Leave("stopped by the coordinator")
 
@@ -347,10 +355,15 @@ class Control:
         self._has_message(ceil(1000 * wall_s))
 
     def check(self) -> None:
-        """Raise Leave if this process was terminated, or the coordinator has been away beyond the grace."""
+        """Raise Leave if this process was terminated, or the coordinator has been away beyond the grace.
+
+        Raises BadInput if the coordinator no longer admits its key.
+        """
         if self._terminated.is_set():
             raise Terminated("terminated")
         if self.absent and self._absent_since is not None:
+            if self._is_revoked:
+                raise BadInput(REVOKED)
             away_s = self._clock() - self._absent_since
             if away_s > self.grace_s:
                 raise Leave(f"the coordinator has been away for {away_s:.1f} s")
@@ -398,6 +411,7 @@ class Control:
         unbuilt, self._unbuilt = self._unbuilt, []
         for build, sample in unbuilt:
             report = build()
+            self.on_report(report)
             parts = pack(report), sample
             self._reports += parts
             if self._outbox:

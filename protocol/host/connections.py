@@ -83,6 +83,8 @@ class Keys:
     """Public key of each peer, by the name that ZeroMQ attaches to its messages as `User-Id`."""
     are_listed: Event = field(default_factory=Event)
     """Set once all peers are listed; new connections wait for that."""
+    refuses_for_good: bool = False
+    """Whether a peer with an unknown key is told so, after which ZeroMQ does not dial again."""
 
 
 def use_key(client: Socket, own: KeyPair, server: str) -> None:
@@ -239,7 +241,7 @@ class _Guard:
         if is_complete and not name:
             where = f" from {address.decode()}" if len(self._refused) < MAX_ADDRESSES else ""
             self._refused[f"with an unknown key{where}"] += 1
-        status = b"200" if name else b"300"  # the peer may try again; after 400, ZeroMQ never would
+        status = b"200" if name else b"400" if keys.refuses_for_good else b"300"
         self._questions.send_multipart([version, number, status, b"", name.encode(), b""])
 
     def _check(self, descriptor: int, connection: _Connection) -> bool:

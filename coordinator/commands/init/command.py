@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from coordinator.commands.exits import report_errors
-from coordinator.commands.init.examples import DEFAULT, examples, read_example
+from coordinator.commands.init.examples import DEFAULT, SITES, examples, read_example
 from protocol.errors import BadInput
 
 FILE = "experiment.toml"
@@ -57,7 +57,8 @@ def init(
         files = {FILE: commented(text).encode()} | files
         _write_new(folder, files)
         typer.echo(f"wrote {', '.join(str(folder / name) for name in files)}")
-        typer.echo(f"next: hearsay run {shlex.quote(str(folder / FILE))}")
+        command = "invite" if example.removesuffix(".toml") == SITES else "run"
+        typer.echo(f"next: hearsay {command} {shlex.quote(str(folder / FILE))}")
 
 
 def _write_new(folder: Path, files: Mapping[str, bytes]) -> None:

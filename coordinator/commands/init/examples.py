@@ -6,6 +6,7 @@ from protocol.errors import BadInput, nearest
 from protocol.host.bundled import EXAMPLES, EXPERIMENTS
 
 DEFAULT = "quickstart"
+SITES = "sites"
 
 
 def examples() -> dict[str, Path]:
@@ -19,12 +20,18 @@ def examples() -> dict[str, Path]:
 def read_example(name: str) -> tuple[str, dict[str, bytes]]:
     """Return the text of an example, and the files beside it that it reads; raises BadInput."""
     from coordinator.commands.init.grid import with_fitted_grid  # not for --help
+    from protocol.experiment.site_files import is_per_device, of_device
     from protocol.experiment.toml_file import files_read, load, load_stages
 
     file = examples().get(name.removesuffix(".toml").replace("_", "-"))
     if file is None:
         raise BadInput(f"--example {name}: there is none; {nearest(name, examples())}")
     experiments = load_stages(file).values() or [load(file)]
-    needed = [one for experiment in experiments for one in files_read(experiment).values() if one.is_file()]
+    needed = [
+        Path(of_device(one, device))
+        for experiment in experiments
+        for one in files_read(experiment).values()
+        for device in range(experiment.devices if is_per_device(one) else 1)
+    ]
     text = with_fitted_grid(file.read_text(encoding="utf-8"), experiments)
-    return text, {one.name: one.read_bytes() for one in needed}
+    return text, {one.name: one.read_bytes() for one in needed if one.is_file()}

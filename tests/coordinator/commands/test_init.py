@@ -13,6 +13,7 @@ from coordinator.cli import app
 from coordinator.commands.init.examples import examples
 from node.describe import describe
 from protocol.experiment.inactive import inactive
+from protocol.experiment.site_files import of_device
 from protocol.experiment.toml_file import files_read, load, load_stages
 
 
@@ -35,7 +36,8 @@ def test_example_is_whole(name, tmp_path):
     if not (has_profile or any(inactive(one, "radio.grid") for one in written)):
         example.setdefault("radio", {})["grid"] = "fitted"
     assert table == example
-    assert set(tmp_path.iterdir()) == {file, *files_read(written[0]).values()}
+    read = {of_device(one, n) for one in files_read(written[0]).values() for n in range(written[0].devices)}
+    assert set(map(str, tmp_path.iterdir())) == {str(file), *read}
 
 
 def test_default(tmp_path, monkeypatch):

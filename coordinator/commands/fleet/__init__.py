@@ -1,0 +1,1 @@
+"""The commands of a run across sites: `hearsay invite`, `join` and `relay`."""

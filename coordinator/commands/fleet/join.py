@@ -1,0 +1,93 @@
+"""`hearsay join`: runs the device of an invitation in the foreground."""
+
+import os
+import signal
+import socket
+import sys
+from math import inf
+from pathlib import Path
+from typing import Annotated, TypeAlias
+
+import typer
+
+from coordinator.commands.exits import EXIT_SIGNAL, report_errors
+from protocol.errors import BadInput
+from protocol.host.addresses import MAX_PORT, is_host
+
+CONNECT_WALL_S = 300
+"""How long the device waits for a coordinator that has just answered."""
+
+InvitationFile: TypeAlias = Annotated[
+    Path, typer.Argument(metavar="INVITATION", help="This site's file of `hearsay invite`.")
+]
+Coordinator: TypeAlias = Annotated[
+    str, typer.Option(metavar="HOST:PORT", help="Dial this address instead of the invitation's.")
+]
+DevicePort: TypeAlias = Annotated[
+    int,
+    typer.Option(
+        metavar="N", min=0, max=MAX_PORT - 1, help="Listen for neighbours at ports N and N + 1; 0: any."
+    ),
+]
+Advertise: TypeAlias = Annotated[
+    str,
+    typer.Option(metavar="HOST", help="Name or address at which other sites reach this host, if they can."),
+]
+SiteFolder: TypeAlias = Annotated[
+    Path | None, typer.Option(metavar="DIR", help="Where this site keeps its checkpoints and its model.")
+]
+
+
+def join(
+    invitation: InvitationFile,
+    coordinator: Coordinator = "",
+    port: DevicePort = 0,
+    advertise: Advertise = "",
+    folder: SiteFolder = None,
+    wait_wall_s: Annotated[
+        float, typer.Option(metavar="S", min=0, help="Seconds to wait for the coordinator.")
+    ] = inf,
+) -> None:
+    """Take part in a run as the device of an invitation, with the data in the current folder."""
+    with report_errors(result_on_stdout=False):
+        from coordinator.commands.fleet.waiting import wait_for_coordinator
+        from protocol.host.extras import require_torch
+        from protocol.host.invitations import Invitation, parse_address
+
+        found, options = Invitation.read(invitation), device_options(port, advertise, folder)
+        url = parse_address(coordinator, "--coordinator") if coordinator else found.coordinator
+        require_torch()
+        if port:
+            _require_free_ports(port)  # later, the failure of one device would refuse the whole run
+        if invitation.stat().st_mode & 0o077:
+            sys.stderr.write(f"hearsay: {invitation}: other users can read it; protect it with chmod 600\n")
+        try:
+            wait_for_coordinator(url, found.key, wait_wall_s)
+        except KeyboardInterrupt:
+            raise typer.Exit(EXIT_SIGNAL + signal.SIGINT) from None
+        sys.stderr.write(f"hearsay: {url} admits device {found.device}; loading\n")
+        sys.stderr.flush()
+        options += [f"--coordinator={url}", f"--invitation={invitation}", f"--parts={Path.cwd()}"]
+        options += [f"--connect-wall-s={CONNECT_WALL_S}"]
+        os.execv(sys.executable, [sys.executable, "-P", "-m", "node", *options])  # noqa: S606
+
+
+def device_options(port: int, advertise: str, folder: Path | None) -> list[str]:
+    """Return the options that `hearsay join` and `python -m node` share; raises BadInput."""
+    if advertise and not is_host(advertise):
+        raise BadInput(f"--advertise {advertise!r}: not a host; use a name or an address, without a port")
+    given = {"--port": port, "--advertise": advertise, "--folder": folder}
+    return [f"{option}={value}" for option, value in given.items() if value]
+
+
+def _require_free_ports(port: int) -> None:
+    for number in (port, port + 1):
+        with socket.socket() as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            try:
+                probe.bind(("", number))
+            except OSError as error:
+                raise BadInput(
+                    f"--port {port}: cannot listen at port {number} ({error.strerror}); end the program that "
+                    f"uses it, or choose another port"
+                ) from error

@@ -1,0 +1,53 @@
+"""`hearsay relay`: connects the sites that cannot dial each other, also without the coordinator."""
+
+from pathlib import Path
+from time import sleep
+from typing import Annotated
+from urllib.parse import urlsplit
+
+import typer
+
+from coordinator.commands.exits import report_errors
+from protocol.host.addresses import tcp_url
+
+LOOK_WALL_S = 0.1
+
+
+def relay(
+    file: Annotated[
+        Path, typer.Argument(metavar="FILE", help="The relay.key of `hearsay invite --relay HOST:PORT`.")
+    ],
+    listen: Annotated[
+        str,
+        typer.Option(
+            metavar="HOST:PORT", help="Where to listen (default: the file's port, on all addresses)."
+        ),
+    ] = "",
+) -> None:
+    """Pass on the encrypted bytes of sites that cannot dial each other, until Ctrl-C."""
+    with report_errors(result_on_stdout=False):
+        from coordinator.control.interrupt import Interrupt
+        from coordinator.control.relay import running_relay
+        from coordinator.launch.invited import listening_address
+        from protocol.host.invitations import RelayKey, parse_address
+        from protocol.host.system import raise_descriptor_limit
+
+        key = RelayKey.read(file)
+        host, port = listening_address(key.url)
+        if listen:
+            parts = urlsplit(parse_address(listen, "--listen"))
+            host, port = parts.hostname or "", parts.port or 0
+        raise_descriptor_limit()
+        with Interrupt.caught() as interrupt, running_relay(host, port, bytes.fromhex(key.secret)) as running:
+            typer.echo(
+                f"hearsay: relaying at {tcp_url(host, port)} for sites that dial {key.url}; Ctrl-C ends it",
+                err=True,
+            )
+            while not interrupt.count:
+                sleep(LOOK_WALL_S)
+        counts = running.counts
+        typer.echo(
+            f"hearsay: relayed {counts['bytes']:,} bytes on {counts['links']} connections, and refused "
+            f"{counts['refused']}",
+            err=True,
+        )
