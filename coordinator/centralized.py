@@ -59,6 +59,8 @@ def centralized(experiment: Experiment, num_samples: Sequence[int]) -> Experimen
     """Return the experiment on one device; num_samples: training samples of each device. Raises BadInput."""
     table = experiment.model_dump(include=KEPT) | {"devices": 1, "aggregation": {"kind": "none"}}
     table["data"] |= {"partition": "iid", "options": _options_of_data(experiment)}
+    table["data"] |= {"allow_new_rows": False}
+    table.get("runtime", {}).pop("start_devices", None)
     table["training"] |= _steps(experiment, num_samples)
     table["training"] |= {"proximal": 0.0, "reset_momentum": False, "calibration_rounds": 0}
     table["device"] = {

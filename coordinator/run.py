@@ -285,6 +285,7 @@ def variant(experiment: Experiment, name: str) -> Experiment:
     table = experiment.model_dump()
     if name == "isolated":  # methods, corrections and codecs all belong to an exchange
         table |= {"aggregation": {"kind": "none"}, "codec": {}}
+        table["runtime"]["start_devices"] = 0  # a late device would be cut short, with no model to take
     elif name == "ideal":
         table["radio"]["kind"] = "ideal"
     else:

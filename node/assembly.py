@@ -271,7 +271,7 @@ def resume(agent: Agent, start: Resume) -> None:
 def agree_on_data(control: Control, welcome: Welcome, summary: DataSummary) -> Schema:
     """Return the schema of the run; for data of each device, the coordinator makes it of all summaries."""
     experiment = welcome.experiment
-    if summary.is_local or welcome.device == 0:
+    if summary.is_local or welcome.device == 0 or experiment.has_late_devices:
         control.send_summary(summary)
     if summary.is_local:
         return control.wait_for_schema(experiment.runtime.join_wall_s)

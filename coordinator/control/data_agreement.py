@@ -1,16 +1,32 @@
 """How devices agree on the encoding of their data, and keep to the data with which the run began."""
 
+import re
 from dataclasses import dataclass, field
 
 from protocol.data.columns import ColumnCounts
-from protocol.data.schema import DataSummary, agree
-from protocol.data.stored import StoredData
+from protocol.data.schema import DataSummary, Schema, agree
+from protocol.data.schema_fit import check_fit
+from protocol.data.stored import StoredData, read_given_schema
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.own_part import is_own
-from protocol.experiment.site_files import of_device
+from protocol.experiment.site_files import is_per_device, of_device
 from protocol.host.own_code import short
 from protocol.wire.messages import DataRead
+
+
+class SiteRefused(BadInput):
+    """The data of one device do not fit the schema; the others can go on without it."""
+
+
+@dataclass(frozen=True)
+class NewData:
+    """Data of a device that fit the schema, which was fixed without them."""
+
+    fingerprint: str
+    warnings: tuple[str, ...]
+    replaces: bool
+    """Whether the device had other data in this run."""
 
 
 @dataclass
@@ -19,7 +35,11 @@ class DataAgreement:
 
     experiment: Experiment
     agreed: StoredData | None = None
-    """None until all summaries are there; a run that continues has it from its folder."""
+    """None until enough summaries are there; a run that continues has it from its folder."""
+    admitted: dict[int, NewData] = field(default_factory=dict)
+    """New data of devices that take part with them, until the event log has it."""
+    _offered: dict[int, NewData] = field(default_factory=dict)
+    """New data of devices that do not take part yet."""
     _summaries: dict[int, DataSummary] = field(default_factory=dict)
     _pieces: dict[int, dict[int, tuple[ColumnCounts, ...]]] = field(default_factory=dict)
     """Columns of incomplete summaries, by device and piece."""
@@ -27,8 +47,10 @@ class DataAgreement:
     """Fingerprints of devices that got ready before the agreement, which only those with common data do."""
 
     def __post_init__(self) -> None:
-        """Note whether the run has begun before."""
+        """Note whether the run has begun before; raises BadInput for a given schema that is not valid."""
         self.has_begun = self.agreed is not None
+        file = self.experiment.data.schema_from
+        self._given = read_given_schema(file) if file and not self.has_begun else None
 
     def add(self, device: int, read: DataRead) -> list[int]:
         """Take a summary, or a piece of it; return the devices that get the schema now. Raises BadInput."""
@@ -38,40 +60,99 @@ class DataAgreement:
         columns = tuple(one for piece in self._pieces.pop(device).values() for one in piece)
         summary = read.summary.model_copy(update={"columns": columns})
         if self.agreed is not None:
+            self._offer(device, summary, self.agreed)
             self.check(device, summary.fingerprint)
             return [device] if summary.is_local else []
         if self.has_begun:  # a new coordinator, in a folder without data.json
             if summary.is_local:
                 raise BadInput(f"device {device} cannot return: the run folder has lost its data.json")
             return []
+        if self._given is not None:
+            self._fit(device, summary, self._given)
         self._summaries[device] = summary
         if not summary.is_local:
             self._common[device] = summary.fingerprint
         self._refuse_both_kinds()
-        if summary.is_local and len(self._summaries) < self.experiment.devices:
+        if summary.is_local and len(self._summaries) < self.experiment.start_devices:
             return []
         devices = sorted(self._summaries)
-        summaries = [self._summaries.pop(one) for one in devices]
+        summaries = {one: self._summaries.pop(one) for one in devices}
+        everyone = range(self.experiment.devices) if summary.is_local else devices
         self.agreed = StoredData(
             is_local=summary.is_local,
-            fingerprints=tuple(one.fingerprint for one in summaries),
-            encoding=agree(summaries, self.experiment.data, is_private=self.experiment.privacy.is_on),
+            fingerprints=tuple(summaries[one].fingerprint if one in summaries else "" for one in everyone),
+            encoding=self._schema_of(summaries),
+            common_test=summary.common_test,
         )
         for other, fingerprint in self._common.items():
             self.check(other, fingerprint)
         return devices if summary.is_local else []
+
+    def _schema_of(self, summaries: dict[int, DataSummary]) -> Schema:
+        """Return the schema for the first devices; it expects as many samples of each later one."""
+        experiment, devices, ones = self.experiment, list(summaries), list(summaries.values())
+        if self._given is None or len({one.common_test for one in ones}) > 1:  # which `agree` refuses
+            try:
+                schema = agree(ones, experiment.data, is_private=experiment.privacy.is_on)
+            except BadInput as error:
+                raise BadInput(_renumbered(str(error), devices)) from error
+            warnings = [_renumbered(line, devices) for line in schema.warnings]
+        else:
+            schema = self._given
+            warnings = [line for device in devices for line in self._fit(device, summaries[device], schema)]
+        num_train = sum(one.num_train for one in ones)
+        if ones[0].is_local:
+            num_train = num_train * experiment.devices // len(ones)
+        return schema.model_copy(update={"num_train": num_train, "warnings": tuple(warnings)})
+
+    def _offer(self, device: int, summary: DataSummary, agreed: StoredData) -> None:
+        """Accept the data of a late device, or new rows if they are allowed; raises SiteRefused."""
+        self._offered.pop(device, None)
+        data, before = self.experiment.data, agreed.fingerprint(device)
+        may_differ = data.allow_new_rows if before else self.experiment.has_late_devices
+        if not (may_differ and agreed.is_local and summary.is_local) or summary.fingerprint == before:
+            return
+        if agreed.common_test and summary.common_test != agreed.common_test:
+            raise SiteRefused(
+                f"data.test_file = {data.test_file}: device {device} has other data than the run; give it "
+                f"the file of the other devices"
+            )
+        warnings = self._fit(device, summary, agreed.encoding)
+        if before and not (data.test_file or data.test or is_own(data.kind)):
+            warnings += (
+                f"device {device}: its test set is drawn anew and may contain rows that it has trained on; "
+                f"data.test_file keeps the two apart",
+            )
+        self._offered[device] = NewData(summary.fingerprint, warnings, replaces=bool(before))
+
+    def _fit(self, device: int, summary: DataSummary, schema: Schema) -> tuple[str, ...]:
+        try:
+            warnings = check_fit(summary, schema, self.experiment.data)
+        except BadInput as error:
+            raise SiteRefused(f"{_setting(self.experiment, device)}: device {device}: {error}") from error
+        return tuple(f"device {device}: {line}" for line in (*summary.warnings, *warnings))
+
+    def admit(self, device: int) -> None:
+        """Note that a device takes part; new data that it has offered are the run's from now on."""
+        if self.agreed is not None and (new := self._offered.pop(device, None)):
+            fingerprints = [self.agreed.fingerprint(one) for one in range(self.experiment.devices)]
+            fingerprints[device], self.admitted[device] = new.fingerprint, new
+            self.agreed = self.agreed.model_copy(update={"fingerprints": tuple(fingerprints)})
 
     def check(self, device: int, fingerprint: str) -> None:
         """Raise BadInput if a device has other data than agreed: now, or in `add` once that is known."""
         if self.agreed is None:
             self._common[device] = fingerprint
             self._refuse_both_kinds()
+        elif device in self._offered and fingerprint == self._offered[device].fingerprint:
+            return
         elif fingerprint != self.agreed.fingerprint(device):
             if self.has_begun or self.agreed.is_local:
                 raise changed_data(self.experiment, device)
             is_function = is_own(self.experiment.data.kind)
+            first = "the first device" if self.experiment.has_late_devices else "devices 0"
             raise BadInput(
-                f"{_setting(self.experiment, device)}: devices 0 and {device} have different data; "
+                f"{_setting(self.experiment, device)}: {first} and {device} have different data; "
                 + (
                     "seed the function with its parameter `seed`, or name `device` if each has its own"
                     if is_function
@@ -90,10 +171,25 @@ class DataAgreement:
 
 def changed_data(experiment: Experiment, device: int) -> BadInput:
     """Return the error for a device whose data are not those with which the run began."""
+    may_allow = is_per_device(experiment.data.file) and not experiment.data.allow_new_rows
     return BadInput(
         f"{_setting(experiment, device)}: what device {device} reads differs from the data with which the "
         f"run began; restore those, or start a run in a new folder"
+        + ", in which data.allow_new_rows = true would permit this"
+        * may_allow
     )
+
+
+def _renumbered(text: str, devices: list[int]) -> str:
+    """Return a message of `agree`, which counts its summaries from 0, with the numbers of their devices."""
+
+    def number(place: re.Match[str]) -> str:
+        return str(devices[int(place[0])]) if int(place[0]) < len(devices) else place[0]
+
+    if devices == list(range(len(devices))):
+        return text
+    named = r"(?<!data of )\bdevices? \d+\b(?! \()( and \d+\b)?"  # not as devices name themselves
+    return re.sub(named, lambda found: re.sub(r"\d+", number, found[0]), text)
 
 
 def _setting(experiment: Experiment, device: int) -> str:

@@ -40,6 +40,8 @@ class Member:
     """Why the device was lost; empty if it was not."""
     was_terminated: bool = False
     """Whether someone ended its process, or its data changed; then it is not started again."""
+    is_unreachable: bool = False
+    """Whether its connection is gone, so that a process on another host may take its number."""
     left: str = ""
     """Why the device left before the last round; empty if it did not."""
     air_s: float = 0.0

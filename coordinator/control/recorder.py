@@ -7,12 +7,14 @@ from time import monotonic
 from typing import Protocol
 
 from coordinator.control.member import Member
-from coordinator.control.roster import RESTARTED, Roster
+from coordinator.control.roster import CLOSED, RESTARTED, Roster
 from coordinator.results.log.events import (
+    DataChanged,
     Died,
     Edge,
     Ended,
     Event,
+    Joined,
     Left,
     Returned,
     Started,
@@ -29,10 +31,11 @@ from protocol.experiment.cycles import cycles_warnings
 from protocol.host.exit_codes import UNKNOWN_EXIT, how_it_ended
 from protocol.wire.frame import PARAMETER_BYTES
 from protocol.wire.messages import (
+    Ready,
     Report,
 )
 
-KILLED = (how_it_ended(-signal.SIGKILL), how_it_ended(UNKNOWN_EXIT), RESTARTED)
+KILLED = (how_it_ended(-signal.SIGKILL), how_it_ended(UNKNOWN_EXIT), RESTARTED, CLOSED)
 """Reasons of a death that a planned kill can have."""
 
 
@@ -73,6 +76,9 @@ class Recorder:
         self._started_s = monotonic() - self._folder.resumes_at.wall_s
         members, graph, gpus = self._roster.members, self._roster.network.graph, self._roster.gpus
         ready = [m.ready for m in members if m.ready is not None]
+        absent = tuple(m.device for m in members if m.ready is None)
+        num_test = tuple(m.ready.num_test if m.ready else 0 for m in members)
+        may_differ = self._roster.experiment.data.allow_new_rows or len(set(num_test)) > 1
         edges = [
             Edge(
                 devices=(a, b),
@@ -88,12 +94,13 @@ class Recorder:
             num_parameters=ready[0].num_parameters,
             num_statistics=ready[0].num_statistics,
             payload_bytes=ready[0].payload_bytes,
-            pids=tuple(m.pid for m in members),
-            addresses=tuple(r.address for r in ready),
+            pids=tuple(m.pid if m.ready else 0 for m in members),
+            addresses=tuple(m.ready.address if m.ready else "" for m in members),
             radio=self._roster.experiment.radio.kind,
             clock=self._roster.experiment.runtime.clock,
-            num_samples=tuple(r.num_samples for r in ready),
-            num_test=tuple(r.num_test for r in ready) if len({r.num_test for r in ready}) > 1 else (),
+            num_samples=tuple(m.ready.num_samples if m.ready else 0 for m in members),
+            num_test=num_test if may_differ else (),
+            absent=absent,
             attackers={device: one.kind for device, one in attackers(self._roster.experiment).items()},
             score=ready[0].score,
             flops_per_sample=ready[0].flops_per_sample,
@@ -109,7 +116,7 @@ class Recorder:
         self._folder.begin(data)
         if point.rounds:  # the log has it from the first start
             self._view.show(started)
-            self.note(point.resumed(pids=started.pids))
+            self.note(point.resumed(pids=started.pids, absent=absent))
         else:
             notes, warnings = (data.encoding.notes, data.encoding.warnings) if data else ((), ())
             warnings += tuple(cycles_warnings(self._roster.experiment, started.flops_per_sample))
@@ -117,10 +124,15 @@ class Recorder:
             warnings += epsilon_caveats(
                 self._roster.experiment, data.encoding if data else None, started.num_samples
             )
+            early = self._roster.new_data  # of devices that came between the agreement and the start
+            warnings += tuple(line for device in sorted(early) for line in early.pop(device).warnings)
             noted = started.model_copy(update={"data_notes": notes, "warnings": warnings})
             self._folder.record(noted)
             is_repetition = self._folder.path.parent.name == COMPARE  # the first run has shown the notes
             self._view.show(started if is_repetition else noted)
+        for member in members:
+            if member.ready is not None:
+                self._note_arrival(member, member.ready)
         self._begin_rounds()
 
     def take_over(self) -> None:
@@ -150,12 +162,49 @@ class Recorder:
         self._forget(device)
 
     def returned(self, member: Member) -> None:
-        """Record that a lost device is back."""
-        self.note(
-            Returned(
-                device=member.device, incarnation=member.incarnation, pid=member.pid, wall_s=self._wall_s
+        """Record that a lost device is back, or that an absent one has joined."""
+        if member.device not in self._folder.history.absent:
+            self.note(
+                Returned(
+                    device=member.device, incarnation=member.incarnation, pid=member.pid, wall_s=self._wall_s
+                )
             )
-        )
+        if member.ready is not None:
+            self._note_arrival(member, member.ready)
+
+    def _note_arrival(self, member: Member, ready: Ready) -> None:
+        """Record what is new about a device that takes part: that it was absent, or its data."""
+        new = self._roster.new_data.pop(member.device, None)
+        warnings = new.warnings if new else ()
+        if member.device in self._folder.history.absent:
+            self.note(
+                Joined(
+                    device=member.device,
+                    incarnation=member.incarnation,
+                    pid=member.pid,
+                    address=ready.address,
+                    num_samples=ready.num_samples,
+                    num_test=ready.num_test,
+                    warnings=warnings,
+                    wall_s=self._wall_s,
+                )
+            )
+        if new and new.replaces:
+            self.note(
+                DataChanged(
+                    device=member.device,
+                    rounds=member.rounds,
+                    fingerprint=new.fingerprint,
+                    num_samples=ready.num_samples,
+                    num_test=ready.num_test,
+                    warnings=warnings,
+                    wall_s=self._wall_s,
+                )
+            )
+        if new:
+            self._folder.keep_data(self._roster.data)
+        for warning in warnings:
+            sys.stderr.write(f"hearsay: warning: {warning}\n")
 
     def ended(self, *, has_failed: bool) -> None:
         """Record the end of the run."""

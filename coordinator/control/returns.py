@@ -57,6 +57,10 @@ class Returns:
         start = self.starts.of(member.device, None, self._resume(member))
         return [OutgoingMessage(member.peer, start), *self.reconnect(member)]
 
+    def has_donor(self, member: Member) -> bool:
+        """Say whether a device could get its parameters now."""
+        return self._is_isolated or self._find_donor(member) is not None
+
     def reconnect(self, member: Member) -> list[OutgoingMessage]:
         """Count a device as living again; tell it and its neighbours all that they may have missed."""
         member.lost, messages = "", list[OutgoingMessage]()

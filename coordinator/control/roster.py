@@ -1,18 +1,20 @@
 """The roster: a state machine of the devices of a run, without sockets and without a clock.
 
-It takes in messages of devices and returns the messages to send. A run gathers until every device is ready,
-continues with the devices that are left, and is over when each device is done or lost.
+It takes in messages of devices and returns the messages to send. A run gathers until enough devices are
+ready, continues with the devices that are left, and is over when each device is done or lost.
 """
 
 from bisect import bisect_left, insort
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import Enum
+from itertools import islice
 
 from coordinator.control.checkpoints import CheckpointSchedule
 from coordinator.control.correction_balance import CorrectionBalance
-from coordinator.control.data_agreement import DataAgreement
+from coordinator.control.data_agreement import DataAgreement, NewData, SiteRefused
 from coordinator.control.hang_detector import HangDetector
+from coordinator.control.late_joins import ABSENT, add_absent, with_estimates
 from coordinator.control.member import Member, OutgoingMessage
 from coordinator.control.reachability import find_address_changes
 from coordinator.control.returns import Returns, can_return
@@ -30,7 +32,7 @@ from protocol.errors import BadInput, DevicesLost, HearsayError, RunError
 from protocol.experiment.cycles import with_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
-from protocol.experiment.sized import with_sizes
+from protocol.experiment.sized import sizes_of, with_sizes
 from protocol.host.out_of_memory import sigkill_hint
 from protocol.host.relay_tickets import RelayAccess
 from protocol.host.run_files import folder_id
@@ -64,6 +66,7 @@ from protocol.wire.messages import (
 
 TOO_LATE = "returned when no neighbour was left from which it could take parameters"
 RESTARTED = "its process was restarted"
+CLOSED = "its connection was closed"
 LEFT_AFTER = "left after"
 """Begin of the reason for which a device counts as lost that someone has terminated."""
 
@@ -113,6 +116,8 @@ class Roster:
     _by_peer: dict[bytes, Member] = field(default_factory=dict)
     _by_process: dict[tuple[str, int], Member] = field(default_factory=dict)
     """Device of each process, by host and process id."""
+    _waiting: dict[int, Ready] = field(default_factory=dict)
+    """Late devices that are ready, and have no neighbour with parameters yet."""
     _search: HangDetector | None = None
     _balance: CorrectionBalance = field(default_factory=CorrectionBalance)
 
@@ -144,6 +149,11 @@ class Roster:
     def data(self) -> StoredData | None:
         """Schema and fingerprints, once devices have agreed on them."""
         return self._data.agreed
+
+    @property
+    def new_data(self) -> dict[int, NewData]:
+        """Data with which devices have joined or returned, until the event log has them."""
+        return self._data.admitted
 
     @property
     def scheduled(self) -> list[Scheduled]:
@@ -179,7 +189,7 @@ class Roster:
                     member.gains = None  # the device went on without a schedule
                 member.donor = None
                 resets = self._reset_corrections() if self._balance.receive(message) else []
-                return self._set_checkpoints(message, now_s) + resets
+                return self._set_checkpoints(message, now_s) + resets + self._admit_waiting(now_s)
             case Working():
                 return self._slow.pass_on(message, self.members, now_s)
             case Waiting():
@@ -211,6 +221,8 @@ class Roster:
                     + self._end_if_none_is_active()
                 )
             case Failed():
+                if self.phase is Phase.GATHERING and member.was_terminated:  # it was refused
+                    return []
                 if self.phase is Phase.GATHERING:
                     raise (BadInput if message.bad_input else RunError)(message.reason)
                 if message.bad_input and not self.failure:  # a new process would fail likewise
@@ -235,7 +247,8 @@ class Roster:
                 return [OutgoingMessage(peer, DataAgreed(encoding=data.encoding)) for peer in peers if data]
             self._data.check(member.device, message.fingerprint)
         except BadInput as error:
-            if self.phase is Phase.GATHERING:
+            is_dispensable = isinstance(error, SiteRefused) and self.experiment.has_late_devices
+            if self.phase is Phase.GATHERING and not is_dispensable:
                 raise
             if not member.was_terminated:
                 self.notices.append(str(error))
@@ -243,8 +256,8 @@ class Roster:
             return [OutgoingMessage(member.peer, Stop(failure=str(error), bad_input=True))]
         if member.lost:
             return self._readmit(member, message, now_s)
-        member.last_heard_s, member.ready = now_s, message
-        return self._start_if_all_are_ready(now_s)
+        member.last_heard_s, member.ready, member.was_terminated = now_s, message, False
+        return self._start_if_enough_are_ready(now_s)
 
     def _set_checkpoints(self, report: Report, now_s: float) -> list[OutgoingMessage]:
         """Tell all devices how often to write checkpoints, once that is known or has changed."""
@@ -321,15 +334,47 @@ class Roster:
         """Let a lost device take part again, if the run still goes on."""
         if not self.can_return(member.device):
             return [OutgoingMessage(member.peer, Stop())]
+        if self.experiment.has_late_devices and not self._returns.has_donor(member):
+            if self._waiting.setdefault(member.device, ready) is ready:
+                self.notices.append(f"device {member.device} waits until one of its neighbours takes part")
+            return []
         self._scheduler.begin(ready)  # a new coordinator may not have done that
+        self._set_size(member.device, ready.num_samples)
         messages = self._returns.readmit(member, ready, now_s)
         if member.active:
+            self._data.admit(member.device)
             member.was_terminated = False
             self.changed.append(member)
             self._balance.disturb([member.device])
             if self._checkpoints.every:
                 messages.append(OutgoingMessage(member.peer, CheckpointEvery(rounds=self._checkpoints.every)))
         return messages
+
+    def _admit_waiting(self, now_s: float) -> list[OutgoingMessage]:
+        """Admit the waiting devices that have a donor by now; now and then, tell the others to wait on."""
+        messages = []
+        for member in [self.of(device) for device in self._waiting]:
+            if self._returns.has_donor(member):
+                messages += self._readmit(member, self._waiting.pop(member.device), now_s)
+            elif now_s - member.last_heard_s > self.experiment.runtime.life_sign_wall_s:
+                member.last_heard_s = now_s
+                messages.append(OutgoingMessage(member.peer, Working(round=0)))
+        return messages
+
+    def _set_size(self, device: int, num_samples: int) -> None:
+        """Note the training samples of a device, on which the length of its local epochs depends."""
+        sizes = list(sizes_of(self._starts.experiment))
+        if sizes and sizes[device] != num_samples:
+            sizes[device] = num_samples
+            self._begin_with(sizes, self._starts.flops_per_sample)
+            self._scheduler.update_steps(device)
+
+    def holder(self, hello: Hello) -> Member | None:
+        """Return the living device on another host whose number a process asks for; it may have rebooted."""
+        if hello.rank is None or hello.world_size is not None or not can_return(self.experiment):
+            return None
+        member = self._find(hello.rank)
+        return member if member and member.active and self._restarted_member(hello) is None else None
 
     def hear_again(self, member: Member) -> list[OutgoingMessage]:
         """Take a device back that was lost only because it was silent: it was stopped, or cut off."""
@@ -340,7 +385,7 @@ class Roster:
         return self._returns.reconnect(member)
 
     def _was_only_silent(self, member: Member) -> bool:
-        return member.lost == self.silence and self.can_return(member.device)
+        return member.lost in (self.silence, CLOSED) and self.can_return(member.device)
 
     def _replace_donor(self, donor: Member) -> list[OutgoingMessage]:
         """Let devices that have returned take parameters from another neighbour, or lose them again."""
@@ -429,7 +474,7 @@ class Roster:
         if member is not None and member.pid != hello.pid:  # perhaps someone started the same device twice
             messages.append(OutgoingMessage(member.peer, Stop()))
         if member is not None and self.phase is Phase.GATHERING:
-            member.last_heard_s, member.ready = now_s, None
+            member.last_heard_s, member.ready, member.was_terminated = now_s, None, False
             member.incarnation += 1
         elif len(self.members) == self.experiment.devices:
             if member is not None:
@@ -454,7 +499,8 @@ class Roster:
                 member.rounds = resume.rounds
             insort(self.members, member, key=lambda m: m.device)
         self._connect(member, peer, hello.pid, hello.host)
-        member.has_summarised = False
+        member.has_summarised = member.is_unreachable = False
+        self._waiting.pop(member.device, None)
         welcome = Welcome(
             run_id=self.run_id,
             correction_epoch=self._balance.epoch,
@@ -493,7 +539,7 @@ class Roster:
         self.num_parameters = run.started.num_parameters
         self.statistics_apart = run.started.num_statistics > 0
         self._begin_with(run.started.num_samples, run.started.flops_per_sample)
-        lost = {event.device: event.reason for event in run.died}
+        lost = dict.fromkeys(run.absent, ABSENT) | {event.device: event.reason for event in run.died}
         left = {event.device: event.reason for event in run.left}
         for device, (totals, joules) in enumerate(zip(run.devices, by_device(run.devices), strict=True)):
             member = Member(device, b"", run.pids[device], "", now_s)
@@ -548,39 +594,50 @@ class Roster:
             return None if hello.rank is None else self._find(hello.rank)
         if hello.rank is not None and hello.world_size is None:
             member = self._find(hello.rank)
-            return member if member is not None and member.host == hello.host else None
+            return member if member and (member.host == hello.host or member.is_unreachable) else None
         return self._by_process.get((hello.host, hello.pid))
 
-    def _start_if_all_are_ready(self, now_s: float) -> list[OutgoingMessage]:
-        if len(self.members) < self.experiment.devices or any(m.ready is None for m in self.members):
+    def _start_if_enough_are_ready(self, now_s: float) -> list[OutgoingMessage]:
+        may_lack = len(self.members) - self.experiment.start_devices
+        lacking = (m for m in self.members if m.ready is None)
+        if may_lack < 0 or next(islice(lacking, may_lack, None), None):
             return []
-        ready = [m.ready for m in self.members if m.ready is not None]
+        first = [m for m in self.members if m.ready is not None]
+        ready = [m.ready for m in first if m.ready is not None]
         if len({r.schema_hash for r in ready}) > 1:
             raise RunError(
                 "the devices built different models; use one version of hearsay and own files on all hosts"
                 ", and the same frozen weights"
             )
         if detours := find_address_changes(ready):
-            for device in detours:
-                self.members[device].ready = None
+            for place in detours:
+                first[place].ready = None
             return [
-                OutgoingMessage(self.members[d].peer, ChangeAddress(towards=host))
-                for d, host in detours.items()
+                OutgoingMessage(first[place].peer, ChangeAddress(towards=host))
+                for place, host in detours.items()
             ]
-        self._begin_with([r.num_samples for r in ready], ready[0].flops_per_sample)
+        sizes = {m.device: r.num_samples for m, r in zip(first, ready, strict=True)}
+        self._begin_with([sizes.get(d, 0) for d in range(self.experiment.devices)], ready[0].flops_per_sample)
         places = self._scheduler.begin(ready[0])
+        absent = add_absent(self.members, self.experiment.devices, self.resumes_at, now_s)
+        self._routes.num_devices = len(first)
         self.num_parameters = min(r.num_parameters for r in ready)
         self.phase, self.started_s = Phase.RUNNING, now_s  # from here on nothing refuses the run
         runtime = self.experiment.runtime
         for member in self.members:  # in lockstep, devices connect before they report
             member.last_heard_s = now_s + (runtime.join_wall_s if self.experiment.transport.in_step else 0)
-        return [
-            OutgoingMessage(
-                m.peer,
-                self._starts.of(m.device, places.get(m.device), self.resumes_at.devices.get(m.device)),
-            )
-            for m in self.members
-        ]
+        messages = []
+        for member in first:
+            device = member.device
+            self._data.admit(device)
+            start = self._starts.of(device, places.get(device), self.resumes_at.devices.get(device))
+            messages.append(OutgoingMessage(member.peer, start))
+        for member in absent:
+            death = DeviceDied(device=member.device, incarnation=member.incarnation)
+            messages += [
+                OutgoingMessage(m.peer, death) for m in self._starts.neighbours_of(member) if m.active
+            ]
+        return messages + (self._reset_corrections() if absent and self.resumes_at.rounds else [])
 
     @property
     def correction_step(self) -> float:
@@ -593,7 +650,7 @@ class Roster:
 
     def _begin_with(self, num_samples: Sequence[int], flops_per_sample: float) -> None:
         self._data.has_begun = True
-        experiment = with_sizes(with_flops(self.experiment, flops_per_sample), num_samples)
+        experiment = with_sizes(with_flops(self.experiment, flops_per_sample), with_estimates(num_samples))
         self._scheduler.experiment = self._starts.experiment = experiment
         self._starts.flops_per_sample = flops_per_sample
 

@@ -59,6 +59,11 @@ class Scheduler:
             self.planned.append(plan.event)
         return plan.places
 
+    def update_steps(self, device: int) -> None:
+        """Give a device the local steps of its epochs, after its number of samples has changed."""
+        steps = {"local_steps": fleet(self.experiment)[device].local_steps}
+        self.cost_estimates[device] = self.cost_estimates[device].model_copy(update=steps)
+
     def answer(self, members: Sequence[Member]) -> list[OutgoingMessage]:
         """Answer the devices that wait for a schedule: either all of them get it or none."""
         if self._epochs is None:

@@ -12,14 +12,17 @@ from typing import Protocol, TypeAlias
 import zmq
 
 from coordinator.control.admission import Admission
+from coordinator.control.connection_watch import ConnectionWatch
 from coordinator.control.file_server import FileServer
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.member import Member, OutgoingMessage
 from coordinator.control.recorder import Recorder, View
 from coordinator.control.restarts import Restarts
-from coordinator.control.roster import Phase, Roster
+from coordinator.control.returns import can_return
+from coordinator.control.roster import CLOSED, Phase, Roster
 from coordinator.results.run_folder import RunFolder
 from protocol.errors import BadInput, DevicesLost, FrameError, Interrupted, RunError
+from protocol.experiment.participation import SERVER
 from protocol.host.addresses import is_local
 from protocol.host.connections import Keys, new_key_pair, protected, receive_parts
 from protocol.host.invitations import KNOCK
@@ -32,6 +35,7 @@ from protocol.wire.messages import (
     DATA_READ,
     MAX_PART_BYTES,
     FromDevice,
+    Hello,
     Logged,
     Refuse,
     Rejoin,
@@ -124,6 +128,7 @@ class Server:
         num_links = roster.experiment.devices if is_scheduled else roster.network.max_degree
         self._max_message_bytes = MAX_MESSAGE_BYTES + num_links * MAX_LINK_BYTES
         self._files = FileServer(folder.path, roster)
+        self._connections = ConnectionWatch(socket)
         self._has_checkpoints = False
         """Whether devices have written checkpoints since old ones were removed."""
         self._num_logged = 0
@@ -187,6 +192,9 @@ class Server:
                 for device in self._roster.overdue(now_s):
                     self._lose(device, self._roster.silence)
                     processes.kill(device)
+                if not processes.sentinels:
+                    self._lose_closed(now_s)
+                self._decide_claims(now_s)
                 self._send(self._roster.end_search(now_s) + self._roster.end_if_none_rejoins(now_s))
             if interrupt.count and self._roster.phase is Phase.GATHERING:
                 raise Interrupted
@@ -266,7 +274,7 @@ class Server:
                 return
             if isinstance(message, Report):
                 self._receive_report(peer, message, part, sample)
-            else:
+            elif not (isinstance(message, Hello) and self._holds(peer, message)):
                 self._handle_message(peer, message)
 
     def _handle_message(self, peer: bytes, message: FromDevice) -> None:
@@ -303,6 +311,7 @@ class Server:
         if not self._recorder.report(report, line, sample):
             return
         self._send(self._roster.receive(peer, report, self._clock()))
+        self._note_changes()
         self._acknowledge()
         self._has_checkpoints |= report.stages_wall_s.checkpoint > 0
         if self._has_checkpoints and self._folder.history.num_measured > num_measured:
@@ -383,7 +392,7 @@ class Server:
     def _who_is_missing(self, logs: str) -> str:
         ready = sum(m.ready is not None or m.has_summarised for m in self._roster.members)
         return (
-            f"{ready} of {self._roster.experiment.devices} devices were ready within "
+            f"{ready} of {self._roster.experiment.start_devices} devices were ready within "
             f"{self._roster.experiment.runtime.join_wall_s:g} s (runtime.join_wall_s); see {logs}"
         )
 

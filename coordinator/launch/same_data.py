@@ -8,6 +8,7 @@ from coordinator.results.run_folder import say_not_compared
 from protocol.data.stored import StoredData, as_decoded, read_data
 from protocol.errors import HearsayError
 from protocol.experiment.experiment import Experiment
+from protocol.host.notes import note
 
 
 def may_change(experiment: Experiment) -> bool:
@@ -27,7 +28,8 @@ class CurrentData:
         key = e.data, e.task, e.model.kind, e.seed, e.devices, e.folder
         if key not in self._known:
             self._known[key] = fingerprints(e)
-        return next((k for k, now in enumerate(self._known[key]) if now != stored.fingerprint(k)), None)
+        changed = (k for k, now in enumerate(self._known[key]) if now != stored.fingerprint(k))
+        return next((k for k in changed if stored.fingerprint(k) or not e.has_late_devices), None)
 
 
 def refuse_other_data(folder: Path, experiment: Experiment, *, are_here: bool) -> None:
@@ -47,5 +49,9 @@ def refuse_other_data(folder: Path, experiment: Experiment, *, are_here: bool) -
             device = CurrentData().find_change(experiment, stored)
         except HearsayError as error:  # results stay readable without their data
             say_not_compared(folder, str(error))
-    if device is not None:
+    if device is not None and experiment.data.allow_new_rows:
+        note(
+            f"{folder}: has finished, and device {device} has new data since; more rounds would train on them"
+        )
+    elif device is not None:
         raise changed_data(experiment, device)

@@ -187,7 +187,7 @@ def _devices(record: RunRecord, figures: Figures) -> list[Object]:
             "round": total.last_round + 1,
             "loss": total.loss,
             "score": total.metrics.get(record.score.name),
-            "num_samples": started.num_samples[number],
+            "num_samples": record.history.started.num_samples[number],
             "bytes_sent": total.bytes_sent,
             "packets_sent": sum(link.packets_sent for link in total.links.values()),
             "packets_lost": sum(link.packets_lost for link in total.links.values()),

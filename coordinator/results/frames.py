@@ -79,11 +79,12 @@ def rounds(run: History) -> pd.DataFrame:
 def devices(run: History) -> pd.DataFrame:
     """Return one row per device: totals of the run, and the last value of each metric.
 
-    `end` is `lost`, `left` (its budgets were spent), or how the run ended; `reason` is for the first two.
+    `end` is `lost`, `left` (its budgets were spent), `absent`, or how the run ended, which has no `reason`.
     Only a run with attackers has the column `attack_kind`, which is empty for honest devices.
     """
     ends = {event.device: ("lost", event.reason) for event in run.died}
     ends |= {event.device: ("left", event.reason) for event in run.left}
+    ends |= dict.fromkeys(run.absent, ("absent", "has not joined"))
     rows, attackers = [], run.started.attackers
     for device, (totals, joules) in enumerate(zip(run.devices, by_device(run.devices), strict=True)):
         end, reason = ends.get(device, (run.ended.how, ""))

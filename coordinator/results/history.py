@@ -5,9 +5,11 @@ from collections.abc import Iterable, Iterator
 
 from coordinator.results.log.events import (
     Consensus,
+    DataChanged,
     Died,
     Ended,
     Event,
+    Joined,
     Left,
     Resumed,
     Returned,
@@ -34,6 +36,10 @@ class History:
         self.events = events
         self.died: list[Died] = []
         """Deaths of devices that have not returned."""
+        self.absent = set[int]()
+        """Devices that have not joined since the start, or since the last resume."""
+        self.data_warnings: list[str] = []
+        """Warnings about data that came after the start."""
         self.incarnations = Counter[int]()
         """Incarnation of each device, 0 for the first."""
         self.left: list[Left] = []
@@ -58,7 +64,7 @@ class History:
     def add(self, event: Event) -> None:
         """Add an event; those before the start do not count."""
         if event.kind == "started":  # isinstance is slow when it fails
-            self._started = event
+            self._started, self.absent = event, set(event.absent)
             self.pids, self.devices = list(event.pids), [DeviceTotals() for _ in event.pids]
         elif self._started is None:
             return
@@ -84,6 +90,16 @@ class History:
                 self.incarnations.clear()
                 self.pids = list(event.pids)
                 self.died = [death for death in self.died if death.device not in event.returned]
+                self.absent |= set(event.absent) - {death.device for death in self.died}
+            case Joined():
+                self.absent.discard(event.device)
+                self.incarnations[event.device], self.pids[event.device] = event.incarnation, event.pid
+                self._started = _with_entries(
+                    self.started, event.device, pids=event.pid, addresses=event.address
+                )
+                self._add_data(event)
+            case DataChanged():
+                self._add_data(event)
             case Returned():
                 self.died = [death for death in self.died if death.device != event.device]
                 self.incarnations[event.device], self.pids[event.device] = event.incarnation, event.pid
@@ -91,6 +107,14 @@ class History:
                 self.left.append(event)
             case Ended():
                 self._ended = event
+
+    def _add_data(self, event: Joined | DataChanged) -> None:
+        self.data_warnings += [line for line in event.warnings if line not in self.data_warnings]
+        self._started = _with_entries(
+            self.started, event.device, num_samples=event.num_samples, num_test=event.num_test
+        )
+        for name in self.curves.keys() - {LOSS}:
+            self.curves[name].weights = self._started.num_test
 
     def _add_report(self, report: Report) -> None:
         self.devices[report.device].add(report)
@@ -107,7 +131,7 @@ class History:
 
     @property
     def started(self) -> Started:
-        """The start of the run."""
+        """The start of the run, with the entries of devices that have joined later or changed their data."""
         assert self._started is not None
         return self._started
 
@@ -151,8 +175,8 @@ class History:
 
     @property
     def survivors(self) -> list[int]:
-        """Devices that were not lost."""
-        lost = {event.device for event in self.died}
+        """Devices that have joined and were not lost."""
+        lost = {event.device for event in self.died} | self.absent
         return [device for device in range(self.num_devices) if device not in lost]
 
     @property
@@ -211,6 +235,13 @@ class History:
         complete = [values for values in rounds if len(values) == len(stayed)]
         of_stayed = (complete or [values for values in rounds if values] or [{}])[-1]
         return of_stayed | {device: value for device, value in of_left.items() if value is not None}
+
+
+def _with_entries(started: Started, device: int, **entries: object) -> Started:
+    """Return the start with other entries of one device; a field that is empty stays so."""
+    old = {name: values for name in entries if (values := getattr(started, name))}
+    new = {name: (*values[:device], entries[name], *values[device + 1 :]) for name, values in old.items()}
+    return started.model_copy(update=new)
 
 
 def history(events: Iterable[Event]) -> History:

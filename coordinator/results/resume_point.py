@@ -9,7 +9,19 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordinator.results.energy_totals import joules_of
-from coordinator.results.log.events import Consensus, Died, Event, Left, Resumed, Returned, Scheduled, Thinned
+from coordinator.results.log.events import (
+    Consensus,
+    DataChanged,
+    Died,
+    Event,
+    Joined,
+    Left,
+    Resumed,
+    Returned,
+    Scheduled,
+    Started,
+    Thinned,
+)
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
 from protocol.host.run_files import checkpoint_file, find_checkpoints
@@ -35,12 +47,13 @@ class ResumePoint:
     wall_s: float = 0.0
     """Host seconds that the rounds took."""
 
-    def resumed(self, *, pids: tuple[int, ...]) -> Resumed:
+    def resumed(self, *, pids: tuple[int, ...], absent: tuple[int, ...] = ()) -> Resumed:
         """Return the event that records a resume from here."""
         return Resumed(
             round=self.rounds,
             pids=pids,
-            returned=self.returned,
+            returned=tuple(device for device in self.returned if device not in absent),
+            absent=absent,
             faults_from=tuple(start.faults_from for _, start in sorted(self.devices.items())),
             resets_corrections=any(start.anew for start in self.devices.values()),
         )
@@ -50,7 +63,7 @@ class ResumePoint:
         match event:
             case Report() | Consensus() | Scheduled():
                 return event.round < self.rounds
-            case Died() | Returned() | Resumed() | Thinned():
+            case Died() | Returned() | Joined() | DataChanged() | Resumed() | Thinned():
                 return self.rounds > 0
             case Left():  # a device that had left says so again
                 return False
@@ -90,6 +103,7 @@ class _Logged:
     faults_from: list[int]
     """First round of each device whose planned faults had not happened at an earlier interruption."""
     died: set[int] = field(default_factory=set)
+    """Devices that have died or were absent at some time, and so may lack checkpoints."""
     lost: set[int] = field(default_factory=set)
     """Those of the dead that have not returned."""
     left: dict[int, int] = field(default_factory=dict)
@@ -114,7 +128,14 @@ class _Logged:
 
     def add(self, event: Event) -> None:
         """Add an event."""
+        if isinstance(event, Started | Resumed):
+            self.died.update(event.absent)
+            self.lost.update(event.absent)
         match event:
+            case Joined():  # corrections are reset, as after a death
+                rounds = min(self.living, default=0)
+                self.troubles.append(_Trouble(rounds, death=rounds))
+                self.lost.discard(event.device)
             case Died():
                 self.troubles.append(_Trouble(min([event.rounds, *self.living]), death=event.rounds))
                 self.died.add(event.device)

@@ -44,6 +44,7 @@ LOOK_WALL_S = 0.1
 COPIES = {
     "graph.file": "edges.txt",
     "radio.snr_file": "snr.txt",
+    "data.schema_from": "schema.json",
     **dict.fromkeys(TRACE_KINDS, "measured.txt"),
 }
 """Copies of the files that an experiment reads, so that a run can be repeated from its folder alone."""
@@ -173,11 +174,9 @@ class RunFolder:
 
     def begin(self, data: StoredData | None) -> None:
         """Store the data that devices have agreed on, and give up the rounds that are done again."""
-        if self.data is None and data is not None:
-            if self.resumes_at.rounds:
-                say_not_compared(self.path)
-            write_whole(self.path / DATA, data.model_dump_json(indent=2) + "\n")
-            self.data = data
+        if self.data is None and data is not None and self.resumes_at.rounds:
+            say_not_compared(self.path)
+        self.keep_data(data)
         if check_format(self.path) != FORMAT:
             write_format(self.path)
         self._old_log.close()
@@ -185,6 +184,12 @@ class RunFolder:
             for rounds in saved:
                 if rounds > self.resumes_at.rounds:
                     checkpoint_file(self.path, device, rounds).unlink()
+
+    def keep_data(self, data: StoredData | None) -> None:
+        """Store the data of the run, if they have changed."""
+        if data is not None and data is not self.data:
+            write_whole(self.path / DATA, data.model_dump_json(indent=2) + "\n")
+            self.data = data
 
     def has_progressed(self) -> bool:
         """Say whether devices have saved later rounds than those at which this run began or continued."""

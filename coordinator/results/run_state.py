@@ -4,11 +4,21 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Literal, TypeAlias
 
-from coordinator.results.log.events import Consensus, Died, Event, Left, Resumed, Returned, Started
+from coordinator.results.log.events import (
+    Consensus,
+    DataChanged,
+    Died,
+    Event,
+    Joined,
+    Left,
+    Resumed,
+    Returned,
+    Started,
+)
 from coordinator.results.means import mean_over_devices
 from protocol.wire.messages import Report, Score
 
-Presence: TypeAlias = Literal["alive", "lost", "left"]
+Presence: TypeAlias = Literal["alive", "lost", "left", "absent"]
 
 
 @dataclass
@@ -40,7 +50,7 @@ class Incident:
 
     round: int
     device: int | None
-    kind: Literal["died", "returned", "left", "diverged", "resumed"]
+    kind: Literal["died", "returned", "joined", "data_changed", "left", "diverged", "resumed"]
     text: str
 
 
@@ -62,11 +72,21 @@ class RunState:
                 return self._report(event)
             case Started():
                 self.score, self._num_test = event.score, event.num_test
+                self._await(event.absent)
+            case Joined():
+                rounds, device = self.rounds, self.devices[event.device]
+                device.presence, device.reason, device.round = "alive", "", rounds
+                return self._take_data(event, rounds, "joined")
+            case DataChanged():
+                return self._take_data(
+                    event, self.rounds, f"continues with new data: {event.num_samples:,} training samples"
+                )
             case Consensus():
                 self.distance = event.distance
             case Resumed():
                 for number in event.returned:
                     self._bring_back(number)
+                self._await(event.absent)
                 for device in self.devices:
                     device.round = event.round
                 return Incident(event.round, None, "resumed", f"continuing after round {event.round}")
@@ -101,6 +121,17 @@ class RunState:
             )
             for name in ((score, *measured[min(measured)]) if measured else ())
         }
+
+    def _await(self, absent: Collection[int]) -> None:
+        for device in (self.devices[number] for number in absent):
+            if device.presence != "lost":
+                device.presence, device.reason = "absent", "has not joined yet"
+
+    def _take_data(self, event: Joined | DataChanged, rounds: int, what: str) -> Incident:
+        self._num_test = tuple(
+            event.num_test if k == event.device else n for k, n in enumerate(self._num_test)
+        )
+        return Incident(rounds, event.device, event.kind, f"device {event.device} {what}")
 
     def _bring_back(self, number: int) -> None:
         device = self.devices[number]

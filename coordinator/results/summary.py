@@ -86,6 +86,8 @@ class Summary(Modelled):
     """Devices that were lost during the run."""
     devices_left: tuple[int, ...] = ()
     """Devices that left early, since their budgets did not last for all rounds."""
+    devices_absent: tuple[int, ...] = ()
+    """Devices that did not join (`runtime.start_devices`); in a resumed run, since its last resume."""
     devices_diverged: dict[int, int] = {}
     """Device -> the first round in which its parameters or losses were not finite."""
     attackers: dict[int, str] = {}
@@ -187,12 +189,18 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         how=run.ended.how,
         valid=not reasons,
         invalid_reason="; ".join(reasons),
-        warnings=(*run.started.warnings, *late_warnings(run, experiment), *spent_budgets(spent, experiment)),
+        warnings=(
+            *run.started.warnings,
+            *run.data_warnings,
+            *late_warnings(run, experiment),
+            *spent_budgets(spent, experiment),
+        ),
         choices=run_choices(run, experiment),
         transport=experiment.transport.kind,
         devices=experiment.devices,
         devices_lost=tuple(sorted(e.device for e in run.died)),
         devices_left=tuple(sorted(e.device for e in run.left)),
+        devices_absent=tuple(sorted(run.absent)),
         devices_diverged=dict(sorted(run.diverged.items())),
         attackers=run.started.attackers,
         faults_met=tuple(sum(k in one.faults for one in run.devices) for k in range(len(experiment.fault))),

@@ -45,6 +45,7 @@ def summary_table(summary: Summary) -> Table:
         "devices": lambda s: (
             f"{s.devices}"
             + (f", lost {list(s.devices_lost)}" if s.devices_lost else "")
+            + (f", did not join {list(s.devices_absent)}" if s.devices_absent else "")
             + (f", left early {list(s.devices_left)}" if s.devices_left else "")
             + (f", diverged {list(s.devices_diverged)}" if s.devices_diverged else "")
         ),

@@ -45,7 +45,7 @@ class ThinnedSeries:
 
     def __init__(self, num_devices: int, weights: Sequence[int] = ()) -> None:
         """weights: of each device in the mean; empty: equal."""
-        self._weights = weights
+        self.weights = weights
         self._num_blocks = min(MAX_POINTS, max(MAX_VALUES // num_devices // 2 * 2, 2))
         shape = self._num_blocks, num_devices  # in this order, since all devices report the same rounds
         self._block = 1
@@ -82,8 +82,8 @@ class ThinnedSeries:
         sums = np.ma.masked_array(sums[:, known], numbers == 0)
         values, (rounds, number) = sums / np.maximum(numbers, 1), self._places[:end][known].T
         mean, low, high = (f(values, axis=0).filled(np.nan) for f in (np.ma.mean, np.ma.min, np.ma.max))
-        if self._weights:
-            weights = [self._weights[device] for device in devices]
+        if self.weights:
+            weights = [self.weights[device] for device in devices]
             mean = np.ma.filled(np.ma.average(values, axis=0, weights=weights), np.nan)
         broken = {int(k[k > 0].min()): int(np.count_nonzero(k)) for k in faults.T if k.any()}
         return Curve(rounds / number, mean, low, high, int(numbers.max(initial=1)), broken)

@@ -120,7 +120,8 @@ class Trainer:
         if self._model.x.is_cuda and "gpu_generator" in state:
             torch.cuda.set_rng_state(state["gpu_generator"].cpu(), self._model.x.device)
         self._augmentation_seed = state.get("augmentation_seed", self._augmentation_seed)
-        self._order = state["order"].cpu()
+        order = state["order"].cpu()
+        self._order = order[order < len(self._train)]  # with data.allow_new_rows, there may be fewer samples
         self._task.load_state_dict(state["task"])
 
     def local_sgd(

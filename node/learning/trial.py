@@ -23,12 +23,13 @@ from protocol.host.own_code import explain_own_error, locate_error, short
 def try_step(
     experiment: Experiment, samples: Source, schema: Schema, device: int = 0, *, checks: bool
 ) -> float:
-    """Return the operations of a local step per sample, which only device 0 counts; 0 if none are needed.
+    """Return the operations of a local step per sample, which device 0 counts; 0 if none are needed.
 
     The trial has a model and a task of its own, so it leaves no trace in the run. checks: whether to raise
-    BadInput if no gradient can be computed; a private run is always checked.
+    BadInput if no gradient can be computed; a private run is always checked. All devices count if device 0
+    may join late.
     """
-    counts = device == 0 and needs_flops(experiment)
+    counts = (device == 0 or experiment.has_late_devices) and needs_flops(experiment)
     checks |= experiment.privacy.is_on
     if not (checks or counts):
         return 0.0

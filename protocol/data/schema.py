@@ -17,7 +17,7 @@ from protocol.data.labels import (
 )
 from protocol.data.pixels import PixelCounts, PixelEncoding, agree_on_pixels
 from protocol.data.record import Record
-from protocol.data.spelling import match_names, value_key
+from protocol.data.spelling import listed, match_names, value_key
 from protocol.errors import BadInput
 from protocol.experiment.learning import Data
 from protocol.experiment.own_part import is_own
@@ -175,6 +175,9 @@ def common_form(forms: Mapping[str, SampleForm]) -> SampleForm:
 def _agree_on_labels(summaries: Sequence[DataSummary], data: Data) -> tuple[LabelCode, list[str]]:
     first, is_table = summaries[0], data.kind == "table"
     counts = add_counts([one.labels for one in summaries])
+    has_classes = is_table and bool(data.classes)
+    if has_classes:
+        counts = _with_classes(counts, data)
     labels, warnings = agree_on_labels(
         counts,
         first.label_kind,
@@ -184,7 +187,7 @@ def _agree_on_labels(summaries: Sequence[DataSummary], data: Data) -> tuple[Labe
     )
     if first.label_kind == "classes" and len(counts.values) == 1:
         warnings.append("labels: all samples have the same class, so the score says nothing")
-    is_declared = bool(
+    is_declared = has_classes or bool(
         first.output_names or match_names(data.label_columns or ("label", "y"), data.categories)
     )
     if first.label_kind == labels.kind == "classes" and (is_table or is_own(data.kind)) and not is_declared:
@@ -202,6 +205,24 @@ def _agree_on_labels(summaries: Sequence[DataSummary], data: Data) -> tuple[Labe
                 f"{one.labels.shape}; give both the same"
             )
     return labels, warnings
+
+
+def _with_classes(counts: LabelCounts, data: Data) -> LabelCounts:
+    """Return the counts with all of `data.classes`, also those without a sample; raises BadInput."""
+    if not counts.values:
+        raise BadInput(f"data.classes: the labels of {data.file} are no classes; leave it out")
+    names = {value_key(name, match_case=data.match_case): name for name in data.classes}
+    found = {value_key(value, match_case=data.match_case): str(value) for value, _ in counts.values}
+    if unknown := [found[key] for key in found if key not in names]:
+        raise BadInput(
+            f"data.classes: lacks {listed(unknown)} of {data.file}; add them, or correct these rows"
+        )
+    lacking = tuple((key if isinstance(key, int) else names[key], 0) for key in names if key not in found)
+    return (
+        add_counts([counts, counts.model_copy(update={"num_samples": 0, "values": lacking})])
+        if lacking
+        else counts
+    )
 
 
 def _has_single_sample_class(summaries: Sequence[DataSummary], labels: LabelCode) -> bool:

@@ -13,13 +13,15 @@ DATA = "data.json"
 
 
 class StoredData(Record):
-    """The data with which a run began."""
+    """The data of a run: the schema with which it began, and what each device has read last."""
 
     is_local: bool
     """Whether each device has data of its own."""
     fingerprints: tuple[str, ...]
-    """Hash of the data of each device, or one of the common data."""
+    """Hash of the data of each device, or one of the common data; empty for a device that has not joined."""
     encoding: Schema
+    common_test: str = ""
+    """Hash of a `data.test_file` that all devices have; empty in runs of earlier releases."""
 
     def fingerprint(self, device: int) -> str:
         """Return the hash of the data that a device read; empty if the file has none."""
@@ -45,6 +47,22 @@ def read_data(run_dir: Path) -> StoredData | None:
         raise BadInput(f"{file}: cannot be read ({error.strerror})") from error
     except ValidationError as error:
         raise BadInput(f"{file}: is damaged; restore it, or delete it to go on without it") from error
+
+
+def read_given_schema(file: str) -> Schema:
+    """Return the schema of a table in the file of `data.schema_from`; raises BadInput."""
+    remedy = f"name the {DATA} in the folder of a run with such tables"
+    try:
+        schema = StoredData.model_validate_json(Path(file).read_bytes()).encoding
+    except OSError as error:
+        raise BadInput(f"data.schema_from = {file}: cannot be read ({error.strerror}); {remedy}") from error
+    except ValidationError as error:
+        raise BadInput(f"data.schema_from = {file}: has no valid schema; {remedy}") from error
+    if not schema.columns or schema.form.shape != (sum(column.num_features for column in schema.columns),):
+        raise BadInput(f"data.schema_from = {file}: has no columns that give its features; {remedy}")
+    return schema.model_copy(
+        update={"notes": ("columns and classes: as in data.schema_from",), "warnings": ()}
+    )
 
 
 def read_schema(run_dir: Path) -> Schema | None:

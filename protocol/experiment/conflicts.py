@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from protocol.experiment.attacks import check_attacks
 from protocol.experiment.changing import check_changing_graph
 from protocol.experiment.compression import check_mixing_step
+from protocol.experiment.fleet_changes import check_fleet_changes
 from protocol.experiment.own_part import is_own
 from protocol.experiment.per_device import PerDevice
 from protocol.experiment.privacy import check_privacy
@@ -51,6 +52,7 @@ def find_conflicts(experiment: Experiment) -> Iterator[str]:
     yield from _check_gpus(experiment)
     yield from _check_faults(experiment)
     yield from check_attacks(experiment)
+    yield from check_fleet_changes(experiment)
 
 
 def _check_graph(experiment: Experiment) -> Iterator[str]:

@@ -232,6 +232,9 @@ class Runtime(Section):
     first round these are at most 5."""
     join_wall_s: Annotated[float, Field(gt=0, le=86_400)] = 120.0
     """Deadline of the start, in host seconds: all devices must be ready by then, or advance in loading."""
+    start_devices: Annotated[int, Field(ge=0, le=MAX_DEVICES)] = 0
+    """Number of ready devices with which a run starts; the others join later, with the model of a neighbour.
+    0: all devices."""
     restarts: Annotated[int, Field(ge=0, le=1_000_000)] = 3
     """How often the process of a device that died is started again, after a growing pause."""
     checkpoint_every: Annotated[
@@ -314,6 +317,16 @@ class Experiment(Section):
     """Planned faults, each in a table `[[fault]]`."""
     attack: tuple[Attack, ...] = ()
     """Devices that attack the others, each kind in a table `[[attack]]`."""
+
+    @property
+    def start_devices(self) -> int:
+        """Number of devices that must be ready before the first round."""
+        return self.runtime.start_devices or self.devices
+
+    @property
+    def has_late_devices(self) -> bool:
+        """Whether devices may join after the first round."""
+        return self.start_devices < self.devices
 
     @property
     def may_use_gpus(self) -> bool:

@@ -64,7 +64,7 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     **dict.fromkeys(("data.label", "data.test", "data.ignore", "data.standardise"), _TABLE),
     **dict.fromkeys(("data.categories", "data.missing", "data.match_case", "data.header"), _TABLE),
     **dict.fromkeys(("data.columns", "data.sheet", "data.decimal", "data.date_format"), _TABLE),
-    "data.quoting": _TABLE,
+    **dict.fromkeys(("data.quoting", "data.classes", "data.schema_from"), _TABLE),
     "data.group": {"data.kind": ("table", "problems")},
     "data.file": {"data.kind": (*IN_FILES, "text")},
     "data.test_file": {"data.kind": IN_FILES},

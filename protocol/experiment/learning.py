@@ -88,6 +88,14 @@ class Data(Section):
     """With `table`: columns that are left out."""
     categories: tuple[str, ...] = ()
     """With `table`: columns whose cells are categories or classes as they stand, even numbers or `NA`."""
+    classes: tuple[Annotated[str, Field(coerce_numbers_to_str=True, min_length=1)], ...] = ()
+    """With `table`: all classes, also those that only later sites or rows have; empty: those at the start."""
+    schema_from: str = ""
+    """With a table on each device: `data.json` of an earlier run, whose columns, categories, classes and
+    scaling this run takes; empty: the first devices agree on them."""
+    allow_new_rows: bool = False
+    """With data on each device: whether a device that restarts or is resumed may have changed data, which it
+    encodes by the schema of the run."""
     missing: tuple[Annotated[str, Field(coerce_numbers_to_str=True)], ...] = ()
     """With `table`: further words or numbers that mean a missing cell, such as -999."""
     match_case: bool = False

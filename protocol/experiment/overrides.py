@@ -29,6 +29,7 @@ FILE_KEYS = (
     "folder",
     "data.file",
     "data.test_file",
+    "data.schema_from",
     "model.start_from",
     "task.teacher",
     "graph.file",

@@ -74,6 +74,7 @@ def _files(experiment: Experiment) -> dict[str, str]:
     return {
         "data.file": experiment.data.file,
         "data.test_file": experiment.data.test_file,
+        "data.schema_from": experiment.data.schema_from,
         **({"model.name": experiment.model.folder} if experiment.model.folder else {}),
         "model.start_from": experiment.model.start_from,
         "task.teacher": experiment.task.teacher,
@@ -88,6 +89,7 @@ def files_read(experiment: Experiment) -> dict[str, Path]:
     reads = {
         "data.file": experiment.data.kind in (*IN_FILES, "text"),
         "data.test_file": experiment.data.kind in IN_FILES and experiment.data.test_file != "",
+        "data.schema_from": experiment.data.schema_from != "",
         "model.name": experiment.model.is_pretrained,
         "model.start_from": experiment.model.start_from != "",
         "task.teacher": experiment.task.kind == "distillation",

@@ -104,6 +104,7 @@ function markOf({ device, attack, diverged }, frame, slowest) {
   return {
     lost: frame.state[device] === "lost",
     left: frame.state[device] === "left",
+    absent: frame.state[device] === "absent",
     attacker: Boolean(attack),
     diverged: diverged !== null && diverged <= frame.round,
     slowest: device === slowest,

@@ -27,7 +27,7 @@ class Edge(Message):
 
 
 class Started(Message):
-    """All devices were ready and the first round began."""
+    """All devices were ready, or `runtime.start_devices` of them, and the first round began."""
 
     kind: Literal["started"] = "started"
     run_id: str
@@ -44,6 +44,8 @@ class Started(Message):
     """Training samples of each device."""
     num_test: tuple[int, ...] = ()
     """Test samples of each device if they differ in number; they weight its metrics in means."""
+    absent: tuple[NonNegativeInt, ...] = ()
+    """Devices that have not joined yet; they have the process id 0, no address and no samples."""
     data_notes: tuple[str, ...] = ()
     """What became of columns and labels."""
     warnings: tuple[str, ...] = ()
@@ -111,6 +113,8 @@ class Resumed(Message):
     """First round of each device whose planned faults had not happened yet."""
     resets_corrections: bool = False
     """Whether corrections were reset, since the checkpoints may have seen a death or a missing frame."""
+    absent: tuple[NonNegativeInt, ...] = ()
+    """Devices without which the run continues, until they join."""
 
 
 class Consensus(Message):
@@ -159,6 +163,40 @@ class Returned(Message):
     """Host seconds since the start."""
 
 
+class Joined(Message):
+    """A device that was absent at the start, or at a resume, takes part."""
+
+    kind: Literal["joined"] = "joined"
+    device: NonNegativeInt
+    incarnation: NonNegativeInt
+    pid: int
+    """Process id, on its own host."""
+    address: str
+    num_samples: int
+    num_test: int
+    warnings: tuple[str, ...] = ()
+    """What the schema of the run cannot encode of its data."""
+    wall_s: float
+    """Host seconds since the start."""
+
+
+class DataChanged(Message):
+    """A device continues with other data, under the schema of the run (`data.allow_new_rows`)."""
+
+    kind: Literal["data_changed"] = "data_changed"
+    device: NonNegativeInt
+    rounds: int
+    """Rounds that it had completed."""
+    fingerprint: str
+    """Hash of the new data."""
+    num_samples: int
+    num_test: int
+    warnings: tuple[str, ...] = ()
+    """What the schema of the run cannot encode of them."""
+    wall_s: float
+    """Host seconds since the start."""
+
+
 class Left(Message):
     """A device left before the last round, since its budgets did not last for another one."""
 
@@ -189,7 +227,18 @@ def sum_by_way(of_devices: Iterable[Mapping[Way, int] | None]) -> dict[Way, int]
 
 
 Event: TypeAlias = Annotated[
-    Started | Scheduled | Resumed | Report | Consensus | Thinned | Died | Returned | Left | Ended,
+    Started
+    | Scheduled
+    | Resumed
+    | Report
+    | Consensus
+    | Thinned
+    | Died
+    | Returned
+    | Joined
+    | DataChanged
+    | Left
+    | Ended,
     Field(discriminator="kind"),
 ]
 EVENT: TypeAdapter[Event] = TypeAdapter(Event)

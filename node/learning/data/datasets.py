@@ -31,6 +31,7 @@ from node.learning.pretrained.texts import truncated_texts
 from node.learning.task import EVALUATION_BATCH, Samples, evaluation_batch
 from protocol.data.labels import LabelKind, add_counts
 from protocol.data.schema import DataSummary, Schema, agree, common_form
+from protocol.data.stored import read_given_schema
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.learning import Data, Model
@@ -167,6 +168,9 @@ def open_all(experiment: Experiment, label_kind: LabelKind) -> tuple[list[Device
     """Open the common data, or those of each device if all are on this host; return them and their schema."""
     devices = range(experiment.devices if is_local(experiment) else 1)
     opened = [open_data(experiment, label_kind, device) for device in devices]
+    if file := experiment.data.schema_from:
+        num_train = sum(one.summary.num_train for one in opened)
+        return opened, read_given_schema(file).model_copy(update={"num_train": num_train})
     return opened, agree(
         [one.summary for one in opened], experiment.data, is_private=experiment.privacy.is_on
     )

@@ -1,0 +1,36 @@
+"""Devices that are not ready when a run starts (`runtime.start_devices`).
+
+From the start on they count as lost, so that they join as a lost device returns. No death is logged.
+"""
+
+from bisect import insort
+from collections.abc import Sequence
+from statistics import fmean
+
+from coordinator.control.member import Member
+from coordinator.results.resume_point import ResumePoint
+from protocol.wire.file_transfer import DEVICE_ID_BYTES
+
+ABSENT = "has not joined"
+
+
+def add_absent(members: list[Member], num_devices: int, point: ResumePoint, now_s: float) -> list[Member]:
+    """Give each device a place among the members; mark those that are not ready, and return them."""
+    for member in members:
+        if member.ready is None and not member.was_terminated:
+            member.loads_since_s = now_s  # no other process takes its place meanwhile
+    for device in set(range(num_devices)) - {member.device for member in members}:
+        member = Member(device, device.to_bytes(DEVICE_ID_BYTES), 0, "", now_s)
+        member.spent_j = point.spent_j.get(device, 0.0)
+        insort(members, member, key=lambda m: m.device)
+    absent = [member for member in members if member.ready is None]
+    for member in absent:
+        resume = point.devices.get(member.device)
+        member.lost, member.rounds = ABSENT, resume.rounds if resume and resume.checkpoint else 0
+    return absent
+
+
+def with_estimates(num_samples: Sequence[int]) -> list[int]:
+    """Return the training samples of each device, with the mean of the others where 0 means unknown."""
+    mean = round(fmean([number for number in num_samples if number] or [1]))
+    return [number or mean for number in num_samples]

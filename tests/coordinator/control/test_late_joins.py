@@ -1,0 +1,251 @@
+"""Devices that join late or come back with new rows, in a roster and a recorder without sockets."""
+
+from contextlib import contextmanager
+from time import monotonic
+
+import pytest
+
+from coordinator.calibration import NullView
+from coordinator.control.recorder import Recorder
+from coordinator.control.roster import Phase, Roster
+from coordinator.network.network import lay_out
+from coordinator.results.history import history
+from coordinator.results.log.event_log import read_events
+from coordinator.results.run_folder import RunFolder
+from protocol.data.columns import ColumnCounts
+from protocol.data.labels import LabelCounts
+from protocol.data.schema import DataSummary, SampleForm
+from protocol.data.stored import read_data
+from protocol.errors import BadInput
+from protocol.experiment.resolve import parse
+from protocol.wire.messages import (
+    DataAgreed,
+    DataRead,
+    DeviceDied,
+    DeviceReturned,
+    Failed,
+    Hello,
+    Start,
+    Stop,
+    Working,
+)
+from tests.support.builders import make_ready, make_report
+from tests.support.rosters import done, sent
+
+TABLE = {"kind": "table", "file": "site-{device}.csv"}
+
+
+def experiment(devices=3, first=2, data=(), **sections):
+    table = {"devices": devices, "rounds": 3, "data": TABLE | dict(data), "graph": {"kind": "ring"}}
+    return parse(table | {"runtime": {"start_devices": first}} | sections, source="test")
+
+
+def rows(name, classes=("a", "b"), soils=("clay", "sand"), size=64, **rain):
+    numbers = {"name": "rain", "kind": "numbers", "num_filled": size, "total": size, "squares": size} | rain
+    soil = ColumnCounts(
+        name="soil", kind="categories", num_filled=size, categories=[(s, size) for s in soils]
+    )
+    return DataSummary(
+        is_local=True,
+        fingerprint=name,
+        num_train=size,
+        num_test=size // 4,
+        form=SampleForm(),
+        label_kind="classes",
+        labels=LabelCounts(num_samples=size, shape=(), values=[(one, 9) for one in classes]),
+        columns=(ColumnCounts(**numbers), soil),
+    )
+
+
+class Fleet:
+    """Passes messages to a roster, and its changes to a recorder, as a server does."""
+
+    def __init__(self, folder):
+        self.folder, settings = folder, folder.experiment
+        self.roster = Roster(settings, "run-1", str(folder.path), lay_out(settings))
+        self.recorder = Recorder(self.roster, folder, NullView(), launched_s=monotonic())
+        self.pid = 100
+
+    def say(self, device, message, now_s=0.0):
+        answers = self.roster.receive(b"%d" % device, message, now_s)
+        if self.roster.phase is Phase.RUNNING and not self.recorder.has_started:
+            self.recorder.started()
+        while self.roster.changed:
+            member = self.roster.changed.pop(0)
+            self.recorder.died(member, ran_elsewhere=True) if member.lost else self.recorder.returned(member)
+        return answers
+
+    def read(self, device, summary):
+        self.pid += 1
+        self.say(device, Hello(pid=self.pid, host="h", rank=device))
+        return self.say(device, DataRead(summary=summary))
+
+    def ready(self, device, summary):
+        sizes = {"num_samples": summary.num_train, "num_test": summary.num_test}
+        return self.say(device, make_ready(device, fingerprint=summary.fingerprint, **sizes))
+
+    def start(self, *devices):
+        for device in devices:
+            self.read(device, rows(str(device)))
+        return [self.ready(device, rows(str(device))) for device in devices][-1]
+
+    def join(self, device, summary):
+        assert sent(self.read(device, summary)) == [(b"%d" % device, DataAgreed)]
+        return self.ready(device, summary)
+
+    def events(self):
+        self.folder.log.write_rest()
+        return list(read_events(self.folder.path))
+
+
+@contextmanager
+def fleet(path, **settings):
+    with RunFolder.create(experiment(**settings), path / "run") as folder:
+        yield Fleet(folder)
+
+
+def test_late_device_takes_a_model_and_has_not_died(tmp_path):
+    with fleet(tmp_path, training={"local_epochs": 1, "batch_size": 32}) as it:
+        assert sent(it.start(1, 2)) == [(b"1", Start), (b"2", Start), (b"1", DeviceDied), (b"2", DeviceDied)]
+        assert it.folder.history.survivors == [1, 2]
+        assert it.roster.data.encoding.num_train == 3 * 64
+        start, *news = (one.message for one in it.join(0, rows("0", soils=("Clay", "peat"), size=320)))
+        assert start.resume.joins
+        assert (start.num_samples, start.cost_estimate.local_steps) == ((320, 64, 64), 10)
+        assert sum(isinstance(one, DeviceReturned) and one.needs_parameters for one in news) == 1
+        started, joined = it.events()
+    assert (started.absent, started.num_samples) == ((0,), (0, 64, 64))
+    assert joined.warnings == ("device 0: unknown categories count as missing cells: soil (peat)",)
+    run = history([started, joined])
+    assert (run.survivors, run.started.num_samples, run.started.num_test) == (
+        [0, 1, 2],
+        (320, 64, 64),
+        (80, 16, 16),
+    )
+    assert read_data(tmp_path / "run").fingerprints == ("0", "1", "2")
+
+
+def test_run_ends_without_a_device_that_never_comes(tmp_path):
+    with fleet(tmp_path) as it:
+        it.start(0, 2)
+        assert it.roster.overdue(1e6) == [0, 2]
+        it.say(0, done(0))
+        it.say(2, done(2))
+        assert it.roster.phase is Phase.OVER
+        assert [event.kind for event in it.events()] == ["started"]
+
+
+def test_new_coordinator_admits_a_late_device(tmp_path):
+    with fleet(tmp_path) as before:
+        before.start(0, 2)
+        it = Fleet(before.folder)
+        it.roster = Roster(
+            before.roster.experiment, "run-1", "", before.roster.network, data_before=before.folder.data
+        )
+        it.roster.take_over(history(before.events()), 0.0)
+        it.recorder = Recorder(it.roster, it.folder, NullView(), launched_s=monotonic())
+        it.recorder.take_over()
+        assert it.roster.overdue(1e6) == [0, 2]
+        assert sent(it.join(1, rows("1")))[0] == (b"1", Start)
+        assert [event.kind for event in it.events()] == ["started", "joined"]
+
+
+def test_late_device_waits_for_a_neighbour(tmp_path):
+    with fleet(tmp_path, devices=4, first=1) as it:
+        it.start(0)
+        assert it.join(2, rows("2")) == []
+        assert (b"2", Working) in sent(it.say(0, make_report(0, 0), 10.0))
+        it.join(1, rows("1"))
+        assert (b"2", Start) in sent(it.say(1, make_report(1, 1), 11.0))
+
+
+@pytest.mark.parametrize("has_started", [False, True])
+@pytest.mark.parametrize(
+    ("late", "reason"),
+    [
+        (
+            rows("x", classes=("A", "c")),
+            "no output: c; correct or remove these samples, or start a new run with "
+            'data.classes = ["a", "b", "c"]',
+        ),
+        (rows("x").model_copy(update={"columns": rows("x").columns[1:]}), "has no column rain"),
+        (rows("x", kind="dates"), "column rain has dates, and the run has numbers"),
+    ],
+)
+def test_misfit_refuses_only_its_site(tmp_path, has_started, late, reason):
+    with fleet(tmp_path) as it:
+        for device in (0, 1):
+            it.read(device, rows(str(device)))
+        it.ready(0, rows("0"))
+        if has_started:
+            it.ready(1, rows("1"))
+        [refusal] = it.read(2, late)
+        assert (refusal.peer, refusal.message.bad_input) == (b"2", True)
+        assert refusal.message.failure.startswith("data.file = site-2.csv: device 2: ")
+        assert reason in refusal.message.failure
+        it.say(2, Failed(reason=refusal.message.failure, bad_input=True))
+        if not has_started:
+            it.ready(1, rows("1"))
+        assert sent(it.join(2, rows("corrected")))[0] == (b"2", Start)
+
+
+@pytest.mark.parametrize(
+    ("first", "given", "late"), [("ab", ["c", "B", "a"], "c"), ([1, 10], [1, 2, 10], [2])]
+)
+def test_given_classes(tmp_path, first, given, late):
+    with fleet(tmp_path, first=1, data={"classes": given}) as it:
+        [agreed] = it.read(0, rows("0", classes=first))
+        assert agreed.message.encoding.labels.classes == tuple(sorted([*first, *late]))
+        it.ready(0, rows("0"))
+        assert sent(it.join(1, rows("1", classes=late)))[0] == (b"1", Start)
+
+
+def test_given_schema(tmp_path):
+    with fleet(tmp_path / "pilot", first=1) as pilot:
+        pilot.read(0, rows("0", classes="abc", soils=("clay", "peat", "sand")))
+        pilot.ready(0, rows("0"))
+    with fleet(tmp_path, data={"schema_from": str(pilot.folder.path / "data.json")}) as it:
+        it.start(0, 1)
+        schema, earlier = it.roster.data.encoding, pilot.roster.data.encoding
+        assert (schema.columns, schema.labels) == (earlier.columns, earlier.labels)
+
+
+def test_first_devices_are_named_by_their_numbers(tmp_path):
+    with (
+        pytest.raises(BadInput, match="dates at device 3 and numbers at device 1"),
+        fleet(tmp_path, devices=4) as it,
+    ):
+        it.read(1, rows("1")), it.read(3, rows("3", kind="dates"))
+
+
+@pytest.mark.parametrize("is_allowed", [False, True])
+def test_restart_with_new_rows(tmp_path, is_allowed):
+    with fleet(tmp_path, first=0, data={"allow_new_rows": is_allowed}) as it:
+        it.start(0, 1, 2)
+        schema, more = it.roster.data.encoding, rows("more", size=128, total=12_800)
+        [answer] = it.read(1, more)
+        if not is_allowed:
+            assert isinstance(answer.message, Stop)
+            assert "data.allow_new_rows" in answer.message.failure
+            return
+        assert answer.message.encoding == schema
+        it.ready(1, more)
+        *_, returned, changed = it.events()
+    assert (returned.kind, changed.kind, changed.num_samples) == ("returned", "data_changed", 128)
+    assert "check their units: rain" in changed.warnings[0]
+    assert read_data(tmp_path / "run").fingerprints == ("0", "more", "2")
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"first": 4}, "at most the 3 devices"),
+        ({"transport": {"kind": "gloo"}}, "transport.kind = gloo, all devices start together"),
+        ({"aggregation": {"kind": "server"}}, "aggregation.kind = server, all devices start together"),
+        ({"data": {"file": "all.csv", "allow_new_rows": True}}, "needs data on each device"),
+        ({"data": {"file": "all.csv", "schema_from": "data.json"}}, "needs a table on each device"),
+    ],
+)
+def test_refused_settings(settings, message):
+    with pytest.raises(BadInput, match=message):
+        experiment(**settings)
