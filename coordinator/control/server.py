@@ -245,7 +245,36 @@ class Server:
                 self._socket.send_multipart([peer, KNOCK], zmq.NOBLOCK)
             else:
                 self._receive(peer, parts, sender)
+            if not sentinels and (member := self._roster.member(peer)):
+                self._connections.hear(member.device, frames[-1])
         return False
+
+    def _lose_closed(self, now_s: float) -> None:
+        """Lose the devices whose connection has closed, if they could be heard again.
+
+        If all connections have closed, a proxy or tunnel on this side is more likely to be the cause.
+        """
+        roster = self._roster
+        if roster.phase is not Phase.RUNNING or not can_return(roster.experiment):
+            return
+        active = [m for m in roster.members if m.active]
+        closed = self._connections.closed(active, now_s)
+        if closed and any(m.done or (m.active and self._connections.is_connected(m)) for m in roster.members):
+            for member in closed:
+                if member.device != SERVER or roster.experiment.aggregation.kind != "server":
+                    self._lose(member.device, CLOSED)
+
+    def _decide_claims(self, now_s: float) -> None:
+        """Answer the processes that have asked for the number of a device which counted as alive."""
+        for claim, is_gone in self._connections.take_claims(now_s):
+            if holder := self._roster.member(claim.holder):
+                holder.is_unreachable = is_gone
+            self._handle_message(claim.peer, claim.hello)
+
+    def _holds(self, peer: bytes, hello: Hello) -> bool:
+        """Keep a Hello back until it is known whether the process that has its device number is gone."""
+        holder = self._roster.holder(hello)
+        return holder is not None and self._connections.hold(peer, hello, holder, self._clock())
 
     def _receive(self, peer: bytes, parts: list[bytes], sender: int | None = None) -> None:
         """Handle one ZeroMQ message: a single part, or several reports, each followed by its sample.
