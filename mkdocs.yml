@@ -68,6 +68,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - theory.md
   - Operations:
       - operations.md
+      - fleet.md
       - networks.md
       - systems.md
       - docker.md

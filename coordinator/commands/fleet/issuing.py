@@ -67,7 +67,7 @@ def update_invitations(
             admitted[device] = pair.public
         if relay_url:
             written.append(folder / RELAY_KEY)
-            RelayKey(url=relay_url, secret=derive_relay_secret(before.own.secret)).write(written[-1])
+            RelayKey(url=relay_url, secret=derive_relay_secret(before.own.secret).hex()).write(written[-1])
         after = CoordinatorKey(
             url=before.url,
             own=before.own,

@@ -1,0 +1,82 @@
+"""A whole run of invited sites: a separate relay, a revocation without a coordinator, and a replacement."""
+
+import json
+import shutil
+import signal
+import socket
+from contextlib import ExitStack
+
+import pytest
+
+from protocol.host.invitations import CoordinatorKey, Invitation
+from tests.support.runs import RUN_WALL_S, end_session, events, wait_until
+
+pytestmark = [pytest.mark.processes, pytest.mark.long]
+
+NO_EXEC = """\
+import os, runpy, sys
+def run_node(_, words):
+    sys.argv = words[3:]
+    runpy.run_module("node", run_name="__main__")
+os.execv = run_node
+from coordinator.cli import app
+app()
+"""
+"""`hearsay` that keeps its loaded modules, and the hold, when it turns into a device."""
+
+
+def free_address():
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return f"127.0.0.1:{probe.getsockname()[1]}"
+
+
+def test_sites_join_and_one_is_replaced(commands, hold, tmp_path):
+    out, invitations = tmp_path / "run", tmp_path / "experiment.invitations"
+    with ExitStack() as stack:
+
+        def start(*words, cwd=tmp_path):
+            process = commands.python(NO_EXEC, *words, cwd=cwd)
+            stack.callback(end_session, process)
+            return process
+
+        def finish(process, code=0):
+            _, stderr = process.communicate(RUN_WALL_S)
+            assert process.returncode == code, stderr
+            return stderr
+
+        def join(device, name):
+            (site := tmp_path / name).mkdir()
+            shutil.move(tmp_path / f"site-{device}.csv", site)
+            return start("join", shutil.copy(invitations / f"device-{device}.invitation", site), cwd=site)
+
+        finish(start("init", "--example", "sites"))
+        finish(start("invite", "--address", free_address(), "--relay", free_address()))
+        relay = start("relay", invitations / "relay.key")
+        assert "relaying at" in relay.stderr.readline()
+        hold.after(3)
+        sites = [join(device, f"site{device}") for device in range(3)]
+        assert "waiting for hearsay run at" in sites[0].stderr.readline()
+        first = start("run", "experiment.toml", "--out", out, "--no-figure")
+        wait_until(lambda: len({e["device"] for e in events(out, "report")}) == 3, first)
+        first.kill()
+        first.wait(RUN_WALL_S)
+
+        finish(start("invite", "--replace", "2"))
+        second = start("resume", out, "--no-figure", "--json")
+        assert "this invitation was revoked" in finish(sites[2], 2).splitlines()[-1]
+        shutil.copy(tmp_path / "site2/site-2.csv", tmp_path)
+        sites[2] = join(2, "other")
+        wait_until(lambda: events(out, "returned"), second)
+        hold.release()
+        finish(second)
+        for site in sites:
+            assert "round 100/100" in finish(site)
+        relay.send_signal(signal.SIGTERM)
+        assert "relayed" in finish(relay)
+
+    assert [(e["device"], e["reason"]) for e in events(out, "died")] == [(2, "its invitation was revoked")]
+    assert json.loads((out / "summary.json").read_text())["score_mean"] > 0.8
+    secrets = [Invitation.read(file).key.secret for file in tmp_path.rglob("*.invitation")]
+    secrets.append(CoordinatorKey.read(invitations / "coordinator.key").own.secret)
+    for file in (file for file in out.rglob("*") if file.is_file()):
+        assert not any(secret.encode() in file.read_bytes() for secret in secrets), file
