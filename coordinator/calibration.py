@@ -130,7 +130,7 @@ def _calibration_experiment(experiment: Experiment, num_rounds: int) -> Experime
     if trace_key(experiment) or graph.has_edges_by_round or graph.sleep_share:
         table["graph"] = {}
     table["log"] = {}
-    table["runtime"] |= {"clock": "virtual"}
+    table["runtime"] |= {"clock": "virtual", "site_files": "coordinator"}
     return parse(table, source=f"--calibrate {num_rounds}")
 
 

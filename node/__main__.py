@@ -12,6 +12,7 @@ from pathlib import Path
 from pydantic import TypeAdapter
 from pydantic_core import to_json
 
+from node.host.site_folder import check_site_folder
 from node.transport.control import Leave
 from node.transport.own_key import find_own_key
 from protocol.errors import EXIT_BAD_INPUT, EXIT_FAILED, BadInput, HearsayError, RunError
@@ -176,6 +177,8 @@ def main(arguments: list[str] | None = None) -> int:
             )
         if not 0 <= args.port < MAX_PORT:
             raise BadInput(f"--port {args.port}: must be >= 0 and < {MAX_PORT}")
+        if args.folder is not None:  # before joining: a later refusal would end the run of all
+            check_site_folder(args.folder)
         replaces_key = args.secret or args.invitation or args.insecure  # also if the variable names a file
         terminated, key = _until_terminated(), None
         if args.invitation is not None:

@@ -41,13 +41,13 @@ from node.privacy_ledger import PrivacyLedger
 from node.radio.radio import RadioState
 from node.transport.control import FLUSH_WALL_S, Control, Leave
 from node.transport.life_signs import LifeSigns
-from node.transport.run_files import open_run_files
 from node.transport.shared_folder import SharedFolder
+from node.transport.site_files import open_run_files, open_start_files
 from node.transport.torchdist import TorchTransport
 from node.transport.transport import Transport
 from node.transport.zmq import Context, ZmqTransport
 from protocol.data.schema import DataSummary, Schema, agree
-from protocol.data.stored import as_decoded
+from protocol.data.stored import StoredData, as_decoded
 from protocol.errors import BadInput
 from protocol.experiment.cycles import with_flops
 from protocol.experiment.experiment import Experiment
@@ -104,7 +104,8 @@ def _run_device(
     is_untried = summary.is_local or (experiment.data.is_users and not device_parts(experiment))
     flops_per_sample = try_step(experiment, mine.train, schema, device, checks=is_untried)
     unused = unused_results(experiment, task, mine.train, schema) if device == 0 else ()
-    model = as_begun(build_model(experiment, schema, device), welcome.num_parameters)
+    with open_start_files(control, welcome, place.folder) as earlier:
+        model = as_begun(build_model(experiment, schema, device, earlier), welcome.num_parameters)
     # A device keeps its share, and not those of the others. Building the model may still have read them.
     del data
     if experiment.transport.kind != "memory":  # threads open common data once
@@ -144,9 +145,10 @@ def _run_device(
         warnings=unused,
     )
     with (
-        open_run_files(control, welcome) as files,
+        open_run_files(control, welcome, place.folder) as files,
         get_ready(control, welcome, context, place, ready) as (transport, start),
     ):
+        files.begin(StoredData(is_local=summary.is_local, fingerprints=(), encoding=schema))
         experiment = with_sizes(with_flops(experiment, start.flops_per_sample), start.num_samples)
         welcome = welcome.model_copy(update={"experiment": experiment})
         radio, watch = RadioState(experiment, start, layout, device), Stopwatch()
@@ -218,6 +220,7 @@ def _run_device(
         parameters = save_parameters(model, welcome, files)
         if device == 0 and model.is_finite:
             save_sample(trainer, files)
+        files.finish()
         done = Done(
             run_id=welcome.run_id,
             device=device,

@@ -10,6 +10,7 @@ from node.host.checkpoint import State, Stateful, read_checkpoint, write_checkpo
 from node.host.stopwatch import Stopwatch
 from node.transport.control import Control
 from node.transport.run_files import RunFiles
+from protocol.errors import BadInput
 from protocol.experiment.horizon import keeps_last_checkpoint
 from protocol.host.own_code import locate_error
 from protocol.host.run_files import checkpoint_file
@@ -80,12 +81,22 @@ class Checkpoints:
         return True
 
     def restore(self, start: Resume) -> None:
-        """Load the checkpoint and the parameters that the coordinator names, if any."""
-        state = self._read(start.checkpoint) if start.checkpoint else {}
+        """Load the checkpoint and the parameters that the coordinator names, if any; raises BadInput."""
+        try:
+            state = self._read(start.checkpoint) if start.checkpoint else {}
+        except FileNotFoundError as error:
+            if not (start.joins or start.parameters):
+                raise BadInput(
+                    f"{error}: is missing, and with runtime.site_files = local the coordinator has no copy; "
+                    f"start device {self.welcome.device} on the host and with the --folder that it had"
+                ) from error
+            sys.stderr.write(f"node: {error}: is missing; the device continues without its earlier state\n")
+            state = {}
         for name, part in self.parts.items():
             if name in state and not (start.anew and name in ("aggregator", "corrector")):
                 part.load_state_dict(state[name])
-        if start.parameters:
+        # No site has the checkpoint of another; averaging then brings a device that was lost to the others.
+        if start.parameters and self.welcome.experiment.runtime.site_files != "local":
             of_another = self._read(start.parameters)["model"]
             self.parts["model"].load_state_dict(of_another | {"local": {}})
 

@@ -18,6 +18,7 @@ from node.transport.control import Control
 from node.transport.inbox import Inbox
 from node.transport.neighbours import Peers
 from node.transport.run_files import RunFiles
+from node.transport.site_files import SiteFiles
 from protocol.experiment.experiment import Experiment
 from protocol.host.own_code import locate_error
 from protocol.host.run_files import SAMPLE, parameters_file
@@ -110,13 +111,17 @@ class Reporter:
 def consensus_sample(experiment: Experiment, num_values: int) -> torch.Tensor:
     """Choose the indices of the parameters that every report contains; they are the same on every device."""
     rng = stream(experiment.seed, Purpose.CONSENSUS_SAMPLE)
-    size = consensus_sample_size(experiment.devices, num_values)
+    size = (
+        consensus_sample_size(experiment.devices, num_values)
+        if experiment.runtime.site_files != "local"
+        else 0
+    )
     chosen = rng.choice(num_values, size=size, replace=False)
     return torch.from_numpy(np.sort(chosen))
 
 
 def save_parameters(model: FlatModel, welcome: Welcome, files: RunFiles) -> str:
-    """Write the parameters to the run folder and return the file's path; a reader never sees a partial file.
+    """Write the final parameters and return their path in the run folder; a reader never sees a partial file.
 
     Returns an empty string if the file cannot be written: the other results of the run remain valid.
     """
@@ -127,6 +132,8 @@ def save_parameters(model: FlatModel, welcome: Welcome, files: RunFiles) -> str:
             save_model(model, draft, metadata)
     except (OSError, SafetensorError) as error:
         sys.stderr.write(f"node: {name}: cannot be written ({error})\n")
+        if isinstance(files, SiteFiles) and files.uploads:  # the coordinator's disk may still have room
+            return save_parameters(model, welcome, files.remote)
         return ""
     return str(Path(welcome.run_dir) / name)
 

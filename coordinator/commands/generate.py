@@ -7,11 +7,12 @@ from typing import Annotated
 import typer
 
 from coordinator.commands.exits import report_errors
-from coordinator.commands.trained import find_trained, hand_to_node
+from coordinator.commands.trained import find_trained, hand_to_node, named_device
 from protocol.errors import BadInput
 
 
 def generate(
+    context: typer.Context,
     run_dir: Annotated[
         Path,
         typer.Argument(metavar="RUN", help="Run folder of a language model. Of stages, the last answers."),
@@ -39,7 +40,7 @@ def generate(
     with report_errors():
         from protocol.wire.messages import GenerationRequest
 
-        run_dir, experiment = find_trained(run_dir, device)
+        run_dir, experiment, device = find_trained(run_dir, named_device(context, device))
         if not experiment.has_language_model:
             raise BadInput(f"{run_dir}: its model is {experiment.model.kind}; name a run of a language model")
         if bool(prompt) == interactive:

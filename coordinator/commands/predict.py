@@ -6,12 +6,15 @@ from typing import Annotated
 import typer
 
 from coordinator.commands.exits import report_errors
-from coordinator.commands.trained import find_trained, hand_to_node
+from coordinator.commands.trained import find_trained, hand_to_node, named_device
 from protocol.errors import BadInput
 
 
 def predict(
-    run_dir: Annotated[Path, typer.Argument(metavar="RUN", help="Run folder. Of stages, the last answers.")],
+    context: typer.Context,
+    run_dir: Annotated[
+        Path, typer.Argument(metavar="RUN", help="Run or site folder. Of stages, the last answers.")
+    ],
     file: Annotated[
         Path,
         typer.Argument(
@@ -20,7 +23,9 @@ def predict(
         ),
     ],
     out: Annotated[Path | None, typer.Option(metavar="FILE", help="New CSV file (default: stdout).")] = None,
-    device: Annotated[int, typer.Option(metavar="N", help="Device whose model answers.")] = 0,
+    device: Annotated[
+        int, typer.Option(metavar="N", help="Device whose model answers; a site folder has one.")
+    ] = 0,
     probabilities: Annotated[
         bool, typer.Option("--probabilities", help="Add the probability of each class.")
     ] = False,
@@ -32,7 +37,7 @@ def predict(
     with report_errors():
         from protocol.wire.messages import PredictionRequest
 
-        run_dir, _ = find_trained(run_dir, device)
+        run_dir, _, device = find_trained(run_dir, named_device(context, device))
         if not file.exists():
             raise BadInput(f"{file}: there is no such file or folder")
         if out and out.exists():

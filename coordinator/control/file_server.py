@@ -3,15 +3,37 @@
 import os
 import re
 from collections.abc import Generator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from coordinator.control.member import Member
 from coordinator.control.roster import Roster
-from protocol.errors import BadInput, FrameError
+from coordinator.results.run_folder import find_run_id, has_run
+from protocol.errors import BadInput, FrameError, HearsayError
+from protocol.experiment.stages import last_stage
 from protocol.host.files import atomic_file
-from protocol.host.run_files import CHECKPOINTS, PRIVACY, SAMPLE, parameters_file, privacy_file
+from protocol.host.run_files import (
+    CHECKPOINTS,
+    PRIVACY,
+    SAMPLE,
+    find_checkpoints,
+    parameters_file,
+    privacy_file,
+)
+from protocol.stored.earlier_run import start_files
 from protocol.stored.privacy_spent import read_privacy_spent
-from protocol.wire.file_transfer import DEVICE_ID_BYTES, PIECE_BYTES, PieceDone, WritePiece, file_request
+from protocol.wire.file_transfer import (
+    DEVICE_ID_BYTES,
+    PIECE_BYTES,
+    PLACEHOLDER,
+    START_FROM,
+    ListedCheckpoints,
+    PieceDone,
+    ReadPiece,
+    StartFiles,
+    WritePiece,
+    file_request,
+)
 from protocol.wire.frame import PARAMETER_BYTES
 from protocol.wire.messages import pack
 
@@ -43,27 +65,19 @@ class FileServer:
         if member is None:
             return [pack(PieceDone(is_known=False)), b""]
         try:
-            if not member.active or member.ready is None or len(parts) != 2:
-                raise FrameError("this device has no files to exchange")
-            if len(parts[0]) > MAX_REQUEST_BYTES:
-                raise FrameError("the request is too long")
+            if len(parts) != 2 or len(parts[0]) > MAX_REQUEST_BYTES:
+                raise FrameError("the request is too long, or lacks its piece")
             request = file_request(parts[0])
+            if isinstance(request, ReadPiece) and request.file.startswith(START_FROM):  # before it is ready
+                return self._read_start(member.device, request)
+            if not member.active or member.ready is None:
+                raise FrameError("this device has no files to exchange")
             member.last_heard_s = now_s
-            if isinstance(request, WritePiece):
-                self._write(member, peer, request, parts[1])
-                self.written_s = now_s
-                return [pack(PieceDone()), b""]
-            if request.file == privacy_file(member.device):  # an error would not tell that there is none yet
-                spent = read_privacy_spent(self._folder / request.file).model_dump_json().encode()
-                return [pack(PieceDone(size=len(spent))), spent]
-            resume = self._roster.resumes_at.devices.get(member.device)
-            is_given = resume is not None and request.file == resume.parameters
-            if not is_given and not _is_checkpoint(request.file, member.device):
-                raise FrameError(f"device {member.device} may not read {request.file}")
-            with (self._folder / request.file).open("rb") as file:
-                size = file.seek(0, 2)
-                file.seek(request.offset)
-                return [pack(PieceDone(size=size)), file.read(PIECE_BYTES)]
+            if isinstance(request, ReadPiece):
+                return self._read(member.device, request)
+            self._write(member, peer, request, parts[1])
+            self.written_s = now_s
+            return [pack(PieceDone()), b""]
         except (BadInput, FrameError, OSError, ValueError) as error:  # ValueError: an offset beyond any file
             if self._drafts.get(member.device, (b"",))[0] == peer:
                 self.drop_draft(member.device)
@@ -80,6 +94,35 @@ class FileServer:
         """Remove all unfinished files."""
         for device in list(self._drafts):
             self.drop_draft(device)
+
+    def _read(self, device: int, request: ReadPiece) -> list[bytes]:
+        if request.file == privacy_file(device):  # an error would not tell that there is none yet
+            return _whole(read_privacy_spent(self._folder / request.file).model_dump_json().encode())
+        if request.file == CHECKPOINTS:
+            return _whole(
+                pack(ListedCheckpoints(rounds=tuple(find_checkpoints(self._folder).get(device, ()))))
+            )
+        resume = self._roster.resumes_at.devices.get(device)
+        is_given = resume is not None and request.file == resume.parameters
+        if not is_given and not _is_checkpoint(request.file, device):
+            raise FrameError(f"device {device} may not read {request.file}")
+        return _piece(self._folder / request.file, request.offset)
+
+    def _read_start(self, device: int, request: ReadPiece) -> list[bytes]:
+        """Answer with the files of `model.start_from` that this device would take if it saw them."""
+        place, files, run_id = self._roster.experiment.model.start_from, [], ""
+        if place:
+            with suppress(BadInput):  # the device then looks in its earlier site folders
+                files = start_files(place, device)
+        if request.file == START_FROM:
+            with suppress(HearsayError):
+                if place and has_run(earlier := last_stage(Path(place))):
+                    run_id = find_run_id(earlier)
+            return _whole(pack(StartFiles(run_id=run_id, num_files=len(files))))
+        for index, file in enumerate(files):
+            if request.file == f"{START_FROM}/{index}":
+                return _piece(file, request.offset)
+        raise FrameError(f"device {device} may not read {request.file}")
 
     def _write(self, member: Member, peer: bytes, request: WritePiece, piece: bytes) -> None:
         begun_by, writer = self._drafts.get(member.device, (b"", None))
@@ -100,18 +143,31 @@ class FileServer:
 
     def _max_bytes(self, member: Member, file: str) -> int:
         """Return how large a file of this name a device may write; 0: none."""
+        if file == privacy_file(member.device):
+            return PRIVACY_BYTES
+        if self._roster.experiment.runtime.site_files == "local":
+            return len(PLACEHOLDER) if _is_checkpoint(file, member.device) else 0
         # The least of all, so that no device can raise its own limit.
         unshared_bytes = min(one.ready.unshared_bytes for one in self._roster.members if one.ready)
         copy_bytes = PARAMETER_BYTES * self._roster.num_parameters + unshared_bytes
         if file == parameters_file(member.device):
             return copy_bytes + OTHER_BYTES
-        if file == privacy_file(member.device):
-            return PRIVACY_BYTES
         if _is_checkpoint(file, member.device):
             experiment = self._roster.experiment
             frames = experiment.devices * (experiment.aggregation.staleness_rounds + 2)
             return (MAX_COPIES + frames) * copy_bytes + OTHER_BYTES
         return SAMPLE_BYTES if file == SAMPLE and member.device == 0 else 0
+
+
+def _whole(content: bytes) -> list[bytes]:
+    return [pack(PieceDone(size=len(content))), content]
+
+
+def _piece(file: Path, offset: int) -> list[bytes]:
+    with file.open("rb") as opened:
+        size = opened.seek(0, os.SEEK_END)
+        opened.seek(offset)
+        return [pack(PieceDone(size=size)), opened.read(PIECE_BYTES)]
 
 
 def _is_checkpoint(file: str, device: int) -> bool:

@@ -37,6 +37,7 @@ from protocol.wire.messages import (
 
 KILLED = (how_it_ended(-signal.SIGKILL), how_it_ended(UNKNOWN_EXIT), RESTARTED, CLOSED)
 """Reasons of a death that a planned kill can have."""
+LOCAL_FILES = "runtime.site_files = local: models stay at the sites, and rounds have no consensus distance"
 
 
 class View(Protocol):
@@ -119,6 +120,8 @@ class Recorder:
             self.note(point.resumed(pids=started.pids, absent=absent))
         else:
             notes, warnings = (data.encoding.notes, data.encoding.warnings) if data else ((), ())
+            if self._roster.experiment.runtime.site_files == "local":
+                notes += (LOCAL_FILES,)
             warnings += tuple(cycles_warnings(self._roster.experiment, started.flops_per_sample))
             warnings += (*ready[0].warnings, *self._roster.warnings())
             warnings += epsilon_caveats(

@@ -352,6 +352,8 @@ class Server:
         """Return whether a report is of this run and of its sender, with a sample of the right size."""
         run = self._folder.history
         sample_bytes = 4 * consensus_sample_size(run.num_devices, run.started.num_parameters)
+        if self._roster.experiment.runtime.site_files == "local":
+            sample_bytes = 0
         speaks_for_itself = report.run_id == self._roster.run_id and report.device == member.device
         return speaks_for_itself and len(sample) == sample_bytes
 

@@ -33,7 +33,7 @@ class ConsensusMeter:
         """Round -> devices that may still report it. Reports of a device arrive in order."""
         self._newest: dict[int, int] = {}
 
-    def add(self, round_: int, device: int, sample: Float32s) -> list[tuple[int, float, int]]:
+    def add(self, round_: int, device: int, sample: Float32s) -> list[tuple[int, float | None, int]]:
         """Add a device's sample; return (round, distance, devices) for every round that is now complete."""
         if device not in self._living:  # it has returned
             self._living.add(device)
@@ -47,12 +47,12 @@ class ConsensusMeter:
         self._newest[device] = max(round_, self._newest.get(device, -1))
         return self._stop_waiting(device, sorted(r for r in self._samples if r <= round_))
 
-    def lose(self, device: int) -> list[tuple[int, float, int]]:
+    def lose(self, device: int) -> list[tuple[int, float | None, int]]:
         """Stop waiting for a device; return the rounds that are complete without it."""
         self._living.discard(device)
         return self._stop_waiting(device, sorted(self._samples))
 
-    def _stop_waiting(self, device: int, rounds: list[int]) -> list[tuple[int, float, int]]:
+    def _stop_waiting(self, device: int, rounds: list[int]) -> list[tuple[int, float | None, int]]:
         """Stop waiting for reports of these rounds from a device; return the rounds that are complete."""
         done = []
         for round_ in rounds:
@@ -64,8 +64,10 @@ class ConsensusMeter:
                 done.append((round_, self._distance(honest) if honest else nan, len(honest)))
         return done
 
-    def _distance(self, samples: list[Float32s]) -> float:
-        """Return the distance; samples are converted one by one, since all of them take much memory."""
+    def _distance(self, samples: list[Float32s]) -> float | None:
+        """Return the distance, None for empty samples; they are converted one by one to save memory."""
+        if not len(samples[0]):
+            return None
         with np.errstate(invalid="ignore", over="ignore"):  # diverged models are infinitely far apart
             total = np.zeros(len(samples[0]))
             for sample in samples:

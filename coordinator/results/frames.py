@@ -47,7 +47,7 @@ def rounds(run: History) -> pd.DataFrame:
     names, distances, rows = sorted(run.metrics), dict[int, float](), []
     for event in run.events:
         if isinstance(event, Consensus):
-            distances[event.round] = event.distance
+            distances[event.round] = nan if event.distance is None else event.distance
         if isinstance(event, Thinned):
             joules[event.device] += joules_of(event.totals)
             wall_s[event.device] += event.totals.wall_s

@@ -74,7 +74,8 @@ class History:
             case Thinned():
                 self.devices[event.device].extend(event.totals)
             case Consensus():
-                self.consensus.add(0, event.round, event.distance)
+                if event.distance is not None:
+                    self.consensus.add(0, event.round, event.distance)
                 self.num_measured = event.round + 1
                 for rounds in self._last_rounds.values():
                     if event.round in rounds:

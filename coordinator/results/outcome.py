@@ -123,7 +123,9 @@ def read_outcome(folder: Path) -> Outcome:
     unwritten = [device for device in outcome.history.survivors if f"device-{device}" not in written]
     if not outcome.history.has_ended:
         sys.stderr.write(f"hearsay: {folder}: the run goes on, or its coordinator died: its log has no end\n")
-    if unwritten:
+    if unwritten and experiment.runtime.site_files == "local":
+        sys.stderr.write(f"hearsay: {folder}: models are at the sites, so there is no consensus distance\n")
+    elif unwritten:
         sys.stderr.write(f"hearsay: {folder}: no parameters of devices {', '.join(map(str, unwritten))}\n")
     return outcome
 

@@ -39,6 +39,6 @@ class RoundLog:
         """Wait no more for the reports of a device."""
         self._note_distances(self._meter.lose(device))
 
-    def _note_distances(self, rounds: list[tuple[int, float, int]]) -> None:
+    def _note_distances(self, rounds: list[tuple[int, float | None, int]]) -> None:
         for round_, distance, devices in rounds:
             self._note(Consensus(round=round_, distance=distance, devices=devices), None)

@@ -93,7 +93,7 @@ def metrics_by_round(events: Iterable[Event]) -> Iterator[Metrics]:
                 )
                 for name in names
             }
-            | {"consensus_distance": event.distance}
+            | ({} if event.distance is None else {"consensus_distance": event.distance})
             | ({"packet_loss": sum(link.packets_lost for link in links) / sent} if sent else {})
             | {"joules": joules, "air_s": max(report.cost.air_s for report in done)}
         )

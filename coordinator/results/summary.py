@@ -182,6 +182,8 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
     stayed = set(run.stayed)
     reasons = invalid_reasons(run, experiment)
     final = [path for path in parameters if int(path.stem.rpartition("-")[2]) in stayed]
+    if experiment.runtime.site_files == "local" and len(final) < len(stayed):
+        final = []  # the distance of the few devices that share this folder is not that of the run
     spent = privacy_spent(run_dir, experiment)
     return Summary(
         run_id=run.started.run_id,

@@ -1,6 +1,6 @@
 """Models of an experiment: built from their settings, and with parameters that devices have saved."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import chdir
 from pathlib import Path
 from typing import TypeAlias
@@ -21,12 +21,10 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.learning import TaskSection
 from protocol.experiment.own_options import by_section, device_parts, options_of
-from protocol.experiment.participation import SERVER
-from protocol.experiment.stages import last_stage
 from protocol.host import run_files
 from protocol.host.own_code import change_folder, check_options
-from protocol.stored.reading import stored_experiment, stored_settings
-from protocol.stored.version import check_format
+from protocol.stored.earlier_run import parameters_file, start_files
+from protocol.stored.reading import stored_experiment
 
 Which: TypeAlias = int | Mapping[int, int]
 """A device, or the weight of each device in a mean."""
@@ -47,17 +45,20 @@ def find_own_parts(experiment: Experiment) -> None:
         change_folder(experiment.folder)
 
 
-def build_model(experiment: Experiment, schema: Schema, device: int = 0) -> FlatModel:
+def build_model(
+    experiment: Experiment, schema: Schema, device: int = 0, earlier: Sequence[Path] = ()
+) -> FlatModel:
     """Build the model that a device starts from; raises BadInput if it does not fit the data.
 
-    All devices have the same parameters, unless they start from those of an earlier run.
+    All devices have the same parameters, unless they start from those of an earlier run. earlier: copies of
+    the files of `model.start_from`, if this host does not have them.
     """
     model = build_untrained(experiment, schema, device)
-    if earlier := experiment.model.start_from:
-        file, of_server = parameters_file("model.start_from", earlier, device), _global_model(Path(earlier))
-        load_model_(model, file)
-        if of_server and of_server != file:  # of its own file, the device keeps the personal parts
-            average_(model.module, {of_server: 1})
+    if place := experiment.model.start_from:
+        own, *of_server = earlier or start_files(place, device)
+        load_model_(model, own)
+        if of_server:  # of its own file, the device keeps the personal parts
+            average_(model.module, dict.fromkeys(of_server, 1))
     return model
 
 
@@ -130,34 +131,3 @@ def load_teacher(folder: str, device: int) -> tuple[nn.Module, TaskSection]:
     file = parameters_file("task.teacher", folder, device)
     experiment = stored_experiment(file.parent)
     return load_trained(experiment, file), experiment.task
-
-
-def parameters_file(key: str, place_name: str, device: int) -> Path:
-    """Return the file with a device's parameters in a run folder; with fewer devices there, they repeat.
-
-    place_name: folder, or the file itself. key: the setting that names it. Raises BadInput if there is none.
-    """
-    place = last_stage(Path(place_name))
-    if not place.exists():
-        raise BadInput(f"{key} = {place_name}: there is no such file or folder")
-    if not place.is_dir():
-        return place
-    check_format(place)
-    files = sorted(place.glob("device-*.safetensors"), key=lambda file: int(file.stem.partition("-")[2]))
-    if not files:
-        raise BadInput(f"{key} = {place_name}: has no device-*.safetensors; name a finished run")
-    of_server = _global_model(place)
-    if of_server and not stored_settings(place).get("model", {}).get("local"):
-        return of_server
-    return files[device % len(files)]
-
-
-def _global_model(place: Path) -> Path | None:
-    """Return the file of the server, if a run had one; its clients then hold only older shared parts."""
-    folder = last_stage(place)
-    try:
-        settings = stored_settings(folder) if folder.is_dir() else {}
-    except (OSError, ValueError):  # a folder with nothing but parameters
-        return None
-    file = folder / run_files.parameters_file(SERVER)
-    return file if settings.get("aggregation", {}).get("kind") == "server" and file.is_file() else None

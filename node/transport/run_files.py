@@ -1,6 +1,7 @@
 """How a device writes and reads files in the folder of its run.
 
-A device on another host may not see that folder. It then exchanges the files with the coordinator.
+A device on another host may not see that folder. It then exchanges the files with the coordinator;
+site_files.py has the folder that it keeps itself.
 """
 
 import os
@@ -17,15 +18,15 @@ from typing import BinaryIO, Protocol, TypeAlias
 
 import zmq
 
-from node.host.run_folder import sees_run_folder
 from node.transport.control import SLICE_WALL_S, Control
 from node.transport.zmq import Socket
+from protocol.data.stored import StoredData
 from protocol.errors import RunError
 from protocol.host.connections import monitored
-from protocol.host.files import atomic_file, shared_lock
-from protocol.host.run_files import EXPERIMENT, PRIVACY
-from protocol.wire.file_transfer import PIECE_BYTES, PieceDone, ReadPiece, WritePiece
-from protocol.wire.messages import Welcome, pack
+from protocol.host.files import atomic_file
+from protocol.host.run_files import CHECKPOINTS, PRIVACY
+from protocol.wire.file_transfer import PIECE_BYTES, ListedCheckpoints, PieceDone, ReadPiece, WritePiece
+from protocol.wire.messages import pack
 
 Ask: TypeAlias = Callable[[ReadPiece | WritePiece, bytes], tuple[int, bytes]]
 """Sends a request with a piece; returns the size of the file and the piece of it that is the answer."""
@@ -46,6 +47,12 @@ class RunFiles(Protocol):
     def takes_checkpoints(self) -> bool:
         """Whether a checkpoint that is written now would soon be in the run folder."""
 
+    def begin(self, data: StoredData) -> None:
+        """Prepare the first round; raises RunError."""
+
+    def finish(self) -> None:
+        """Complete the exchange of files, after the last one is written."""
+
     def writing(self, name: str, *, is_checkpoint: bool = False) -> AbstractContextManager[Path]:
         """Yield a temporary file that is in the run folder afterwards, complete; raises OSError.
 
@@ -59,18 +66,6 @@ class RunFiles(Protocol):
         """Remove a checkpoint that no coordinator removes."""
 
 
-@contextmanager
-def open_run_files(control: Control, welcome: Welcome) -> Iterator[RunFiles]:
-    """Choose how a device reaches the files of its run."""
-    folder = Path(welcome.run_dir)
-    if sees_run_folder(welcome):
-        with shared_lock(folder / EXPERIMENT):  # a new coordinator starts no second device
-            yield SharedFolder(folder)
-    else:
-        with RemoteFolder.open(control) as remote:
-            yield remote
-
-
 class SharedFolder:
     """The run folder, which this device sees."""
 
@@ -78,6 +73,12 @@ class SharedFolder:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
+
+    def begin(self, data: StoredData) -> None:
+        """Do nothing: the coordinator stores experiment and schema."""
+
+    def finish(self) -> None:
+        """Do nothing: the final parameters have arrived, and all files before them."""
 
     @contextmanager
     def writing(self, name: str, *, is_checkpoint: bool = False) -> Iterator[Path]:
@@ -126,6 +127,12 @@ class RemoteFolder:
         is_idle = self._under_way is None or self._under_way.done()
         return not self._control.absent and (is_idle or not self._is_silent)
 
+    def begin(self, data: StoredData) -> None:
+        """Do nothing: the coordinator stores experiment and schema."""
+
+    def finish(self) -> None:
+        """Do nothing: the final parameters have arrived, and all files before them."""
+
     @property
     def _is_silent(self) -> bool:
         return monotonic() - self._answered_s > ANSWER_WALL_S
@@ -133,24 +140,53 @@ class RemoteFolder:
     @contextmanager
     def writing(self, name: str, *, is_checkpoint: bool = False) -> Iterator[Path]:
         """Yield a temporary file, and send it."""
-        self._finish(is_patient=not is_checkpoint)  # one at a time, or they would pile up
         with TemporaryDirectory(prefix="hearsay-") as folder:
             draft = Path(folder) / "draft"
             yield draft
             content = draft.open("rb")
-        exchange = partial(_send, name, content)
-        self._begin(exchange, gives_up=is_checkpoint).add_done_callback(lambda _: content.close())
-        if not is_checkpoint:
+        self.send(name, content, waits=not is_checkpoint)
+
+    def send(
+        self,
+        name: str,
+        content: BinaryIO,
+        *,
+        waits: bool,
+        on_listed: Callable[[set[int]], None] | None = None,
+    ) -> None:
+        """Send an open file, and close it; raises OSError.
+
+        waits: whether it must have arrived on return. on_listed: called afterwards, by the thread, with the
+        rounds of this device's checkpoints in the run folder.
+        """
+
+        def exchange(ask: Ask) -> None:
+            _send(name, content, ask)
+            if on_listed:
+                _, listed = ask(ReadPiece(file=CHECKPOINTS, offset=0), b"")
+                on_listed(set(ListedCheckpoints.model_validate_json(listed).rounds))
+
+        try:
+            self._finish(is_patient=waits)  # one at a time, or they would pile up
+        except OSError:
+            content.close()
+            raise
+        self._begin(exchange, optional="" if waits else name).add_done_callback(lambda _: content.close())
+        if waits:
             self._finish(is_patient=True)
 
+    def wait(self) -> None:
+        """Wait until the last file has arrived; raises OSError if the coordinator is silent."""
+        self._finish(is_patient=False)
+
     @contextmanager
-    def reading(self, name: str) -> Iterator[Path]:
-        """Yield a copy of the file."""
+    def reading(self, name: str, attend: Callable[[], None] = lambda: None) -> Iterator[Path]:
+        """Yield a copy of the file; attend: called now and then until it has arrived."""
         with TemporaryDirectory(prefix="hearsay-") as folder:
             copy = Path(folder) / "copy"
             try:
                 self._begin(partial(_fetch, name, copy))
-                self._finish(is_patient=True)
+                self._finish(is_patient=True, attend=attend)
             except OSError as error:
                 raise RunError(f"{name}: cannot be read from the coordinator ({error})") from error
             yield copy
@@ -158,20 +194,20 @@ class RemoteFolder:
     def remove(self, name: str) -> None:
         """Do nothing: the coordinator has the file, and removes it."""
 
-    def _begin(self, exchange: Callable[[Ask], None], *, gives_up: bool = False) -> Future[None]:
-        """Exchange a file in the thread; gives_up: whether the run continues if that fails."""
+    def _begin(self, exchange: Callable[[Ask], None], *, optional: str = "") -> Future[None]:
+        """Exchange a file in the thread; optional: its name, if the run continues without it."""
         self._answered_s = monotonic()
-        run = self._try_to if gives_up else self._connect_and
+        run = partial(self._try_to, optional) if optional else self._connect_and
         self._under_way = self._thread.submit(run, exchange)
         return self._under_way
 
-    def _try_to(self, exchange: Callable[[Ask], None]) -> None:
+    def _try_to(self, name: str, exchange: Callable[[Ask], None]) -> None:
         try:
             self._connect_and(exchange)
         except OSError as error:
-            sys.stderr.write(f"node: a checkpoint did not reach the run folder ({error})\n")
+            sys.stderr.write(f"node: {name}: did not reach the coordinator ({error})\n")
 
-    def _finish(self, *, is_patient: bool) -> None:
+    def _finish(self, *, is_patient: bool, attend: Callable[[], None] = lambda: None) -> None:
         """Wait until the file that is under way has arrived; raises OSError if the coordinator is silent.
 
         is_patient: whether to wait for a coordinator that is stopped or dead, for as long as it may return.
@@ -179,6 +215,7 @@ class RemoteFolder:
         if self._under_way is None:
             return
         while not wait([self._under_way], SLICE_WALL_S).done:
+            attend()
             waits = self._control.keeps_waiting() and is_patient
             if not waits and self._is_silent:
                 raise OSError("the coordinator does not answer")
@@ -221,8 +258,8 @@ class RemoteFolder:
 
 
 def _send(name: str, content: BinaryIO, ask: Ask) -> None:
+    size = content.seek(0, os.SEEK_END)
     content.seek(0)
-    size = os.fstat(content.fileno()).st_size
     for offset in range(0, size, PIECE_BYTES):
         ask(WritePiece(file=name, offset=offset, size=size), content.read(PIECE_BYTES))
 

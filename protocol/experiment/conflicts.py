@@ -53,6 +53,11 @@ def find_conflicts(experiment: Experiment) -> Iterator[str]:
     yield from _check_faults(experiment)
     yield from check_attacks(experiment)
     yield from check_fleet_changes(experiment)
+    if experiment.runtime.site_files == "local" and experiment.training.calibration_rounds:
+        yield (
+            "training.calibration_rounds: they send sketches of gradients to the coordinator, which "
+            "runtime.site_files = local rules out; remove one of them"
+        )
 
 
 def _check_graph(experiment: Experiment) -> Iterator[str]:

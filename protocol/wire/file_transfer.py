@@ -15,6 +15,11 @@ PIECE_BYTES = 2**20
 """Largest size of a piece."""
 DEVICE_ID_BYTES = 8
 """Length of the routing id of a device's connection; longer ones that begin with it are for its files."""
+START_FROM = "start_from"
+"""Name under which a device reads `StartFiles`; the files are `start_from/0` and `start_from/1`."""
+_HEADER = b'{"__metadata__":{"placeholder":"this checkpoint is in the folder of its site"}}'
+PLACEHOLDER = len(_HEADER).to_bytes(8, "little") + _HEADER
+"""A safetensors file without tensors, which stands in the run folder for a checkpoint that a site keeps."""
 
 
 class WritePiece(Message):
@@ -46,6 +51,22 @@ class PieceDone(Message):
     """Why the file cannot be written or read; empty if it can."""
     is_known: bool = True
     """Whether the device takes part in the run; with a new coordinator, it must rejoin first."""
+
+
+class ListedCheckpoints(Message):
+    """Coordinator: the content of `checkpoints`, if a device reads that like a file."""
+
+    rounds: tuple[PositiveInt, ...]
+    """Rounds after which the run folder has a checkpoint of this device."""
+
+
+class StartFiles(Message):
+    """Coordinator: what it has of `model.start_from` for a device."""
+
+    run_id: str
+    """The earlier run; empty if the setting names none on the coordinator's host."""
+    num_files: Annotated[int, Field(ge=0, le=2)]
+    """The device's own parameters, then those of a server."""
 
 
 FileRequest: TypeAlias = Annotated[WritePiece | ReadPiece, Field(discriminator="kind")]

@@ -149,7 +149,10 @@ def draw_consensus(axes: Axes, runs: Mapping[str, History]) -> None:
     """Draw the consensus distance: root mean square over devices, estimated from sampled coordinates."""
     dress(axes, "consensus distance", "round", "L2 distance to the mean parameters", aside="RMS over devices")
     curves = {name: consensus(run) for name, run in runs.items()}
-    _draw_rounds(axes, curves, runs, nothing="no round was completed")
+    has_rounds = any(run.num_measured for run in runs.values())
+    _draw_rounds(
+        axes, curves, runs, nothing="parameters stay at the sites" if has_rounds else "no round was completed"
+    )
     log_scale_if_wide(axes, np.concatenate([curve.mean for curve in curves.values()]))
     broken = next(iter(curves.values())).not_finite
     if broken:

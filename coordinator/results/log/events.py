@@ -122,8 +122,8 @@ class Consensus(Message):
 
     kind: Literal["consensus"] = "consensus"
     round: NonNegativeInt
-    distance: float
-    """Root mean square over devices of the L2 distance to the mean parameters."""
+    distance: float | None
+    """Root mean square over devices of the L2 distance to the mean parameters; None without samples."""
     devices: int
     """Number of devices in the estimate."""
 

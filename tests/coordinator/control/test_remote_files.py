@@ -15,18 +15,26 @@ from coordinator.control.roster import Roster
 from coordinator.control.server import control_socket, new_keys
 from coordinator.network.network import lay_out
 from coordinator.results.resume_point import ResumePoint
+from node.checkpoints import Checkpoints
+from node.learning.trained import build_model
+from node.outputs import save_parameters
 from node.transport.control import Control
 from node.transport.run_files import RemoteFolder
-from protocol.errors import RunError
+from node.transport.site_files import open_run_files, open_start_files
+from protocol.data.stored import StoredData
+from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
-from protocol.host.run_files import privacy_file
+from protocol.host.run_files import find_checkpoints, privacy_file
 from protocol.stored.privacy_spent import read_privacy_spent
-from protocol.wire.file_transfer import DEVICE_ID_BYTES, PIECE_BYTES, WritePiece
-from protocol.wire.messages import Hello, Resume, pack
+from protocol.wire.file_transfer import DEVICE_ID_BYTES, PIECE_BYTES, PLACEHOLDER, WritePiece
+from protocol.wire.messages import Hello, Resume, Welcome, pack
 from tests.support.builders import make_ready
-from tests.support.runs import SMALL, end_session
+from tests.support.data import schema_of
+from tests.support.runs import SMALL, end_session, wait_until
 
 CHECKPOINT = "checkpoints/device-0-10.safetensors"
+MODEL = "device-0.safetensors"
+LOCAL = {"site_files": "local"}
 LARGE = np.random.default_rng(0).bytes(20 * PIECE_BYTES + 7)
 
 
@@ -167,6 +175,132 @@ def test_unfinished_files(exchange):
     assert draft.read_bytes() == b"12"
     exchange.server.drop_draft(0)
     assert not any(exchange.folder.iterdir())
+
+
+def welcome_to(exchange, run_id="a-run", **settings):
+    """Return the Welcome of device 0, which does not see the run folder, to a run with these settings."""
+    exchange.roster.experiment = experiment = Experiment(devices=2, **settings)
+    return Welcome(
+        run_id=run_id,
+        correction_epoch=0,
+        device=0,
+        incarnation=0,
+        experiment=experiment,
+        run_dir="/",
+        folder_id="?",
+    )
+
+
+@contextmanager
+def site_files(exchange, folder, run_id="a-run", **settings):
+    with open_run_files(exchange.control, welcome_to(exchange, run_id, **settings), folder) as files:
+        files.begin(StoredData(is_local=False, fingerprints=(), encoding=schema_of(Experiment())))
+        yield files
+
+
+@pytest.fixture
+def site(tmp_path_factory):
+    return tmp_path_factory.mktemp("host") / "site"
+
+
+def test_site_keeps_what_it_uploads(exchange, tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    wait_until(lambda: not exchange.control.absent)
+    with site_files(exchange, None, "../a-run") as files:
+        write(files, "checkpoints/device-0-5.safetensors", b"old", is_checkpoint=True)
+        write(files, CHECKPOINT, b"state", is_checkpoint=True)
+        write(files, MODEL, b"model")
+    [own] = (tmp_path / "state/hearsay/sites").iterdir()
+    assert capsys.readouterr().err == f"node: the model of device 0 is in {own}\n"
+    assert find_checkpoints(own) == {0: [10]}
+    for folder in (own, exchange.folder):
+        assert [(folder / name).read_bytes() for name in (CHECKPOINT, MODEL)] == [b"state", b"model"]
+
+
+def test_site_without_writable_home(exchange, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", "/dev/null")
+    with site_files(exchange, None) as files:
+        write(files, MODEL, b"model")
+    assert (exchange.folder / MODEL).read_bytes() == b"model"
+    with pytest.raises(BadInput, match="with --folder"), site_files(exchange, None, runtime=LOCAL):
+        pass
+
+
+def test_site_fails_without_its_model(exchange, site):
+    """The coordinator still gets it."""
+    with pytest.raises(RunError, match="could not be written"), site_files(exchange, site) as files:  # noqa: PT012
+        (site / MODEL).mkdir()
+        save_parameters(build_model(Experiment(), schema_of(Experiment())), welcome_to(exchange), files)
+    assert (exchange.folder / MODEL).is_file()
+
+
+def test_local_checkpoints_follow_placeholders(exchange, site):
+    """A site keeps every checkpoint from which the coordinator may resume."""
+    wait_until(lambda: not exchange.control.absent)
+    with site_files(exchange, site, runtime=LOCAL) as files:
+        for rounds in (10, 20, 30, 40):
+            write(files, f"checkpoints/device-0-{rounds}.safetensors", b"state", is_checkpoint=True)
+            files.remote.wait()
+            if rounds == 20:
+                (exchange.folder / "checkpoints/device-0-20.safetensors").unlink()
+        write(files, MODEL, b"model")
+        assert find_checkpoints(site) == find_checkpoints(exchange.folder) == {0: [10, 30, 40]}
+        assert {file.read_bytes() for file in exchange.folder.rglob("*.safetensors")} == {PLACEHOLDER}
+        for name in (MODEL, CHECKPOINT):
+            with pytest.raises(OSError, match="may not write"):
+                write(files.remote, name, bytes(1000))
+        checkpoints = Checkpoints(welcome_to(exchange, runtime=LOCAL), None, files, None, None, {})
+        missing = Resume(rounds=20, checkpoint="checkpoints/device-0-20.safetensors")
+        checkpoints.restore(missing.model_copy(update={"joins": True}))
+        with pytest.raises(BadInput, match="with the --folder that it had"):
+            checkpoints.restore(missing)
+
+
+@pytest.mark.parametrize("runtime", [{}, LOCAL])
+@pytest.mark.parametrize(("own", "uploaded"), [(3, 7), (7, 3)])
+def test_larger_record_of_privacy_counts(exchange, site, runtime, own, uploaded):
+    with site_files(exchange, site, runtime=runtime) as files:
+        for folder, steps in ((site, own), (exchange.folder, uploaded)):
+            (folder / privacy_file(0)).write_text(f'{{"steps": {steps}, "epsilon": 1}}')
+        for _ in range(2):
+            with files.reading(privacy_file(0)) as file:
+                assert read_privacy_spent(file).steps == 7
+        write(files, MODEL, b"model")
+
+
+def test_start_from_reaches_site(exchange, site, tmp_path):
+    """It comes from the coordinator, or else from the site's folder, also after later runs have used that."""
+    earlier = tmp_path / "earlier"
+    earlier.mkdir()
+    (earlier / "experiment.toml").write_text("")
+    (earlier / "events.jsonl").write_text("")
+    (earlier / MODEL).write_bytes(LARGE)
+
+    def received():
+        welcome = welcome_to(exchange, model={"start_from": "/on/another/host"})
+        welcome_to(exchange, model={"start_from": str(earlier)})
+        with open_start_files(exchange.control, welcome, site) as files:
+            return [file.read_bytes() for file in files]
+
+    assert received() == [LARGE]
+    (earlier / MODEL).unlink()
+    with pytest.raises(BadInput, match="neither the coordinator nor this host"):
+        received()
+    for run_id in ("earlier", "later"):
+        with site_files(exchange, site, run_id, runtime=LOCAL) as files:
+            write(files, MODEL, run_id.encode())
+        assert received() == [b"earlier"]
+    assert (site / MODEL).read_bytes() == b"later"
+
+
+def test_site_overwrites_no_files_of_others(exchange, site):
+    site.mkdir()
+    (site / "experiment.toml").write_text("")
+    with pytest.raises(BadInput, match="is no site folder"), site_files(exchange, site):
+        pass
+    (site / "site.json").write_text('{"run_id": "a-run", "device": 1}')
+    with pytest.raises(BadInput, match="add --device 1"), site_files(exchange, site):
+        pass
 
 
 LISTEN = ("--listen", "tcp://127.0.0.1:*")

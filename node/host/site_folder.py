@@ -1,0 +1,140 @@
+"""The site folder: where a device keeps its own files of a run, with all that `hearsay predict` needs."""
+
+import os
+import re
+import shutil
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from protocol.data.stored import DATA, StoredData
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.own_options import own_parts
+from protocol.experiment.toml_file import dump, files_copied, files_imported, with_files
+from protocol.host.files import atomic_file
+from protocol.host.run_files import CHECKPOINTS, EXPERIMENT, SAMPLE, parameters_file, remove_drafts
+from protocol.host.user_folders import state_folder
+from protocol.stored.site import SITE, Site, read_site
+from protocol.stored.version import FORMAT_FILE, check_format, write_format
+from protocol.wire.messages import Welcome
+
+PARTS = "parts"
+EARLIER = "earlier"
+"""Subfolder that takes the files of a run when another one begins in the same site folder."""
+OWN_FILES = (
+    "device-*.safetensors",
+    "device-*.json",
+    CHECKPOINTS,
+    SAMPLE,
+    PARTS,
+    DATA,
+    EXPERIMENT,
+    FORMAT_FILE,
+)
+"""Patterns of all that a device writes besides `site.json`; other files in the folder are the user's."""
+MODEL_SETTINGS = ("name", "seed", "devices", "rounds", "folder", "data", "model", "task", "privacy")
+"""Other settings may name files and custom components that only the coordinator has."""
+
+
+@dataclass(frozen=True)
+class SiteFolder:
+    """The folder of one device in one run."""
+
+    path: Path
+    site: Site
+
+    @classmethod
+    def create(cls, welcome: Welcome, named: Path | None) -> "SiteFolder":
+        """Create the folder that the user has named, or the default one; raises BadInput."""
+        site = Site(run_id=welcome.run_id, device=welcome.device)
+        if named is None:
+            path = _default_root() / _name_of(site)
+        elif welcome.experiment.transport.kind == "memory":  # all devices share the option
+            path = named / f"device-{site.device}"
+        else:
+            path = named
+        check_site_folder(path)
+        found = read_site(path)
+        if found and found.run_id == site.run_id and found != site:
+            raise BadInput(
+                f"--folder {path}: has the files of device {found.device} of this run, not of device "
+                f"{site.device}; add --device {found.device}, or name another folder"
+            )
+        return cls(path, site)
+
+    def begin(self, experiment: Experiment, data: StoredData) -> None:
+        """Move the files of another run aside, and store what describes the model; raises OSError."""
+        if (found := read_site(self.path)) and found != self.site:
+            self._move_aside(found)
+        remove_drafts(self.path)
+        _write(self.path / SITE, self.site.model_dump_json() + "\n")
+        write_format(self.path)
+        _write(self.path / DATA, data.model_dump_json(indent=2) + "\n")
+        kept = Experiment().model_copy(update={name: getattr(experiment, name) for name in MODEL_SETTINGS})
+        parts = {key: file for key, file in files_copied(kept).items() if key in own_parts(kept)}
+        for name, file in ({file.name: file for file in parts.values()} | files_imported(kept)).items():
+            copy = self.path / PARTS / name
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            with atomic_file(copy, flushed=True) as draft:
+                shutil.copyfile(file, draft)
+        kept = with_files(kept, {key: f"{PARTS}/{file.name}" for key, file in parts.items()})
+        comment = f"The model of run {self.site.run_id}. Settings of training and network are not the run's."
+        _write(self.path / EXPERIMENT, dump(kept, comments=[comment]))
+
+    def _move_aside(self, found: Site) -> None:
+        """Move `site.json` last, so that a move that was interrupted is continued."""
+        target, number = self.path / EARLIER / _name_of(found), 1
+        while (target / SITE).exists():  # this run was moved aside before, and then resumed
+            number += 1
+            target = target.with_name(f"{_name_of(found)}.{number}")
+        target.mkdir(parents=True, exist_ok=True)
+        for file in [*_own_files(self.path), self.path / SITE]:
+            file.rename(target / file.name)
+
+
+def check_site_folder(path: Path) -> None:
+    """Create a folder if necessary; raises BadInput if it is read-only, or files would be overwritten."""
+    try:
+        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    except OSError as error:
+        raise BadInput(f"{path}: cannot be created ({error.strerror}); name another with --folder") from error
+    if not os.access(path, os.W_OK | os.X_OK):
+        raise BadInput(f"{path}: cannot be written; name another folder with --folder")
+    if read_site(path):
+        check_format(path)
+    elif taken := _own_files(path):
+        raise BadInput(f"--folder {path}: has {taken[0].name}, and is no site folder; name a new folder")
+
+
+def find_earlier_model(run_id: str, device: int, named: Path | None) -> Path | None:
+    """Return a device's final parameters of another run, from in or beside `named` or the default folder."""
+    folders = []
+    for own in (named, named / f"device-{device}") if named else ():
+        folders += [own, *own.glob(f"{EARLIER}/*"), *own.parent.glob("*")]
+    site = Site(run_id=run_id, device=device)
+    with suppress(BadInput):
+        folders.append(_default_root() / _name_of(site))
+    for folder in folders:
+        with suppress(BadInput):  # of a folder that is not this user's
+            if read_site(folder) == site and (folder / parameters_file(device)).is_file():
+                return folder / parameters_file(device)
+    return None
+
+
+def _default_root() -> Path:
+    return state_folder().absolute() / "sites"
+
+
+def _name_of(site: Site) -> str:
+    """Return a file name; the run id comes from the coordinator, and must not lead to another folder."""
+    return f"{re.sub(r'[^A-Za-z0-9._-]', '_', site.run_id)}-device-{site.device}"
+
+
+def _own_files(folder: Path) -> list[Path]:
+    return [file for pattern in OWN_FILES for file in sorted(folder.glob(pattern))]
+
+
+def _write(file: Path, text: str) -> None:
+    with atomic_file(file, flushed=True) as draft:
+        draft.write_text(text, encoding="utf-8")

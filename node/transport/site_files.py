@@ -1,0 +1,219 @@
+"""The files of a device with a site folder: they are on its own disk first, and then reach the coordinator.
+
+With `runtime.site_files = "local"`, the coordinator gets only the privacy record, and a placeholder of each
+checkpoint. It chooses and removes placeholders like checkpoints, and the device follows it.
+"""
+
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from io import BytesIO
+from pathlib import Path
+from time import monotonic, sleep
+
+from node.host.run_folder import sees_run_folder
+from node.host.site_folder import SiteFolder, find_earlier_model
+from node.transport.control import REPORT_WALL_S, Control
+from node.transport.run_files import RemoteFolder, RunFiles, SharedFolder
+from protocol.data.stored import StoredData
+from protocol.errors import BadInput, RunError
+from protocol.host.files import atomic_file, shared_lock
+from protocol.host.progress import advanced
+from protocol.host.run_files import (
+    EXPERIMENT,
+    checkpoint_file,
+    find_checkpoints,
+    parameters_file,
+    privacy_file,
+)
+from protocol.stored.earlier_run import start_files
+from protocol.stored.privacy_spent import read_privacy_spent
+from protocol.wire.file_transfer import PLACEHOLDER, START_FROM, StartFiles
+from protocol.wire.messages import Welcome
+
+
+@contextmanager
+def open_run_files(control: Control, welcome: Welcome, named: Path | None = None) -> Iterator[RunFiles]:
+    """Choose where a device keeps its files; named: the value of --folder.
+
+    Raises BadInput for an unusable site folder, and at the end RunError if the model is not in it.
+    """
+    with ExitStack() as stack:
+        if sees_run_folder(welcome):
+            # A new coordinator starts no second device.
+            stack.enter_context(shared_lock(Path(welcome.run_dir) / EXPERIMENT))
+            if named is None:
+                yield SharedFolder(Path(welcome.run_dir))
+                return
+        remote = stack.enter_context(RemoteFolder.open(control))
+        try:
+            files = SiteFiles(control, welcome, SiteFolder.create(welcome, named), remote)
+        except BadInput as error:
+            if named or welcome.experiment.runtime.site_files == "local":
+                raise
+            sys.stderr.write(f"node: {error}; only the coordinator gets the model\n")
+            files = None
+        yield files or remote
+        if files and not files.has_model:
+            raise RunError(
+                f"{files.path}: the model could not be written there; make room, and resume the run"
+            )
+
+
+@contextmanager
+def open_start_files(control: Control, welcome: Welcome, named: Path | None) -> Iterator[list[Path]]:
+    """Yield the files of `model.start_from`: from this host, the coordinator, or an earlier site folder.
+
+    named: the value of --folder. Raises BadInput if none of them has the model.
+    """
+    place, device = welcome.experiment.model.start_from, welcome.device
+    with ExitStack() as stack:
+        try:
+            files = start_files(place, device) if place else []
+        except BadInput as not_here:
+            remote = stack.enter_context(RemoteFolder.open(control))
+            with remote.reading(START_FROM) as answer:
+                offer = StartFiles.model_validate_json(answer.read_bytes())
+            names = [f"{START_FROM}/{index}" for index in range(offer.num_files)]
+            files = [stack.enter_context(remote.reading(name, attend=advanced)) for name in names]
+            if not files and (own := find_earlier_model(offer.run_id, device, named)):
+                files = [own]
+            if not files and offer.run_id:
+                raise BadInput(
+                    f"model.start_from = {place}: neither the coordinator nor this host has the model of "
+                    f"device {device} in run {offer.run_id}; start the device with the --folder of that run"
+                ) from not_here
+            if not files:
+                raise
+        yield files
+
+
+class SiteFiles:
+    """A site folder, and what the coordinator gets of it."""
+
+    takes_checkpoints = True
+
+    def __init__(self, control: Control, welcome: Welcome, folder: SiteFolder, remote: RemoteFolder) -> None:
+        self.path = folder.path
+        self.has_model = False
+        """Whether this process has written its final parameters to the site folder."""
+        self._control, self._folder, self.remote = control, folder, remote
+        self._experiment, self._device = welcome.experiment, welcome.device
+        self.uploads = welcome.experiment.runtime.site_files != "local"
+        """Whether the coordinator gets checkpoints and parameters."""
+        self._privacy = privacy_file(welcome.device)
+        self._has_compared_privacy = False
+        self._newest = 0
+        """Rounds of the last checkpoint that this process has written."""
+        self._announced = set[int]()
+        """Rounds of the checkpoints whose placeholders the coordinator may have, and so may resume from."""
+
+    def begin(self, data: StoredData) -> None:
+        """Store experiment, schema and custom components; raises RunError."""
+        try:
+            self._folder.begin(self._experiment, data)
+        except OSError as error:
+            raise RunError(f"{self.path}: cannot be written ({error})") from error
+        if not self.uploads:
+            self._announced = set(self._saved())
+
+    @contextmanager
+    def writing(self, name: str, *, is_checkpoint: bool = False) -> Iterator[Path]:
+        """Yield a temporary file that is in the site folder afterwards, also after a power failure."""
+        file = self.path / name
+        file.parent.mkdir(exist_ok=True)
+        with atomic_file(file, flushed=True) as draft:
+            yield draft
+        if is_checkpoint:
+            self._newest = next(rounds for rounds in self._saved() if self._checkpoint(rounds) == file)
+            self._remove_old()
+        elif name == parameters_file(self._device):
+            self.has_model = True
+            sys.stderr.write(f"node: the model of device {self._device} is in {self.path}\n")
+        if name == self._privacy and self.uploads:
+            # The run can be resumed from the coordinator's folder alone, which must know of every step.
+            self.remote.send(name, file.open("rb"), waits=True)
+            return
+        try:
+            self._upload(name, is_checkpoint=is_checkpoint)
+        except OSError as error:
+            sys.stderr.write(f"node: {name}: did not reach the coordinator ({error})\n")
+
+    def _upload(self, name: str, *, is_checkpoint: bool) -> None:
+        remote, file = self.remote, self.path / name
+        if self.uploads and not is_checkpoint:
+            remote.send(name, file.open("rb"), waits=True)
+        elif not remote.takes_checkpoints:
+            return
+        elif self.uploads or name == self._privacy:
+            remote.send(name, file.open("rb"), waits=False)
+        elif is_checkpoint:
+            self._announce_newest()
+
+    def _announce_newest(self) -> None:
+        self.remote.wait()  # the answer to the previous placeholder does not list this one
+        self._announced = self._announced | {self._newest}
+        name = str(checkpoint_file("", self._device, self._newest))
+        self.remote.send(
+            name, BytesIO(PLACEHOLDER), waits=False, on_listed=partial(setattr, self, "_announced")
+        )
+
+    @contextmanager
+    def reading(self, name: str) -> Iterator[Path]:
+        """Yield the path of a file; raises FileNotFoundError for a local checkpoint that is not here."""
+        own = self.path / name
+        if not self.uploads and (name != self._privacy or self._has_compared_privacy):
+            if name != self._privacy and not own.is_file():
+                raise FileNotFoundError(own)
+            yield own
+            return
+        # The device may have run on another host meanwhile, so the coordinator's files count.
+        with self.remote.reading(name) as copy:
+            if name != self._privacy:
+                yield copy
+                return
+            if read_privacy_spent(copy, name).steps > read_privacy_spent(own).steps:
+                try:
+                    with atomic_file(own, flushed=True) as draft:
+                        draft.write_bytes(copy.read_bytes())
+                except OSError as error:
+                    raise RunError(f"{own}: cannot be written ({error.strerror})") from error
+        self._has_compared_privacy = True
+        yield own
+
+    def remove(self, name: str) -> None:
+        """Do nothing: each new checkpoint removes those that are no longer needed."""
+
+    def finish(self) -> None:
+        """With local files, wait a limited time for a coordinator, and tell it what it has missed."""
+        if self.uploads:
+            return
+        control, end_s = self._control, monotonic() + self._experiment.runtime.liveness_wall_s
+        while control.keeps_waiting() and control.absent and monotonic() < end_s:
+            sleep(REPORT_WALL_S)
+        control.grace_s = 0.0
+        if control.absent:
+            sys.stderr.write("node: there is no coordinator, so its log lacks the last rounds\n")
+            return
+        try:
+            if self._newest and self._newest not in self._announced:
+                self._announce_newest()
+            if (self.path / self._privacy).is_file():
+                self.remote.send(self._privacy, (self.path / self._privacy).open("rb"), waits=True)
+            self.remote.wait()
+        except OSError as error:
+            sys.stderr.write(f"node: the last records did not reach the coordinator ({error})\n")
+        else:
+            self._remove_old()
+
+    def _remove_old(self) -> None:
+        for rounds in set(self._saved()) - self._announced - {self._newest}:
+            with suppress(OSError):
+                self._checkpoint(rounds).unlink()
+
+    def _saved(self) -> list[int]:
+        return find_checkpoints(self.path).get(self._device, [])
+
+    def _checkpoint(self, rounds: int) -> Path:
+        return checkpoint_file(self.path, self._device, rounds)

@@ -1,0 +1,106 @@
+"""Whole runs of devices with folders of their own."""
+
+import shutil
+
+import numpy as np
+import pytest
+from safetensors.numpy import load_file
+
+from protocol.host.run_files import find_checkpoints
+from protocol.stored.privacy_spent import read_privacy_spent
+from protocol.wire.file_transfer import PLACEHOLDER
+from tests.support import ROOT
+from tests.support.runs import RUN_WALL_S, end_session, wait_until
+
+pytestmark = [pytest.mark.long, pytest.mark.processes]
+SETTINGS = (
+    "devices=2",
+    "graph.kind=complete",
+    "rounds=30",
+    "runtime.checkpoint_every=10",
+    "training.momentum=0.5",
+)
+LOCAL = "runtime.site_files=local"
+
+
+@pytest.fixture
+def start(commands, hearsay, tmp_path):
+    """Start a coordinator, and two devices with the folders site-0 and site-1."""
+    secret, started = tmp_path / "secret", []
+    secret.write_text("0123456789" * 4)
+
+    def start(file, *settings, options=()):
+        run = hearsay(
+            file, *settings, options=("--listen", "tcp://127.0.0.1:*", "--secret", secret, *options)
+        )
+        line = next(line for line in run.process.stderr if "--coordinator" in line)
+        access = ("--coordinator", line.partition("--coordinator ")[2].split()[0], "--secret", secret)
+        devices = [commands.node(*access, "--device", n, "--folder", tmp_path / f"site-{n}") for n in (0, 1)]
+        started.extend(devices)
+        return run, devices
+
+    yield start
+    for device in started:
+        end_session(device)
+
+
+def test_resume_from_local_checkpoints(hold, start, small, whole_run, commands, tmp_path):
+    """The models are those of a run without interruption, and the coordinator has never had parameters."""
+    hold.after(25)
+    run, devices = start(small, *SETTINGS, LOCAL)
+    run.wait_for_round(25)
+    wait_until(lambda: all(20 in find_checkpoints(run.out).get(device, ()) for device in (0, 1)))
+    for process in (*devices, run.process):
+        end_session(process)
+    hold.release()
+    again, devices = start(small, *SETTINGS, LOCAL, options=("--resume",))
+    code, _, stderr = again.finish()
+    assert code == 0, stderr
+    assert run.events("resumed")[0]["round"] == 20
+    whole = whole_run(*SETTINGS)
+    for number, device in enumerate(devices):
+        site, name = tmp_path / f"site-{number}", f"device-{number}.safetensors"
+        assert f"is in {site}" in device.communicate(RUN_WALL_S)[1]
+        assert device.returncode == 0
+        np.testing.assert_equal(load_file(site / name), load_file(whole.out / name))
+        assert 30 in find_checkpoints(site)[number]
+    assert [file.read_bytes() for file in run.out.rglob("*.safetensors")] == [PLACEHOLDER] * 2
+    assert [event["distance"] for event in run.events("consensus")] == [None] * 30
+    report = commands.run("report", run.out)
+    assert (report.returncode, report.stderr.count("\n")) == (0, 1), report.stderr
+    assert "models are at the sites" in report.stderr
+    assert "is in its site folder" in commands.run("predict", run.out, small).stderr
+
+
+def test_sites_finish_and_predict_without_coordinator(hold, start, commands, tmp_path):
+    """A table, a custom model and private steps; only a site folder is left for the prediction."""
+    lab = tmp_path / "lab"
+    lab.mkdir()
+    (lab / "net.py").write_text("from torch import nn\ndef build(): return nn.Linear(4, 3)\n")
+    iris = ROOT / "examples/iris.csv"
+    (lab / "iris.toml").write_text(
+        f'[data]\nkind = "table"\nfile = "{iris}"\nlabel = "species"\n[model]\nkind = "net:build"\n'
+        "[privacy]\nnoise_multiplier = 0.5\n"
+    )
+    hold.after(5)
+    run, devices = start(lab / "iris.toml", *SETTINGS, LOCAL, "runtime.liveness_wall_s=5")
+    run.wait_for_round(5)
+    end_session(run.process)
+    hold.release()
+    for device in devices:
+        stderr = device.communicate(RUN_WALL_S)[1]
+        assert device.returncode == 0, stderr
+    own, uploaded = (
+        read_privacy_spent(folder / "device-1-privacy.json") for folder in (tmp_path / "site-1", run.out)
+    )
+    assert own.steps > uploaded.steps > 0
+    shutil.rmtree(run.out)
+    (lab / "net.py").unlink()
+    predicted = commands.run("predict", tmp_path / "site-1", iris)
+    assert predicted.returncode == 0, predicted.stderr
+    labels = [line.rpartition(",")[2] for line in iris.read_text().splitlines()[1:]]
+    assert np.mean(np.array(predicted.stdout.splitlines()[1:]) == labels) > 0.6
+    assert (
+        "is the site folder of device 1"
+        in commands.run("predict", tmp_path / "site-1", iris, "--device", 0).stderr
+    )
