@@ -56,6 +56,8 @@ services:
     environment:
       HEARSAY_DATA: /data
       HEARSAY_SHARED_MEMORY: /payloads
+      HEARSAY_FAILS_ONLY_IF_KILLED: "1"  # a refused device would be refused again, see entrypoint.py
+    restart: on-failure:3
     volumes:
       - ${HEARSAY_RUNS:-./runs}:/runs
       - ${HEARSAY_DATA:-./data}:/data:ro

@@ -7,9 +7,13 @@ not see the runs folder names another file of that user in HEARSAY_OWNER_OF.
 Two variables name a pipe in a common volume, through which one container learns that another has ended,
 however it did. A command with HEARSAY_HOLDS keeps the pipe open and never writes. One with HEARSAY_ENDS_WITH
 has it as its standard input, which then ends with the other command.
+
+Docker restarts a container after any exit code but 0. With HEARSAY_FAILS_ONLY_IF_KILLED, the exit code is 0
+unless a signal has killed the command, so that a refusal is final.
 """
 
 import os
+import signal
 import sys
 from contextlib import suppress
 from pathlib import Path
@@ -26,6 +30,18 @@ def await_file(path: str) -> None:
         if monotonic() > deadline_s:
             sys.exit(0)
         sleep(0.05)
+
+
+def supervise(command: list[str]) -> int:
+    """Run a command and pass signals on to it; return 128 plus the signal that killed it, else 0."""
+    passed_on = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
+    signal.pthread_sigmask(signal.SIG_BLOCK, passed_on)  # until there is a process to pass them to
+    child = os.posix_spawnp(command[0], command, os.environ, setsigmask=())
+    for number in passed_on:
+        signal.signal(number, lambda received, _: os.kill(child, received))
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, passed_on)
+    status = os.waitpid(child, 0)[1]
+    return 128 + os.WTERMSIG(status) if os.WIFSIGNALED(status) else 0
 
 
 if os.getuid() == 0:
@@ -45,4 +61,6 @@ if awaited := os.environ.get("HEARSAY_ENDS_WITH"):
     await_file(awaited)
     os.dup2(os.open(awaited, os.O_RDONLY | os.O_NONBLOCK), 0)
     os.set_blocking(0, True)
+if os.environ.get("HEARSAY_FAILS_ONLY_IF_KILLED"):
+    sys.exit(supervise(sys.argv[1:]))
 os.execvp(sys.argv[1], sys.argv[1:])  # noqa: S606

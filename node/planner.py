@@ -54,7 +54,9 @@ class Planner:
         """Continue from a checkpoint."""
         for mean, values in zip(self._means, state["means"], strict=True):
             vars(mean).update(values)
-        self._wanted, self._num, self._mean, self._loss = state["decided"]
+        wanted, self._num, self._mean, self._loss = state["decided"]
+        if not self._experiment.training.local_epochs:  # epochs follow the samples, which may have changed
+            self._wanted = wanted
         self.leave_reason = state["leave_reason"]
 
     @property

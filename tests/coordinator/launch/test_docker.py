@@ -196,7 +196,7 @@ def test_refused_run_stops_all_nodes(images, cluster, change, reason):
     assert reason in cluster("logs", "coordinator").stdout
     assert list(cluster.runs.iterdir()) == []
     for node in cluster.containers().values():
-        assert inspect(node, "{{.State.Status}} {{.State.ExitCode}}") == f"exited {EXIT_BAD_INPUT}"
+        assert inspect(node, "{{.State.Status}} {{.RestartCount}}") == "exited 0"
         stderr = subprocess.run(["docker", "logs", node], capture_output=True, text=True, check=True).stderr
         assert stderr.count("\n") == 1
         assert reason in stderr
@@ -242,7 +242,7 @@ def test_run_with_killed_node(images, cluster):
     assert len(summary["devices_lost"]) == 1
     [died] = events(cluster.folder(), "died")
     assert died["device"] == summary["devices_lost"][0]
-    assert died["reason"] == "silent for 8 s, twice runtime.liveness_wall_s"
+    assert died["reason"] == "its connection was closed"
     assert len(list(cluster.folder().glob("device-*.safetensors"))) == NODES - 1
 
 
