@@ -9,6 +9,7 @@ from math import isfinite
 from pathlib import Path
 
 from coordinator.results.history import History
+from coordinator.results.outages import ended_exchange, is_only_slow, network_warnings
 from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
@@ -30,7 +31,7 @@ def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
     """Return one sentence for each reason; empty for a valid run."""
     reasons = (
         _missed_deadlines(run, experiment),
-        _silent_links(run, experiment) or _no_exchange(run, experiment),
+        _silent_links(run, experiment) or _no_exchange(run, experiment) or ended_exchange(run, experiment),
         _divergence(run, experiment),
     )
     return [reason for reason in reasons if reason]
@@ -39,6 +40,7 @@ def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
 def late_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
     """Return what only the rounds have shown to be wrong with a run that is valid."""
     return (
+        *network_warnings(run, experiment),
         *_equal_rewards(run, experiment),
         *(_values_out_of_range(run, experiment) or _unmixed_packets(run)),
     )
@@ -142,7 +144,7 @@ def _silent_links(run: History, experiment: Experiment) -> str:
     more = [f"{len(silent) - MAX_NAMED} more"] if len(silent) > MAX_NAMED else []
     return (
         f"no frame arrived in any round {', '.join(ways + more)}: check routes and firewalls to these "
-        f"addresses and to the relay; see --advertise and --port of the devices, and --relay-port"
+        f"addresses and to the relay (see --advertise and --port of the devices, and --relay-port)"
     )
 
 
@@ -151,7 +153,7 @@ def _no_exchange(run: History, experiment: Experiment) -> str:
     is_intended = experiment.aggregation.kind != "none" and run.num_devices > 1 and run.num_reports
     is_disturbed = run.links or run.died or run.incarnations
     reasons = {reason for link in run.links.values() for reason in +link.missing}
-    if not (is_intended and is_disturbed) or reasons - {"wall", "dead"}:
+    if not (is_intended and is_disturbed) or reasons - {"wall", "dead"} or is_only_slow(run, experiment):
         return ""
     return (
         "no exchange took place, since all neighbours were dead or silent: see why devices were lost, or "

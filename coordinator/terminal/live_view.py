@@ -17,6 +17,7 @@ from coordinator.terminal.console import nonblocking_console
 from protocol.experiment.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.host.output import is_blocked
+from protocol.wire.messages import Report
 
 if TYPE_CHECKING:
     from IPython.display import DisplayHandle
@@ -36,6 +37,8 @@ class LiveView:
         self._title = title
         self._attackers = attackers(experiment)
         self._state = RunState(experiment.devices, self._attackers)
+        self._num_frames = self._num_missing = 0
+        """Frames that devices expected of their neighbours, and those that did not come."""
         self._drawn_s = monotonic()
         self._line_before = ""
         self._pause_s = REFRESH_WALL_S if console.is_terminal else PLAIN_WALL_S
@@ -81,6 +84,10 @@ class LiveView:
         if incident and (incident.device is None or not has_table):
             self._print(incident.text)
         match event:
+            case Report():
+                device = self._state.devices[event.device]
+                self._num_frames += device.neighbours
+                self._num_missing += device.neighbours - device.received
             case Started():
                 self._phase = self._title
                 for line in data_lines(event.data_notes, event.warnings):
@@ -118,7 +125,12 @@ class LiveView:
         rows = self._state.devices
         sent, lost = sum(row.packets_sent for row in rows), sum(row.packets_lost for row in rows)
         share = f", packets lost {lost / sent:.1%}" if sent else ""
-        return f"{self._phase}: round {completed} of {self._experiment.rounds}{self._means()}{share}"
+        figures = f"{self._means()}{share}{self._missing()}"
+        return f"{self._phase}: round {completed} of {self._experiment.rounds}{figures}"
+
+    def _missing(self) -> str:
+        """Return the missing frames, if there are any: their packets do not count as lost."""
+        return f", frames missing {self._num_missing:,} of {self._num_frames:,}" if self._num_missing else ""
 
     def _means(self) -> str:
         """Return the means over honest devices of the score and the task's other metrics, except its loss."""
@@ -129,7 +141,7 @@ class LiveView:
     def _table(self) -> Table:
         rows, score = self._state.devices, self._state.score.name
         distance = "" if self._state.distance is None else f"consensus distance {self._state.distance:.3g}"
-        caption = f"{distance}{self._means()}".removeprefix(", ")
+        caption = f"{distance}{self._means()}{self._missing()}".removeprefix(", ")
         table = Table(box=None, caption=caption, caption_justify="left")
         for name in ("device", "round", "loss", score, "packets lost", "links"):
             table.add_column(name, justify="right")

@@ -7,6 +7,7 @@ from collections import Counter
 from dataclasses import dataclass, field
 from operator import add, attrgetter
 
+from coordinator.results.log.real_totals import RealLinkTotals, RealTotals
 from protocol.wire.messages import LinkReport, Report, RoundCost, Stages
 
 _STAGES = attrgetter(*Stages.model_fields)
@@ -90,6 +91,8 @@ class DeviceTotals:
     stages_wall_s: tuple[float, ...] = (0.0,) * len(Stages.model_fields)
     links: dict[int, LinkTotals] = field(default_factory=dict)
     """Neighbour -> traffic with it."""
+    real: RealTotals | None = None
+    """None without links to other hosts."""
 
     def add(self, report: Report) -> None:
         """Add the report of a round."""
@@ -104,6 +107,11 @@ class DeviceTotals:
             if neighbour not in self.links:
                 self.links[neighbour] = LinkTotals()
             self.links[neighbour].add(link)
+        if report.traffic or self.real:
+            self.real = self.real or RealTotals()
+            self.real.add_links({n: RealLinkTotals.of(one) for n, one in report.traffic.items()})
+            missing = {n: Counter[str]((link.missing,)) for n, link in report.links.items()}
+            self.real.add_frames(report.round, report.round, missing)
 
     def extend(self, later: "DeviceTotals") -> None:
         """Add the totals of later rounds."""
@@ -116,6 +124,11 @@ class DeviceTotals:
         self.stages_wall_s = tuple(map(add, self.stages_wall_s, later.stages_wall_s))
         for neighbour, link in later.links.items():
             self.links.setdefault(neighbour, LinkTotals()).extend(link)
+        if later.real or self.real:
+            self.real = self.real or RealTotals()
+            self.real.add_links(later.real.links if later.real else {})
+            missing = {n: link.missing for n, link in later.links.items()}
+            self.real.add_frames(later.last_round + 1 - later.num_rounds, later.last_round, missing)
 
     def _add_common(self, rounds: "Report | DeviceTotals", cost: "RoundCost | DeviceTotals") -> None:
         """Add the fields that reports and totals have in common."""
