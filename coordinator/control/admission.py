@@ -9,7 +9,7 @@ import zmq
 from pydantic import BaseModel, ValidationError
 
 from coordinator.control.member import OutgoingMessage
-from coordinator.control.roster import Phase, Roster
+from coordinator.control.roster import Roster
 from coordinator.results.run_folder import write_whole
 from protocol.errors import BadInput, FrameError, RunError
 from protocol.host.connections import Keys, borrowed
@@ -151,10 +151,7 @@ class Admission:
             return []
         self._roster.notices.append(f"device {device}: {LOST}")
         stop = OutgoingMessage(member.peer, Stop(failure=REVOKED, bad_input=True))
-        if self._roster.phase is Phase.GATHERING:
-            member.ready = None  # the start waits for its replacement
-            return [stop]
-        return [stop, *self._roster.lose(device, LOST)]
+        return [stop, *self._roster.expel(device, LOST)]
 
     def _cut_revoked(self) -> None:
         self._cut_s = float("inf")

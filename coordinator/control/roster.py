@@ -317,6 +317,14 @@ class Roster:
             + self._end_if_none_is_active()
         )
 
+    def expel(self, device: int, reason: str) -> list[OutgoingMessage]:
+        """Give up the process of a device in any phase; another one may take its place."""
+        self._waiting.pop(device, None)
+        if self.phase is not Phase.GATHERING:
+            return self.lose(device, reason)
+        self.of(device).ready = None
+        return []
+
     def _reset_corrections(self) -> list[OutgoingMessage]:
         """Tell all devices to begin anew with their corrections, if they have any."""
         experiment = self.experiment

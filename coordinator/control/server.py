@@ -460,10 +460,13 @@ def control_socket(
                 socket.set(zmq.IPV6, "[" in bind)
                 socket.bind(bind)
             except zmq.ZMQError as error:
-                raise BadInput(
-                    f"{bind}: cannot listen there ({error.strerror}); use tcp://ADDRESS:PORT with an "
-                    f"address of this host, 0.0.0.0 for all its addresses, or IPv6 in brackets"
-                ) from error
+                remedy = (
+                    "end the program that uses the port, or choose another one"
+                    if error.errno == zmq.EADDRINUSE
+                    else "use tcp://ADDRESS:PORT with an address of this host, 0.0.0.0 for all its "
+                    "addresses, or IPv6 in brackets"
+                )
+                raise BadInput(f"{bind}: cannot listen there ({error.strerror}); {remedy}") from error
             yield socket, socket.get_string(zmq.LAST_ENDPOINT)
     finally:
         socket.close()

@@ -45,8 +45,6 @@ class CoordinatorState(OwnRun):
     gpus: tuple[GpuAssignment, ...]
     relay: str = ""
     """URL of the relay, as devices were given it."""
-    invitations: Path | None = None
-    """The coordinator's key file, if devices join with invitations."""
     fork_socket: str = ""
     """Socket of the fork server, which stays behind if all processes are killed at once."""
     is_gathering: bool = False

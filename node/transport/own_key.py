@@ -36,6 +36,8 @@ def find_own_key(url: str, wait_wall_s: float, terminated: threading.Event) -> J
         for run in own_runs():
             bound, bound_port = _host_and_port(run.url)
             if bound_port == port and bound in (address, *_EVERYWHERE):
+                if run.invitations:
+                    raise BadInput(f"--coordinator {url}: admits only invitations; use hearsay join FILE")
                 if run.join_key is None:
                     raise BadInput(f"--coordinator {url}: this run has no keys; add --insecure")
                 return run.join_key

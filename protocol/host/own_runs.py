@@ -2,6 +2,7 @@
 
 import os
 from contextlib import suppress
+from pathlib import Path
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
@@ -17,6 +18,8 @@ class OwnRun(BaseModel):
     url: str
     """Address at which the coordinator listens."""
     join_key: JoinKey | None
+    invitations: Path | None = None
+    """The coordinator's key file, if devices join with invitations."""
     process: tuple[str, int] | None = None
     """Host and process id of the coordinator: hosts may share a home, and a killed one leaves its file."""
 

@@ -94,7 +94,7 @@ def test_damage_is_found_and_line_ends_are_none():
         ("run experiment.toml --secret secret", "--secret: cannot be combined with the invitations"),
         ("run experiment.toml --insecure", "--insecure: cannot be combined with the invitations"),
         ("run experiment.toml --set devices=4", "device 3 has no invitation"),
-        ("run experiment.toml --no-figure", "cannot listen there"),
+        ("run experiment.toml --no-figure", "end the program that uses the port"),
         (f"join {OWN}", "is a Hearsay coordinator key, not a Hearsay invitation"),
         ("join missing", "cannot be read"),
         (f"join {FIRST} --port PORT", "choose another port"),

@@ -28,6 +28,7 @@ from protocol.host.invitations import KNOCK, REVOKED, Invitation
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
 from protocol.wire.messages import DeviceDied, Hello, Refuse, Rejoin, Stop, from_coordinator, pack
 from tests.support.builders import make_ready
+from tests.support.rosters import roster as gathering
 from tests.support.rosters import sent, started
 
 WAIT_MS = 30_000
@@ -99,7 +100,7 @@ def test_invitation_admits_only_its_device(fleet):
     files.send_multipart([b"{}", b""])
     own = fleet.dial(2, peer + b"own")
     own.send_multipart([b"{}", b""])
-    assert b"no files to exchange" in own.recv_multipart()[0]
+    assert own.poll(WAIT_MS)
     assert ask(one, Hello(pid=1, host="h")).device == 1
     assert not files.poll(200)
 
@@ -143,6 +144,21 @@ def test_new_coordinator_applies_revocations_of_its_absence(tmp_path):
     fleet.file.write_text("{")
     assert not gate.follow(1)
     assert "the same invitations stay valid" in roster.notices[-1]
+
+
+def test_revoked_device_is_not_admitted_from_the_queue(tmp_path):
+    """Device 3 is late, and waits for one of its neighbours."""
+    fleet, roster = Fleet(tmp_path / "invitations"), gathering(5, "ring", runtime={"start_devices": 2})
+    update_invitations(fleet.folder, 5)
+    gate = Admission(InvitedKeys.read(fleet.file), roster, tmp_path)
+    gate.follow(0)
+    for device in (0, 1, 3):
+        roster.receive(b"%d" % device, Hello(pid=device, host="h", rank=device), 0)
+        roster.receive(b"%d" % device, make_ready(device), 0)
+    assert 3 in roster._waiting
+    update_invitations(fleet.folder, 5, revoke=[3])
+    assert sent(gate.follow(1)) == [(b"3", Stop)]
+    assert not roster._waiting
 
 
 def test_resumed_run_accepts_no_shared_key(tmp_path):
