@@ -20,6 +20,7 @@ from coordinator.control.recorder import Recorder, View
 from coordinator.control.restarts import Restarts
 from coordinator.control.returns import can_return
 from coordinator.control.roster import CLOSED, Phase, Roster
+from coordinator.control.traffic_meter import TrafficMeter
 from coordinator.results.run_folder import RunFolder
 from protocol.errors import BadInput, DevicesLost, FrameError, Interrupted, RunError
 from protocol.experiment.participation import SERVER
@@ -129,6 +130,7 @@ class Server:
         self._max_message_bytes = MAX_MESSAGE_BYTES + num_links * MAX_LINK_BYTES
         self._files = FileServer(folder.path, roster)
         self._connections = ConnectionWatch(socket)
+        self._meter = TrafficMeter(roster)
         self._has_checkpoints = False
         """Whether devices have written checkpoints since old ones were removed."""
         self._num_logged = 0
@@ -211,6 +213,7 @@ class Server:
             join_deadline = max(began_s, self._roster.advanced_s) + join_wall_s
             if self._roster.phase is Phase.GATHERING and now_s > join_deadline:
                 raise RunError(self._who_is_missing(processes.logs))
+            self._log_traffic(now_s)
             self._view.tick()
         for member in self._roster.members:
             if member.lost:  # its new process came too late
@@ -245,6 +248,7 @@ class Server:
                 self._socket.send_multipart([peer, KNOCK], zmq.NOBLOCK)
             else:
                 self._receive(peer, parts, sender)
+            self._meter.count(peer, sent=parts)
             if not sentinels and (member := self._roster.member(peer)):
                 self._connections.hear(member.device, frames[-1])
         return False
@@ -284,6 +288,7 @@ class Server:
         if len(peer) > DEVICE_ID_BYTES:
             answer = self._files.answer(peer, parts, self._clock())
             self._socket.send_multipart([peer, *answer], zmq.NOBLOCK)
+            self._meter.count(peer, received=answer)
             return
         for part, sample in zip(parts[::2], [*parts[1::2], b""], strict=False):
             try:
@@ -408,10 +413,17 @@ class Server:
         for outgoing in messages:
             # Each device gets few and small messages, so a full queue or a missing peer means a dead device.
             # The end of its process or the liveness timeout will show that.
-            self._socket.send_multipart([outgoing.peer, pack(outgoing.message)], zmq.NOBLOCK)
+            packed = pack(outgoing.message)
+            self._socket.send_multipart([outgoing.peer, packed], zmq.NOBLOCK)
+            self._meter.count(outgoing.peer, received=(packed,))
+
+    def _log_traffic(self, now_s: float = float("inf")) -> None:
+        if self._recorder.has_started and (event := self._meter.take(self._folder.history, now_s)):
+            self._recorder.note(event)
 
     def _end(self, logs: str) -> None:
         is_lost = all(m.lost for m in self._roster.members) and not self._roster.stopped
+        self._log_traffic()
         self._recorder.ended(has_failed=bool(self._roster.failure) or is_lost)
         if failure := self._roster.failure:
             kind = self._roster.fails_with

@@ -13,6 +13,7 @@ from coordinator.results.energy_totals import by_device, joules_of
 from coordinator.results.history import History
 from coordinator.results.log.events import Consensus, Thinned
 from coordinator.results.log.totals import LinkTotals
+from coordinator.results.real_traffic import real_traffic
 from protocol.wire.messages import Report
 
 ROUND_COLUMNS = (
@@ -81,6 +82,7 @@ def devices(run: History) -> pd.DataFrame:
 
     `end` is `lost`, `left` (its budgets were spent), `absent`, or how the run ended, which has no `reason`.
     Only a run with attackers has the column `attack_kind`, which is empty for honest devices.
+    Only a run with links between hosts has the columns of `RealDevice`.
     """
     ends = {event.device: ("lost", event.reason) for event in run.died}
     ends |= {event.device: ("left", event.reason) for event in run.left}
@@ -112,13 +114,17 @@ def devices(run: History) -> pd.DataFrame:
                 "bytes_sent": totals.bytes_sent,
             }
         )
-    return _modelled(run, pd.DataFrame(rows), ("air_s", *JOULES))
+    table = pd.DataFrame(rows)
+    if traffic := real_traffic(run):
+        table = table.merge(pd.DataFrame([one.model_dump() for one in traffic.devices]), on="device")
+    return _modelled(run, table, ("air_s", *JOULES))
 
 
 def links(run: History) -> pd.DataFrame:
     """Return one row per directed link, from `sender` to `receiver`, with totals of the run.
 
     `mean_snr_db` and `mean_sinr_db` are planned values at the receiver, without and with interference.
+    Only a run with links between hosts has the columns of `RealLink`, which are NaN for its other links.
     """
     reported = run.links
     planned = {
@@ -136,7 +142,12 @@ def links(run: History) -> pd.DataFrame:
         for sender, receiver in sorted(planned.keys() | reported.keys() | {way[::-1] for way in reported})
     ]
     columns = ["sender", "receiver", "mean_snr_db", "mean_sinr_db", *_traffic(LinkTotals(), LinkTotals())]
-    return _modelled(run, pd.DataFrame(rows, columns=columns), ("tx_air_s", "joules"))
+    table = pd.DataFrame(rows, columns=columns)
+    if traffic := real_traffic(run):
+        real = pd.DataFrame([one.model_dump() for one in traffic.links])
+        real = real.astype({"throughput_bytes_per_s": float, "round_trip_wall_s": float})
+        table = table.merge(real, how="outer", on=["sender", "receiver"])
+    return _modelled(run, table, ("tx_air_s", "joules"))
 
 
 def _traffic(sent: LinkTotals, received: LinkTotals) -> dict[str, float]:

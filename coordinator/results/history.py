@@ -1,6 +1,6 @@
 """What happened in a run: the input of summaries, tables and figures."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 
 from coordinator.results.log.events import (
@@ -16,7 +16,9 @@ from coordinator.results.log.events import (
     Scheduled,
     Started,
     Thinned,
+    Transferred,
 )
+from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals, LinkTotals
 from coordinator.results.thinning import Sample, ThinnedSeries
 from protocol.errors import RunError
@@ -46,6 +48,8 @@ class History:
         self.aggregations = set[str]()
         """Kinds of aggregation that schedules have had."""
         self.devices: list[DeviceTotals] = []
+        self.transferred = defaultdict[int, CoordinatorBytes](CoordinatorBytes)
+        """Traffic of each device with the coordinator; empty without links between hosts."""
         self.curves: dict[str, ThinnedSeries] = {}
         """Training loss and metrics of the task."""
         self.consensus = ThinnedSeries(1)
@@ -81,6 +85,9 @@ class History:
                     if event.round in rounds:
                         for earlier in [round_ for round_ in rounds if round_ < event.round]:
                             del rounds[earlier]
+            case Transferred():
+                for device, counts in event.devices.items():
+                    self.transferred[device] += counts
             case Scheduled():
                 self.aggregations.add(event.aggregation)
             case Died():

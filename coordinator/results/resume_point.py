@@ -21,6 +21,7 @@ from coordinator.results.log.events import (
     Scheduled,
     Started,
     Thinned,
+    Transferred,
 )
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
@@ -63,7 +64,7 @@ class ResumePoint:
         match event:
             case Report() | Consensus() | Scheduled():
                 return event.round < self.rounds
-            case Died() | Returned() | Joined() | DataChanged() | Resumed() | Thinned():
+            case Died() | Returned() | Joined() | DataChanged() | Resumed() | Thinned() | Transferred():
                 return self.rounds > 0
             case Left():  # a device that had left says so again
                 return False

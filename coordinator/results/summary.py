@@ -15,6 +15,7 @@ from coordinator.results.energy_totals import by_device, by_link
 from coordinator.results.history import LOSS, History
 from coordinator.results.log.totals import LinkTotals
 from coordinator.results.means import mean_over_devices
+from coordinator.results.real_traffic import RealTraffic, real_traffic
 from coordinator.results.validity import (
     caveats_of_run,
     invalid_reasons,
@@ -126,6 +127,8 @@ class Summary(Modelled):
     """Bytes handed to sockets, headers and acknowledgements included."""
     large_payload_bytes: dict[Way, int] | None = None
     """With `zmq`: bytes of payloads from 64 KiB on, by the way that they took; smaller ones take TCP."""
+    real_traffic: RealTraffic | None = None
+    """With links between hosts: their routes, bytes, throughputs and round trips; all bytes of devices."""
     packets_sent: int
     """Radio packets sent, each counted once per receiving neighbour."""
     packets_lost: int
@@ -222,6 +225,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         round_wall_s_p95=float(np.percentile(round_wall_s, 95)) if round_wall_s else None,
         bytes_sent=sum(device.bytes_sent for device in run.devices),
         large_payload_bytes=run.ended.large_payload_bytes,
+        real_traffic=real_traffic(run),
         packets_sent=sum(link.packets_sent for link in links),
         packets_lost=sum(link.packets_lost for link in links),
         packets_not_finite=sum(link.packets_not_finite for link in links),

@@ -9,6 +9,7 @@ from rich.table import Table
 from coordinator.results.data_lines import data_lines
 from coordinator.results.differences import shown
 from coordinator.results.summary import Summary
+from coordinator.results.traffic_tables import traffic_tables
 from protocol.data.epsilon_caveats import MARK
 from protocol.host.run_files import SAMPLE
 from protocol.wire.messages import Way
@@ -22,8 +23,10 @@ _WAYS: dict[Way, str] = {
 
 
 def print_summary(summary: Summary, console: Console) -> None:
-    """Print the table, the sample of what a model does, if there is one, and the run folder."""
+    """Print the tables, the sample of what a model does, if there is one, and the run folder."""
     console.print(summary_table(summary))
+    for table in traffic_tables(summary.real_traffic) if summary.real_traffic else ():
+        console.print(table)
     for line in data_lines(summary.epsilon_caveats, ()):
         console.print(line, soft_wrap=True, highlight=False, markup=False)
     if (sample := Path(summary.run_dir) / SAMPLE).is_file():

@@ -13,6 +13,8 @@ import pytest
 
 from tests.support import ROOT
 from tests.support.browser import open_page, plotted, shown
+from tests.support.logs import between_hosts
+from tests.support.pages import write_run
 from tests.support.runs import RUN_WALL_S, end_session, wait_until
 
 pytestmark = pytest.mark.processes
@@ -209,6 +211,17 @@ def with_markup(run, folder):
     (folder / "events.jsonl").write_text("".join(json.dumps(event) + "\n" for event in events))
 
 
+def test_real_traffic(browser, shell, tmp_path):
+    write_run(tmp_path / "run", between_hosts())
+    code, _, stderr = shell("report", tmp_path / "run", "--html", tmp_path / "page.html")
+    assert code == 0, stderr
+    with open_page(browser, (tmp_path / "page.html").as_uri()) as page:
+        shown(page, "#real-links tbody tr")
+        slowest = [cells(page, "real-links", column)[0] for column in range(1, 6)]
+        assert slowest == ["1 → 2", "relayed", "2.50 MB", "1.00 Mbit/s", "130 ms"]
+        assert cells(page, "real-devices", 2)[:2] == ["14.0 MB / 5.00 MB", "11.5 MB / 12.5 MB"]
+
+
 def test_one_file_compares_runs_and_keeps_text_as_text(browser, shell, whole_run, tmp_path):
     plain = whole_run()
     shutil.copytree(plain.out, tmp_path / "runs" / "plain")
@@ -220,6 +233,7 @@ def test_one_file_compares_runs_and_keeps_text_as_text(browser, shell, whole_run
     with open_page(browser, (tmp_path / "page.html").as_uri() + "#run=plain&with=plain") as page:
         assert_has_summary(page, plain.summary)
         assert page.locator("#sample").is_hidden()
+        assert page.locator("#traffic").is_hidden()
         page.get_by_label(f"Compare {MARKUP}").press("Space")
         shown(page, "#runs .note", "2 of 2")
         assert len(plotted(page, "score")) == 2

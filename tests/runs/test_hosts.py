@@ -129,6 +129,12 @@ def test_run_on_two_hosts(run, listen, urls, setting, places):
         round_trips = report["round_trips_wall_s"]
         assert list(round_trips) == ([] if "gloo" in setting else [str(1 - report["device"])])
         assert all(0 < wall_s < 0.1 for wall_s in round_trips.values())
+    assert (summary["real_traffic"] is None) == ("gloo" in setting)
+    if traffic := summary["real_traffic"]:
+        frames_bytes = 2 * events(out, "started")[0]["payload_bytes"]
+        assert [link["route"] for link in traffic["links"]] == ["direct"] * 2
+        assert all(frames_bytes < link["real_bytes"] < frames_bytes + 10_000 for link in traffic["links"])
+        assert all(device["control_bytes_sent"] > 2_000 for device in traffic["devices"])
 
 
 @pytest.mark.long

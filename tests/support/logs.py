@@ -1,6 +1,9 @@
 """Events for small handwritten logs."""
 
-from coordinator.results.log.events import Edge, Ended, Started
+from coordinator.results.log.events import Edge, Ended, Started, Transferred
+from coordinator.results.log.real_totals import CoordinatorBytes
+from protocol.wire.traffic import LinkTraffic
+from tests.support.builders import make_link, make_report
 
 STARTED = Started(
     run_id="r",
@@ -13,3 +16,32 @@ STARTED = Started(
     startup_wall_s=1.0,
 )
 ENDED = Ended(how="finished", rounds=(2, 1, 0), wall_s=9.0)
+
+
+def between_hosts():
+    """Return the log of ten rounds on a line of three hosts, whose second link is relayed."""
+    ways = {  # route, bytes, seconds of sending and of a round trip
+        (0, 1): ("reversed", 1_000_000, 1.0, 0.05),
+        (1, 0): ("direct", 500_000, 0.25, 0.05),
+        (1, 2): ("relayed", 250_000, 2.0, 0.1),
+        (2, 1): ("relayed", 250_000, 0.5, 0.03),
+    }
+    events = [STARTED]
+    for round_ in range(10):
+        for device in range(3):
+            traffic = {
+                b: LinkTraffic(
+                    route=route,
+                    bytes_sent=sent,
+                    bytes_received=ways[b, a][1],
+                    sending_wall_s=sending_s,
+                    round_trip_wall_s=round_trip_s,
+                )
+                for (a, b), (route, sent, sending_s, round_trip_s) in ways.items()
+                if a == device
+            }
+            events.append(
+                make_report(device, round_, links=dict.fromkeys(traffic, make_link()), traffic=traffic)
+            )
+        events.append(Transferred(devices=dict.fromkeys(range(3), CoordinatorBytes(2_000, 100, 400_000, 30))))
+    return [*events, Ended(how="finished", rounds=(10, 10, 10), wall_s=20.0)]

@@ -102,7 +102,8 @@ def _read(outcome: Outcome, probe: Probe | None, repeat: int) -> Measured:
     reports = [report for device in devices for report in device]
     # All devices send at the same time, so their duration is a mean and not a sum.
     seconds = sum(report.wall_s for report in reports) / summary.devices
-    round_trips = [wall_s for report in reports for wall_s in report.round_trips_wall_s.values()]
+    links = summary.real_traffic.links if summary.real_traffic else ()
+    round_trips = [link.round_trip_wall_s for link in links if link.round_trip_wall_s]
     usage = probe.usage(WARMUP_ROUNDS) if probe else None
     sees_devices = probe is not None and probe.sees_devices
     measurement = Measurement(
@@ -113,6 +114,7 @@ def _read(outcome: Outcome, probe: Probe | None, repeat: int) -> Measured:
         period_wall_s=summary.wall_s / summary.rounds,
         sent_bytes_per_s=sum(report.bytes_sent for report in reports) / seconds,
         round_trip_wall_s=median(round_trips) if round_trips else None,
+        real_traffic=summary.real_traffic,
         large_payload_bytes=summary.large_payload_bytes,
         device_pss_bytes=probe.devices_pss_bytes / summary.devices if probe and sees_devices else None,
         coordinator_pss_bytes=probe.coordinator_pss_bytes if probe else None,

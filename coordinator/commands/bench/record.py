@@ -9,6 +9,7 @@ from typing import ClassVar, Final, Literal
 from pydantic import BaseModel, ConfigDict
 
 from coordinator.commands.bench.cases import Case, Size
+from coordinator.results.real_traffic import RealTraffic
 from coordinator.results.run_folder import write_whole
 from protocol.errors import BadInput
 from protocol.former_fields import WithFormerNames, former_name
@@ -77,7 +78,9 @@ class Measurement(_Part):
     sent_bytes_per_s: float
     """Bytes that all devices passed to sockets, divided by the duration of their rounds."""
     round_trip_wall_s: float | None = None
-    """Round trip between neighbours on different hosts, median over links and rounds."""
+    """Round trip between neighbours on different hosts, median over links."""
+    real_traffic: RealTraffic | None = None
+    """Of the whole run, as in its summary; None on one host."""
     large_payload_bytes: dict[Way, int] | None = None
     """Bytes of large payloads in the whole run by the way that they took, as in its summary."""
     device_pss_bytes: float | None

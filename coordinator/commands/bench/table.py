@@ -13,6 +13,7 @@ from rich.table import Table
 from coordinator.commands.bench.latency import PICTURE, Bench
 from coordinator.commands.bench.record import BenchRecord, CaseRecord, middle, over_limit, over_local
 from coordinator.commands.bench.rounds import shown_stages
+from coordinator.results.traffic_tables import traffic_tables
 from protocol.wire.messages import Way
 
 LIMITS = {"baseline": "baseline_wall_s", "zmq": "zmq_wall_s", "gloo": "gloo_wall_s", "copy": "copy_wall_s"}
@@ -37,8 +38,12 @@ def print_bench(record: BenchRecord, made: Bench, console: Console) -> None:
 
 
 def bench_tables(record: BenchRecord) -> list[Table]:
-    """Return the tables of a record; every number is the median over repeats."""
-    return [_rounds_table(record), _costs_table(record)]
+    """Return the tables of a record; numbers are medians over repeats, and traffic is that of the last."""
+    tables = [_rounds_table(record), _costs_table(record)]
+    for case in record.cases:
+        if traffic := case.measurements[-1].real_traffic:
+            tables += traffic_tables(traffic, f": {', '.join(_name(case))}; last repeat")
+    return tables
 
 
 def heading(record: BenchRecord) -> str:

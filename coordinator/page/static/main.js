@@ -12,6 +12,7 @@ import { drawHeader, drawNotes, drawTotals } from "./overview.js";
 import { chooseRuns, drawRuns, withShortLabels } from "./runs.js";
 import { openSource } from "./source.js";
 import { drawTimeline } from "./timeline.js";
+import { drawTraffic } from "./traffic.js";
 
 /** While a run goes on: share of the time for drawing map, charts and tables, and their longest pause. */
 const MAX_SHARE = 0.025;
@@ -132,6 +133,7 @@ function drawDetails(run, compared) {
   drawTimeline(run, frames, view);
   drawEnergy(run, view);
   drawLinks(run, frames.at(-1), { ...view, span });
+  drawTraffic(run, view);
   const entries = compared.map((id) => known.index.runs.find((entry) => entry.id === id));
   drawCurves(run, entries.map(({ id, label }) => ({ label, run: known.runs.get(id) })), view, redraw);
 }

@@ -9,6 +9,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import Field, NonNegativeInt, TypeAdapter
 
+from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals
 from protocol.wire.messages import Message, Report, Score, Way
 
@@ -136,6 +137,13 @@ class Thinned(Message):
     totals: DeviceTotals
 
 
+class Transferred(Message):
+    """Traffic of devices with the coordinator since the last such event; only with links between hosts."""
+
+    kind: Literal["transferred"] = "transferred"
+    devices: dict[NonNegativeInt, CoordinatorBytes]
+
+
 class Died(Message):
     """A device was lost before it was done."""
 
@@ -233,6 +241,7 @@ Event: TypeAlias = Annotated[
     | Report
     | Consensus
     | Thinned
+    | Transferred
     | Died
     | Returned
     | Joined

@@ -2,7 +2,8 @@
 
 from collections import Counter
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
+from operator import add
 from typing import Annotated
 
 from pydantic import Field
@@ -54,6 +55,19 @@ class RealLinkTotals:
         """Return the mean round trip on a route; None if it was not measured."""
         wall_s, number = self.round_trips.get(route, (0.0, 0)) if route else (0.0, 0)
         return wall_s / number if number else None
+
+
+@dataclass
+class CoordinatorBytes:
+    """Bytes of the messages that a device has sent to the coordinator, and received from it."""
+
+    control_bytes_sent: int = 0
+    control_bytes_received: int = 0
+    file_bytes_sent: int = 0
+    file_bytes_received: int = 0
+
+    def __add__(self, other: "CoordinatorBytes") -> "CoordinatorBytes":
+        return CoordinatorBytes(*map(add, astuple(self), astuple(other)))
 
 
 @dataclass

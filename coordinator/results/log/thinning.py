@@ -3,8 +3,9 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 
-from coordinator.results.log.events import Consensus, Thinned
+from coordinator.results.log.events import Consensus, Ended, Thinned, Transferred
 from coordinator.results.log.former_events import parse_event
+from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals
 from protocol.wire.messages import Report
 
@@ -18,12 +19,18 @@ def thin(read: Callable[[], Iterable[bytes]], keep_every: int, settled_rounds: i
     reports = (event for event in map(parse_event, read()) if isinstance(event, Report))
     evaluated = max((one.round for one in reports if one.metrics and one.round < settled_rounds), default=-1)
     removed = defaultdict[int, DeviceTotals](DeviceTotals)
+    transferred = defaultdict[int, CoordinatorBytes](CoordinatorBytes)
 
     def is_kept(round_: int) -> bool:
         return round_ + 1 >= settled_rounds or round_ == evaluated or (round_ + 1) % keep_every == 0
 
     def totals_of(device: int) -> bytes:
         return Thinned(device=device, totals=removed.pop(device)).model_dump_json().encode() + b"\n"
+
+    def sums() -> bytes:
+        event = Transferred(devices=dict(transferred))
+        transferred.clear()
+        return event.model_dump_json().encode() + b"\n"
 
     for line in read():
         match event := parse_event(line):
@@ -34,5 +41,13 @@ def thin(read: Callable[[], Iterable[bytes]], keep_every: int, settled_rounds: i
                 continue
             case Report() if event.device in removed:
                 yield totals_of(event.device)
+            case Transferred():
+                for device, counts in event.devices.items():
+                    transferred[device] += counts
+                continue
+            case Ended() if transferred:  # it remains the last event
+                yield sums()
         yield line
     yield from map(totals_of, sorted(removed))
+    if transferred:
+        yield sums()
