@@ -47,7 +47,11 @@ def test_sites_join_and_one_is_replaced(commands, hold, tmp_path):
         def join(device, name):
             (site := tmp_path / name).mkdir()
             shutil.move(tmp_path / f"site-{device}.csv", site)
-            return start("join", shutil.copy(invitations / f"device-{device}.invitation", site), cwd=site)
+            shutil.copy(invitations / f"device-{device}.invitation", site / "invitation")
+            return join_again(name)
+
+        def join_again(name):
+            return start("join", "invitation", "--folder", "model", cwd=tmp_path / name)
 
         finish(start("init", "--example", "sites"))
         finish(start("invite", "--address", free_address(), "--relay", free_address()))
@@ -56,7 +60,7 @@ def test_sites_join_and_one_is_replaced(commands, hold, tmp_path):
         hold.after(3)
         sites = [join(device, f"site{device}") for device in range(3)]
         assert "waiting for hearsay run at" in sites[0].stderr.readline()
-        first = start("run", "experiment.toml", "--out", out, "--no-figure")
+        first = start("run", "experiment.toml", "--set", "rounds=30", "--out", out, "--no-figure")
         wait_until(lambda: len({e["device"] for e in events(out, "report")}) == 3, first)
         first.kill()
         first.wait(RUN_WALL_S)
@@ -70,7 +74,12 @@ def test_sites_join_and_one_is_replaced(commands, hold, tmp_path):
         hold.release()
         finish(second)
         for site in sites:
-            assert "round 100/100" in finish(site)
+            assert "round 30/30" in finish(site)
+
+        sites = [join_again(name) for name in ("site0", "site1", "other")]
+        finish(start("resume", out, "--rounds", "32", "--no-figure"))
+        for site in sites:
+            assert "round 32/32" in finish(site)
         relay.send_signal(signal.SIGTERM)
         assert "relayed" in finish(relay)
 

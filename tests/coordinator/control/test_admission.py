@@ -16,6 +16,7 @@ from coordinator.control.admission import Admission, InvitedKeys
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.roster import Roster
 from coordinator.control.server import Server, control_socket
+from coordinator.launch import takeover
 from coordinator.launch.invited import InvitedLauncher, launcher_to_resume
 from coordinator.launch.launcher import ExternalLauncher, ExternalProcesses, LocalLauncher
 from coordinator.network.network import lay_out
@@ -159,6 +160,26 @@ def test_revoked_device_is_not_admitted_from_the_queue(tmp_path):
     update_invitations(fleet.folder, 5, revoke=[3])
     assert sent(gate.follow(1)) == [(b"3", Stop)]
     assert not roster._waiting
+
+
+def test_waiting_site_is_no_living_device(monkeypatch):
+    """`hearsay resume` would otherwise wait for devices that have not started."""
+    monkeypatch.setattr(takeover, "RECONNECT_WALL_S", 0.2)
+    with (
+        zmq.Context() as context,
+        context.socket(zmq.ROUTER) as router,
+        monitored(router, zmq.Event.HANDSHAKE_SUCCEEDED) as handshakes,
+        ExitStack() as stack,
+    ):
+        url = f"tcp://127.0.0.1:{router.bind_to_random_port('tcp://127.0.0.1')}"
+        for message, is_device in ((KNOCK, False), (b"rejoin", True)):
+            for _ in range(2):
+                dealer = stack.enter_context(context.socket(zmq.DEALER))
+                dealer.set(zmq.IMMEDIATE, 1)  # so that sending waits for the handshake
+                dealer.set(zmq.LINGER, 0)
+                dealer.connect(url)
+                dealer.send(message)
+            assert takeover._hears_more_than_knocks(router, handshakes) == is_device
 
 
 def test_resumed_run_accepts_no_shared_key(tmp_path):
