@@ -36,15 +36,15 @@ def test_run_waits_for_external_devices(hearsay, node, small):
 @pytest.mark.long
 @pytest.mark.processes
 def test_killed_external_device(hearsay, node, small):
-    """No launcher reports the death: neighbours wait for the liveness time, the coordinator twice as long."""
+    """No launcher reports the death: the closed connection shows it, long before the liveness timeout."""
     small.write_text(small.read_text() + '[[fault]]\nkind = "kill"\ndevices = [2]\nround = 4\n')
-    run = hearsay(small, "devices=3", "rounds=60", "runtime.liveness_wall_s=1", options=LISTEN)
+    run = hearsay(small, "devices=3", "rounds=60", options=LISTEN)
     arguments = node_arguments(run)
     devices = [node(arguments) for _ in range(3)]
     code, stdout, stderr = run.finish()
     assert code == 0, stderr
     [died] = run.events("died")
-    assert (died["device"], died["reason"]) == (2, "silent for 2 s, twice runtime.liveness_wall_s")
+    assert (died["device"], died["reason"], died["fault"]) == (2, "its connection was closed", 0)
     assert json.loads(stdout)["rounds"] == 60
     assert sorted(process.wait(20) for process in devices) == [-signal.SIGKILL, 0, 0]
 
