@@ -104,3 +104,20 @@ def test_sites_finish_and_predict_without_coordinator(hold, start, commands, tmp
         "is the site folder of device 1"
         in commands.run("predict", tmp_path / "site-1", iris, "--device", 0).stderr
     )
+
+
+def test_start_from_own_earlier_folder(start, small, commands, tmp_path):
+    """The second run hardly learns, so it ends with the parameters of the first, which only sites have."""
+    settings = ("devices=2", "rounds=2", "aggregation.kind=none", LOCAL)
+    run, _ = start(small, *settings)
+    assert run.finish()[0] == 0
+    first = run.out.rename(tmp_path / "first")
+    before = load_file(tmp_path / "site-1/device-1.safetensors")
+    again, _ = start(small, *settings, f"model.start_from={first}", "training.learning_rate=1e-12")
+    code, _, stderr = again.finish()
+    assert code == 0, stderr
+    assert len(list(tmp_path.glob("site-1/earlier/*/device-1.safetensors"))) == 1
+    for name, tensor in load_file(tmp_path / "site-1/device-1.safetensors").items():
+        np.testing.assert_allclose(tensor, before[name], atol=1e-6)
+    exported = commands.run("export", tmp_path / "site-1", "--model", tmp_path / "model")
+    assert exported.returncode == 0, exported.stderr
