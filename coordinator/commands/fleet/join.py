@@ -59,12 +59,12 @@ def join(
         require_torch()
         if port:
             _require_free_ports(port)  # later, the failure of one device would refuse the whole run
-        if invitation.stat().st_mode & 0o077:
-            sys.stderr.write(f"hearsay: {invitation}: other users can read it; protect it with chmod 600\n")
         try:
             wait_for_coordinator(url, found.key, wait_wall_s)
         except KeyboardInterrupt:
             raise typer.Exit(EXIT_SIGNAL + signal.SIGINT) from None
+        if invitation.stat().st_mode & 0o077:
+            sys.stderr.write(f"hearsay: {invitation}: other users can read it; protect it with chmod 600\n")
         sys.stderr.write(f"hearsay: {url} admits device {found.device}; loading\n")
         sys.stderr.flush()
         options += [f"--coordinator={url}", f"--invitation={invitation}", f"--parts={Path.cwd()}"]
