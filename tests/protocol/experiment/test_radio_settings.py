@@ -166,6 +166,8 @@ BAD_VALUES = {
     "runtime": {
         "liveness_wall_s": ("0", "must be > 0 and <= 86400 seconds"),
         "coordinator_grace_s": ("-1", "must be >= 0 seconds"),
+        "round_deadline_wall_s": ("0", "must be > 0 seconds"),
+        "start_devices": ("-1", "must be >= 0"),
         "restarts": ("-1", "must be >= 0 and <= 1000000"),
         "join_wall_s": ("86401", "must be > 0 and <= 86400 seconds"),
         "checkpoint_every": ("-1", "must be >= 0 and <= 10000000"),
@@ -676,6 +678,7 @@ CHIRPS = PhySection(
     kind="chirp", preamble_symbols=2.5, header_bytes=1, max_payload_bytes=9, gap_s=0.1, spreading_factor=8
 )
 REAL = Experiment(radio=Radio(phy=CHIRPS), device=Device(tx_circuit_power_w=0.1, amplifier_efficiency=0.5))
+FLEET = Experiment(runtime=Runtime(start_devices=3, round_deadline_wall_s=2.5))
 
 
 def changed(experiment):
@@ -696,9 +699,7 @@ def section_of(experiment, name):
 
 def test_round_trip_covers_all_keys():
     every = {f"{name}.{key}" for name, model in SECTIONS.items() for key in model.model_fields.keys() - OWN}
-    assert (
-        changed(SETTINGS) | changed(OTHERS) | changed(TRACKING) | changed(SLEEPING) | changed(REAL) == every
-    )
+    assert set().union(*map(changed, (SETTINGS, OTHERS, TRACKING, SLEEPING, REAL, FLEET))) == every
 
 
 @pytest.mark.parametrize("experiment", [SETTINGS, OTHERS, TRACKING], ids=["config", "others", "tracking"])
