@@ -142,7 +142,7 @@ def _is_broken(run: History, experiment: Experiment, device: int, neighbour: int
     link = _real_link(run, device, neighbour)
     if link is None or neighbour in _vanished(run, experiment):
         return link is not None
-    if any(event.device == neighbour for event in (*run.died, *run.left)):
+    if neighbour in {event.device for event in run.died} | {event.device for event in run.left}:
         return False
     # Over a link that works, frames can be late by a deadline, or out of step after a restart.
     has_restarted = run.incarnations[device] or run.incarnations[neighbour]
