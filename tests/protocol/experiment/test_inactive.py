@@ -394,7 +394,7 @@ def test_needs_are_covered():
         r"|task.(max_tokens|chat_template|completions|mean_over|kl_penalty)$|model.(balance_loss|query_latent)$"
         r"|data.(categories|missing|match_case|header|columns|sheet|decimal|date_format|image_.*|test_by)$"
         r"|trace"  # tests/coordinator/network/traces has their files
-        r"|data.(text|quoting)$|model.(name|revision|train|image_size|max_tokens|lora_.*)$"
+        r"|data.(text|quoting|classes|schema_from)$|model.(name|revision|train|image_size|max_tokens|lora_.*)$"
         r"|.*(file|folder|compute|context|balance_step|teacher|reward|prompts|frequency|packet_errors|options|rule|turns)$"
     )
     tried = OTHER.keys() | {key.rpartition(".")[0] for key in OTHER}

@@ -167,7 +167,7 @@ BAD_VALUES = {
         "liveness_wall_s": ("0", "must be > 0 and <= 86400 seconds"),
         "coordinator_grace_s": ("-1", "must be >= 0 seconds"),
         "round_deadline_wall_s": ("0", "must be > 0 seconds"),
-        "start_devices": ("-1", "must be >= 0"),
+        "start_devices": ("-1", "must be >= 0 and <= 16384"),
         "restarts": ("-1", "must be >= 0 and <= 1000000"),
         "join_wall_s": ("86401", "must be > 0 and <= 86400 seconds"),
         "checkpoint_every": ("-1", "must be >= 0 and <= 10000000"),
