@@ -35,7 +35,8 @@ class Backlog:
     def add(self, header: bytes, outgoing: SendBuffer) -> None:
         """Keep a frame until it is old."""
         self.unsent.append(kept := _Kept(header, outgoing, self._exchange))
-        outgoing.sent(kept)
+        if len(outgoing.payload):  # all notices share an empty buffer, which no pool ever checks
+            outgoing.sent(kept)
 
     def send(self, transmit: Callable[[bytes, SendBuffer], None]) -> None:
         """Pass the unsent frames to a function; the one at which it raises remains unsent."""

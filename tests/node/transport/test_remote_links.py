@@ -243,6 +243,13 @@ def test_frame_arrives_after_lost_connections():
         assert neighbour.recv_multipart()[:2] == [b"0", b"last"]
 
 
+def test_notices_leave_nothing_on_their_common_buffer():
+    with sites() as fleet:
+        nothing = SendBuffer(filled(0))
+        assert fleet.devices[0].send(1, b"notice", nothing)
+        assert not nothing._trackers
+
+
 def test_invalid_address_leaves_no_socket_open():
     with zmq.Context() as context:
         with (
