@@ -100,9 +100,9 @@ class Link:
 
     def update(self, now_s: float) -> bool:
         """Dial what is due, and choose the route; return whether frames that were sent may have been lost."""
-        self._dial(now_s)
         for dialer in filter(None, (self._direct, self._relayed)):
-            dialer.update(now_s)
+            dialer.update(now_s)  # first: an attempt that looks overdue may have succeeded during training
+        self._dial(now_s)
         offered: dict[Route, Connection | None] = {
             "direct": self._direct.connection if self._direct else None,
             "reversed": self._inbound,

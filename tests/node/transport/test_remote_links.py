@@ -250,6 +250,18 @@ def test_notices_leave_nothing_on_their_common_buffer():
         assert not nothing._trackers
 
 
+def test_relayed_connection_that_was_made_during_long_training_is_kept(relay):
+    with sites(0, 1, port=relay.port) as fleet:
+        link = fleet.devices[0]._remote._remotes[1].link
+        link.update(monotonic() + 1)  # dials the relay
+        del fleet.living[0]
+        fleet.until(lambda: fleet.routes[1] == "relayed")
+        fleet.devices[1].send(0, b"meanwhile", SendBuffer(filled(8)))
+        assert link._relayed.socket.poll(1000 * TIMEOUT_S)
+        link.update(monotonic() + 60)
+        assert link.route == "relayed"
+
+
 def test_invalid_address_leaves_no_socket_open():
     with zmq.Context() as context:
         with (
