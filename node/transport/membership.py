@@ -75,7 +75,7 @@ class Membership:
     def send_parameters(self, x: torch.Tensor, round_: int, air_s: float) -> None:
         """Send all parameters at the start of a round to neighbours that have returned and need them."""
         if self._in_need:
-            model = SendBuffer(x.detach().cpu().clone().numpy().view(np.uint8))
+            model = SendBuffer(x.detach().cpu().clone().numpy().view(np.uint8), expires=False)
             reached = self._peers.send_model(self._in_need, model, round_, air_s)
             self._in_need = [d for d in self._in_need if d not in reached and not self._inbox.is_dead(d)]
 

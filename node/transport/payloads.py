@@ -22,8 +22,12 @@ class Tracker(Protocol):
 class SendBuffer:
     """A payload buffer that ZeroMQ or a neighbour may still be reading."""
 
-    def __init__(self, payload: Bytes, shared: "SharedBuffer | None" = None) -> None:
-        """shared: the shared memory that the payload lies in, if any."""
+    def __init__(self, payload: Bytes, shared: "SharedBuffer | None" = None, *, expires: bool = True) -> None:
+        """shared: the shared memory that the payload lies in, if any.
+
+        expires: whether later frames make this one needless, so that a link without a route may drop it.
+        """
+        self.expires = expires
         self.payload = payload
         self.shared = shared
         self._trackers: list[Tracker] = []

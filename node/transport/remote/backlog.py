@@ -52,9 +52,13 @@ class Backlog:
 
     def end_exchange(self, *, drops_unsent: bool) -> None:
         """Drop the frames that are older than the exchange that has ended."""
-        for frames in (self._sent, self.unsent) if drops_unsent else (self._sent,):
-            while frames and frames[0].exchange < self._exchange:
-                frames.popleft().outgoing = None
+        while self._sent and self._sent[0].exchange < self._exchange:
+            self._sent.popleft().outgoing = None
+        if drops_unsent:
+            for kept in self.unsent:
+                if kept.exchange < self._exchange and kept.outgoing and kept.outgoing.expires:
+                    kept.outgoing = None
+            self.unsent = deque(kept for kept in self.unsent if not kept.done)
         self._exchange += 1
 
     def clear(self) -> None:

@@ -262,6 +262,21 @@ def test_relayed_connection_that_was_made_during_long_training_is_kept(relay):
         assert link.route == "relayed"
 
 
+def test_model_for_a_device_that_joins_outlasts_a_long_wait_for_a_route(monkeypatch):
+    monkeypatch.setattr("node.transport.remote.links.STALE_WALL_S", 0)
+    with running_relay("127.0.0.1", 0, SECRET) as stopped:
+        port = stopped.port
+    with sites(0, 1, port=port) as fleet:
+        zero = fleet.devices[0]
+        zero.send(1, b"model", SendBuffer(filled(8), expires=False))
+        for header in (b"old", b"recent"):
+            zero.send(1, header, SendBuffer(filled(8)))
+            zero.settle()
+        with running_relay("127.0.0.1", port, SECRET):
+            fleet.until(lambda: b"recent" in fleet.headers(1))
+        assert fleet.headers(1) == [b"model", b"recent"]
+
+
 def test_invalid_address_leaves_no_socket_open():
     with zmq.Context() as context:
         with (
