@@ -53,7 +53,7 @@ class _Remote:
     backlog: Backlog = field(default_factory=Backlog)
     reported: LinkTraffic = field(default_factory=LinkTraffic)
     is_skipped: bool | None = None
-    """Whether the link gets no frames in this exchange; None until the first one."""
+    """Whether the link gets no payloads in this exchange; None until the first one."""
 
 
 class RemoteLinks:
@@ -100,11 +100,12 @@ class RemoteLinks:
     def send(self, device: int, header: bytes, outgoing: SendBuffer) -> bool:
         """Send a frame, or keep it until the link has a route; False if the queue is full."""
         remote = self._remotes[device]
-        if self._settings.skips_congested and remote.is_skipped is None:
-            remote.link.refresh(self._carrier.stream_descriptors(device))
-            remote.is_skipped = remote.link.is_congested
-        if remote.is_skipped:
-            return False
+        if self._settings.skips_congested and len(outgoing.payload):  # a notice may precede the training
+            if remote.is_skipped is None:
+                remote.link.refresh(self._carrier.stream_descriptors(device))
+                remote.is_skipped = remote.link.is_congested
+            if remote.is_skipped:
+                return False
         if remote.backlog.unsent or not remote.link.route:
             self.update(device)
         if len(remote.backlog.unsent) >= (1 if remote.link.route else self._settings.queue_frames):

@@ -203,6 +203,9 @@ def test_congested_link_is_skipped_until_it_has_recovered():
             one.settle()
             is_sent = one.send(0, b"early", large)
         assert not is_sent
+        one.settle()
+        one.send(0, b"notice", SendBuffer(filled(0)))
+        assert one._remote._remotes[0].is_skipped is None  # it may recover until the next exchange
 
         def is_taken():
             one.settle()
