@@ -16,7 +16,7 @@ CurveZMQ's cipher is slow. Links to other hosts find their own route (remote/).
 import sys
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from math import ceil
 from time import monotonic
 from typing import TypeAlias
@@ -442,6 +442,8 @@ class ZmqTransport:
         parts = receive_parts(socket, MAX_PARTS + 1)
         if not routing_id:
             peer = str(self._remote.dialers[socket])
+            with suppress(zmq.ZMQError):  # the server of a relayed handshake admits any neighbour's key
+                peer = str(parts[-1].get("User-Id"))
         elif self._keys:  # only keys prove who a peer is: the routing id is what the peer calls itself
             peer = str(parts[-1].get("User-Id"))
         else:

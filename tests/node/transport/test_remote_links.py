@@ -280,6 +280,19 @@ def test_model_for_a_device_that_joins_outlasts_a_long_wait_for_a_route(monkeypa
         assert fleet.headers(1) == [b"model", b"recent"]
 
 
+def test_relayed_frame_is_of_the_neighbour_whose_key_was_proven(relay):
+    """The relay pairs by tickets, which prove nothing to a device."""
+    with sites(0, 1, port=relay.port) as fleet:
+        server, client = sorted(fleet.devices, key=lambda one: one.public_key)
+        own, other = int(server._name), int(client._name)
+        server._remote.forget(other)
+        ticket = issue_ticket(SECRET, server.public_key, client.public_key)
+        server.connect(7, client._remote._remotes[own].link._endpoint.address, "ff" * 32, ticket)
+        client.send(own, b"frame", SendBuffer(filled(8)))
+        fleet.until(lambda: fleet.received[own])
+        assert fleet.received[own][0].peer == str(other)
+
+
 def test_invalid_address_leaves_no_socket_open():
     with zmq.Context() as context:
         with (
