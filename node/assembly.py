@@ -230,7 +230,7 @@ def _run_device(
             thawed=model.thawed() if device == 0 else "",
             large_payload_bytes=ways_of(transport, experiment),
         )
-        control.wait_for_bye(done)
+        control.wait_for_bye(done, transport.serve_links if isinstance(transport, ZmqTransport) else tuple)
         if control.absent and (planner.leave_reason or agent.rounds_done == experiment.rounds):
             transport.flush(FLUSH_WALL_S)  # without Bye, neighbours may still need the last frames
 

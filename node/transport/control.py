@@ -377,14 +377,15 @@ class Control:
             return False
         return True
 
-    def wait_for_bye(self, done: Done) -> None:
+    def wait_for_bye(self, done: Done, attend: Callable[[], object] = tuple) -> None:
         """Send Done, and wait until all devices are done: neighbours may still need this device's sockets.
 
         The device waits for a stopped coordinator. It waits for a dead one only with messages that are in no
-        file, at most for the grace time.
+        file, at most for the grace time. attend: is called meanwhile.
         """
         said = self.send_last(done)
         while not self._terminated.is_set():
+            attend()
             is_there = self._ensure_joined()
             message = self._receive(self._clock() + SLICE_WALL_S)
             if isinstance(message, Bye):  # it may arrive after the lifeline was lost

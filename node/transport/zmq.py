@@ -494,6 +494,14 @@ class ZmqTransport:
                 self._advance_links()
             self._remote.end_exchange()
 
+    def serve_links(self) -> None:
+        """After the last round, send what waits for a route to another host; discard arriving frames."""
+        if self._has_remote_neighbours:
+            for _ in range(MAX_WAITING_FRAMES):
+                if self._receive(0.0) is None:
+                    break
+            self._remote.update_all()
+
     def break_off(self) -> None:
         """Do nothing: the coordinator informs the other devices."""
 

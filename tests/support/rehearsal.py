@@ -120,7 +120,7 @@ class _Line(Control):
         self._desk.rehearsal.starts[self._device] = start
         return start
 
-    def wait_for_bye(self, done):
+    def wait_for_bye(self, done, attend):
         self.send(done)
         self._await(Bye, 1e9)
 

@@ -413,6 +413,11 @@ def test_wait_for_bye_ends_on_disconnect(coordinator, joined):
     assert joined.absent
 
 
+def test_wait_for_bye_attends_to_the_links(joined, terminated):
+    joined.wait_for_bye(DONE, attend=terminated.set)
+    assert terminated.is_set()
+
+
 def test_wait_for_bye_ends_when_terminated(joined, terminated):
     terminated.set()
     joined.wait_for_bye(DONE)
