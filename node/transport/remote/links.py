@@ -28,6 +28,8 @@ STALE_WALL_S = 10.0
 HEARTBEAT = struct.Struct("<4sIIQ")
 """A mark, the device that makes progress, the round of its next exchange, and its clock [ns]."""
 _MARK = b"BUSY"
+_LAST, _ALL_READ = b"LAST", b"READ"
+"""A device that is about to close a link asks whether its frames were read, and gets the answer."""
 _HEARTBEAT_WIRE_BYTES = 64
 """With the framing of CurveZMQ."""
 
@@ -54,6 +56,26 @@ class _Remote:
     reported: LinkTraffic = field(default_factory=LinkTraffic)
     is_skipped: bool | None = None
     """Whether the link gets no payloads in this exchange; None until the first one."""
+    has_read_all: bool | None = None
+    """Whether the neighbour has confirmed that it has read the last frame; None until it is asked."""
+
+    def signal(self, message: bytes) -> bool:
+        """Send a message of a single part; False if the link has no route or no room."""
+        if self.link.route:
+            with suppress(zmq.Again):
+                self.link.begin_message().send(message, zmq.NOBLOCK)
+                return True
+        return False
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether closing the link loses no frame.
+
+        The neighbour reads a reversed or relayed link from a DEALER, which drops unread messages when its
+        connection ends.
+        """
+        is_safe = self.link.route in (None, "direct") or self.has_read_all
+        return bool(is_safe) and not (self.backlog.unsent or self.link.is_sending)
 
 
 class RemoteLinks:
@@ -142,7 +164,7 @@ class RemoteLinks:
         self._updated_s = monotonic()
 
     def receive_signal(self, device: int, message: zmq.Frame, routing_id: bytes) -> bool:
-        """Handle a message of a single part; False if it is neither a greeting nor a heartbeat.
+        """Handle a message of a single part; False if it is no greeting, farewell or heartbeat.
 
         routing_id: of the connection, if the message came to this device's own port.
         """
@@ -153,6 +175,12 @@ class RemoteLinks:
                 if connection.local_port == self._port:  # else it has ended, and the descriptor was reused
                     remote.link.accept(routing_id, connection)
                     self.update(device)
+            return True
+        if remote and len(message) == len(_LAST) and message.bytes in (_LAST, _ALL_READ):
+            if message.bytes == _LAST:
+                remote.signal(_ALL_READ)
+            else:
+                remote.has_read_all = True
             return True
         if remote is None or len(message) != HEARTBEAT.size or not message.bytes.startswith(_MARK):
             return False
@@ -174,12 +202,8 @@ class RemoteLinks:
         if origin not in self._heartbeats_ns and len(self._heartbeats_ns) >= MAX_DEVICES:
             return False
         self._heartbeats_ns[origin] = clock_ns
-        for remote in self._remotes.values():
-            if remote.link.route:
-                with suppress(zmq.Again):  # a neighbour whose queue is full has bytes to wait for
-                    remote.link.begin_message().send(
-                        HEARTBEAT.pack(_MARK, origin, round_, clock_ns), zmq.NOBLOCK
-                    )
+        for remote in self._remotes.values():  # a neighbour whose queue is full has bytes to wait for
+            remote.signal(HEARTBEAT.pack(_MARK, origin, round_, clock_ns))
         return True
 
     def look(self, awaited: Awaited, round_: int) -> Outlook:
@@ -232,12 +256,16 @@ class RemoteLinks:
         return found
 
     def drain(self, stall_wall_s: float, wait: Callable[[], object]) -> None:
-        """Wait until all frames have left this host, for as long as some advance within stall_wall_s."""
+        """Wait until closing loses no frame, for as long as some advance within stall_wall_s."""
         sent, deadline_s = -1, inf
         while monotonic() < deadline_s:
             self.update_all()
             links = [one for one in self._remotes.values() if one.link.route or one.link.is_new(monotonic())]
-            if not any(one.backlog.unsent or one.link.is_sending for one in links):
+            for one in links:
+                must_ask = one.link.route != "direct" and one.has_read_all is None and not one.backlog.unsent
+                if must_ask and one.signal(_LAST):
+                    one.has_read_all = False
+            if all(one.is_drained for one in links):
                 return
             if (total := sum(one.link.traffic.bytes_sent for one in links)) != sent:
                 sent, deadline_s = total, monotonic() + stall_wall_s

@@ -1,6 +1,7 @@
 """Links to other hosts, on loopback: routes, replaced connections, and what a wait learns from them."""
 
 import socket
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager
 from time import monotonic
 
@@ -301,6 +302,19 @@ def test_device_that_has_finished_still_sends_what_waits_for_a_route(behind_nat)
         zero._has_remote_neighbours = True
         zero._remote._remotes[1].backlog.add(b"leaves", SendBuffer(filled(0)))
         fleet.until(lambda: zero.serve_links() or fleet.headers(1) == [b"leaves"])
+
+
+@pytest.mark.parametrize("behind_nat", [(0,), (0, 1)], ids=["reversed", "relayed"])
+def test_last_frame_survives_the_end_of_its_sender(relay, behind_nat):
+    with sites(*behind_nat, port=relay.port) as fleet, ThreadPoolExecutor(1) as pool:
+        fleet.until(lambda: all(fleet.routes))
+        one = fleet.living.pop(1)
+        one.send(0, b"last", SendBuffer(filled(8)))
+        flushed = pool.submit(one.flush, TIMEOUT_S)
+        assert not wait([flushed], 0.2).done  # device 0 still trains
+        fleet.until(flushed.done)
+        flushed.result()
+        assert fleet.headers(0) == [b"last"]
 
 
 def test_invalid_address_leaves_no_socket_open():
