@@ -496,7 +496,7 @@ class ZmqTransport:
 
     def serve_links(self) -> None:
         """After the last round, send what waits for a route to another host; discard arriving frames."""
-        if self._has_remote_neighbours:
+        if self._remote or self._has_remote_neighbours:
             for _ in range(MAX_WAITING_FRAMES):
                 if self._receive(0.0) is None:
                     break

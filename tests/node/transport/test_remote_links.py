@@ -299,7 +299,6 @@ def test_device_that_has_finished_still_sends_what_waits_for_a_route(behind_nat)
     """On a changing graph, the notice that a device leaves may be the first frame of a link."""
     with sites(*behind_nat) as fleet:
         zero = fleet.living.pop(0)
-        zero._has_remote_neighbours = True
         zero._remote._remotes[1].backlog.add(b"leaves", SendBuffer(filled(0)))
         fleet.until(lambda: zero.serve_links() or fleet.headers(1) == [b"leaves"])
 
