@@ -10,14 +10,14 @@ from node.transport.frame_filter import Frame, signed_frame
 from node.transport.inbox import Inbox
 from node.transport.neighbours import Peers
 from node.transport.payloads import SendBuffer
-from node.transport.transport import Transport
+from node.transport.transport import Outlook, Transport
 from protocol.errors import FrameError, RunError
 from protocol.host.running_clock import RunningClock
 from protocol.wire.frame import (
     Kind,
     run_number,
 )
-from protocol.wire.messages import DeviceDied, DeviceReturned, ResetCorrections, Welcome, Working
+from protocol.wire.messages import DeviceDied, DeviceReturned, ResetCorrections, Waiting, Welcome, Working
 
 
 class Membership:
@@ -84,12 +84,18 @@ class Membership:
 
         Other neighbours are awaited only once they were heard: their frames of this round may be gone.
         The coordinator ends the wait if no neighbour is left: raises Leave as `handle_news`. Without a
-        coordinator, raises RunError after the time for a silent device.
+        coordinator, raises RunError after the time for a silent device. Arriving bytes are progress.
         """
         clock, timeout_s = RunningClock(monotonic), 2 * self._liveness_wall_s
+        progressed_s = 0.0
         while True:
             self.handle_news()
-            if self._control.absent and clock() > timeout_s:
+            is_due = clock() > progressed_s + self._liveness_wall_s / 4
+            if is_due and self._transport.look(self._inbox.round) is Outlook.ARRIVING:
+                progressed_s = clock()
+                if not self._control.absent:
+                    self._control.send(Waiting())  # not Working: no other device waits for this one
+            if self._control.absent and clock() > progressed_s + timeout_s:
                 raise RunError(f"no neighbour sent its parameters within {timeout_s:g} s")
             delivery = self._transport.receive(SLICE_WALL_S)
             try:

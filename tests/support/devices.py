@@ -14,7 +14,7 @@ from node.host.processor import bring
 from node.host.stopwatch import Stopwatch
 from node.radio.radio import RadioState
 from node.transport.membership import Membership
-from node.transport.transport import Delivery
+from node.transport.transport import Delivery, Outlook
 from node.transport.zmq import ZmqTransport
 from protocol.experiment.experiment import Aggregation, Codec, Experiment, Runtime
 from protocol.experiment.radio import Mobility
@@ -260,8 +260,10 @@ class Device:
 def membership_of(control, **runtime):
     """Return the membership of a device to which no frame ever comes."""
     welcome = SimpleNamespace(run_id=RUN_ID, experiment=Experiment(runtime=Runtime(**runtime)))
-    transport = SimpleNamespace(receive=lambda _: None)
-    return Membership(welcome, SimpleNamespace(inbox=None, epoch=None), transport, control)
+    transport = SimpleNamespace(receive=lambda _: None, look=lambda _: Outlook.QUIET)
+    return Membership(
+        welcome, SimpleNamespace(inbox=SimpleNamespace(round=0), epoch=None), transport, control
+    )
 
 
 def live_together(ether, experiment, weights, num_rounds, *, snr_db=mean_snr_db, ports=None):

@@ -212,7 +212,7 @@ class RemoteLinks:
         devices, now_s = list(awaited()), monotonic()
         progressed = {device for device, remote in self._remotes.items() if remote.link.has_progressed()}
         is_working, self._working_round = self._working_round <= round_, inf
-        if progressed.intersection(devices):
+        if progressed.intersection(devices or progressed):  # a device that joins does not know its donor
             return Outlook.ARRIVING
         if devices and all(
             device in self and self._remotes[device].link.is_closed(now_s) for device in devices

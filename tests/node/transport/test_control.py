@@ -12,6 +12,7 @@ import zmq
 
 from node.host.process_info import TorchrunEnv
 from node.transport.control import Control, Leave
+from node.transport.transport import Outlook
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment, Runtime
 from protocol.host.run_files import EXPERIMENT, folder_id
@@ -443,6 +444,21 @@ def test_frequent_reports_share_a_message(coordinator, joined, monkeypatch):
     assert first == (REPORT, [b"0123"])  # at once: the first report
     assert second == (REPORT, [b"0123", pack(REPORT), b"0123"])  # before Done
     assert done.kind == "done"
+
+
+@pytest.mark.parametrize("absent", [False, True])
+def test_parameters_that_arrive_slowly(absent, monkeypatch):
+    """Neither the coordinator nor the device itself gives up a model that takes many timeouts."""
+    said, seconds = [], iter(range(100))
+    control = SimpleNamespace(absent=absent, news=list, send=said.append)
+    membership, now = membership_of(control, liveness_wall_s=2), SimpleNamespace(s=0)
+    monkeypatch.setattr("node.transport.membership.RunningClock", lambda _: lambda: now.s)
+    membership._transport = SimpleNamespace(
+        look=lambda _: Outlook.ARRIVING, receive=lambda _: setattr(now, "s", next(seconds))
+    )
+    with pytest.raises(StopIteration):
+        membership.receive_parameters()
+    assert [message.kind for message in said] == ([] if absent else ["waiting"] * 99)
 
 
 def test_parameters_that_never_come():

@@ -173,7 +173,8 @@ def test_forgotten_neighbour_loses_the_connection_that_it_opened():
         fleet.until(lambda: fleet.devices[1]._remote.routes == {0: None})
 
 
-def test_bytes_of_an_incomplete_frame_are_progress():
+@pytest.mark.parametrize("awaited", [[1], []], ids=["in a round", "while it joins"])
+def test_bytes_of_an_incomplete_frame_are_progress(awaited):
     """The neighbour speaks ZMTP 3.0 by hand, so that it can stop amid a part."""
     ready = b"\x05READY\x0bSocket-Type\0\0\0\x06DEALER\x08Identity\0\0\0\x011"
     greeting = (
@@ -182,7 +183,7 @@ def test_bytes_of_an_incomplete_frame_are_progress():
     with sites(num_devices=1, keys=False) as fleet, open_tunnel(fleet.devices[0]._context) as unanswered:
         zero = fleet.devices[0]
         zero.connect(1, unanswered.url)
-        zero._awaited = lambda: [1]
+        zero._awaited = lambda: awaited
         with socket.create_connection(("127.0.0.1", int(zero.address.rpartition(":")[2]))) as slow:
             slow.sendall(greeting)
             assert b"READY" in slow.recv(72, socket.MSG_WAITALL)
