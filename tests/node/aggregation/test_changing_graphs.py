@@ -61,8 +61,8 @@ def apart(monkeypatch):
     """Let device i begin at B[i]."""
     build = assembly.build_model
 
-    def build_apart(experiment, schema, device):
-        model = build(experiment, schema, device)
+    def build_apart(experiment, schema, device, earlier):
+        model = build(experiment, schema, device, earlier)
         model.x.copy_(torch.from_numpy(B[device]))
         return model
 

@@ -62,7 +62,7 @@ def run(monkeypatch, scales=SCALES, *, prepare=lambda module, device: None, **se
     """Return a run of three devices, and their final weights and statistics."""
     models = {}
 
-    def build(experiment, schema, device):
+    def build(experiment, schema, device, earlier):
         module = Gauge(scales * (0.9 + device / 10))
         prepare(module, device)
         models[device] = flatten(module, Model(), changing={"level"})

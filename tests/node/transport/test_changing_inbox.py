@@ -72,7 +72,7 @@ def test_a_new_process_is_awaited_at_the_first_meeting_once_it_has_answered():
 def test_short_rounds_send_signs_of_life_for_those_far_ahead(monkeypatch, always, num_signs):
     said, now_s = [], 0
     monkeypatch.setattr("node.transport.life_signs.monotonic", lambda: now_s)
-    signs = LifeSigns(SimpleNamespace(say_working=said.append), Runtime(), always=always)
+    signs = LifeSigns(SimpleNamespace(say_working=said.append, absent=False), Runtime(), always=always)
     for round_ in range(10):
         signs.begin(round_)
         now_s += 1
