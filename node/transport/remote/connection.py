@@ -33,6 +33,11 @@ class Connection:
         """Whether the other host has stopped answering."""
         return self.state.is_unanswered and self.state.silent_wall_s > STALLED_WALL_S
 
+    @property
+    def has_descriptor(self) -> bool:
+        """Whether the descriptor is still that of this connection, as it is for a while after a cut."""
+        return self._ends is not None and self._read_ends() == self._ends
+
     def refresh(self) -> bool:
         """Read the state; return whether the connection is still open."""
         self.is_open = self.is_open and self._read_ends() == self._ends

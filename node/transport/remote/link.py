@@ -62,6 +62,7 @@ class Link:
         self._inbound_id = b""
         self._connections: list[Connection] = []
         """Connections, streams included, whose last bytes are not in `_ended` yet."""
+        self._cut: list[Connection] = []
         self._ended = LinkTraffic()
         self._last: dict[Route, Connection] = {}
         self._received_bytes = 0
@@ -162,10 +163,14 @@ class Link:
     def refresh(self, streams: Iterable[int]) -> None:
         """Read the state of all connections, and cut those that have stalled; streams: their descriptors."""
         known = {one.descriptor for one in self._connections if one.refresh()}
+        # A stream lists its descriptor until it notices the cut; its bytes have been counted already.
+        self._cut = [one for one in self._cut if one.has_descriptor]
+        known |= {one.descriptor for one in self._cut}
         self._connections += [Connection(descriptor) for descriptor in streams if descriptor not in known]
         for connection in self._connections:
             if connection.is_open and connection.is_stalled:
                 connection.cut()
+                self._cut.append(connection)
             if not connection.is_open:
                 self._ended += _traffic_of(connection)
         self._connections = [one for one in self._connections if one.is_open]

@@ -340,3 +340,21 @@ def test_port_in_use_is_refused():
             running_relay("127.0.0.1", port, b""),
         ):
             pass
+
+
+def test_stream_that_was_cut_is_counted_once(monkeypatch):
+    """Its owner lists the descriptor until it notices the cut."""
+    with (
+        sites(num_devices=1, keys=False) as fleet,
+        open_tunnel(fleet.devices[0]._context) as tunnel,
+        socket.create_connection(tunnel._server.getsockname()) as stream,
+        tunnel._server.accept()[0] as other_end,
+    ):
+        fleet.devices[0].connect(1, tunnel.url)
+        link = fleet.devices[0]._remote._remotes[1].link
+        other_end.sendall(bytes(5000))
+        stream.recv(5000, socket.MSG_WAITALL)
+        monkeypatch.setattr("node.transport.remote.connection.Connection.is_stalled", True)
+        for _ in range(3):
+            link.refresh([stream.fileno()])
+        assert link.traffic.bytes_received == 5000
