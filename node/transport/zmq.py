@@ -8,13 +8,11 @@ then refuses more: `send` returns False, and the caller counts that. The ROUTER 
 peer and leaves the rest to TCP's flow control. Both marks are numbers of messages, derived from a limit in
 bytes.
 
-Between processes of one host and user, large payloads stay in shared memory (shared_memory.py). With keys,
-frames are encrypted, and come from neighbours only; other large payloads then go through streams/, since
-CurveZMQ's cipher is slow. Links to other hosts find their own route (remote/).
+With keys, frames are encrypted, and come from neighbours only. Large payloads may take other ways (ways.py),
+and links to other hosts find their own route (remote/).
 """
 
-import sys
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from math import ceil
@@ -22,26 +20,23 @@ from time import monotonic
 from typing import TypeAlias
 from urllib.parse import urlsplit
 
-import numpy as np
 import zmq
 
 from node.host.addresses import needs_ipv6
-from node.transport.payloads import SendBuffer, in_host_memory
+from node.transport.payloads import SendBuffer
 from node.transport.remote.dialer import DialSettings, keep_alive
 from node.transport.remote.link import Endpoint
 from node.transport.remote.links import UPDATE_WALL_S, RemoteLinks
 from node.transport.shared_folder import SharedFolder
-from node.transport.shared_memory import MIN_BYTES, Loan, OpenedBuffers, SharedBuffer
 from node.transport.streams.incoming import IncomingStreams, Limits
 from node.transport.streams.outgoing import OutgoingStreams
 from node.transport.transport import Awaited, Delivery, Outlook
-from protocol.arrays import Bytes
+from node.transport.ways import MAX_PARTS, PayloadWays
 from protocol.errors import BadInput
-from protocol.experiment.experiment import MAX_DEVICES
 from protocol.host.addresses import is_local, tcp_url
 from protocol.host.connections import CONNECT_TIMEOUT_MS, Keys, protected, receive_parts, use_key
 from protocol.wire.frame import HEADER_BYTES
-from protocol.wire.messages import Neighbour, Start, Way
+from protocol.wire.messages import Neighbour, Start
 from protocol.wire.traffic import LinkTraffic, Route
 
 Context: TypeAlias = "zmq.Context[zmq.Socket[bytes]]"
@@ -49,8 +44,6 @@ Socket: TypeAlias = "zmq.Socket[bytes]"
 
 MIN_QUEUED_FRAMES = 4
 """Frames of two rounds in flight: parameters and an acknowledgement in each."""
-MAX_PARTS = 4
-"""Parts of a frame: header, reference to shared memory, note on a stream, payload."""
 MAX_WAITING_FRAMES = 256
 """Frames without their payloads that are read in one call of `receive`."""
 OVERSIZE_FACTOR = 4
@@ -61,12 +54,6 @@ ROUTES_WALL_S = 10.0
 """How long a device looks for the routes to its neighbours before the first round."""
 ADMISSION_WALL_S = 1.0
 """How long a device that joins lets its neighbours dial first; they may not have been told of it yet."""
-_ALIGNMENT_BYTES = 8
-_FEW_BYTES = 8192
-"""Copying fewer bytes is faster than asking for their address."""
-# Plain numbers: arithmetic on pyzmq's enums takes longer than sending a small part.
-_LAST = int(zmq.NOBLOCK)
-_MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
 
 
 class ZmqTransport:
@@ -89,8 +76,6 @@ class ZmqTransport:
         self.address = router.get_string(zmq.LAST_ENDPOINT)
         self.public_key = keys.own.public if keys else None
         self.bytes_sent = 0
-        self.large_payload_bytes: Counter[Way] = Counter()
-        """Bytes of the large payloads that were sent so far, by the way that they took."""
         self._context = context
         self._router = router
         self._name = name
@@ -101,30 +86,25 @@ class ZmqTransport:
         self._frame_poller = zmq.Poller()
         """For a look without waiting, since each socket of a poller costs a system call."""
         self._frame_poller.register(router, zmq.POLLIN)
-        self._shares_memory = shares_memory
-        self._folder = folder
-        self._opened = OpenedBuffers(folder)
-        self._receivers: dict[int, int] = {}
-        """Number of each neighbour's process in the tables of shared buffers, if it is not the device's."""
-        self._loans: dict[int, list[Loan]] = {}
-        self._num_returned = 0
         self._unconnected: dict[str, Neighbour] = {}
         """Neighbours to connect to when their first frame arrives, by name."""
         self._on_demand = False
         """Whether the first frame for one of these connects to it, too."""
-        self._dead: set[int] = set()
-        """Numbers of processes that died."""
         self._keys = keys
-        self._incoming = IncomingStreams(limits, self._watch)
-        self._outgoing = (
+        outgoing = (
             OutgoingStreams(_host(self.address), keys.own.public, limits.num_payloads, stream_port)
             if keys
             else None
         )
+        incoming = IncomingStreams(limits, self._watch)
+        self._ways = PayloadWays(
+            incoming, outgoing, limits.num_payloads, shares_memory=shares_memory, folder=folder
+        )
+        self.large_payload_bytes = self._ways.large_payload_bytes
         settings = DialSettings(
             context, name, keys, limits.num_payloads, limits.payload_bytes, relay, skips_congested
         )
-        self._remote = RemoteLinks(settings, router, self, (self._poller, self._frame_poller))
+        self._remote = RemoteLinks(settings, router, self._ways, (self._poller, self._frame_poller))
         self._awaited: Awaited = tuple
         self._has_remote_neighbours = False
         self._early: deque[Delivery] = deque()
@@ -201,7 +181,7 @@ class ZmqTransport:
                 finally:
                     linger_s = transport._linger_s
                     transport.flush(0.0)
-                    transport._incoming.close()
+                    transport._ways.incoming.close()
                     if folder:
                         folder.leave()
         finally:
@@ -288,7 +268,7 @@ class ZmqTransport:
         ticket: for the relay. delay_s: how long to let a neighbour on another host dial first.
         """
         if self._keys and public_key:
-            self._incoming.expect(str(device), _host(address), public_key)
+            self._ways.incoming.expect(str(device), _host(address), public_key)
         if _is_remote(address):
             self._remote.open(device, Endpoint(address, public_key, ticket), delay_s=delay_s)
             return
@@ -305,16 +285,7 @@ class ZmqTransport:
 
     def allocate(self, num_bytes: int) -> SendBuffer:
         """Return a new payload buffer, in shared memory if it is large and that is possible."""
-        if self._shares_memory and num_bytes >= MIN_BYTES:
-            try:
-                shared = SharedBuffer(num_bytes, self._dead, self._folder)
-                return SendBuffer(shared.payload, shared)
-            except OSError as error:
-                self._shares_memory = False
-                sys.stderr.write(
-                    f"node: no shared memory ({error.strerror}): payloads go through the sockets\n"
-                )
-        return in_host_memory(num_bytes)
+        return self._ways.allocate(num_bytes)
 
     def send(self, device: int, header: bytes, outgoing: SendBuffer) -> bool:
         """Queue a frame for a neighbour without copying its payload; False if its queue is full or gone.
@@ -325,7 +296,7 @@ class ZmqTransport:
             self._connect_to(neighbour)
         if (dealer := self._dealers.get(device)) is not None:
             try:
-                self.transmit(device, dealer, header, outgoing, streams=True)
+                self._ways.transmit(device, dealer, header, outgoing, streams=True)
             except zmq.Again:
                 return False
         elif device not in self._remote or not self._remote.send(device, header, outgoing):
@@ -333,74 +304,13 @@ class ZmqTransport:
         self.bytes_sent += len(header) + len(outgoing.payload)
         return True
 
-    def transmit(
-        self, device: int, socket: Socket, header: bytes, outgoing: SendBuffer, streams: bool
-    ) -> None:
-        """Queue a frame on a socket; streams: whether its payload may take a stream. Raises zmq.Again."""
-        if len(outgoing.payload) < MIN_BYTES:
-            socket.send(header, _MORE)
-            socket.send(outgoing.payload.data, _LAST)  # a copy costs less than a tracker
-        else:
-            way = self._send_large(device, socket, header, outgoing, self._outgoing if streams else None)
-            self.large_payload_bytes[way] += len(outgoing.payload)
-
-    def reset_streams(self, device: int) -> None:
-        """Close the streams to and from a neighbour; the next large frame offers a new one."""
-        self._incoming.reset(str(device))
-        if self._outgoing:
-            self._outgoing.forget(device)
-
-    def stream_descriptors(self, device: int) -> list[int]:
-        """Return the descriptors of the streams to and from a neighbour."""
-        both = self._incoming.descriptor(str(device)), self._outgoing and self._outgoing.descriptor(device)
-        return [descriptor for descriptor in both if isinstance(descriptor, int)]
-
-    def _send_large(
-        self,
-        device: int,
-        dealer: Socket,
-        header: bytes,
-        outgoing: SendBuffer,
-        streams: OutgoingStreams | None,
-    ) -> Way:
-        """Queue a frame, with its payload on the fastest way there is; raises zmq.Again."""
-        shared, receiver = outgoing.shared, self._receivers.get(device, device)
-        reference = shared.reference(receiver) if shared else b""
-        if shared and shared.is_open(receiver) and self._may_borrow(device):
-            _send_parts(dealer, header, reference)
-            outgoing.sent(loan := shared.lend(receiver))
-            self._loans[device].append(loan)
-            return "shared_memory"
-        if streams and (stream := streams.to(device)):
-            if stream.is_full:
-                raise zmq.Again
-            _send_parts(dealer, header, reference, stream.next_place)
-            stream.queue(outgoing)
-            return "tcp_aes_gcm"
-        offer = streams.offer(device) if streams else b""
-        dealer.send(header, _MORE)
-        if reference or offer:
-            dealer.send(reference, _MORE)
-        if offer:
-            dealer.send(offer, _MORE)
-        outgoing.sent(dealer.send(outgoing.payload.data, _LAST, copy=False, track=True))
-        return "tcp_curve" if self._keys else "tcp_clear"
-
-    def _may_borrow(self, device: int) -> bool:
-        """Say whether a neighbour has fewer payloads in place than a queue holds.
-
-        The kernel takes thousands of headers for a neighbour that hangs, and each would keep a buffer.
-        """
-        self._loans[device] = loans = [loan for loan in self._loans.get(device, ()) if not loan.done]
-        return len(loans) < self._queue_frames
-
     def receive(self, timeout_s: float) -> Delivery | None:
         """Return the next received frame; None after timeout_s, or when `wake_on`'s socket has a message."""
         return self._early.popleft() if self._early else self._receive(timeout_s)
 
     def _receive(self, timeout_s: float, *, until_event: bool = False) -> Delivery | None:
         """until_event: whether a change of a connection ends the wait, too."""
-        incoming, remote, end_s = self._incoming, self._remote, monotonic() + timeout_s
+        incoming, remote, end_s = self._ways.incoming, self._remote, monotonic() + timeout_s
         if self._on_demand and timeout_s > 0:
             self._dial_awaited()
         for _ in range(MAX_WAITING_FRAMES):
@@ -452,22 +362,7 @@ class ZmqTransport:
             self._connect_to(neighbour)
         if len(parts) == 1 and self._is_signal(peer, parts[0], routing_id):
             return None
-        header, payload, place = parts[0].bytes, _aligned(parts[-1]), b""
-        if len(parts) == 3:
-            payload = self._opened.resolve(peer, parts[1].bytes, payload)
-        elif len(parts) == MAX_PARTS and self._keys:
-            self._opened.open(peer, parts[1].bytes)
-            if not len(payload):
-                place = parts[2].bytes
-            elif not self._opened.shares_with(peer):
-                self._incoming.accept(peer, parts[2].bytes)
-        elif len(parts) != 2:
-            header, payload = b"", payload[:0]  # no header, so refused later
-        delivery = Delivery(peer, header, payload)
-        if place or peer in self._incoming.waiting:
-            self._incoming.hold(delivery, place)
-            return None
-        return delivery
+        return self._ways.unpack(peer, parts)
 
     def _is_signal(self, peer: str, message: zmq.Frame, routing_id: bytes) -> bool:
         """Handle a greeting or a heartbeat of a neighbour; False for any other message."""
@@ -507,13 +402,8 @@ class ZmqTransport:
 
     def forget(self, device: int) -> None:
         """Close the connection to a neighbour that died, and discard the frames queued for it."""
-        self._dead.add(self._receivers.get(device, device))
         self._unconnected.pop(str(device), None)
-        self._incoming.forget(str(device))
-        if self._folder:
-            self._folder.remove_abandoned()
-        if self._outgoing:
-            self._outgoing.forget(device)
+        self._ways.forget(device)
         if self._keys:
             self._keys.admitted.pop(str(device), None)
         self._remote.forget(device)
@@ -525,9 +415,7 @@ class ZmqTransport:
         """Connect to the new process of a neighbour that died."""
         device, key = neighbour.device, neighbour.public_key
         self.forget(device)
-        self._opened.forget(str(device))  # not earlier: its last frames may have come after the news
-        self._receivers[device] = MAX_DEVICES + self._num_returned
-        self._num_returned += 1
+        self._ways.readmit(device)
         self.admit({device: key} if key else {})
         self._connect_to(neighbour)
 
@@ -540,8 +428,8 @@ class ZmqTransport:
         for dealer in self._dealers.values():
             dealer.close(linger=round(linger_s * 1000))
         self._dealers.clear()
-        if self._outgoing:
-            self._outgoing.close(linger_s)
+        if self._ways.outgoing:
+            self._ways.outgoing.close(linger_s)
 
 
 def _bind(router: Socket, bind: str) -> int:
@@ -565,18 +453,3 @@ def _is_remote(address: str) -> bool:
 
 def _host(address: str) -> str:
     return urlsplit(address).hostname or ""
-
-
-def _send_parts(dealer: Socket, *parts: bytes) -> None:
-    """Queue a frame whose payload takes another way."""
-    for part in parts:
-        dealer.send(part, _MORE)
-    dealer.send(b"", _LAST)
-
-
-def _aligned(part: zmq.Frame) -> Bytes:
-    """Return the bytes of a part; a copy if they are unaligned, as they may be in ZeroMQ's read buffer."""
-    payload = np.frombuffer(part.buffer, dtype=np.uint8)
-    if len(payload) < _FEW_BYTES or payload.ctypes.data % _ALIGNMENT_BYTES:
-        return payload.copy()
-    return payload

@@ -1,13 +1,12 @@
 """All links of one device to other hosts. They advance whenever the device sends or waits for frames."""
 
 import struct
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from time import monotonic, time_ns
-from typing import Protocol
 from urllib.parse import urlsplit
 
 import zmq
@@ -18,6 +17,7 @@ from node.transport.remote.connection import Connection
 from node.transport.remote.dialer import Dialer, DialSettings, Socket
 from node.transport.remote.link import Endpoint, Link
 from node.transport.transport import Awaited, Outlook
+from node.transport.ways import PayloadWays
 from protocol.experiment.experiment import MAX_DEVICES
 from protocol.wire.traffic import LinkTraffic, Route
 
@@ -32,21 +32,6 @@ _LAST, _ALL_READ = b"LAST", b"READ"
 """A device that is about to close a link asks whether its frames were read, and gets the answer."""
 _HEARTBEAT_WIRE_BYTES = 64
 """With the framing of CurveZMQ."""
-
-
-class Carrier(Protocol):
-    """The part of the transport that turns frames into messages."""
-
-    def transmit(
-        self, device: int, socket: Socket, header: bytes, outgoing: SendBuffer, streams: bool
-    ) -> None:
-        """Queue a frame on a socket; streams: whether its payload may take a stream. Raises zmq.Again."""
-
-    def reset_streams(self, device: int) -> None:
-        """Close the streams to and from a neighbour, since they may have lost their path."""
-
-    def stream_descriptors(self, device: int) -> Iterable[int]:
-        """Return the descriptors of the streams to and from a neighbour."""
 
 
 @dataclass
@@ -82,10 +67,14 @@ class RemoteLinks:
     """The links of one device, by neighbour."""
 
     def __init__(
-        self, settings: DialSettings, router: Socket, carrier: Carrier, pollers: tuple[zmq.Poller, zmq.Poller]
+        self,
+        settings: DialSettings,
+        router: Socket,
+        ways: PayloadWays,
+        pollers: tuple[zmq.Poller, zmq.Poller],
     ) -> None:
         """pollers: the one in which the device waits, and the one for a look without waiting."""
-        self._settings, self._router, self._carrier, self._pollers = settings, router, carrier, pollers
+        self._settings, self._router, self._ways, self._pollers = settings, router, ways, pollers
         self._port = urlsplit(router.get_string(zmq.LAST_ENDPOINT)).port
         self._remotes: dict[int, _Remote] = {}
         self.dialers: dict[Socket, int] = {}
@@ -124,7 +113,7 @@ class RemoteLinks:
         remote = self._remotes[device]
         if self._settings.skips_congested and len(outgoing.payload):  # a notice may precede the training
             if remote.is_skipped is None:
-                remote.link.refresh(self._carrier.stream_descriptors(device))
+                remote.link.refresh(self._ways.stream_descriptors(device))
                 remote.is_skipped = remote.link.is_congested
             if remote.is_skipped:
                 return False
@@ -140,7 +129,7 @@ class RemoteLinks:
         link = remote.link
 
         def transmit(header: bytes, outgoing: SendBuffer) -> None:
-            self._carrier.transmit(device, link.begin_message(), header, outgoing, link.is_open_both_ways)
+            self._ways.transmit(device, link.begin_message(), header, outgoing, link.is_open_both_ways)
 
         if link.route:
             with suppress(zmq.Again):  # the queue is full, or the next update finds that the route is gone
@@ -150,7 +139,7 @@ class RemoteLinks:
         """Bring one link up to date, and send the frames that wait for it."""
         remote = self._remotes[device]
         if remote.link.update(monotonic()):
-            self._carrier.reset_streams(device)
+            self._ways.reset_streams(device)
             remote.backlog.rewind()
         self._send_backlog(device, remote)
 
@@ -159,7 +148,7 @@ class RemoteLinks:
         if if_due and monotonic() < self._updated_s + UPDATE_WALL_S:
             return
         for device, remote in self._remotes.items():
-            remote.link.refresh(self._carrier.stream_descriptors(device))
+            remote.link.refresh(self._ways.stream_descriptors(device))
             self.update(device)
         self._updated_s = monotonic()
 

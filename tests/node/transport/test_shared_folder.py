@@ -115,7 +115,7 @@ def test_buffers_of_a_dead_neighbour_are_closed_when_it_returns(two):
     assert len(two[1].receive(PATIENCE_S).payload) == MIN_BYTES
     fields = dict.fromkeys(("weight", "mean_snr_db", "mean_snr_there_db", "slot", "turn"), 0)
     two[1].readmit(Neighbour(device=0, incarnation=1, address=two[0].address, position_m=(0, 0), **fields))
-    assert not two[1]._opened.shares_with("0")
+    assert not two[1]._ways.opened.shares_with("0")
 
 
 def test_full_folder(two, folder, monkeypatch, capsys):

@@ -246,4 +246,4 @@ def test_receivers_close_buffers_that_their_sender_gave_up(three):
         del outgoing
         gc.collect()
         assert np.array_equal(last, expected)
-    assert len(three[1]._opened._memory["0"]) <= 2
+    assert len(three[1]._ways.opened._memory["0"]) <= 2

@@ -72,7 +72,7 @@ def deliver(sender, receiver, number, buffer):
 def open_stream(sender, receiver, number=1):
     """Send a frame with an offer, and wait until the receiver has connected."""
     deliver(sender, receiver, number, filled())
-    wait_until(lambda: sender._outgoing.to(number))
+    wait_until(lambda: sender._ways.outgoing.to(number))
 
 
 @pytest.fixture
@@ -107,7 +107,7 @@ class Relay:
             deliver(sender, receiver, number, filled())
             self.ticket = self.to_receiver.recv(100)
         self.to_sender.sendall(self.ticket)
-        wait_until(lambda: sender._outgoing.to(number))
+        wait_until(lambda: sender._ways.outgoing.to(number))
         self._sent = stack.enter_context(self.to_sender.makefile("rb"))
 
     def take(self):
@@ -164,7 +164,7 @@ def test_frames_keep_their_order_while_a_payload_is_late(stack, two, relay):
 
     def both_wait():
         assert two[1].receive(0) is None
-        return "0" in two[1]._incoming.waiting and len(two[1]._incoming.waiting["0"].frames) == 2
+        return "0" in two[1]._ways.incoming.waiting and len(two[1]._ways.incoming.waiting["0"].frames) == 2
 
     wait_until(both_wait)
     deliver(other, two[1], 1, filled(num_bytes=8))
@@ -208,7 +208,7 @@ def test_changed_payload_is_dropped(two, relay, position, capsys):
         relay.to_receiver.sendall(record)
     assert_nothing_arrives_before_next_frame(*two)
     relay.cut()
-    wait_until(lambda: two[0]._outgoing.to(1) is None)
+    wait_until(lambda: two[0]._ways.outgoing.to(1) is None)
     open_stream(*two)
     deliver(*two, 1, filled())
     assert "stream of device 0: a payload was changed on its way" in capsys.readouterr().err
@@ -227,7 +227,7 @@ def test_neighbour_cannot_write_a_payload_of_another(stack, two, relay):
     """Device 2 gets the same buffer from device 0, and so knows all that a receiver of it knows."""
     other, buffer = stack.enter_context(device(2)), filled()
     link(d0=two[0], d2=other)
-    secret, _, _ = OFFER.unpack(two[0]._outgoing.offer(2))
+    secret, _, _ = OFFER.unpack(two[0]._ways.outgoing.offer(2))
     open_stream(two[0], other, 2)
     assert two[0].send(1, b"h", buffer)
     deliver(two[0], other, 2, buffer)
@@ -247,11 +247,11 @@ def test_neighbour_cannot_claim_a_payload_of_another(stack, two, relay):
 
 
 def test_ticket_counts_once(two, relay):
-    two[0]._outgoing.offer(2)  # the port is read only while an offer is open
+    two[0]._ways.outgoing.offer(2)  # the port is read only while an offer is open
     with socket.create_connection(relay.to_sender.getpeername(), PATIENCE_S) as again:
         again.sendall(relay.ticket)
         again.setblocking(False)
-        wait_until(lambda: two[0]._outgoing.to(2) is None and has_ended(again))
+        wait_until(lambda: two[0]._ways.outgoing.to(2) is None and has_ended(again))
     assert two[0].send(1, b"h", filled())
     assert len(relay.take()) == RECORD_BYTES
 
@@ -269,7 +269,7 @@ def has_ended(connection):
 
 def test_strangers_at_the_port(stack, two):
     """Silent and talking ones get nothing, take no thread, and only a few of them are kept."""
-    _, _, port = OFFER.unpack(two[0]._outgoing.offer(1))
+    _, _, port = OFFER.unpack(two[0]._ways.outgoing.offer(1))
     strangers, threads = [], set(threading.enumerate())
     for number in range(3 * outgoing.MAX_UNNAMED):
         stranger = stack.enter_context(socket.create_connection(("127.0.0.1", port), PATIENCE_S))
@@ -278,7 +278,7 @@ def test_strangers_at_the_port(stack, two):
         strangers.append(stranger)
 
     def few_are_kept():
-        assert two[0]._outgoing.to(1) is None
+        assert two[0]._ways.outgoing.to(1) is None
         return sum(not has_ended(stranger) for stranger in strangers) <= outgoing.MAX_UNNAMED
 
     wait_until(few_are_kept)
@@ -297,7 +297,7 @@ def test_port_behind_a_firewall(two, monkeypatch, capsys):
         patch.setattr(socket, "create_connection", refuse)
         for seed in range(3):
             deliver(*two, 1, filled(seed))
-            wait_until(lambda: two[1]._incoming._streams["0"].has_ended)
+            wait_until(lambda: two[1]._ways.incoming._streams["0"].has_ended)
     assert two[0].large_payload_bytes == {"tcp_curve": 3 * LARGE}
     [line] = capsys.readouterr().err.splitlines()
     assert "stream of device 0: no connection to port" in line
@@ -307,7 +307,7 @@ def test_port_behind_a_firewall(two, monkeypatch, capsys):
 def test_payload_of_a_lost_frame_is_skipped(two):
     """ZeroMQ loses frames when its connection breaks."""
     open_stream(*two)
-    two[0]._outgoing.to(1).queue(filled(1))
+    two[0]._ways.outgoing.to(1).queue(filled(1))
     deliver(*two, 1, filled(2))
 
 
@@ -315,14 +315,14 @@ def test_stream_that_only_its_sender_knows_to_be_broken(two, relay):
     """As behind a NAT that has forgotten the connection: the next offer ends the receiver's wait."""
     assert two[0].send(1, b"lost", filled())
     relay.to_sender.shutdown(socket.SHUT_RDWR)
-    wait_until(lambda: two[0]._outgoing.to(1) is None)
+    wait_until(lambda: two[0]._ways.outgoing.to(1) is None)
     open_stream(*two)
     deliver(*two, 1, filled())
 
 
 def test_frames_behind_a_missing_payload_take_bounded_memory(two, relay):
     assert two[0].send(1, b"lost", filled())
-    limits, small, arrived = two[1]._incoming._limits, filled(num_bytes=MIN_BYTES - 1), []
+    limits, small, arrived = two[1]._ways.incoming._limits, filled(num_bytes=MIN_BYTES - 1), []
 
     def send_small():
         arrived.extend(iter(lambda: two[1].receive(0), None))
@@ -398,7 +398,7 @@ def test_neighbour_that_returns(stack, two):
     new.admit({1: two[1].public_key})
     new.connect(1, two[1].address, two[1].public_key)
     open_stream(new, two[1])
-    wait_until(lambda: two[0]._outgoing.to(1) is None)
+    wait_until(lambda: two[0]._ways.outgoing.to(1) is None)
     deliver(*two, 1, filled())  # with an offer
     deliver(new, two[1], 1, filled())
     assert new.large_payload_bytes["tcp_aes_gcm"] == LARGE
@@ -411,7 +411,7 @@ def test_no_stream_where_memory_is_shared(stack):
     for _ in range(3):
         deliver(zero, one, 1, buffer)
     assert zero.large_payload_bytes == {"tcp_curve": LARGE, "shared_memory": 2 * LARGE}
-    assert not one._incoming._streams
+    assert not one._ways.incoming._streams
 
 
 def test_shared_memory_takes_over_from_a_stream(stack):
@@ -428,7 +428,7 @@ def test_shared_memory_takes_over_from_a_stream(stack):
 @pytest.mark.parametrize("payload", [b"", b"payload"], ids=["place", "offer"])
 def test_note_of_a_wrong_size(two, payload):
     open_stream(*two)
-    ticket = two[1]._incoming._streams["0"].ticket
+    ticket = two[1]._ways.incoming._streams["0"].ticket
     two[0]._dealers[1].send_multipart([b"wrong", b"", ticket + b"?", payload])
     if payload:
         assert receive(two[1]).header == b"wrong"

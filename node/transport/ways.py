@@ -1,0 +1,184 @@
+"""The ways of a payload beside its header: in the same message, in shared memory, or in a stream.
+
+Between processes of one host and user, large payloads stay in shared memory (shared_memory.py). With keys,
+other large payloads go through streams/, since CurveZMQ's cipher is slow.
+"""
+
+import sys
+from collections import Counter
+from typing import TypeAlias
+
+import numpy as np
+import zmq
+
+from node.transport.payloads import SendBuffer, in_host_memory
+from node.transport.shared_folder import SharedFolder
+from node.transport.shared_memory import MIN_BYTES, Loan, OpenedBuffers, SharedBuffer
+from node.transport.streams.incoming import IncomingStreams
+from node.transport.streams.outgoing import OutgoingStreams
+from node.transport.transport import Delivery
+from protocol.arrays import Bytes
+from protocol.experiment.experiment import MAX_DEVICES
+from protocol.wire.messages import Way
+
+Socket: TypeAlias = "zmq.Socket[bytes]"
+
+MAX_PARTS = 4
+"""Parts of a frame: header, reference to shared memory, note on a stream, payload."""
+_ALIGNMENT_BYTES = 8
+_FEW_BYTES = 8192
+"""Copying fewer bytes is faster than asking for their address."""
+# Plain numbers: arithmetic on pyzmq's enums takes longer than sending a small part.
+_LAST = int(zmq.NOBLOCK)
+_MORE = int(zmq.NOBLOCK | zmq.SNDMORE)
+
+
+class PayloadWays:
+    """Turns the frames of one device into the parts of ZeroMQ messages, and back."""
+
+    def __init__(
+        self,
+        incoming: IncomingStreams,
+        outgoing: OutgoingStreams | None,
+        queue_frames: int,
+        *,
+        shares_memory: bool,
+        folder: SharedFolder | None,
+    ) -> None:
+        """outgoing: None if the device has no keys, and thus no streams."""
+        self.incoming, self.outgoing = incoming, outgoing
+        self.opened = OpenedBuffers(folder)
+        self.large_payload_bytes: Counter[Way] = Counter()
+        """Bytes of the large payloads that were sent so far, by the way that they took."""
+        self._queue_frames = queue_frames
+        self._shares_memory = shares_memory
+        self._folder = folder
+        self._receivers: dict[int, int] = {}
+        """Number of each neighbour's process in the tables of shared buffers, if it is not the device's."""
+        self._loans: dict[int, list[Loan]] = {}
+        self._num_returned = 0
+        self._dead: set[int] = set()
+        """Numbers of processes that died."""
+
+    def allocate(self, num_bytes: int) -> SendBuffer:
+        """Return a new payload buffer, in shared memory if it is large and that is possible."""
+        if self._shares_memory and num_bytes >= MIN_BYTES:
+            try:
+                shared = SharedBuffer(num_bytes, self._dead, self._folder)
+                return SendBuffer(shared.payload, shared)
+            except OSError as error:
+                self._shares_memory = False
+                sys.stderr.write(
+                    f"node: no shared memory ({error.strerror}): payloads go through the sockets\n"
+                )
+        return in_host_memory(num_bytes)
+
+    def transmit(
+        self, device: int, socket: Socket, header: bytes, outgoing: SendBuffer, streams: bool
+    ) -> None:
+        """Queue a frame on a socket; streams: whether its payload may take a stream. Raises zmq.Again."""
+        if len(outgoing.payload) < MIN_BYTES:
+            socket.send(header, _MORE)
+            socket.send(outgoing.payload.data, _LAST)  # a copy costs less than a tracker
+        else:
+            way = self._send_large(device, socket, header, outgoing, self.outgoing if streams else None)
+            self.large_payload_bytes[way] += len(outgoing.payload)
+
+    def reset_streams(self, device: int) -> None:
+        """Close the streams to and from a neighbour; the next large frame offers a new one."""
+        self.incoming.reset(str(device))
+        if self.outgoing:
+            self.outgoing.forget(device)
+
+    def stream_descriptors(self, device: int) -> list[int]:
+        """Return the descriptors of the streams to and from a neighbour."""
+        both = self.incoming.descriptor(str(device)), self.outgoing and self.outgoing.descriptor(device)
+        return [descriptor for descriptor in both if isinstance(descriptor, int)]
+
+    def _send_large(
+        self,
+        device: int,
+        dealer: Socket,
+        header: bytes,
+        outgoing: SendBuffer,
+        streams: OutgoingStreams | None,
+    ) -> Way:
+        """Queue a frame, with its payload on the fastest way there is; raises zmq.Again."""
+        shared, receiver = outgoing.shared, self._receivers.get(device, device)
+        reference = shared.reference(receiver) if shared else b""
+        if shared and shared.is_open(receiver) and self._may_borrow(device):
+            _send_parts(dealer, header, reference)
+            outgoing.sent(loan := shared.lend(receiver))
+            self._loans[device].append(loan)
+            return "shared_memory"
+        if streams and (stream := streams.to(device)):
+            if stream.is_full:
+                raise zmq.Again
+            _send_parts(dealer, header, reference, stream.next_place)
+            stream.queue(outgoing)
+            return "tcp_aes_gcm"
+        offer = streams.offer(device) if streams else b""
+        dealer.send(header, _MORE)
+        if reference or offer:
+            dealer.send(reference, _MORE)
+        if offer:
+            dealer.send(offer, _MORE)
+        outgoing.sent(dealer.send(outgoing.payload.data, _LAST, copy=False, track=True))
+        return "tcp_curve" if self.outgoing else "tcp_clear"
+
+    def _may_borrow(self, device: int) -> bool:
+        """Say whether a neighbour has fewer payloads in place than a queue holds.
+
+        The kernel takes thousands of headers for a neighbour that hangs, and each would keep a buffer.
+        """
+        self._loans[device] = loans = [loan for loan in self._loans.get(device, ()) if not loan.done]
+        return len(loans) < self._queue_frames
+
+    def unpack(self, peer: str, parts: list[zmq.Frame]) -> Delivery | None:
+        """Return the frame in the parts of a message; None if it has to wait for a payload in a stream."""
+        header, payload, place = parts[0].bytes, _aligned(parts[-1]), b""
+        if len(parts) == 3:
+            payload = self.opened.resolve(peer, parts[1].bytes, payload)
+        elif len(parts) == MAX_PARTS and self.outgoing:
+            self.opened.open(peer, parts[1].bytes)
+            if not len(payload):
+                place = parts[2].bytes
+            elif not self.opened.shares_with(peer):
+                self.incoming.accept(peer, parts[2].bytes)
+        elif len(parts) != 2:
+            header, payload = b"", payload[:0]  # no header, so refused later
+        delivery = Delivery(peer, header, payload)
+        if place or peer in self.incoming.waiting:
+            self.incoming.hold(delivery, place)
+            return None
+        return delivery
+
+    def forget(self, device: int) -> None:
+        """Release the buffers that a dead neighbour has borrowed, and close its streams."""
+        self._dead.add(self._receivers.get(device, device))
+        self.incoming.forget(str(device))
+        if self._folder:
+            self._folder.remove_abandoned()
+        if self.outgoing:
+            self.outgoing.forget(device)
+
+    def readmit(self, device: int) -> None:
+        """Prepare for the new process of a neighbour that was forgotten."""
+        self.opened.forget(str(device))  # not earlier: its last frames may have come after the news
+        self._receivers[device] = MAX_DEVICES + self._num_returned
+        self._num_returned += 1
+
+
+def _send_parts(dealer: Socket, *parts: bytes) -> None:
+    """Queue a frame whose payload takes another way."""
+    for part in parts:
+        dealer.send(part, _MORE)
+    dealer.send(b"", _LAST)
+
+
+def _aligned(part: zmq.Frame) -> Bytes:
+    """Return the bytes of a part; a copy if they are unaligned, as they may be in ZeroMQ's read buffer."""
+    payload = np.frombuffer(part.buffer, dtype=np.uint8)
+    if len(payload) < _FEW_BYTES or payload.ctypes.data % _ALIGNMENT_BYTES:
+        return payload.copy()
+    return payload
