@@ -23,7 +23,7 @@ def problems(seed, number=200):
 
 def brightness(prompt, completion, scale=255):
     assert len(prompt) == 9 and prompt[2:6] == " or "
-    return np.float32(sum(map(ord, completion)) / 3 / scale)
+    return np.float32(sum(min(ord(letter), scale) for letter in completion) / 3 / (scale + 1))
 
 def nothing(prompt, completion): return None
 def infinite(prompt, completion): return 1e999
@@ -56,7 +56,7 @@ def lab(tmp_path):
 
 @pytest.mark.processes
 def test_own_reward_is_learned(shell, lab, tmp_path):
-    """Devices learn to answer with bytes of large numbers; random ones are worth 0.5."""
+    """Devices learn to answer with bytes beyond ASCII; random ones are worth about 0.6."""
     code, stdout, stderr = shell("run", lab, "--json", "--no-figure", "--out", tmp_path / "run")
     assert code == 0, stderr
     summary = json.loads(stdout)
