@@ -79,7 +79,7 @@ class Admission:
 
     def sender(self, peer: bytes, part: zmq.Frame, now_s: float) -> int | None:
         """Return the device that sent a message; None if it is revoked, or uses the peer of another one."""
-        key, descriptor = str(part.get("User-Id")), int(part.get(zmq.SRCFD))  # type: ignore[arg-type]
+        key, descriptor = str(part.get("User-Id")), int(part.get(zmq.SRCFD))
         with suppress(OSError), borrowed(descriptor) as stream:
             self._connections[descriptor] = key, stream.getpeername()
         device = (self._devices or {}).get(key)

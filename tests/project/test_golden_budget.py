@@ -196,7 +196,7 @@ def test_documented_keys():
             assert default == value, name
         elif isinstance(value, tuple) and get_args(kind)[0] in (str, Name):
             assert (default, range_) == (json.dumps(value), "list: names"), name
-        elif name == "data.missing":  # numbers count as words
+        elif name in ("data.missing", "data.classes"):  # numbers count as words
             assert (default, range_) == (json.dumps(value), "list: words"), name
         elif isinstance(value, tuple):
             assert default == json.dumps(value), name
