@@ -143,13 +143,13 @@ def main() -> None:
     judge(goals, as_json=args.json)
 
 
-def measure(folder: Path, devices: int, rounds: int, period_s: float) -> Load:
-    """Run a coordinator with simulated devices, each of which reports once per period."""
+def measure(folder: Path, devices: int, rounds: int, period_s: float, options: Sequence[str] = ()) -> Load:
+    """Run a coordinator, with more options, and simulated devices that report once per period."""
     file, key, output = folder / "load.toml", folder / "run.key", folder / "summary"
     text = EXPERIMENT.format(devices=devices, rounds=rounds, num_samples=20 * devices)
     file.write_text(text, encoding="utf-8")
     command = [sys.executable, "-m", "coordinator", "run", str(file), "--json", "--out", str(folder / "run")]
-    command += ["--listen", "tcp://127.0.0.1:*", "--key", str(key)]
+    command += ["--listen", "tcp://127.0.0.1:*", "--key", str(key), *options]
     used: list[tuple[float, float]] = []
     with output.open("w") as stdout, subprocess.Popen(command, stdout=stdout, stderr=subprocess.PIPE) as run:
         try:

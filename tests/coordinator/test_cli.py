@@ -30,15 +30,13 @@ def hearsay(*arguments, cwd=None):
     )
 
 
-def loaded_by(code):
+def loaded_by(*imports):
+    """Import modules step by step in a new Python; return the packages that are loaded after each step."""
+    code = "".join(f"import sys, {modules}; print(*sys.modules)\n" for modules in imports)
     done = subprocess.run(
-        [sys.executable, "-c", f"{code}\nimport sys; print(*sys.modules)"],
-        capture_output=True,
-        text=True,
-        timeout=RUN_WALL_S,
-        check=True,
+        [sys.executable, "-c", code], capture_output=True, text=True, timeout=RUN_WALL_S, check=True
     )
-    return {name.partition(".")[0] for name in done.stdout.split()}
+    return [{name.partition(".")[0] for name in line.split()} for line in done.stdout.splitlines()]
 
 
 UNUSABLE_LINKS = {
@@ -280,19 +278,19 @@ def test_schema_describes_every_key(shell):
 
 def test_help_imports_no_heavy_packages():
     heavy = {"torch", "numpy", "scipy", "networkx", "pandas", "pydantic", "zmq", "matplotlib", "sklearn"}
-    assert not heavy & loaded_by("from coordinator.cli import app")
+    assert not heavy & loaded_by("coordinator.cli")[0]
     assert hearsay("--help").returncode == 0
 
 
-def test_imports_of_forked_device():
-    loaded = loaded_by("import coordinator.__main__, coordinator.launch.local")
-    assert not {"typer", "rich", "networkx"} & loaded
-
-
-def test_run_does_not_import_torch():
-    assert "torch" not in loaded_by(
-        "import coordinator.run, coordinator.planning.plan, coordinator.terminal.live_view"
+def test_imports_of_forked_device_bench_and_run():
+    device, bench, run = loaded_by(
+        "coordinator.__main__, coordinator.launch.local",
+        "coordinator.commands.bench.latency, coordinator.commands.bench.table",
+        "coordinator.run, coordinator.planning.plan, coordinator.terminal.live_view",
     )
+    assert not {"typer", "rich", "networkx"} & device
+    assert not {"torch", "matplotlib"} & bench, "they would count as the coordinator's memory"
+    assert "torch" not in run
 
 
 @pytest.mark.parametrize("package", ["node", "coordinator", "protocol", "hearsay"])

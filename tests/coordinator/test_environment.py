@@ -6,12 +6,17 @@ import subprocess
 import sys
 from pathlib import Path
 
+import matplotlib as mpl
+import numpy as np
 import pytest
+import torch
 
 import coordinator
 from coordinator.__main__ import _environment
 from hearsay import __version__
-from tests.support.runs import RUN_WALL_S
+from tests.support import ROOT
+from tests.support.runs import RUN_WALL_S, end_session, parameters
+from tests.support.systems import without_account
 
 # Modules of this project, of the standard library, and of packages that it needs.
 HIDDEN = (
@@ -100,27 +105,71 @@ def test_file_size_limit(small, tmp_path):
     )
 
 
+BARE = """
+import sys
+if sys.flags.safe_path:  # after the restart; until then, the current folder hides modules
+    import pwd, runpy
+    from _pytest.monkeypatch import MonkeyPatch
+    runpy.run_path({file!r})["like_macos"](MonkeyPatch())
+    pwd.getpwuid = {{}}.__getitem__
+"""
+HIDE_PROC = [
+    "unshare",
+    "--map-root-user",
+    "--mount",
+    "sh",
+    "-c",
+    'mount -t tmpfs none /proc && exec "$@"',
+    "-",
+]
+
+
 @pytest.mark.processes
-def test_run_in_a_difficult_environment(small, folder, tmp_path):
+def test_run_in_a_difficult_environment(small, whole_run, folder, tmp_path, monkeypatch):
+    """The system also lacks optional features and a home, and /proc where mounts are allowed.
+
+    Payloads are large enough for shared memory.
+    """
+    large, out = "model.hidden=[1024]", tmp_path / "Größe"
+    expected = whole_run(large).parameters()
     temporary = tmp_path / LONG  # too long for the path of a socket
     temporary.mkdir(parents=True)
     (folder / "matplotlibrc").write_text("text.usetex: True\nfont.family: no such font\n")
-    done = hearsay(
-        "run",
-        small,
-        "--set=devices=2",
-        "--set=rounds=1",
-        f"--out={tmp_path / 'Größe'}",
+    (tmp_path / "sitecustomize.py").write_text(BARE.format(file=str(ROOT / "tests/support/systems.py")))
+    environment = {
+        "TMPDIR": str(temporary),
+        "TEMP": str(tmp_path.parent),
+        "PYTHONPATH": f":{tmp_path}",
+        "PYTHONIOENCODING": "ascii",
+        "PYTHONSAFEPATH": "",
+        "MPLBACKEND": "no such backend",
+        "MPLCONFIGDIR": mpl.get_cachedir(),  # has the list of fonts
+        "LC_ALL": "C",
+        # Without /proc, torch would use no vector instructions, which changes the last digits.
+        "ATEN_CPU_CAPABILITY": torch.backends.cpu.get_cpu_capability().lower(),
+    }
+    without_account(monkeypatch)
+    can_hide = subprocess.run([*HIDE_PROC, "true"], capture_output=True, check=False).returncode == 0
+    command = [Path(sys.executable).with_name("hearsay"), "run", small, "--set", large, "--out", out]
+    run = subprocess.Popen(
+        [*HIDE_PROC, *command] if can_hide else command,
+        env=os.environ | environment,
         cwd=folder,
-        before="umask 027",
-        TMPDIR=str(temporary),
-        PYTHONPATH=":",
-        PYTHONIOENCODING="ascii",
-        MPLBACKEND="no such backend",
-        LC_ALL="C",
+        umask=0o027,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        encoding="utf-8",
+        start_new_session=True,
     )
-    assert done.returncode == 0, done.stderr
-    assert done.stdout.endswith(f"run folder: {tmp_path}/Größe\n")
-    files = [file for file in (tmp_path / "Größe").iterdir() if file.is_file()]
+    try:
+        stdout, stderr = run.communicate(timeout=RUN_WALL_S)
+    finally:
+        end_session(run)
+    assert run.returncode == 0, stderr
+    assert stdout.endswith(f"run folder: {tmp_path}/Größe\n")
+    files = [file for file in out.iterdir() if file.is_file()]
     assert {"device-0.safetensors", "device-1.safetensors", "report.png"} <= {file.name for file in files}
     assert {file.stat().st_mode & 0o777 for file in files} == {0o640}, "as the umask has it"
+    assert "no other can take its place" not in stderr
+    assert sum("no shared memory" in log.read_text() for log in out.rglob("*.log")) == 4
+    np.testing.assert_equal(parameters(out), expected)

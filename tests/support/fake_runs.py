@@ -8,11 +8,13 @@ from hearsay.papers.comparison import Run
 def experiments_of(comparison):
     """Return the experiment of each arm and seed."""
     files = comparison.experiments()
-    return {
-        (arm.name, seed): hearsay.load_experiment(*files[comparison.run_name(arm, seed)])
-        for arm in comparison.arms
-        for seed in comparison.seeds
-    }
+    experiments = {}
+    for arm in comparison.arms:
+        loaded = hearsay.load_experiment(*files[comparison.run_name(arm, comparison.seeds[0])])
+        for seed in comparison.seeds:
+            _, settings = files[comparison.run_name(arm, seed)]
+            experiments[arm.name, seed] = loaded.model_copy(update={"seed": settings["seed"]})
+    return experiments
 
 
 def fake_run(arm, folder, experiment, summary):

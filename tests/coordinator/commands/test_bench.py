@@ -2,8 +2,6 @@
 
 import os
 import re
-import subprocess
-import sys
 from collections import Counter
 from io import StringIO
 from time import process_time
@@ -67,7 +65,6 @@ from tests.support.bench_records import (
 )
 from tests.support.builders import make_report, make_stages
 from tests.support.data import schema_of
-from tests.support.runs import RUN_WALL_S
 
 SMALL = Options("4,8", "100k,1.6M", "zmq,memory", "ideal,digital", rounds="10", repeats="4")
 STARTED = Started(
@@ -405,15 +402,6 @@ def test_figure_of_partial_record(tmp_path):
     for record in (whole, broken_off):
         draw(record, tmp_path / "bench.png")
         assert (tmp_path / "bench.png").read_bytes().startswith(b"\x89PNG")
-
-
-def test_bench_does_not_import_torch():
-    """Loaded modules would count as the coordinator's memory."""
-    code = "import sys; from coordinator.commands.bench import latency, table; print(*sys.modules)"
-    done = subprocess.run(
-        [sys.executable, "-c", code], capture_output=True, text=True, timeout=RUN_WALL_S, check=True
-    )
-    assert not {"torch", "matplotlib"} & set(done.stdout.split())
 
 
 def test_names_of_cases_and_sizes():

@@ -7,18 +7,17 @@ import numpy as np
 import pandas as pd
 import pytest
 from sklearn.datasets import load_wine
-from typer.testing import CliRunner
 
-from coordinator.cli import app
 from coordinator.commands.init.examples import examples
 from node.describe import describe
 from protocol.experiment.inactive import inactive
 from protocol.experiment.site_files import of_device
 from protocol.experiment.toml_file import files_read, load, load_stages
+from tests.support.cli import invoke
 
 
 def init(*arguments):
-    return CliRunner().invoke(app, ["init", *map(str, arguments)])
+    return invoke("init", *arguments)
 
 
 def experiments(file):

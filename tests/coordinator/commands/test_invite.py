@@ -8,20 +8,19 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
-from coordinator.cli import app
 from coordinator.launch.invited import InvitedLauncher
 from protocol.errors import BadInput
 from protocol.host.invitations import CoordinatorKey, Invitation, RelayKey
 from protocol.host.relay_tickets import derive_relay_secret
+from tests.support.cli import invoke
 
 FOLDER = Path("experiment.invitations")
 OWN, FIRST = FOLDER / "coordinator.key", FOLDER / "device-0.invitation"
 
 
 def hearsay(line, *words):
-    return CliRunner().invoke(app, [*line.split(), *map(str, words)])
+    return invoke(*line.split(), *words)
 
 
 @pytest.fixture(autouse=True)

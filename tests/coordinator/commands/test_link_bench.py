@@ -17,7 +17,6 @@ from matplotlib.figure import Figure
 from rich.console import Console
 from scipy.special import j0, ndtr
 from scipy.stats import binom, binomtest, chi2, norm
-from typer.testing import CliRunner
 
 import coordinator.commands.link.sweep
 import coordinator.terminal.delayed_progress
@@ -36,6 +35,7 @@ from protocol.radio.link_budget import mean_snr_db
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.theory.fading_distributions import Fading
 from protocol.wire.frame import HEADER_BYTES
+from tests.support.cli import invoke
 from tests.support.constellations import averaged, clarke_gains, enumerated_ber, least_ber, linear
 
 HEADER_BITS = 8 * HEADER_BYTES
@@ -52,7 +52,7 @@ def bench(**options):
 
 
 def link(*arguments):
-    return CliRunner().invoke(app, ["link", *map(str, arguments)])
+    return invoke("link", *arguments)
 
 
 # measured against theory

@@ -13,7 +13,7 @@ DEVICES, ROUNDS = 300, 3
 @pytest.mark.processes
 def test_simulated_devices(tmp_path):
     """All parameters of a device are its number, so the consensus distance is known."""
-    summary = measure(tmp_path, DEVICES, ROUNDS, period_s=1.0).summary
+    summary = measure(tmp_path, DEVICES, ROUNDS, period_s=0.5, options=["--no-figure"]).summary
     assert (summary.valid, summary.rounds, summary.devices_lost) == (True, ROUNDS, ())
     distance = sqrt(NUM_PARAMETERS * (DEVICES**2 - 1) / 12)
     assert summary.consensus_distance == pytest.approx(distance)

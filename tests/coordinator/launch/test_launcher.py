@@ -81,6 +81,10 @@ def test_replica_count_from_addresses(monkeypatch):
 
 
 def test_unknown_host_name_times_out(monkeypatch):
+    def getaddrinfo(*_):
+        raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     clock = iter(range(1000))
     monkeypatch.setattr(replicas, "monotonic", lambda: next(clock))
     monkeypatch.setattr(replicas, "sleep", lambda _: None)

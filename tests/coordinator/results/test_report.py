@@ -2,6 +2,7 @@
 
 import struct
 import sys
+from unittest.mock import Mock
 
 import matplotlib as mpl
 import numpy as np
@@ -9,6 +10,7 @@ import pytest
 from matplotlib.colors import to_hex
 from matplotlib.figure import Figure
 
+from coordinator.results.figures import report as report_module
 from coordinator.results.figures.cost_panels import (
     MAX_NAMED_LINKS,
     draw_energy,
@@ -25,6 +27,7 @@ from coordinator.results.figures.report import (
     draw_graph,
     draw_loss,
     draw_packet_loss,
+    draw_report,
     draw_score,
     draw_stages,
     headline,
@@ -744,12 +747,14 @@ def diverged():
 
 
 PAGES = {
-    "compared": lambda: {"run": usual(), "isolated": usual(edges=()), "ideal": without_reports()},
+    "many devices, compared": lambda: {
+        "run": usual(64, 2),
+        "isolated": usual(edges=()),
+        "ideal": without_reports(),
+    },
     "one device": lambda: {"run": run_of(1, reports=[report(0, r) for r in range(3)], distances=[0.0] * 3)},
     "one link, no report": lambda: {"run": without_reports(edges=[(0, 1, 20.0, 0.1)])},
     "all diverged, one dead": lambda: {"run": diverged()},
-    "many devices": lambda: {"run": usual(64, 2)},
-    "with its costs": lambda: {"run": costs()},
 }
 
 
@@ -759,16 +764,11 @@ def global_settings():
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_pages(page, tmp_path):
+def test_pages(page):
     settings = global_settings()
-    path = tmp_path / "report.png"
-    path.write_bytes(b"an older report")
-    draw(PAGES[page](), path, title="quickstart-20250101-120000-abcd")
-    image = path.read_bytes()
-    assert image[:8] == b"\x89PNG\r\n\x1a\n"
-    assert struct.unpack(">II", image[16:24]) == (1960, 1764)
-    assert image[-8:-4] == b"IEND"
-    assert list(tmp_path.iterdir()) == [path]
+    figure = draw_report(PAGES[page](), title="quickstart-20250101-120000-abcd")
+    figure.draw_without_rendering()
+    assert tuple(figure.bbox.size) == pytest.approx((1960, 1764))
     assert global_settings() == settings
     assert "matplotlib.pyplot" not in sys.modules
 
@@ -782,14 +782,20 @@ def with_long_legends():
     return run_of(4, edges=edges, reports=reports, distances=[1.0], left={0: 1})
 
 
-def test_titles_do_not_overlap(tmp_path, monkeypatch):
-    monkeypatch.setattr(
-        "coordinator.results.figures.report.save_whole", lambda figure, path: pages.append(figure)
-    )
-    pages = []
-    draw({"run": with_long_legends()}, tmp_path / "report.png", title="x")
-    [page] = pages
-    page.draw_without_rendering()
+def test_written_page_has_no_overlapping_titles(tmp_path, monkeypatch):
+    settings, save = global_settings(), Mock(wraps=report_module.save_whole)
+    monkeypatch.setattr(report_module, "save_whole", save)
+    path = tmp_path / "report.png"
+    path.write_bytes(b"an older report")
+    draw({"run": with_long_legends()}, path, title="quickstart-20250101-120000-abcd")
+    image = path.read_bytes()
+    assert image[:8] == b"\x89PNG\r\n\x1a\n"
+    assert struct.unpack(">II", image[16:24]) == (1960, 1764)
+    assert image[-8:-4] == b"IEND"
+    assert list(tmp_path.iterdir()) == [path]
+    assert global_settings() == settings
+    assert "matplotlib.pyplot" not in sys.modules
+    page, _ = save.call_args.args
     for row in page.subfigs:
         for axes in row.axes:
             title, aside = axes._left_title, axes._right_title

@@ -109,13 +109,14 @@ def without_fading(radio):
 @pytest.mark.parametrize("scheme", ["gossip", "tree", "ring"])
 @pytest.mark.parametrize(("radio", "codec"), [*((radio, "float32") for radio in RADIOS), ("tdma", "fp8")])
 def test_planned_cost(scheme, radio, codec):
+    n = N if radio == "tdma" else 5
     experiment = a_run(
-        without_fading(RADIOS[radio]), devices=N, codec=codec, kind=scheme, gossip_steps=2, chunks=3
+        without_fading(RADIOS[radio]), devices=n, codec=codec, kind=scheme, gossip_steps=2, chunks=3
     )
-    plan = planned(experiment, complete(N))
+    plan = planned(experiment, complete(n))
     assert plan.event.aggregation == scheme
-    _, air_s, tx_j, total_j = taken(lived(experiment, complete(N), plan))
-    # Packet loss is 1e-4. The ring's chunks have 42 or 43 values, and the larger ones set its duration.
+    _, air_s, tx_j, total_j = taken(lived(experiment, complete(n), plan))
+    # Packet loss is 1e-4. A ring of seven has chunks of 42 or 43 values; the larger ones set its duration.
     assert plan.event.air_s == pytest.approx(air_s, rel=0.025 if scheme == "ring" else 1e-3)
     assert plan.event.tx_joules == pytest.approx(tx_j, rel=1e-3)
     assert plan.event.joules == pytest.approx(total_j, rel=1e-3)

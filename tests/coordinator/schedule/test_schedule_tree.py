@@ -144,14 +144,13 @@ def least_j(trees, costs):
     """Return the lowest energy among trees with multicast downwards."""
     n = trees.shape[1]
     tx_j, rx_j = (np.where(np.eye(n, dtype=bool), 0.0, matrix) for matrix in (costs.tx_j, costs.rx_j))
-    devices = np.arange(n)
-    up_j = (tx_j[devices, trees] + rx_j[devices, trees]) * (trees >= 0)
-    down_j = sum(
-        np.where(trees == parent, tx_j[parent], 0.0).max(axis=1)
-        + np.where(trees == parent, rx_j[parent], 0.0).max(axis=1) * (trees == parent).sum(axis=1)
-        for parent in range(n)
-    )
-    return (up_j.sum(axis=1) + down_j).min()
+    parents = np.ascontiguousarray(trees.T)  # a row per device: reductions over short rows are slow
+    total_j = ((tx_j + rx_j)[np.arange(n)[:, None], parents] * (parents >= 0)).sum(axis=0)
+    for parent in range(n):
+        is_child = parents == parent
+        total_j += np.where(is_child, tx_j[parent, :, None], 0.0).max(axis=0)
+        total_j += np.where(is_child, rx_j[parent, :, None], 0.0).max(axis=0) * is_child.sum(axis=0)
+    return total_j.min()
 
 
 @pytest.mark.parametrize(("n", "num_drops"), [(1, 5), (2, 10), (3, 30), (4, 30), (5, 40), (6, 60), (7, 6)])
@@ -248,10 +247,10 @@ def test_tree_is_reproducible():
 
 
 def rounds_until_depletion(costs, joules, plan, *, weighted):
-    """Return the number of rounds until a device runs out of energy; each round has a new tree."""
-    left_j, rounds = joules.copy(), 0
+    """Return the number of rounds until a device runs out of energy; weights give each round a new tree."""
+    left_j, rounds, unweighted = joules.copy(), 0, plan(costs)
     while True:
-        tree = plan(budget_weights(costs, left_j) if weighted else costs)
+        tree = plan(budget_weights(costs, left_j)) if weighted else unweighted
         spent_j = tree_cost(tree, costs, multicast=True).radio_j
         if (spent_j >= left_j).any():
             return rounds

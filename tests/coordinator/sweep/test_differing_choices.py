@@ -141,7 +141,9 @@ def test_choices_at_run_time(write, text, logs, values, settings):
 def test_sweep_names_the_step_that_momentum_allows(shell, small, tmp_path):
     sets = ["--set=rounds=1", "--set=devices=2", "--set=training.local_steps=1"]
     out = tmp_path / "sweep"
-    code, stdout, stderr = shell("sweep", small, "training.momentum=0,0.8", *sets, "--json", "--out", out)
+    code, stdout, stderr = shell(
+        "sweep", small, "training.momentum=0,0.8", *sets, "--json", "--out", out, draws=False
+    )
     assert code == 0, stderr
     record = json.loads(stdout)
     # Momentum m delays the bias by m / (1 - m) = 4 rounds, which divides the step of 0.5.

@@ -92,7 +92,7 @@ def test_finished_sweep_gets_a_target(swept, shell, tmp_path):
     assert (code, run_ids(out)) == (0, before), stderr
     assert "J to 0" in stdout
     assert [cell["estimates"]["rounds_to_target"]["mean"] for cell in record(out)["cells"]] == [1, 1]
-    shell("sweep", file, *AXES, "--out", out, "--set", "rounds=2", "--target", str(best - 1e-9))
+    shell("sweep", file, *AXES, "--out", out, "--set", "rounds=2", "--target", str(best - 1e-9), draws=False)
     reached = [point["numbers"]["rounds_to_target"] is not None for point in record(out)["points"]]
     for cell, seeds in zip(record(out)["cells"], (reached[:2], reached[2:]), strict=True):
         assert ("rounds_to_target" in cell["estimates"]) == all(seeds)
@@ -225,7 +225,7 @@ def test_failed_points_do_not_stop_a_sweep(shell, small, tmp_path):
     assert "1 of 4 points finished" in stderr
     assert (out / "sweep.png").exists()
     assert states(out)["radio.tx_power_dbm=5,runtime.join_wall_s=100"] == "finished"
-    code, _, stderr = shell(*arguments, "--set", "rounds=2")
+    code, _, stderr = shell(*arguments, "--set", "rounds=2", draws=False)
     assert code == 1  # tried again, and failed again
     assert not logs.exists()
     assert "2 of 4: " in stderr

@@ -78,7 +78,7 @@ from coordinator.terminal.console import open_console
 from coordinator.terminal.live_view import LiveView
 from protocol.experiment.experiment import Experiment
 with LiveView(open_console(), Experiment(devices=32), "a run") as view:
-    for _ in range(100):
+    for _ in range(40):
         view._draw()
 """
 
@@ -95,10 +95,12 @@ def test_live_view_in_a_log(tmp_path):
 
 
 def test_live_view_on_a_blocked_terminal():
-    """As after Ctrl-S or over a dead connection: 100 tables exceed the buffer of any terminal."""
+    """As after Ctrl-S or over a dead connection: 40 tables exceed the buffer of a terminal."""
     terminal, end = pty.openpty()
     try:
         subprocess.run([sys.executable, "-c", DRAW], stdout=end, timeout=30, check=True)
+        with os.fdopen(end, "w", closefd=False) as stream:
+            assert is_blocked(stream)
         os.set_blocking(terminal, False)
         assert b"starting 32 devices" in os.read(terminal, 100_000)
     finally:

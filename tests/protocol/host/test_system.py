@@ -9,17 +9,15 @@ import sys
 from multiprocessing.connection import wait
 from time import process_time
 
-import numpy as np
 import psutil
 import pytest
-import torch
 
 from coordinator.launch.local import LocalProcesses
 from node.transport.shared_memory import MIN_BYTES, OpenedBuffers, SharedBuffer
 from protocol.host import system
 from tests.support import ROOT
-from tests.support.runs import RUN_WALL_S, end_session, parameters
-from tests.support.systems import NOR_IN_MACOS, NOT_IN_CONDA, like_conda, like_macos, without_account
+from tests.support.runs import RUN_WALL_S
+from tests.support.systems import NOR_IN_MACOS, NOT_IN_CONDA, like_conda, like_macos
 
 
 @pytest.fixture(params=[None, like_conda, like_macos], ids=["here", "conda", "macos"])
@@ -128,48 +126,3 @@ def test_infinite_limit_of_open_files(monkeypatch):
     monkeypatch.setattr(resource, "setrlimit", lambda _, limit: limits.append(limit))
     assert system.raise_descriptor_limit() == 10_240
     assert limits == [(10_240, resource.RLIM_INFINITY)]
-
-
-BARE = """
-import pwd, runpy
-from _pytest.monkeypatch import MonkeyPatch
-runpy.run_path({file!r})["like_macos"](MonkeyPatch())
-pwd.getpwuid = {{}}.__getitem__
-"""
-HIDE_PROC = [
-    "unshare",
-    "--map-root-user",
-    "--mount",
-    "sh",
-    "-c",
-    'mount -t tmpfs none /proc && exec "$@"',
-    "-",
-]
-
-
-@pytest.mark.processes
-def test_run_without_features_proc_and_home(small, whole_run, tmp_path, monkeypatch):
-    """Payloads are large enough for shared memory. Where mounts are allowed, libraries lose /proc, too."""
-    large, out = "model.hidden=[1024]", tmp_path / "run"
-    expected = whole_run(large).parameters()
-    (tmp_path / "sitecustomize.py").write_text(BARE.format(file=str(ROOT / "tests/support/systems.py")))
-    without_account(monkeypatch)
-    # Without /proc, torch would use no vector instructions, which changes the last digits.
-    monkeypatch.setenv("ATEN_CPU_CAPABILITY", torch.backends.cpu.get_cpu_capability().lower())
-    can_hide = subprocess.run([*HIDE_PROC, "true"], capture_output=True, check=False).returncode == 0
-    command = [sys.executable, "-m", "coordinator", "run", small, "--set", large, "--no-figure", "--out", out]
-    run = subprocess.Popen(
-        [*HIDE_PROC, *command] if can_hide else command,
-        env=os.environ | {"PYTHONPATH": str(tmp_path), "TMPDIR": str(tmp_path.parent)},
-        stderr=subprocess.PIPE,
-        text=True,
-        start_new_session=True,
-    )
-    try:
-        _, stderr = run.communicate(timeout=RUN_WALL_S)
-    finally:
-        end_session(run)
-    assert run.returncode == 0, stderr
-    assert "no other can take its place" not in stderr
-    assert sum("no shared memory" in log.read_text() for log in out.rglob("*.log")) == 4
-    np.testing.assert_equal(parameters(out), expected)

@@ -427,8 +427,9 @@ def test_clarke_fading_correlation(coherence_packets):
         fading="rician", rician_k=1e4, doppler_hz=10, coherence_packets=coherence_packets, bandwidth_hz=256e3
     )
     gains = np.empty((num_links, 4))
+    untrained = experiment_of(radio, training=Training(local_steps=0))
     for seed in range(num_links):
-        experiment = experiment_of(radio, seed=seed, training=Training(local_steps=0))
+        experiment = untrained.model_copy(update={"seed": seed})
         link, layout = make_link(experiment, 15 * 97, num_colours=1)
         now, later = (link.gains(sent(round_), layout) for round_ in (0, 1))
         gains[seed] = now[0], now[48], now[96], later[0]

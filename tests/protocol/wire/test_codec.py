@@ -96,11 +96,7 @@ def test_packet_too_small_for_a_value(kind):
         Layout(kind, 10, 4, checked=True)
 
 
-@fixed
-@given(vectors())
-def test_float32_is_exact_and_not_copied(case):
-    layout, x = case
-    layout = Layout("float32", layout.num_values, layout.packet_bytes, layout.checked)
+def check_float32_is_exact_and_not_copied(layout, x):
     payload = encoded(x, layout)
     decoded = decode(payload, layout)
     assert decoded.tobytes() == x.tobytes()
@@ -115,22 +111,14 @@ def test_float32_carries_any_bit_pattern(bits):
     assert decode(encoded(x, layout), layout).tobytes() == x.tobytes()
 
 
-@fixed
-@given(vectors())
-def test_float16_rounds_and_clips(case):
-    layout, x = case
-    layout = Layout("float16", layout.num_values, layout.packet_bytes, layout.checked)
+def check_float16_rounds_and_clips(layout, x):
     decoded = decode(encoded(x, layout), layout).astype(np.float64)
     wanted = np.clip(x.astype(np.float64), -65504, 65504)
     # Half of the last of 11 significant bits, or half of the smallest subnormal.
     assert np.all(np.abs(decoded - wanted) <= np.maximum(2.0**-11 * np.abs(wanted), 2.0**-25))
 
 
-@fixed
-@given(vectors())
-def test_int8_error_is_within_one_step(case):
-    layout, x = case
-    layout = Layout("int8", layout.num_values, layout.packet_bytes, layout.checked)
+def check_int8_error_is_within_one_step(layout, x):
     payload = encoded(x, layout)
     decoded = decode(payload, layout).astype(np.float64)
     for packet, (values, trailer) in enumerate(packets_of(payload, layout)):
@@ -144,12 +132,8 @@ def test_int8_error_is_within_one_step(case):
         )
 
 
-@fixed
-@given(vectors())
-def test_fp8_is_e4m3_with_a_scale_for_128_numbers(case):
+def check_fp8_is_e4m3_with_a_scale_for_128_numbers(layout, x):
     """Each number becomes one of the two beside it among torch's, with the lowest scale that fits."""
-    layout, x = case
-    layout = Layout("fp8", layout.num_values, layout.packet_bytes, layout.checked)
     payload = encoded(x, layout)
     decoded = decode(payload, layout).astype(np.float64)
     for packet, (values, trailer) in enumerate(packets_of(payload, layout)):
@@ -163,6 +147,20 @@ def test_fp8_is_e4m3_with_a_scale_for_128_numbers(case):
             assert np.array_equal(E4M3[codes] * scale, decoded[mine])
             below, above = beside(x[mine] / scale, "fp8")
             assert np.all((E4M3[codes] == below) | (E4M3[codes] == above))
+
+
+@fixed
+@given(vectors())
+def test_precision_of_each_format(case):
+    """The formats share their vectors, which take longer to draw than to check."""
+    layout, x = case
+    for kind, check in (
+        ("float32", check_float32_is_exact_and_not_copied),
+        ("float16", check_float16_rounds_and_clips),
+        ("int8", check_int8_error_is_within_one_step),
+        ("fp8", check_fp8_is_e4m3_with_a_scale_for_128_numbers),
+    ):
+        check(Layout(kind, layout.num_values, layout.packet_bytes, layout.checked), x.copy())
 
 
 def beside(x, kind):
@@ -229,9 +227,9 @@ def test_non_finite_value_affects_one_packet(kind, bad):
 
 
 @fixed
-@given(vectors(), st.data())
-def test_finite_packets(case, data):
-    layout, x = case
+@given(layouts, st.data())
+def test_finite_packets(layout, data):
+    x = np.full(layout.num_values, data.draw(moderate), dtype=np.float32)
     bad = data.draw(st.lists(st.integers(0, layout.num_values - 1), max_size=3))
     x[bad] = data.draw(st.sampled_from([np.nan, np.inf, -np.inf]))
     wanted = [np.isfinite(x[layout.values(packet)]).all() for packet in range(layout.num_packets)]

@@ -343,6 +343,8 @@ def test_message_with_replaced_field(value):
     for read, sent in ((messages.from_device, FROM_DEVICE), (messages.from_coordinator, FROM_COORDINATOR)):
         for message in sent:
             fields = json.loads(messages.pack(message))
+            if "experiment" in fields:
+                fields["experiment"] = {}  # the defaults, which are quickest to validate
             for key in (*fields, "another"):
                 with suppress(FrameError):
                     assert read(json.dumps(fields | {key: value}).encode()) is not None
