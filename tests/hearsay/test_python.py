@@ -143,13 +143,15 @@ def test_interrupted_comparison(python, small):
 
 
 @pytest.mark.processes
-def test_script_that_devices_would_run_again(python, small):
+def test_script_that_devices_would_run_again(commands, small):
     script = """
 import hearsay
 def build(sample_shape): ...
 hearsay.run("small.toml", model=build)
 """
-    _, stderr = python(small.parent, script).communicate(timeout=RUN_WALL_S)
+    (small.parent / "study.py").write_text(script)
+    program = f"import runpy; runpy.run_path({str(small.parent / 'study.py')!r}, run_name='__main__')"
+    _, stderr = commands.start(program=program, cwd=small.parent).communicate(timeout=RUN_WALL_S)
     assert stderr.splitlines()[-1].endswith('put the call under `if __name__ == "__main__":`')
 
 

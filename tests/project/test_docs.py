@@ -118,6 +118,7 @@ def test_commands_are_valid(page, tmp_path, monkeypatch):
     """
     (tmp_path / "runs").mkdir()  # as after a first run
     monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr("matplotlib.figure.Figure.savefig", lambda *_, **__: None)  # rendering takes seconds
     text = PAGES[page].replace("\\\n", "")
     blocks = "".join(re.findall(r"^```sh\n(.+?)^```", text, re.MULTILINE | re.DOTALL))
     lines = re.findall(r"^(?:\w+=\S+ )*hearsay ([^|\n]+)", blocks, re.MULTILINE)

@@ -81,7 +81,7 @@ def test_broken_contracts(tmp_path):
             testing.check_task(broken.Unscored, torch.nn.Linear(2, 1), samples)
 
 
-ENOUGH_ROUNDS = {"regression.toml": 16, "learning.toml": 8}
+ENOUGH_ROUNDS = {"regression.toml": 16, "learning.toml": 8, "sites.toml": 25}
 
 
 @pytest.mark.processes

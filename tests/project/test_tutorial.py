@@ -10,6 +10,8 @@ import pytest
 
 from tests.support import ROOT
 
+NO_SWEEP_FIGURE = "from unittest.mock import patch; patch('coordinator.sweep.figure.draw').start()"
+
 
 def blocks(page):
     """Return (language, text) of the code blocks of a page."""
@@ -35,7 +37,8 @@ def test_tutorial(tmp_path, monkeypatch, commands):
                 options = ["--no-figure"] * (
                     line.startswith("hearsay run") and any(Path().glob("runs/*/*.png"))
                 )
-                command = commands.start(*shlex.split(line)[1:], *options)
+                before = NO_SWEEP_FIGURE if line.startswith("hearsay sweep") else ""
+                command = commands.start(*shlex.split(line)[1:], *options, before=before)
                 _, stderr = command.communicate(timeout=300)
                 assert command.returncode == 0, stderr
             else:

@@ -56,5 +56,6 @@ def test_example_with_a_wheel(tmp_path):
     assert len(files) > len(examples()) + 1
     assert all(file.startswith(str(installed)) and os.path.isfile(file) for file in files)  # noqa: PTH113
     python("-P", "-m", "coordinator", "init", "--example", "har")
-    shown = python("-P", "-m", "coordinator", "run", "experiment.toml", "--set", "rounds=1", "--no-figure")
+    short = "--set=rounds=1", "--set=devices=2", "--set=training.local_steps=1"
+    shown = python("-P", "-m", "coordinator", "run", "experiment.toml", *short, "--no-figure")
     assert "test accuracy" in shown

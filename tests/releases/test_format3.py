@@ -56,10 +56,10 @@ def test_run_predicts_as_it_did(study, name, table):
 
 @pytest.mark.processes
 @pytest.mark.parametrize("name", NAMES)
-def test_interrupted_run_ends_as_it_did(shell, study, name):
+def test_interrupted_run_ends_as_it_did(commands, study, name):
     folder, finished = study / name / "interrupted", study / name / "run"
-    code, _, stderr = shell("resume", folder, "--no-figure")
-    assert code == 0, stderr
+    done = commands.run("resume", folder, "--no-figure", pretrained=name == "lora")
+    assert done.returncode == 0, done.stderr
     assert [event["round"] for event in events(folder, "resumed")] == [2]
     for file, values in parameters(finished).items():  # processors round differently
         np.testing.assert_allclose(parameters(folder)[file], values, atol=1e-4)
@@ -77,11 +77,14 @@ def test_finished_run_gets_more_rounds(shell, study):
     assert written_summary(folder)["epsilon"] > spent
 
 
-def test_sweep_opens_and_keeps_its_runs_when_it_is_repeated(study):
+@pytest.mark.processes
+def test_sweep_opens_and_keeps_its_runs_when_it_is_repeated(shell, study):
     folder = study / "sweep"
     before, file = contents(folder / "points"), next(folder.glob("points/*gossip*/experiment.toml"))
     scores = [written_summary(point)["accuracy_mean"] for point in sorted(folder.glob("points/*"))]
     assert list(hearsay.load_sweep(folder).table["score_mean"]) == scores
-    swept = {"aggregation.kind": ["gossip", "none"], "training.local_steps": [1]}
-    assert list(hearsay.sweep(file, swept, out=folder, progress=False).table["score_mean"]) == scores
+    swept = "aggregation.kind=gossip,none", "training.local_steps=1"
+    code, _, stderr = shell("sweep", file, *swept, "--out", folder, draws=False)
+    assert code == 0, stderr
+    assert list(hearsay.load_sweep(folder).table["score_mean"]) == scores
     assert contents(folder / "points") == before

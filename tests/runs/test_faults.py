@@ -1,10 +1,12 @@
 """`[[fault]]`: planned faults, in real processes."""
 
 import json
+from functools import partial
 
 import pytest
 
 from protocol.experiment.experiment import Experiment
+from tests.support.preloaded import HEARSAY
 from tests.tools.chaos import run_plan
 
 FAULTS = """
@@ -70,7 +72,8 @@ def test_planned_faults_happen(hearsay, small):
 @pytest.mark.processes
 def test_random_plan(commands, tmp_path):
     """One of the plans of `make chaos`: partitions, damaged frames, and a SIGKILL of everything."""
-    _, complaint = run_plan(1, tmp_path, commands.start)
+    program = f"import atexit\ntry:\n    {HEARSAY}\nfinally:\n    atexit._run_exitfuncs()"  # as Python does
+    _, complaint = run_plan(1, tmp_path, partial(commands.start, program=program))
     assert not complaint
 
 

@@ -10,7 +10,7 @@ import hearsay
 from coordinator.results.more_rounds import more_rounds
 from protocol.experiment.horizon import depends_on_rounds
 from protocol.host.run_files import find_checkpoints
-from tests.support.runs import events, parameters
+from tests.support.runs import RUN_WALL_S, events, parameters
 
 pytestmark = pytest.mark.processes
 
@@ -62,10 +62,12 @@ def test_same_bits(shell, whole_run, small, tmp_path, method):
     assert find_checkpoints(out) == {device: [9] for device in range(4)}
 
 
-def test_by_command_and_from_python(shell, whole_run, finished):
+def test_by_command_and_from_python(commands, shell, whole_run, finished):
     assert shell("resume", finished, "--rounds", 7, "--no-figure")[0] == 0
-    run = hearsay.resume(finished, rounds=9, progress=False)
-    assert run.summary.rounds == run.experiment.rounds == 9
+    script = f"import hearsay; run = hearsay.resume({str(finished)!r}, rounds=9, progress=False)"
+    program = f"{script}; print(run.summary.rounds, run.experiment.rounds)"
+    stdout, stderr = commands.start(program=program).communicate(RUN_WALL_S)
+    assert stdout == "9 9\n", stderr
     assert_same(finished, whole_run("rounds=9").out)
 
 

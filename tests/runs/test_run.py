@@ -14,7 +14,7 @@ import pytest
 
 from coordinator.control.interrupt import AGAIN_WALL_S
 from protocol.wire.messages import Stages
-from tests.support.run_settings import ARQ, LONG, same
+from tests.support.run_settings import ARQ, LONG, PACED, same
 from tests.support.runs import (
     ACK_AIR_S,
     COMPUTE_AIR_S,
@@ -280,7 +280,7 @@ def test_memory_transport_uses_one_process(whole_run):
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_interrupted_run_writes_summary(hearsay, small, number):
-    run = hearsay(small, LONG)
+    run = hearsay(small, LONG, PACED)
     pids = run.wait_for_round(3)
     os.killpg(run.process.pid, number)  # as a terminal does, to the whole process group
     code, stdout, stderr = run.finish()
@@ -327,7 +327,7 @@ def test_interrupt_before_start(hearsay, small, number):
 
 def test_devices_leave_after_coordinator_death(hearsay, shell, small):
     """`hearsay report` then makes summary and picture from the log."""
-    run = hearsay(small, LONG, "runtime.coordinator_grace_s=1")
+    run = hearsay(small, LONG, PACED, "runtime.coordinator_grace_s=1")
     pids = run.wait_for_round(3)
     run.process.kill()
     run.process.wait()
@@ -430,7 +430,7 @@ def test_all_devices_killed(hearsay, small):
 
 def test_hung_device_costs_one_deadline(hearsay, small):
     settings = ("graph.kind=complete", "runtime.liveness_wall_s=2", "runtime.restarts=0")
-    run = hearsay(small, LONG, *settings)
+    run = hearsay(small, LONG, PACED, *settings)
     pids = run.wait_for_round(3)
     os.kill(pids[1], signal.SIGSTOP)
     run.wait_until(lambda: run.events("died"))
@@ -579,6 +579,7 @@ def test_second_interrupt_with_all_suspended(hearsay, small):
 
 def test_memory_transport_with_many_sockets(whole_run):
     # Each device has a socket for each of its 33 neighbours: more than ZeroMQ's default limit of 1,023.
-    summary = whole_run("transport.kind=memory", "graph.kind=complete", "devices=34", "rounds=1").summary
+    cheap = "rounds=1", "radio.kind=ideal", "codec.packet_bytes=2048"
+    summary = whole_run("transport.kind=memory", "graph.kind=complete", "devices=34", *cheap).summary
     assert summary["devices_lost"] == []
     assert summary["rounds"] == 1

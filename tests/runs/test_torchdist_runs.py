@@ -10,7 +10,7 @@ import pytest
 import tomli_w
 
 from tests.support.ranks import alike
-from tests.support.run_settings import ARQ, LONG, same
+from tests.support.run_settings import ARQ, LONG, PACED, same
 from tests.support.runs import LISTEN, RUN_WALL_S, alive, node_arguments, session, wait_until
 
 pytestmark = pytest.mark.processes
@@ -142,7 +142,7 @@ def test_interrupted_run_writes_summary(hearsay, small):
 
 
 def test_devices_leave_after_coordinator_death(hearsay, small):
-    run = hearsay(small, LONG, GLOO, "runtime.coordinator_grace_s=1")
+    run = hearsay(small, LONG, PACED, GLOO, "runtime.coordinator_grace_s=1")
     pids = run.wait_for_round(3)
     run.process.kill()
     run.process.wait()

@@ -63,9 +63,13 @@ class Commands:
         """Start a `hearsay` command, or another program that starts devices; before: code to run first."""
         return self.python(f"{WARM_UP}\n{before}\n{program}", *arguments, cwd=cwd)
 
-    def run(self, *arguments, cwd=None):
-        """Run a `hearsay` command to its end, like subprocess.run."""
-        command = self.start(*arguments, cwd=cwd)
+    def run(self, *arguments, cwd=None, pretrained=False):
+        """Run a `hearsay` command to its end, like subprocess.run.
+
+        pretrained: import transformers before the server of devices is forked, and not in each of them.
+        """
+        imports = "import node.learning.pretrained.preload" if pretrained else ""
+        command = self.python(f"{imports}\n{WARM_UP}\n{HEARSAY}", *arguments, cwd=cwd)
         output = command.communicate(RUN_WALL_S)
         return subprocess.CompletedProcess(arguments, command.returncode, *output)
 

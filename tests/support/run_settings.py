@@ -1,6 +1,8 @@
 """Settings of runs that several transports are compared on."""
 
 LONG = "rounds=1000000"
+PACED = 'fault=[{kind="slow",devices=[0,1,2,3],round=0,rounds=1000000,wall_s=0.05}]'
+"""Keeps a long run from taking all cores while a test waits for a timeout."""
 
 
 def same(first, second):

@@ -115,7 +115,7 @@ class Plan:
 def run_plan(seed, folder, start=None):
     """Carry out a plan in an empty folder; return it, and what went wrong, or an empty text.
 
-    start: starts the first command instead of a new Python.
+    start: starts commands instead of a new Python.
     """
     plan, out, temporary = Plan.draw(seed), folder / "run", folder / "tmp"
     file = folder / "plan.toml"
@@ -134,8 +134,11 @@ def run_plan(seed, folder, start=None):
             start_new_session=True,
         )
 
-    with patch.dict(os.environ, environment):
-        process = first = (start or command)("run", file, "--no-figure", "--out", out)
+    def begin(*arguments):
+        with patch.dict(os.environ, environment):
+            return (start or command)(*arguments, "--no-figure")
+
+    process = first = begin("run", file, "--out", out)
     try:
         if plan.victim:
             wait_until(lambda: _has_reached(out, plan.round), process, HANG_WALL_S)
@@ -146,7 +149,7 @@ def run_plan(seed, folder, start=None):
                 else:
                     end_session(process)
                     wait_until(lambda: not session(process))
-                process = command("resume", out, "--no-figure")
+                process = begin("resume", out)
         _, stderr = process.communicate(timeout=HANG_WALL_S)
         wait_until(lambda: not session(process) and not session(first))  # all processes end by themselves
     except (subprocess.TimeoutExpired, pytest.fail.Exception):

@@ -176,7 +176,7 @@ def test_a_table_of_texts_is_learned_and_comes_out(setting, tmp_path, commands):
     data = "data.kind=table", "data.file=reviews.csv", "data.text=review", "data.partition=quantity"
     training = "training.optimiser=adamw", "training.learning_rate=0.01", "training.device_weights=samples"
     (tmp_path / "e.toml").write_text(dump(setting("bert", "rounds=3", *data, *training)))
-    done = commands.run("run", "e.toml", "--out", "run", "--no-figure", cwd=tmp_path)
+    done = commands.run("run", "e.toml", "--out", "run", "--no-figure", cwd=tmp_path, pretrained=True)
     assert done.returncode == 0, done.stderr
     run = hearsay.load("run")
     assert run.predict("reviews.csv").tolist() == LABELS
