@@ -81,7 +81,12 @@ def test_broken_contracts(tmp_path):
             testing.check_task(broken.Unscored, torch.nn.Linear(2, 1), samples)
 
 
-ENOUGH_ROUNDS = {"regression.toml": 16, "learning.toml": 8, "sites.toml": 25}
+ENOUGH = {
+    "regression.toml": ["rounds=16"],
+    "learning.toml": ["rounds=8"],
+    "sites.toml": ["rounds=25"],
+    "har.toml": ["rounds=14", "devices=4"],
+}
 
 
 @pytest.mark.processes
@@ -101,7 +106,7 @@ def test_examples_run(shell, tmp_path, file):
         "run",
         tmp_path / "mine" / file,
         "--set=training.evaluate_every=0",
-        *([f"--set=rounds={ENOUGH_ROUNDS[file.name]}"] if file.name in ENOUGH_ROUNDS else []),
+        *(f"--set={setting}" for setting in ENOUGH.get(file.name, ())),
         "--json",
         "--no-figure",
         "--out",

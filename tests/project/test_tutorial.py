@@ -37,6 +37,7 @@ def test_tutorial(tmp_path, monkeypatch, commands):
                 options = ["--no-figure"] * (
                     line.startswith("hearsay run") and any(Path().glob("runs/*/*.png"))
                 )
+                options += ["--set=training.local_steps=1"] * ("activity.toml" in line)
                 before = NO_SWEEP_FIGURE if line.startswith("hearsay sweep") else ""
                 command = commands.start(*shlex.split(line)[1:], *options, before=before)
                 _, stderr = command.communicate(timeout=300)

@@ -12,9 +12,11 @@ import torch
 from safetensors.torch import load_file
 
 import hearsay
+from tests.support.preloaded import TRANSFORMERS
 from tests.support.runs import contents, events, parameters
 
 NAMES = ("table", "two-bits", "server", "privacy", "lora")
+LIBRARIES = {"privacy": "opacus", "lora": TRANSFORMERS}
 
 
 @pytest.fixture
@@ -58,7 +60,7 @@ def test_run_predicts_as_it_did(study, name, table):
 @pytest.mark.parametrize("name", NAMES)
 def test_interrupted_run_ends_as_it_did(commands, study, name):
     folder, finished = study / name / "interrupted", study / name / "run"
-    done = commands.run("resume", folder, "--no-figure", pretrained=name == "lora")
+    done = commands.run("resume", folder, "--no-figure", preload=LIBRARIES.get(name, ""))
     assert done.returncode == 0, done.stderr
     assert [event["round"] for event in events(folder, "resumed")] == [2]
     for file, values in parameters(finished).items():  # processors round differently
@@ -68,11 +70,11 @@ def test_interrupted_run_ends_as_it_did(commands, study, name):
 
 
 @pytest.mark.processes
-def test_finished_run_gets_more_rounds(shell, study):
+def test_finished_run_gets_more_rounds(commands, study):
     folder = study / "privacy/run"
     spent = written_summary(folder)["epsilon"]
-    code, _, stderr = shell("resume", folder, "--rounds", "5", "--no-figure")
-    assert code == 0, stderr
+    done = commands.run("resume", folder, "--rounds", "5", "--no-figure", preload="opacus")
+    assert done.returncode == 0, done.stderr
     assert [event["round"] for event in events(folder, "resumed")] == [4]
     assert written_summary(folder)["epsilon"] > spent
 

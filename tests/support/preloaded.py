@@ -46,6 +46,7 @@ PRELOAD = (
 WARM_UP = "from coordinator.launch.fork_server import warm_up; warm_up()"
 """Forks the server of devices while the process still has a single thread."""
 HEARSAY = "from coordinator.__main__ import main; main()"
+TRANSFORMERS = "node.learning.pretrained.preload"
 NODE = "import runpy; runpy.run_module('node', run_name='__main__')"
 
 
@@ -63,12 +64,12 @@ class Commands:
         """Start a `hearsay` command, or another program that starts devices; before: code to run first."""
         return self.python(f"{WARM_UP}\n{before}\n{program}", *arguments, cwd=cwd)
 
-    def run(self, *arguments, cwd=None, pretrained=False):
+    def run(self, *arguments, cwd=None, preload=""):
         """Run a `hearsay` command to its end, like subprocess.run.
 
-        pretrained: import transformers before the server of devices is forked, and not in each of them.
+        preload: a module to import before the server of devices is forked, and so not in each device.
         """
-        imports = "import node.learning.pretrained.preload" if pretrained else ""
+        imports = f"import {preload}" if preload else ""
         command = self.python(f"{imports}\n{WARM_UP}\n{HEARSAY}", *arguments, cwd=cwd)
         output = command.communicate(RUN_WALL_S)
         return subprocess.CompletedProcess(arguments, command.returncode, *output)

@@ -25,6 +25,7 @@ from node.survey import survey
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
 from protocol.experiment.toml_file import dump, files_copied, load
+from tests.support.preloaded import TRANSFORMERS
 from tests.support.pretrained import as_if_trained, tiny_bert, tiny_for_images, tiny_llama
 
 CAUSAL = ("data.kind=sums", "task.kind=solutions")
@@ -176,7 +177,7 @@ def test_a_table_of_texts_is_learned_and_comes_out(setting, tmp_path, commands):
     data = "data.kind=table", "data.file=reviews.csv", "data.text=review", "data.partition=quantity"
     training = "training.optimiser=adamw", "training.learning_rate=0.01", "training.device_weights=samples"
     (tmp_path / "e.toml").write_text(dump(setting("bert", "rounds=3", *data, *training)))
-    done = commands.run("run", "e.toml", "--out", "run", "--no-figure", cwd=tmp_path, pretrained=True)
+    done = commands.run("run", "e.toml", "--out", "run", "--no-figure", cwd=tmp_path, preload=TRANSFORMERS)
     assert done.returncode == 0, done.stderr
     run = hearsay.load("run")
     assert run.predict("reviews.csv").tolist() == LABELS
