@@ -33,10 +33,8 @@ def test_tutorial(tmp_path, monkeypatch, commands):
             continue
         for line in text.splitlines():
             if line.startswith("hearsay "):
-                # One figure is enough: each takes seconds.
-                options = ["--no-figure"] * (
-                    line.startswith("hearsay run") and any(Path().glob("runs/*/*.png"))
-                )
+                # Each figure takes seconds: that of `hearsay plot` is enough here.
+                options = ["--no-figure"] * line.startswith("hearsay run")
                 options += ["--set=training.local_steps=1"] * ("activity.toml" in line)
                 before = NO_SWEEP_FIGURE if line.startswith("hearsay sweep") else ""
                 command = commands.start(*shlex.split(line)[1:], *options, before=before)
