@@ -33,7 +33,12 @@ export function drawTraffic(run, { device }) {
 }
 
 function drawTable(id, noun, columns, items, cellsOf) {
-  const head = html("tr", {}, html("th", { class: "prose" }, noun), columns.map((name) => html("th", {}, name)));
+  const head = html(
+    "tr",
+    {},
+    html("th", { class: "prose" }, noun),
+    columns.map((name) => html("th", {}, name)),
+  );
   const rows = items.slice(0, MAX_ROWS).map(cellsOf).map(([name, ...cells]) =>
     html("tr", {}, html("th", { scope: "row" }, name), cells.map((cell) => html("td", {}, cell)))
   );
