@@ -27,7 +27,7 @@ def epsilon_caveats(
 def _reasons(experiment: Experiment, schema: Schema | None, num_samples: int) -> Iterator[str]:
     privacy, data = experiment.privacy, experiment.data
     if not privacy.secret:
-        yield "whoever knows the seed can subtract the noise; set privacy.secret = true"
+        yield "the noise can be computed from the known seed; set privacy.secret = true"
     if privacy.delta * num_samples >= 1:
         yield (
             f"privacy.delta = {privacy.delta:g} is not below 1 / {num_samples:,} samples of a device, which "

@@ -13,7 +13,7 @@ from protocol.experiment.toml_file import load
 from tests.support import ROOT
 from tests.support.pages import shown
 
-SEED = "epsilon is no guarantee: whoever knows the seed can subtract the noise; set privacy.secret = true"
+SEED = "epsilon is no guarantee: the noise can be computed from the known seed; set privacy.secret = true"
 
 
 def printed(write):
