@@ -13,7 +13,9 @@ def _quick() -> tuple[Comparison, ...]:
 
 
 def _full() -> tuple[Comparison, ...]:
-    return (architecture(TEXT, {}, learning_rates=(0.005, 0.01, 0.02), seeds=fresh_seeds(5)),)
+    # The differences of a pilot had a standard deviation of 0.028 bits per byte. With it, 9 seeds detect a
+    # difference of 0.03 with a probability of 0.8.
+    return (architecture(TEXT, {}, learning_rates=(0.005, 0.01, 0.02), seeds=fresh_seeds(9)),)
 
 
 PAPER = Paper(
