@@ -4,7 +4,7 @@
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
 # make check      formatter, linter, types, import contracts, Dockerfile, scripts of the page
 # make chaos      200 random plans of faults, which no run may hang or lose results in: an hour
-# make reproduce  both papers' comparisons on digits, a page of each in runs/: minutes on two cores
+# make reproduce  the quick pages of the papers that need no download, in runs/: minutes on two cores
 # make methods    the table of all methods, and five of them as docs/figures/methods.png: seven minutes
 # make picture    the dashboard of a run, as docs/figures/dashboard.png; needs Chromium
 # make docs       regenerate the reference pages, and build the site in site/; its search needs a server
@@ -60,6 +60,7 @@ chaos: $(VENV)/dev.installed
 reproduce: $(VENV)/node.installed
 	$(BIN)/hearsay reproduce p1 --quick
 	$(BIN)/hearsay reproduce p2 --quick
+	$(BIN)/hearsay reproduce v3 --quick
 
 methods: $(VENV)/node.installed
 	$(BIN)/hearsay sweep experiments/two-bits.toml method=$$($(BIN)/python -c '$(PRINT_METHODS)') \

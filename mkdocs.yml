@@ -109,6 +109,11 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - glossary.md
       - speed.md
       - learning.md
+      - Claims of the papers:
+          - papers/adaptive-dfl.md
+          - papers/digital-analog-dfl.md
+          - papers/deepseek-v3.md
+          - papers/deepseek-r1.md
   - Developers:
       - developers/wire.md
       - developers/simulation.md

@@ -24,7 +24,7 @@ def reproduce(
         typer.Option(
             "--quick",
             help="Use small data, short training and few seeds. This takes under five minutes on two cores, "
-            "rather than about an hour.",
+            "rather than up to two hours.",
         ),
     ] = False,
     out: Annotated[

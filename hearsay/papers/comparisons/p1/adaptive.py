@@ -71,7 +71,7 @@ def both_arms(
     settings: Settings, *, rounds: Sequence[int], local_steps: Sequence[int], suffix: str = ""
 ) -> tuple[Arm, Arm]:
     """Return the adaptive and the fixed arm with their candidates; suffix: of their names."""
-    # Until the next schedule, the tree would be broken where a device has left, as many do with fixed steps.
+    # After a device has left, as many do with fixed steps, the others would gossip until the next schedule.
     common = {**settings, "aggregation.epoch_rounds": 1}
     adaptive: list[Settings] = [{"rounds": one} for one in rounds]
     fixed: list[Settings] = [{"training.local_steps": one} for one in local_steps]

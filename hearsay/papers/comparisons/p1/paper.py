@@ -30,8 +30,8 @@ SCHEMES: Mapping[str, Settings] = {
 def _quick() -> tuple[Comparison, ...]:
     digits = experiment_file("p1-digits")
     return (
-        adaptive_against_fixed(digits, rounds=(8,), local_steps=(5,), seeds=fresh_seeds(5)),
-        over_budgets(digits, {0.5: Candidates((5,), (5,))}, seeds=fresh_seeds(5)),
+        adaptive_against_fixed(digits, rounds=(8,), local_steps=(15,), seeds=fresh_seeds(8)),
+        over_budgets(digits, {0.5: Candidates((5,), (10,))}, seeds=fresh_seeds(5)),
         at_equal_energy(experiment_file("p1-ble"), local_steps=(45,), seeds=fresh_seeds(3)),
         aggregation_energy(experiment_file("p1-energy"), seeds=DROPS[:5]),
         adaptive_over_schemes(digits, SCHEMES, seeds=fresh_seeds(3)),

@@ -1,7 +1,5 @@
 """The page of P2: its comparisons, with their sizes and seeds."""
 
-from collections.abc import Sequence
-
 from hearsay.papers.comparison import Comparison, experiment_file, fresh_seeds
 from hearsay.papers.comparisons.p2.accumulation import accumulation
 from hearsay.papers.comparisons.p2.analog import analog_over_snr
@@ -15,23 +13,15 @@ from hearsay.papers.paper import Paper
 from hearsay.settings import Settings
 
 QUADRATIC = experiment_file("p2-quadratic")
+SOFTMAX = experiment_file("p2-digits-softmax")
+"""A task whose smoothness L is known."""
+JOULES = experiment_file("p2-digits-joules")
 SEEDS = (1, 2, 3, 4, 5)
+THREE = SEEDS[:3]
 FEW_SUCCESSES = (1.0, 0.9, 0.7, 0.5, 0.1)
 FEWER_SUCCESSES = (1.0, 0.7, 0.1)
 REGRESSION: Settings = {"model.kind": "mlp", "model.hidden": [], "codec.packet_bytes": 56}
 """Softmax regression, with packets that it fills completely, so that all have the same loss probability."""
-
-
-def _theory(
-    successes: Sequence[float], bounded: Sequence[float], snrs_db: Sequence[float]
-) -> tuple[Comparison, ...]:
-    """Return the comparisons with theory, on a task whose smoothness L is known."""
-    softmax = experiment_file("p2-digits-softmax")
-    return (
-        measured_contraction(softmax, successes=SUCCESSES, seeds=tuple(range(1, 9))),
-        accuracy_over_success(softmax, successes=successes, seeds=SEEDS),
-        gradients_against_bounds(softmax, successes=bounded, snrs_db=snrs_db, seeds=SEEDS),
-    )
 
 
 def _quick() -> tuple[Comparison, ...]:
@@ -39,31 +29,29 @@ def _quick() -> tuple[Comparison, ...]:
     return (
         complexity(QUADRATIC, successes=(0.8, 0.4), target=0.04, seeds=fresh_seeds(3)),
         accumulation(QUADRATIC, rounds=100, seeds=fresh_seeds(3)),
-        *_theory(FEW_SUCCESSES, (1.0, 0.5), (0, 20)),
-        loss_threshold(digits, {"CNN": {}}, successes=FEW_SUCCESSES, seeds=SEEDS),
-        analog_over_snr(digits, {**REGRESSION, "rounds": 40}, snrs_db=(10, 15, 20), seeds=SEEDS),
-        local_steps_at_equal_joules(
-            experiment_file("p2-digits-joules"),
-            local_steps=(1, 5, 20, 60, 200),
-            practical_rate=0.5,
-            seeds=SEEDS,
-        ),
+        measured_contraction(SOFTMAX, successes=FEWER_SUCCESSES, seeds=SEEDS),
+        accuracy_over_success(SOFTMAX, successes=FEWER_SUCCESSES, seeds=THREE),
+        gradients_against_bounds(SOFTMAX, successes=(1.0, 0.5), snrs_db=(0, 20), seeds=THREE),
+        loss_threshold(digits, {"CNN": {}}, successes=FEWER_SUCCESSES, seeds=THREE),
+        analog_over_snr(digits, {**REGRESSION, "rounds": 40}, snrs_db=(10, 20), seeds=THREE),
+        local_steps_at_equal_joules(JOULES, local_steps=(1, 5, 20, 200), practical_rate=0.5, seeds=THREE),
     )
 
 
 def _full() -> tuple[Comparison, ...]:
     cnn, vit = experiment_file("p2-fashion-mnist"), experiment_file("p2-cifar10")
-    three = SEEDS[:3]
     return (
         complexity(QUADRATIC, successes=(0.8, 0.4, 0.2), target=0.01, seeds=fresh_seeds(5)),
         accumulation(QUADRATIC, rounds=300, seeds=fresh_seeds(5)),
-        *_theory(SUCCESSES, (1.0, 0.7, 0.5), (0, 10, 20)),
+        measured_contraction(SOFTMAX, successes=SUCCESSES, seeds=tuple(range(1, 9))),
+        accuracy_over_success(SOFTMAX, successes=SUCCESSES, seeds=SEEDS),
+        gradients_against_bounds(SOFTMAX, successes=(1.0, 0.7, 0.5), snrs_db=(0, 10, 20), seeds=SEEDS),
         loss_threshold(cnn, {"CNN": {}}, successes=FEW_SUCCESSES, seeds=SEEDS),
-        loss_threshold(vit, {"ViT": {}}, successes=FEWER_SUCCESSES, seeds=three),
-        analog_over_snr(cnn, {}, snrs_db=(10, 15, 25), seeds=three),
-        analog_over_snr(vit, {"codec.packet_bytes": 1024}, snrs_db=(10, 25), seeds=three),
+        loss_threshold(vit, {"ViT": {}}, successes=FEWER_SUCCESSES, seeds=THREE),
+        analog_over_snr(cnn, {}, snrs_db=(10, 15, 25), seeds=THREE),
+        analog_over_snr(vit, {"codec.packet_bytes": 1024}, snrs_db=(10, 25), seeds=THREE),
         local_steps_at_equal_joules(
-            experiment_file("p2-digits-joules"),
+            JOULES,
             local_steps=(1, 2, 5, 10, 20, 60, 200),
             practical_rate=0.5,
             seeds=SEEDS,
