@@ -32,7 +32,7 @@ def reproduce(
         typer.Option(
             metavar="DIR",
             help="Output folder: a new one, or that of an interrupted call to resume it (default: "
-            "runs/reproduce-PAPER-TIME).",
+            "a new one in runs/).",
         ),
     ] = None,
     jobs: Annotated[str, typer.Option(metavar="NUMBER", help="Number of runs in parallel.")] = "2",
@@ -40,7 +40,8 @@ def reproduce(
         list[str] | None,
         typer.Option(
             metavar="NAME",
-            help="Run only this comparison, and write only-index.html and only-page.md. It may be repeated.",
+            help="Run only this comparison, and write only-index.html and only-page.md. It may be repeated. "
+            "The names differ with `--quick`; an unknown one lists them.",
         ),
     ] = None,
 ) -> None:

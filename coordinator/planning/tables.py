@@ -19,6 +19,10 @@ MAX_NAMED = 8
 MAX_PADDED_COLUMNS = 7
 """A table of work with more columns fits 80 characters only without padding."""
 NO_FORECAST = "use the bounds to rank settings; they do not predict the loss"
+LOOSE = (
+    "minimises a loose bound, and many more local steps are often better; find the best number with a sweep "
+    "at equal energy (docs/budgets.md)"
+)
 _CONSTANTS = (
     "smoothness, L",
     "gradient variance, sigma^2",
@@ -79,6 +83,8 @@ def _work_captions(run: PlannedRun) -> Iterator[str]:
         yield f"best common number of steps: {_suggested(run.uniform)}"
     if run.joint:
         yield f"best numbers of steps and rounds: {_suggested(run.joint)}"
+    if any(work.local_steps_best is not None for work in run.devices):
+        yield f"the best numbers are no advice: each {LOOSE}"
     for device, work in enumerate(run.devices):
         if work.stopped_by:
             budget = LIMITS[work.stopped_by]
@@ -221,11 +227,7 @@ def _bounds(bounds: PlannedBounds) -> Iterator[tuple[str, str]]:
             f"tau* = {split.local_steps}, {split.gossip_steps} gossip step(s), {split.rounds:,} rounds",
         )
     if bounds.splits:
-        yield (
-            "tau* is no advice",
-            "it minimises a loose bound, and many more local steps are often better; find the best number "
-            "with a sweep at equal energy (docs/budgets.md)",
-        )
+        yield "tau* is no advice", f"it {LOOSE}"
     if bounds.tolerable_noise is not None:
         noise = bounds.tolerable_noise
         yield (

@@ -103,7 +103,7 @@ def plan_work(
     simulated = rehearse(experiment, network, plan, most_steps)
     in_step = _in_step(simulated)
     caps = _caps(experiment, simulated, [state.costs for state in simulated])
-    bottleneck, reason = _bottleneck(simulated, caps)
+    bottleneck, reason = _bottleneck(simulated, caps, experiment.rounds)
     return PlannedRun(
         devices=tuple(
             _work(state, most, _best(experiment, most)) for state, most in zip(simulated, caps, strict=True)
@@ -182,14 +182,17 @@ def budget_share(spent: float, budget: float) -> float | None:
     return spent / budget if isfinite(budget) else None
 
 
-def _bottleneck(simulated: Sequence[SimulatedDevice], caps: Sequence[LocalSteps]) -> tuple[int | None, str]:
+def _bottleneck(
+    simulated: Sequence[SimulatedDevice], caps: Sequence[LocalSteps], num_rounds: int
+) -> tuple[int | None, str]:
     """Return the device that limits or delays the others, and the reason as text."""
     least = min(range(len(caps)), key=lambda device: caps[device].num_local_steps)
     limit = caps[least]
     if limit.num_local_steps < MAX_LOCAL_STEPS:
-        number = limit.num_local_steps
-        rounds = "less than one local step" if not number else f"{number} local step" + "s" * (number > 1)
-        return least, f"its {LIMITS[limit.binding]} budget allows {rounds} per round"
+        number, budget = limit.num_local_steps, LIMITS[limit.binding]
+        if not number:
+            return least, f"its {budget} budget does not last for {num_rounds} rounds of even one local step"
+        return least, f"its {budget} budget allows {number} local step{'s' * (number > 1)} per round"
     slow = max(range(len(simulated)), key=lambda device: simulated[device].busy_s)
     if simulated[slow].busy_s > min(state.busy_s for state in simulated):
         return (

@@ -56,7 +56,7 @@ def judge(claim: str, cases: Sequence[Case]) -> Verdict:
         outcome = "does not show"
         worst = max((one for one in found if one.outcome == outcome), key=lambda one: one.excess)
     return Verdict(
-        claim, outcome, worst.finding + (f"; decisive of {len(cases)} cases" if len(cases) > 1 else "")
+        claim, outcome, worst.finding + (f"; the worst of {len(cases)} cases" if len(cases) > 1 else "")
     )
 
 
@@ -77,8 +77,8 @@ def _judge_case(case: Case, confidence: float) -> _Found:
     label = f"{case.label}: " if case.label else ""
     mean = hearsay.estimate(case.values, confidence=confidence)
     if mean is None or mean.half_width is None:
-        what = "no run" if mean is None else "one run"
-        return _Found("not decided", inf, f"{label}{what}, but an interval needs two")
+        what = "no finished run" if mean is None else "one run, but an interval needs two"
+        return _Found("not decided", inf, f"{label}{what}")
     if not isfinite(mean.mean):
         return _Found("not decided", inf, f"{label}a value is not finite")
     width = mean.half_width

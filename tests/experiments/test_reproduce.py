@@ -295,6 +295,8 @@ def test_incomplete_page(tmp_path):
     ):
         assert "1 of 4 runs finished, 1 of them by an earlier call" in text
         assert "Interrupted" in text
+        assert f"--out {tmp_path}" in text
+        assert "no pilot" in text
         assert "1 run failed" in text
         assert "1 run not valid" in text
         assert "one,b,seed=2: diverged" in text

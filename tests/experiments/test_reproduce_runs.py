@@ -119,8 +119,9 @@ def test_page_of_the_first_paper(tiny, tmp_path):
 def interrupt(page):
     """Send SIGINT to the whole process group, like Ctrl-C in a terminal."""
     os.killpg(page.pid, signal.SIGINT)
-    code, _, stderr = finish(page)
+    code, stdout, stderr = finish(page)
     assert "Traceback" not in stderr
+    assert "to resume, repeat the command with --out /" in stdout
     assert code == 128 + signal.SIGINT
     wait_until(lambda: not session(page))
 

@@ -56,7 +56,7 @@ def test_finding_names_the_decisive_case():
     near, far = Case("near", AROUND_ONE, high=2), Case("far", AROUND_ONE, high=9)
     found = judge("", [far, near])
     assert found.finding.startswith("near: 1.00 ± ")
-    assert "claimed at most 2 (n = 4); decisive of 2 cases" in found.finding
+    assert "claimed at most 2 (n = 4); the worst of 2 cases" in found.finding
     worse = Case("worse", AROUND_ONE, low=7)
     assert judge("", [near, Case("bad", AROUND_ONE, low=5), worse]).finding.startswith("worse: ")
 
@@ -64,7 +64,7 @@ def test_finding_names_the_decisive_case():
 @pytest.mark.parametrize(
     ("values", "why"),
     [
-        ((), "no run, but an interval needs two"),
+        ((), "no finished run"),
         ((1.0,), "one run, but an interval needs two"),
         ((1.0, nan), "not finite"),
         ((1.0, inf), "not finite"),

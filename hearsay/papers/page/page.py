@@ -6,6 +6,7 @@ from datetime import datetime
 from functools import partial
 from itertools import islice
 from pathlib import Path
+from shlex import quote
 
 import hearsay
 from hearsay.papers.comparison import EXPERIMENTS, Comparison, Table
@@ -26,6 +27,10 @@ from hearsay.papers.verdicts import ERROR, count
 from hearsay.settings import overrides
 
 HTML, MARKDOWN = "index.html", "page.md"
+QUICK = (
+    "This quick page has small data, short training, few seeds and no pilot that tunes the arms. It shows "
+    "the method; its verdicts may differ from those of the full page."
+)
 MAX_NAMED = 20
 """Most runs listed by name, for failed and for invalid ones each."""
 
@@ -84,9 +89,8 @@ def claims_table(reproduced: Reproduced) -> Table:
 def _blocks(paper: Paper, reproduced: Reproduced, call: Call, folder: Path) -> Iterator[Block]:
     yield Heading(1, f"Reproduction{' (quick)' if call.quick else ''}: {paper.title}")
     yield Paragraph(f"{paper.source}. Made {datetime.now():%Y-%m-%d %H:%M} by `{call.command}`.")
-    if not call.quick:
-        yield Paragraph(paper.scale)
-    yield from _state(reproduced, call)
+    yield Paragraph(QUICK if call.quick else paper.scale)
+    yield from _state(reproduced, call, folder)
     yield Heading(2, "Claims")
     yield claims_table(reproduced)
     yield Paragraph(
@@ -113,7 +117,7 @@ def _blocks(paper: Paper, reproduced: Reproduced, call: Call, folder: Path) -> I
     )
 
 
-def _state(reproduced: Reproduced, call: Call) -> Iterator[Block]:
+def _state(reproduced: Reproduced, call: Call, folder: Path) -> Iterator[Block]:
     """Yield how many runs of the page are finished, and which ones are missing."""
     text = f"{reproduced.num_finished} of {count(reproduced.num_runs, 'run')} finished"
     text += f", {reproduced.num_before} of them by an earlier call" if reproduced.num_before else ""
@@ -121,7 +125,8 @@ def _state(reproduced: Reproduced, call: Call) -> Iterator[Block]:
     yield Paragraph(text)
     if call.interrupted:
         yield Paragraph(
-            "**Interrupted: this page has the runs finished by then.** To resume, repeat the command."
+            "**Interrupted: this page has the runs finished by then.** To resume, repeat the command with "
+            f"`--out {quote(str(folder))}`."
         )
     if reproduced.failures:
         yield Paragraph(
@@ -163,11 +168,10 @@ def _section(section: Section, folder: Path) -> Iterator[Block]:
         )
         yield section.pilot
     yield Paragraph(
-        f"Settings: `{comparison.file.relative_to(EXPERIMENTS.parents[2]).as_posix()}`, "
+        f"Settings: `{comparison.file.relative_to(EXPERIMENTS.parents[2]).as_posix()}` in Hearsay's source, "
         f"{count(len(comparison.arms), 'arm')}, seeds {_in_short(comparison.seeds)}; {section.num_finished} "
         f"of {len(comparison.arms) * len(comparison.seeds)} runs, {section.runs_wall_s:.0f} s of "
-        "wall-clock time, "
-        "summed over runs."
+        "wall-clock time, summed over runs."
     )
     settings = [
         f"{arm.name}: {' '.join(f'--set {one}' for one in overrides(arm.settings))}"

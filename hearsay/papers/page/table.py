@@ -2,6 +2,7 @@
 
 from itertools import islice
 from pathlib import Path
+from shlex import quote
 
 from rich.console import Console
 from rich.table import Table
@@ -14,7 +15,7 @@ STYLES = {"shows": "green", "does not show": "red", "not decided": "yellow"}
 
 
 def print_page(reproduced: Reproduced, page: Path, console: Console) -> None:
-    """Print all claims, failed runs, and the path of the page."""
+    """Print all claims, failed runs, the path of the page, and how to resume it if runs are missing."""
     console.width = max(console.width, 0 if console.is_terminal else 160)
     claims = claims_table(reproduced)
     table = Table(
@@ -29,3 +30,6 @@ def print_page(reproduced: Reproduced, page: Path, console: Console) -> None:
         line = f"FAILED: {name}: {reason}"
         console.print(line, soft_wrap=True, highlight=False, markup=False)
     console.print(f"page: {page}", soft_wrap=True, highlight=False, markup=False)
+    if reproduced.num_finished < reproduced.num_runs:
+        line = f"to resume, repeat the command with --out {quote(str(page.parent))}"
+        console.print(line, soft_wrap=True, highlight=False, markup=False)

@@ -168,6 +168,14 @@ def test_device_with_the_smallest_budget(planned):
     assert run.joint is None
 
 
+def test_best_numbers_are_no_advice(planned):
+    plan = planned(*LOSSLESS, *THEORY, "budget.joules=0.4", "rounds=100000")
+    assert plan.run.joint is not None
+    assert "the best numbers are no advice" in shown(plan)
+    assert "does not last for 100000 rounds" in plan.run.bottleneck_reason
+    assert "no advice" not in shown(planned(*LOSSLESS))
+
+
 def test_local_steps_while_waiting(planned):
     unlike = (*LOSSLESS, "training.local_steps=2", "rounds=10", "device.cpu_hz=[5e8, 2e9, 2e9, 2e9]")
     plan = planned(*unlike, "budget.run_seconds=10")

@@ -80,7 +80,7 @@ def _show(measured: Measured) -> Shown:
         notes=(
             "Loss and load are measured on the test text of all topics, and averaged over devices. Every "
             "parameter is sent in every round, so models with more parameters need more energy in total.",
-            "Only the learning rate is tuned, not the weight of the auxiliary loss or the step of the bias.",
+            "The weight of the auxiliary loss and the step of the bias are not tuned.",
         ),
     )
 
