@@ -1,4 +1,8 @@
-"""The script of `benchmarks.scripts`: `own_loop.py HIDDEN ROUNDS FILE`; device 0 writes its start to FILE."""
+"""The script of `benchmarks.scripts`: `own_loop.py HIDDEN ROUNDS FILE STEP`.
+
+Device 0 writes its start to FILE. STEP is `usual` for `x[batch]` and `torch.optim.SGD.step`, or `same` for
+the operations with which the built-in trainer computes the same values.
+"""
 
 import json
 import sys
@@ -9,7 +13,7 @@ from time import perf_counter
 import torch
 from torch import nn
 
-BATCH_SIZE, NUM_SAMPLES = 32, 512
+BATCH_SIZE, NUM_SAMPLES, LEARNING_RATE = 32, 512, 0.1
 
 
 def main() -> None:
@@ -17,9 +21,29 @@ def main() -> None:
     widths, rounds = [784, *json.loads(sys.argv[1]), 10], int(sys.argv[2])
     layers = [layer for shape in pairwise(widths) for layer in (nn.Linear(*shape), nn.ReLU())]
     model = nn.Sequential(*layers[:-1])
-    optimiser = torch.optim.SGD(model.parameters(), 0.1)
+    parameters = list(model.parameters())
+    optimiser = torch.optim.SGD(parameters, LEARNING_RATE)
     x, y = torch.randn(NUM_SAMPLES, 784), torch.randint(10, (NUM_SAMPLES,))
     batches = (batch for _ in range(rounds) for batch in torch.randperm(NUM_SAMPLES).view(-1, BATCH_SIZE))
+
+    def usual_step(batch: torch.Tensor) -> torch.Tensor:
+        loss = nn.functional.cross_entropy(model(x[batch]), y[batch])
+        optimiser.zero_grad()
+        loss.backward()  # type: ignore[no-untyped-call]
+        optimiser.step()
+        return loss
+
+    def same_step(batch: torch.Tensor) -> torch.Tensor:
+        loss = nn.functional.cross_entropy(model(x.index_select(0, batch)), y.index_select(0, batch))
+        for p in parameters:
+            p.grad = None
+        loss.backward()  # type: ignore[no-untyped-call]
+        for p in parameters:
+            assert p.grad is not None
+            p.detach().add_(p.grad, alpha=-LEARNING_RATE)
+        return loss
+
+    step = {"usual": usual_step, "same": same_step}[sys.argv[4]]
     began_s = perf_counter()
     import hearsay
 
@@ -28,11 +52,7 @@ def main() -> None:
             loaded = [name for name in ("pandas", "matplotlib") if name in sys.modules]
             Path(sys.argv[3]).write_text(json.dumps([perf_counter() - began_s, loaded]))
         for batch in islice(batches, rounds):
-            loss = nn.functional.cross_entropy(model(x[batch]), y[batch])
-            optimiser.zero_grad()
-            loss.backward()  # type: ignore[no-untyped-call]
-            optimiser.step()
-            peer.step(loss)
+            peer.step(step(batch))
 
 
 if __name__ == "__main__":
