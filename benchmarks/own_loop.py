@@ -13,7 +13,8 @@ from time import perf_counter
 import torch
 from torch import nn
 
-BATCH_SIZE, NUM_SAMPLES, LEARNING_RATE = 32, 512, 0.1
+BATCH_SIZE, NUM_SAMPLES, LEARNING_RATE = 32, 512, 1e-5
+"""At a usual rate the model would memorise the samples, and vanishing gradients change the time of a step."""
 
 
 def main() -> None:

@@ -5,27 +5,19 @@ their processes is divided by the reports that their logs get meanwhile, which l
 """
 
 import argparse
-import signal
-import subprocess
-import sys
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 from statistics import linear_regression
 from tempfile import TemporaryDirectory
 from time import sleep
 
-import psutil
-
 from benchmarks.goals import Goal, judge
 from benchmarks.runs import environment
-from coordinator.results.log.event_log import has_log
-from coordinator.results.log.tail import LogTail
-from protocol.experiment.sections.runtime import Log
+from benchmarks.side_by_side import LOOK_WALL_S, WatchedRun, cpu_s, watched
 
 LIMIT = 1.05
 WARMUP_ROUNDS = 3
-LOOK_WALL_S = 0.5
 EXPERIMENT = """\
 rounds = 1000000
 [data]
@@ -41,33 +33,6 @@ checkpoint_every = 0
 """
 POLICY = "import hearsay\n\n\ndef everyone(state):\n    return hearsay.Decision()\n"
 CASES = {"gossip": ("graph.kind=torus",), "server": ("aggregation.kind=server",)}
-
-
-class WatchedRun:
-    """A run that goes on, and the number of reports in its log."""
-
-    def __init__(self, process: psutil.Popen, folder: Path, lines: Iterator[bytes | None]) -> None:
-        self._process, self._folder, self._lines = process, folder, lines
-        self._num_reports = 0
-
-    def num_reports(self) -> int:
-        """Return the number of reports so far."""
-        if self._process.poll() is not None:
-            raise SystemExit(f"a run ended with exit code {self._process.returncode}")
-        if has_log(self._folder):
-            new = iter(self._lines.__next__, None)
-            self._num_reports += sum(line.startswith(b'{"kind":"report"') for line in new)
-        return self._num_reports
-
-    def stop(self) -> None:
-        """Tell the run to end."""
-        if self._process.poll() is None:
-            self._process.send_signal(signal.SIGTERM)
-
-    def cpu_s(self) -> float:
-        """Return the CPU time of the coordinator and all devices so far."""
-        processes = (self._process, *self._process.children(recursive=True))
-        return sum(sum(one.cpu_times()[:2]) for one in processes)
 
 
 def main() -> None:
@@ -92,14 +57,18 @@ def cpu_s_per_report(num_devices: int, num_rounds: int, settings: Sequence[str])
     """Return the CPU time of a device's round without a policy, and with one."""
     with TemporaryDirectory() as name, ExitStack() as stack:
         folder, settings = Path(name), (f"devices={num_devices}", *settings)
-        (folder / "benchmark.toml").write_text(EXPERIMENT, encoding="utf-8")
+        file = folder / "benchmark.toml"
+        file.write_text(EXPERIMENT, encoding="utf-8")
         (folder / "trivial.py").write_text(POLICY, encoding="utf-8")
         arms = {"plain": settings, "decided": (*settings, f"policy.kind={folder}/trivial.py:everyone")}
-        runs = [stack.enter_context(_running(folder / arm, own)) for arm, own in arms.items()]
+        runs = [
+            stack.enter_context(watched("run", file, folder / arm, [f"--set={one}" for one in own]))
+            for arm, own in arms.items()
+        ]
         for run in runs:  # both stop before either is awaited
             stack.callback(run.stop)
-        while min(run.num_reports() for run in runs) < WARMUP_ROUNDS * num_devices:
-            sleep(LOOK_WALL_S)
+        for run in runs:
+            run.await_reports(WARMUP_ROUNDS * num_devices)
         by_run = zip(*_samples(runs, num_rounds * num_devices), strict=True)
     # Reports come in bursts, so the slope through all samples is steadier than that between the outer two.
     return [linear_regression(*zip(*samples, strict=True)).slope for samples in by_run]
@@ -109,19 +78,8 @@ def _samples(runs: Sequence[WatchedRun], num_reports: int) -> Iterator[list[tupl
     """Yield the reports and the CPU time of each run, until all have this many more reports."""
     first = [run.num_reports() for run in runs]
     while min(run.num_reports() - before for run, before in zip(runs, first, strict=True)) < num_reports:
-        yield [(run.num_reports(), run.cpu_s()) for run in runs]
+        yield [(run.num_reports(), cpu_s(run.process)) for run in runs]
         sleep(LOOK_WALL_S)
-
-
-@contextmanager
-def _running(folder: Path, settings: Sequence[str]) -> Iterator[WatchedRun]:
-    command = [sys.executable, "-m", "coordinator", "run", str(folder.parent / "benchmark.toml")]
-    command += ["--no-figure", f"--out={folder}", *(f"--set={setting}" for setting in settings)]
-    with (
-        psutil.Popen(command, stdout=subprocess.DEVNULL) as process,
-        closing(LogTail(folder, Log().roll_bytes).lines()) as lines,
-    ):
-        yield WatchedRun(process, folder, lines)
 
 
 if __name__ == "__main__":

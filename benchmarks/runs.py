@@ -29,7 +29,12 @@ class Case:
 
 def hearsay(case: Case, *overrides: str) -> dict[str, float]:
     """Run a case over an ideal channel, unless overrides say otherwise; return its summary."""
-    settings = (
+    return run("", *settings(case), *overrides)
+
+
+def settings(case: Case) -> tuple[str, ...]:
+    """Return the settings of a case over an ideal channel, as `--set` takes them."""
+    return (
         f"devices={case.devices}",
         f"rounds={case.rounds}",
         "data.kind=synthetic",
@@ -42,9 +47,7 @@ def hearsay(case: Case, *overrides: str) -> dict[str, float]:
         "training.evaluate_every=0",
         "graph.kind=ring",
         "radio.kind=ideal",
-        *overrides,
     )
-    return run("", *settings)
 
 
 def run(text: str, *overrides: str) -> dict[str, float]:

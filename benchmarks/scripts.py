@@ -1,7 +1,7 @@
 """What a user's own loop costs beside the built-in trainer: `python -m benchmarks.scripts`.
 
-Both train the same model with one local step per round, on a ring with an ideal radio, in turns. A round is
-the run's wall time over its rounds, so that it includes all that happens between two of them.
+Both train the same model with one local step per round, on a ring with an ideal radio. The runs take turns of
+half a second. A round is a run's wall time over its rounds, so it includes all that happens between two.
 
 For plain SGD, the built-in trainer bypasses `torch.optim`. The script runs once with its usual step, and once
 with the trainer's operations, which leaves only the cost of Hearsay in the ratio.
@@ -10,37 +10,29 @@ with the trainer's operations, which leaves only the cost of Hearsay in the rati
 import argparse
 import json
 import sys
+from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
-from statistics import median
+from statistics import linear_regression, median
 from tempfile import TemporaryDirectory
+from time import perf_counter, sleep
 
 import hearsay
 from benchmarks import runs
 from benchmarks.goals import Goal, judge
+from benchmarks.own_loop import LEARNING_RATE
+from benchmarks.side_by_side import LOOK_WALL_S, WatchedRun, stopped, watched
 
 SCRIPT = Path(__file__).with_name("own_loop.py")
-ROUNDS = {"100k": 1500, "1.6M": 200}
 STEPS = {"usual": "torch.optim", "same": "the built-in trainer's step"}
-
-
-def own_loop(case: runs.Case, radio: str = "ideal", step: str = "usual") -> tuple[float, float, list[str]]:
-    """Return the seconds of a round, those of `import hearsay` and `join`, and the heavy modules loaded."""
-    settings = {"devices": case.devices, "training": {"local_steps": 1}, "radio": {"kind": radio}}
-    with TemporaryDirectory() as folder:
-        start = Path(folder, "start.json")
-        # Without -P, the benchmark coordinator.py beside the script would hide the package.
-        command = [
-            sys.executable,
-            "-P",
-            str(SCRIPT),
-            runs.HIDDEN[case.params],
-            str(case.rounds),
-            str(start),
-            step,
-        ]
-        run = hearsay.run(settings, command=command, out=Path(folder, "run"), progress=False)
-        join_wall_s, loaded = json.loads(start.read_text())
-        return run.summary.wall_s / case.rounds, join_wall_s, loaded
+ENDLESS, WARMUP_ROUNDS, NUM_STARTS = 1_000_000, 50, 3
+BUILT_IN = "runtime.checkpoint_every=0", f"training.learning_rate={LEARNING_RATE}"
+EXPERIMENT = """\
+[training]
+local_steps = 1
+[radio]
+kind = "ideal"
+"""
 
 
 def main() -> None:
@@ -48,15 +40,15 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.scripts", description=__doc__)
     parser.add_argument("--devices", type=int, default=2, help="(default: %(default)s)")
     parser.add_argument("--repeats", type=int, default=3, help="(default: %(default)s)")
+    parser.add_argument("--turns", type=int, default=30, help="of each run (default: %(default)s)")
     args, goals = parser.parse_args(), []
     print(runs.environment())
-    for params, rounds in ROUNDS.items():
-        case, ratios = runs.Case(args.devices, params, rounds), {step: list[float]() for step in STEPS}
+    for params in runs.HIDDEN:
+        case, ratios = runs.Case(args.devices, params, ENDLESS), {step: list[float]() for step in STEPS}
         for _ in range(args.repeats):
-            built_in_wall_s = runs.hearsay(case, "runtime.checkpoint_every=0")["wall_s"] / rounds
+            built_in_wall_s, *own = round_wall_s(case, args.turns)
             print(f"{params}: built in {1000 * built_in_wall_s:.2f} ms", end="")
-            for step, name in STEPS.items():
-                own_wall_s, *_ = own_loop(case, step=step)
+            for (step, name), own_wall_s in zip(STEPS.items(), own, strict=True):
                 print(f", own loop with {name} {1000 * own_wall_s:.2f} ms", end="")
                 ratios[step].append(own_wall_s / built_in_wall_s)
             print()
@@ -64,11 +56,57 @@ def main() -> None:
             Goal(f"own loop with {name} over built-in round, {params}", median(ratios[step]), 1.05)
             for step, name in STEPS.items()
         ]
-    # A single device waits for no other one.
-    starts = [own_loop(runs.Case(1, "100k", 1), "digital") for _ in range(args.repeats)]
-    goals.append(Goal("import hearsay and join (wall s)", median(wall_s for _, wall_s, _ in starts), 1))
-    goals.append(Goal("pandas and matplotlib loaded", max(len(loaded) for *_, loaded in starts), 0))
+    starts = [start_up() for _ in range(NUM_STARTS)]
+    goals.append(Goal("import hearsay and join (wall s)", median(wall_s for wall_s, _ in starts), 1))
+    goals.append(Goal("pandas and matplotlib loaded", max(len(loaded) for _, loaded in starts), 0))
     judge(goals)
+
+
+def round_wall_s(case: runs.Case, num_turns: int) -> list[float]:
+    """Return the duration of a round with the built-in trainer, and with each step of the script."""
+    with TemporaryDirectory() as name, ExitStack() as stack:
+        folder, file = Path(name), Path(name, "benchmark.toml")
+        file.write_text(EXPERIMENT, encoding="utf-8")
+        built_in = [f"--set={one}" for one in (*runs.settings(case), *BUILT_IN)]
+        arms = {"built-in": ("run", built_in)} | {
+            step: ("launch", [f"--set=devices={case.devices}", "--", *_command(case, folder / "start", step)])
+            for step in STEPS
+        }
+        started = [
+            stack.enter_context(watched(command, file, folder / arm, arguments))
+            for arm, (command, arguments) in arms.items()
+        ]
+        for run in started:
+            run.await_reports(WARMUP_ROUNDS * case.devices)
+        return [case.devices * wall_s for wall_s in _wall_s_per_report(started, num_turns)]
+
+
+def start_up() -> tuple[float, list[str]]:
+    """Return the seconds of `import hearsay` and `join` on a single device, and the heavy modules loaded."""
+    with TemporaryDirectory() as folder:
+        start = Path(folder, "start.json")
+        command = _command(runs.Case(1, "100k", 1), start, "usual")
+        settings = {"devices": 1, "training": {"local_steps": 1}}
+        hearsay.run(settings, command=command, out=Path(folder, "run"), progress=False)
+        join_wall_s, loaded = json.loads(start.read_text())
+        return join_wall_s, loaded
+
+
+def _wall_s_per_report(started: Sequence[WatchedRun], num_turns: int) -> list[float]:
+    samples = {run: [(run.num_reports(), 0.0)] for run in started}
+    for _ in range(num_turns):
+        for run, so_far in samples.items():
+            with stopped([other.process for other in started if other is not run]):
+                began_s = perf_counter()
+                sleep(LOOK_WALL_S)
+                so_far.append((run.num_reports(), so_far[-1][1] + perf_counter() - began_s))
+    # Reports come in batches, so the slope through all samples is steadier than that between the outer two.
+    return [linear_regression(*zip(*so_far, strict=True)).slope for so_far in samples.values()]
+
+
+def _command(case: runs.Case, start: Path, step: str) -> list[str]:
+    # Without -P, the benchmark coordinator.py beside the script would hide the package.
+    return [sys.executable, "-P", str(SCRIPT), runs.HIDDEN[case.params], str(case.rounds), str(start), step]
 
 
 if __name__ == "__main__":

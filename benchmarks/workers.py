@@ -1,6 +1,7 @@
 """CPU time of whole runs in workers against a hand-written script: `python -m benchmarks.workers`.
 
-It also measures memory and CPU time of 1,000 devices. Fashion-MNIST is downloaded if it is missing.
+The runs take turns of a second, so that changes of the machine's speed affect them alike. The benchmark also
+measures memory and CPU time of 1,000 devices. Fashion-MNIST is downloaded if it is missing.
 """
 
 import argparse
@@ -8,21 +9,21 @@ import ctypes
 import json
 import os
 import resource
-import subprocess
 import sys
 from collections.abc import Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from math import isnan, nan
 from pathlib import Path
 from statistics import linear_regression
-from tempfile import TemporaryDirectory, TemporaryFile
+from tempfile import TemporaryDirectory, TemporaryFile, mkdtemp
 from typing import NamedTuple
 
 import psutil
 
 from benchmarks.goals import Goal, judge
 from benchmarks.runs import environment
+from benchmarks.side_by_side import cpu_s, family, stopped
 from coordinator.launch.describe import fetch
 from node.learning.images.files import data_folder
 from protocol.experiment.files.toml_file import load
@@ -65,7 +66,7 @@ class Cost:
 
     def __str__(self) -> str:
         each = "" if isnan(self.each_s) else f", {1000 * self.each_s:.2f} ms per device and round"
-        return f"{self.cpu_s:.1f} CPU seconds{each}, {self.memory_gb:.2f} GB, accuracy {self.accuracy:.3f}"
+        return f"{self.cpu_s:.1f} CPU seconds{each}, accuracy {self.accuracy:.3f}"
 
 
 class Sample(NamedTuple):
@@ -74,6 +75,41 @@ class Sample(NamedTuple):
     cpu_s: float
     memory_bytes: int
     num_reports: int
+
+
+class Job(NamedTuple):
+    """Arguments for Python, and the event log that it writes, if any."""
+
+    arguments: Sequence[str]
+    log: Path | None = None
+
+
+class Started:
+    """The process of a job, and what has been measured of it."""
+
+    def __init__(self, job: Job, stack: ExitStack) -> None:
+        self._job, self.samples = job, [Sample(0.0, 0, 0)]
+        self._answer, self._errors = (stack.enter_context(TemporaryFile("w+")) for _ in range(2))  # noqa: SIM115
+        command = [sys.executable, "-P", *job.arguments]
+        self.process = stack.enter_context(psutil.Popen(command, stdout=self._answer, stderr=self._errors))
+
+    def sample(self) -> None:
+        """Add the totals so far to the samples."""
+        log, memory_bytes = self._job.log, 0
+        for process in family(self.process):
+            with suppress(psutil.Error):
+                memory_bytes += process.memory_full_info().pss
+        num_reports = log.read_bytes().count(b'{"kind":"report"') if log and log.exists() else 0
+        self.samples.append(Sample(cpu_s(self.process), memory_bytes, num_reports))
+
+    def cost(self, total_cpu_s: float) -> Cost:
+        """Return the cost of the job once it has ended; exit if it has failed."""
+        self._answer.seek(0)
+        self._errors.seek(0)
+        if self.process.returncode:
+            raise SystemExit(f"{' '.join(self._job.arguments)}\n{self._errors.read()}")
+        memory_gb = max(one.memory_bytes for one in self.samples) / 1e9
+        return Cost(total_cpu_s, memory_gb, json.load(self._answer)["score_mean"], _each_s(self.samples))
 
 
 def main() -> None:
@@ -91,66 +127,63 @@ def main() -> None:
         file.write_text(EXPERIMENT, encoding="utf-8")
         fetch(load(file))
         for model in (one for one in LIMITS if args.only in (None, one)):
-            loop, at_once = (by_hand(model, mode, args.rounds) for mode in ("loop", "vmap"))
-            ours = in_workers(file, model, FEW, args.rounds)
-            print(f"{model}: Hearsay over the vmap script {ours.cpu_s / at_once.cpu_s:.2f}")
-            goals.append(
-                Goal(f"{model}: CPU time over the loop script", ours.cpu_s / loop.cpu_s, LIMITS[model])
-            )
+            goals.append(of_model(file, model, args.rounds))
         if args.only in (None, "many"):
             goals += of_many(file, args.rounds)
     judge(goals)
 
 
+def of_model(file: Path, model: str, rounds: int) -> Goal:
+    """Compare a run with the hand-written scripts; they share pages, so their memory is not shown."""
+    data = str(data_folder() / "fashion-mnist")
+    scripts = [Job([str(SCRIPT), data, model, mode, str(FEW), str(rounds)]) for mode in ("loop", "vmap")]
+    loop, at_once, ours = costs = costs_of([*scripts, in_workers(file, model, FEW, rounds)])
+    for name, cost in zip(("loop script", "vmap script", "Hearsay"), costs, strict=True):
+        print(f"{model}, {name}: {cost}")
+    print(f"{model}: Hearsay over the vmap script {ours.cpu_s / at_once.cpu_s:.2f}")
+    return Goal(f"{model}: CPU time over the loop script", ours.cpu_s / loop.cpu_s, LIMITS[model])
+
+
 def of_many(file: Path, rounds: int) -> list[Goal]:
     """Compare the rounds of many devices with those of few; a small test set saves 1,000 long evaluations."""
-    few, many = (
-        in_workers(file, "mlp", devices, number, "data.max_test_samples=500")
-        for devices, number in ((FEW, rounds), (MANY, max(10, rounds // 5)))
-    )
+    costs = []
+    for devices, number in ((FEW, rounds), (MANY, max(10, rounds // 5))):
+        costs += costs_of([in_workers(file, "mlp", devices, number, "data.max_test_samples=500")])
+        print(f"mlp, {devices} devices, {number} rounds: {costs[-1]}, {costs[-1].memory_gb:.2f} GB")
+    few, many = costs
     return [
         Goal(f"memory of {MANY} devices [GB]", many.memory_gb, MAX_MEMORY_GB),
         Goal(f"CPU time per device and round, {MANY} over {FEW}", many.each_s / few.each_s, MAX_GROWTH),
     ]
 
 
-def by_hand(model: str, mode: str, rounds: int) -> Cost:
-    """Run the hand-written script."""
-    cost = cost_of([str(SCRIPT), str(data_folder() / "fashion-mnist"), model, mode, str(FEW), str(rounds)])
-    print(f"{model}, {mode} script: {cost}")
-    return cost
-
-
-def in_workers(file: Path, model: str, devices: int, rounds: int, *more: str) -> Cost:
-    """Run Hearsay with the script's model; like the script, it draws no figure."""
+def in_workers(file: Path, model: str, devices: int, rounds: int, *more: str) -> Job:
+    """Return a run of Hearsay with the script's model; like the script, it draws no figure."""
     settings = f"model.kind={SCRIPT}:{model}", f"devices={devices}", f"rounds={rounds}", *more
-    with TemporaryDirectory() as out:
-        words = ["-m", "coordinator", "run", str(file), "--json", "--no-figure", "--out", f"{out}/run"]
-        words += [word for setting in settings for word in ("--set", setting)]
-        cost = cost_of(words, Path(out, "run", "events.jsonl"))
-    print(f"{model}, Hearsay, {devices} devices, {rounds} rounds: {cost}")
-    return cost
+    out = Path(mkdtemp(dir=file.parent))
+    words = ["-m", "coordinator", "run", str(file), "--json", "--no-figure", f"--out={out}"]
+    return Job([*words, *(f"--set={setting}" for setting in settings)], out / "events.jsonl")
 
 
-def cost_of(arguments: Sequence[str], log: Path | None = None) -> Cost:
-    """Run Python until all processes that it has started have ended; log: the event log that it writes."""
-    before_s, samples = _reaped_cpu_s(), list[Sample]()
-    others = set(psutil.Process().children(recursive=True))  # the fork server of the download lives on
-    with TemporaryFile("w+") as answer, TemporaryFile("w+") as errors:
-        with subprocess.Popen([sys.executable, "-P", *arguments], stdout=answer, stderr=errors) as process:
-            while process.returncode is None:
-                samples.append(_sample(log, others))
-                with suppress(subprocess.TimeoutExpired):
-                    process.wait(LOOK_WALL_S)
-        while orphans := set(psutil.Process().children()) - others:
-            os.waitpid(orphans.pop().pid, 0)
-        answer.seek(0)
-        errors.seek(0)
-        if process.returncode:
-            raise SystemExit(f"{' '.join(arguments)}\n{errors.read()}")
-        accuracy = json.load(answer)["score_mean"]
-    memory_gb = max(one.memory_bytes for one in samples) / 1e9
-    return Cost(_reaped_cpu_s() - before_s, memory_gb, accuracy, _each_s(samples))
+def costs_of(jobs: Sequence[Job]) -> list[Cost]:
+    """Run jobs in turns until all their processes have ended; that with the least CPU time goes next."""
+    costs: dict[Started, Cost] = {}
+    with ExitStack() as stack:
+        started = [Started(job, stack) for job in jobs]
+        others = set(psutil.Process().children())  # the fork server of the download lives on, too
+        while left := [one for one in started if one not in costs]:
+            chosen = min(left, key=lambda one: one.samples[-1].cpu_s)
+            with stopped([one.process for one in left if one is not chosen]):
+                before_s = _reaped_cpu_s()
+                try:
+                    chosen.process.wait(LOOK_WALL_S)
+                except psutil.TimeoutExpired:
+                    chosen.sample()
+                    continue
+                while orphans := set(psutil.Process().children()) - others:
+                    os.waitpid(orphans.pop().pid, 0)
+                costs[chosen] = chosen.cost(_reaped_cpu_s() - before_s)
+    return [costs[one] for one in started]
 
 
 def _each_s(samples: Sequence[Sample]) -> float:
@@ -165,16 +198,6 @@ def _each_s(samples: Sequence[Sample]) -> float:
 def _reaped_cpu_s() -> float:
     usage = resource.getrusage(resource.RUSAGE_CHILDREN)
     return usage.ru_utime + usage.ru_stime
-
-
-def _sample(log: Path | None, others: set[psutil.Process]) -> Sample:
-    cpu_s, memory_bytes = 0.0, 0
-    for process in set(psutil.Process().children(recursive=True)) - others:
-        with suppress(psutil.Error):
-            cpu_s += sum(process.cpu_times()[:2])
-            memory_bytes += process.memory_full_info().pss
-    num_reports = log.read_bytes().count(b'{"kind":"report"') if log and log.exists() else 0
-    return Sample(cpu_s, memory_bytes, num_reports)
 
 
 if __name__ == "__main__":

@@ -1,0 +1,93 @@
+"""Measures several programs over the same time, so that changes of the machine's speed affect them alike.
+
+On a shared machine, two runs of one program can differ by a third. Programs either run at once, or take
+turns: one has the whole machine, while the processes of the others are stopped.
+"""
+
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from time import sleep
+
+import psutil
+
+from coordinator.results.log.event_log import has_log
+from coordinator.results.log.tail import LogTail
+from protocol.experiment.sections.runtime import Log
+
+LOOK_WALL_S = 0.5
+
+
+def family(process: psutil.Process) -> list[psutil.Process]:
+    """Return a process and its descendants; empty if it has ended."""
+    with suppress(psutil.NoSuchProcess):
+        return [process, *process.children(recursive=True)]
+    return []
+
+
+def cpu_s(process: psutil.Process) -> float:
+    """Return the CPU time so far of a process and its living descendants."""
+    total_s = 0.0
+    for one in family(process):
+        with suppress(psutil.NoSuchProcess):
+            total_s += sum(one.cpu_times()[:2])
+    return total_s
+
+
+@contextmanager
+def stopped(processes: Sequence[psutil.Process]) -> Iterator[None]:
+    """Stop processes and their descendants for the duration of the context."""
+    everyone = [one for process in processes for one in family(process)]
+    try:
+        for one in everyone:
+            with suppress(psutil.NoSuchProcess):
+                one.suspend()
+        yield
+    finally:
+        for one in everyone:
+            with suppress(psutil.NoSuchProcess):
+                one.resume()
+
+
+class WatchedRun:
+    """A run that goes on, and the number of reports in its log."""
+
+    def __init__(self, process: psutil.Popen, folder: Path, lines: Iterator[bytes | None]) -> None:
+        self.process, self._folder, self._lines = process, folder, lines
+        self._num_reports = 0
+
+    def num_reports(self) -> int:
+        """Return the number of reports so far."""
+        if self.process.poll() is not None:
+            raise SystemExit(f"a run ended with exit code {self.process.returncode}")
+        if has_log(self._folder):
+            new = iter(self._lines.__next__, None)
+            self._num_reports += sum(line.startswith(b'{"kind":"report"') for line in new)
+        return self._num_reports
+
+    def await_reports(self, number: int) -> None:
+        """Wait until the log has so many reports."""
+        while self.num_reports() < number:
+            sleep(LOOK_WALL_S)
+
+    def stop(self) -> None:
+        """Tell the run to end."""
+        if self.process.poll() is None:
+            self.process.terminate()
+
+
+@contextmanager
+def watched(command: str, file: Path, folder: Path, arguments: Sequence[str]) -> Iterator[WatchedRun]:
+    """Start `hearsay COMMAND FILE` with a run folder; the run is stopped at the end of the context."""
+    words = [sys.executable, "-m", "coordinator", command, str(file), "--no-figure", f"--out={folder}"]
+    with (
+        psutil.Popen([*words, *arguments], stdout=subprocess.DEVNULL) as process,
+        closing(LogTail(folder, Log().roll_bytes).lines()) as lines,
+    ):
+        run = WatchedRun(process, folder, lines)
+        try:
+            yield run
+        finally:
+            run.stop()
