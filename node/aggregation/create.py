@@ -117,11 +117,12 @@ def create_aggregator(
         server = server_above(experiment, welcome.device)
         tier = (server is not None) + (welcome.device >= aggregation.num_servers)
         membership, loop = connect(sync_peers, PATIENCE[tier])
-        links = ServerLinks(LinkLayer(sync_peers, Phy(sync_peers, radio)), server)
+        has_policy = experiment.policy.is_active
+        links = ServerLinks(LinkLayer(sync_peers, Phy(sync_peers, radio)), server, has_policy=has_policy)
         learner = Learner(
             experiment, welcome.device, x, num_parameters, num_statistics, scaffold, start.num_samples, weight
         )
-        if experiment.policy.is_active:
+        if has_policy:
             scheduled_type = SchedulingServer if server is None else ScheduledClient
             return Connected(scheduled_type(learner, links, loop), sync_peers, membership)
         role_type = StragglerRole if aggregation.server_skips_stragglers else Role

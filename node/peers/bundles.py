@@ -86,10 +86,7 @@ class Bundles:
         return self.unread.popleft()
 
     def _send_together(self, devices: Sequence[int], frames: Sequence[_Frame]) -> None:
-        largest = max(_entry_bytes(len(outgoing.payload)) for _, outgoing in frames)
-        number = max(1, min(MAX_FRAMES, self._max_bytes // largest))
-        for first in range(0, len(frames), number):
-            some = frames[first : first + number]
+        for some in self._split(frames):
             header, outgoing = some[0] if len(some) == 1 else (BUNDLE, self._pack(some))
             frames_bytes = sum(len(its_header) + len(one.payload) for its_header, one in some)
             for device in devices:
@@ -97,6 +94,19 @@ class Bundles:
                     self._padding_bytes += len(header) + len(outgoing.payload) - frames_bytes
                 else:
                     self._refused.add(device)
+
+    def _split(self, frames: Sequence[_Frame]) -> list[list[_Frame]]:
+        """Return the frames of each message, in their order."""
+        messages: list[list[_Frame]] = []
+        free_bytes = 0
+        for frame in frames:
+            num_bytes = _entry_bytes(len(frame[1].payload))
+            if num_bytes > free_bytes or len(messages[-1]) == MAX_FRAMES:
+                messages.append([])
+                free_bytes = self._max_bytes
+            messages[-1].append(frame)
+            free_bytes -= num_bytes
+        return messages
 
     def _pack(self, frames: Sequence[_Frame]) -> SendBuffer:
         num_bytes = sum(_entry_bytes(len(outgoing.payload)) for _, outgoing in frames)

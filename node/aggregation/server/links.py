@@ -4,6 +4,8 @@ In every round each vector has one frame up and one down on every link. Where th
 frame is void: it costs nothing, and keeps processes and modelled clocks in step.
 """
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 
 from node.aggregation.exchange_loop import ExchangeLoop
@@ -17,18 +19,21 @@ from protocol.wire.frame import FLAG_LEAVES, Kind
 class ServerLinks(ProgramRunner):
     """The links of one device; unlike a tree, its exchange continues without a missing frame."""
 
-    def __init__(self, link_layer: LinkLayer, server: int | None) -> None:
+    def __init__(self, link_layer: LinkLayer, server: int | None, *, has_policy: bool) -> None:
         """server: the device whose client this one is, if any."""
         super().__init__(link_layer)
         self.peers, self.radio = link_layer.peers, link_layer.radio
         self._server = server
         self._is_overdue = False
+        # A policy adds frames of a few bytes. With ACKs, a sender must know at once whom it has reached.
+        self._shares_messages = has_policy and not self.acknowledged
 
     def run(self, loop: ExchangeLoop, round_: int, ack_turns: dict[int, int], program: Program) -> None:
         """Run the exchange of a round; ack_turns: in which this device acknowledges each sender."""
         grid = replace(self.radio.grid, turns=ack_turns)
         self.link_layer.begin(round_, SCHEDULED, grid, acknowledged=self.acknowledged)
-        self._start([program])  # it listens before any frame is processed
+        with self._sharing_messages():
+            self._start([program])  # it listens before any frame is processed
         while self._waits:  # after a silent client, the others get new time for their ACKs
             self._is_overdue = False
             loop.run(self, self._give_up)
@@ -36,7 +41,8 @@ class ServerLinks(ProgramRunner):
     def advance(self, watch: Stopwatch) -> bool:
         """Run the program as far as frames allow; True once it has ended, or a wait was given up."""
         self.link_layer.process_frames(watch)
-        self._resume()
+        with self._sharing_messages():
+            self._resume()
         watch.lap("mix")
         return not self._waits or self._is_overdue
 
@@ -47,6 +53,15 @@ class ServerLinks(ProgramRunner):
         # Whether it has left since it sent a frame depends on the host.
         frame = self.peers.inbox.get(self._server, Kind.PARAMETERS, part=part)
         return bool(frame.header.flags & FLAG_LEAVES) if frame else self.peers.inbox.has_ended(self._server)
+
+    @contextmanager
+    def _sharing_messages(self) -> Iterator[None]:
+        if self._shares_messages:
+            self.peers.gather()
+        try:
+            yield
+        finally:
+            self.peers.flush()
 
     def _give_up(self) -> None:
         self._is_overdue = True

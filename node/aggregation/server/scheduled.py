@@ -116,9 +116,9 @@ class ScheduledRole(Role, ABC):
         found = {device: self._peers.inbox.get(device, kind, part=part) for device in devices}
         return {device: frame for device, frame in found.items() if frame is not None}
 
-    def _send_numbers(self, device: int, kind: Kind, numbers: Sequence[float]) -> None:
+    def _send_numbers(self, devices: Sequence[int], kind: Kind, numbers: Sequence[float]) -> None:
         outgoing = SendBuffer(np.array(numbers, dtype="<f8").view(np.uint8))
-        self._peers.send((device,), kind, outgoing, Stamp(self._radio.air_s, SCHEDULE))
+        self._peers.send(devices, kind, outgoing, Stamp(self._radio.air_s, SCHEDULE))
 
     def _send_time(self, devices: Sequence[int], part: int, air_s: float) -> None:
         self._peers.send_void(devices, Kind.PARAMETERS, Stamp(air_s, part))
@@ -164,11 +164,12 @@ class SchedulingServer(ScheduledRole):
         self._sending = tuple(np.flatnonzero(decided.sends).tolist())
         self._signalling = Signalling.of(radio.grid.access, len(self._training))
         self._has_reports = policy.decider.is_private
+        receivers: dict[Choice, list[int]] = {}
         for device in self._training:
             radio.counters(device)
-            self._send_numbers(
-                device, Kind.SCHEDULE, [*decided.of(device), len(self._training), self._has_reports]
-            )
+            receivers.setdefault(decided.of(device), []).append(device)
+        for choice, devices in receivers.items():
+            self._send_numbers(devices, Kind.SCHEDULE, [*choice, len(self._training), self._has_reports])
         radio.ledger.transmit(self._training, self._signalling.schedule_s)
         silent = [device for device in self._peers.neighbours if device not in self._training]
         self._peers.send_void(silent, Kind.SCHEDULE, Stamp(radio.air_s, SCHEDULE))
@@ -224,7 +225,7 @@ class ScheduledClient(ScheduledRole):
     def _opening(self, round_: int) -> Program:
         radio, silent = self._radio, self._policy.limits.default(self._peers.device)
         radio.choice = silent._replace(trains=False, sends=False, local_steps=0)
-        self._send_numbers(SERVER, Kind.STATE, radio.private)
+        self._send_numbers((SERVER,), Kind.STATE, radio.private)
         yield from self._await((SERVER,), Kind.SCHEDULE, SCHEDULE)
         schedule = self._peers.inbox.get(SERVER, Kind.SCHEDULE, part=SCHEDULE)
         self._is_answered = schedule is not None
