@@ -9,6 +9,8 @@ from pydantic import BaseModel, ConfigDict
 
 from coordinator.network.network import Network
 from coordinator.schedule.epochs import CONSENSUS_ERROR, ComparedPlan, EpochPlan, Epochs
+from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from coordinator.schedule.pricing.server import ServerReplay
 from coordinator.schedule.routes.costs import Cost, LinkCosts
 from coordinator.schedule.routes.schemes import gossip_steps_needed
 from coordinator.schedule.routes.tree import Tree
@@ -195,8 +197,9 @@ def _number(number: int, what: str) -> str:
     return f"{number} {what}" + ("s" if number != 1 else "")
 
 
-def policy_warnings(experiment: Experiment, network: Network, access: Access) -> Iterator[str]:
+def policy_warnings(inputs: CostInputs, access: Access) -> Iterator[str]:
     """Yield that the plan gives upper bounds, and the worst case of what a policy can make more costly."""
+    experiment, network = inputs.experiment, inputs.network
     policy, radio = experiment.policy, experiment.radio
     if not policy.is_active:
         return
@@ -204,10 +207,10 @@ def policy_warnings(experiment: Experiment, network: Network, access: Access) ->
         f"policy.power = {policy.power}" if policy.kind == "none" else f"policy.kind = {short(policy.kind)}"
     )
     if network.rounds is None:
+        most_j, most_s = ServerReplay(inputs).worst_round()
         yield (
-            f"{setting}: this plan assumes sampled clients and the configured values, so time and energy "
-            f"are upper bounds, unless the policy prefers slow devices or lowers the SNR of links that "
-            f"retransmit or adapt their rate"
+            f"{setting}: this plan assumes sampled clients and the configured values; whatever the policy "
+            f"decides, a round takes at most {most_s:.3g} s and {most_j:.3g} J"
         )
         return
     text = (

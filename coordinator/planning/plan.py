@@ -179,7 +179,7 @@ def make_plan(
         warnings=(
             *(_warnings(experiment, access, described) if has_links else ()),
             *unused,
-            *policy_warnings(experiment, network, access),
+            *policy_warnings(inputs, access),
             *collision_warnings(experiment, collided),
             *_privacy_warnings(experiment, described),
             *network.warnings(experiment),

@@ -83,8 +83,12 @@ def minimum(experiment, devices=None):
     return (a * b).sum(0) / a.sum(0)
 
 
+def inputs_of(experiment):
+    return CostInputs(experiment, frame_layout(experiment, NUM_VALUES), lay_out(experiment))
+
+
 def plan_of(experiment):
-    return plan_server(CostInputs(experiment, frame_layout(experiment, NUM_VALUES), lay_out(experiment)))[0]
+    return plan_server(inputs_of(experiment))[0]
 
 
 def history_of(run):

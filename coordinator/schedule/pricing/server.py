@@ -2,6 +2,7 @@
 
 from collections.abc import Collection
 from dataclasses import dataclass
+from heapq import nlargest
 from math import ceil, inf
 
 import numpy as np
@@ -137,6 +138,26 @@ class ServerReplay:
         cycles = coding_cycles(experiment, self._layout, max_links(experiment, device))
         radio_j = server_round_j(experiment, self._access, device, num_vectors=self._num_vectors)
         return radio_j + fleet(experiment)[device].compute_j(cycles)
+
+    def worst_round(self) -> tuple[float, float]:
+        """Return the largest energy of all devices [J] and duration [s] of a round with any policy."""
+        experiment, access, devices = self._experiment, self._access, fleet(self._experiment)
+        coding_s = [
+            own.compute_air_s(coding_cycles(experiment, self._layout, max_links(experiment, device)))
+            for device, own in enumerate(devices)
+        ]
+        busy_s = max(own.local_steps * own.local_step_air_s for own in devices)
+        signalling = Signalling.at_most(experiment, access)
+        # A superframe has all uplinks and downlinks; without slots, an attempt has one direction.
+        num_attempts = self._num_vectors * experiment.radio.attempts * (1 if access.num_slots else 2)
+        air_s = busy_s + coding_s[SERVER] + max(coding_s) + num_attempts * access.attempt_s
+        air_s += signalling.schedule_s + signalling.num_clients * signalling.report_s
+        server_j, *clients_j = (
+            self.max_energy_j(device) + own.local_steps * own.local_step_j
+            for device, own in enumerate(devices)
+        )
+        idle_j = air_s * sum(own.idle_power_w for own in devices)
+        return server_j + sum(nlargest(signalling.num_clients, clients_j)) + idle_j, air_s
 
     @property
     def spent_j(self) -> Floats:

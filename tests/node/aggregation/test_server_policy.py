@@ -1,13 +1,18 @@
 """A policy on a server: the channel, the ledger and the clock obey its decisions."""
 
+from collections import Counter
+
 import numpy as np
 import pytest
 from pydantic import ValidationError
 
+from coordinator.planning.aggregation import policy_warnings
+from coordinator.schedule.pricing.server import ServerReplay
 from hearsay import Decision
+from tests.support.ether import Port
 from tests.support.policies import POLICIES
 from tests.support.rehearsal import experiment_of, rehearse
-from tests.support.server_runs import CLEAR, plain_loop, plan_of, quadratic
+from tests.support.server_runs import CLEAR, inputs_of, plain_loop, plan_of, quadratic
 
 HALF = {"participation": 0.5}
 LOSSY = CLEAR | {"snr_db": 9.0, "fading": "rayleigh", "arq": "selective_repeat", "max_attempts": 3}
@@ -53,6 +58,48 @@ def test_a_policy_that_decides_nothing_is_fedavg_within_its_plan(correction, ord
     np.testing.assert_allclose(model_of(run), expected, atol=1e-5)  # float32
     assert 0.75 * plan.air_s < run.air_s(0) <= plan.air_s
     assert 0.75 * plan.joules < sum(map(run.joules, range(4))) <= plan.joules
+
+
+@pytest.mark.parametrize(
+    ("sections", "power_dbm"),
+    [
+        ({"radio": CLEAR}, 10),
+        ({"radio": LOSSY}, 0),
+        ({"radio": LOSSY | {"access": "parallel", "cast": "unicast"}}, 0),
+        ({"radio": LOSSY, "aggregation": HALF | {"correction": "scaffold"}}, 0),
+        ({"radio": LOSSY | {"cast": "unicast"}, "codec": {"kind": "top_k", "share": 0.5}}, 0),
+        ({"radio": ANALOG}, 10),
+    ],
+    ids=["clear", "retransmissions", "parallel", "scaffold", "top-k", "analog"],
+)
+def test_slow_clients_with_weak_signals_stay_within_the_bound_of_the_plan(sections, power_dbm):
+    slowest = policy(watching, sends=[False, False, True, True], tx_power_dbm=power_dbm)
+    usual = {"aggregation": HALF, "training": ONE_SAMPLE, "device": {"cpu_hz": [1e9, 1e9, 1e8, 1e8]}}
+    experiment = quadratic(rounds=8, policy=slowest, **usual | sections)
+    run, inputs = rehearse(experiment), inputs_of(experiment)
+    most_j, most_s = ServerReplay(inputs).worst_round()
+    ends_s = [0.0, *(report.cost.air_s for report in run.reports[0])]
+    assert 0.6 < np.diff(ends_s).max() / most_s < 1 + 1e-9
+    assert 0.6 < sum(map(run.joules, range(4))) / 8 / most_j < 1 + 1e-9
+    [warning] = policy_warnings(inputs, None)
+    assert f"at most {most_s:.3g} s and {most_j:.3g} J" in warning
+
+
+def test_a_round_takes_two_messages_in_each_direction(monkeypatch):
+    """The frames of the schedule and of the clocks share a message with the model or the update."""
+    receivers, send = Counter(), Port.send
+
+    def counted(port, device, header, outgoing):
+        receivers[device] += 1
+        return send(port, device, header, outgoing)
+
+    monkeypatch.setattr(Port, "send", counted)
+    settings = {"devices": 2, "radio": CLEAR, "data": {"num_features": 200}, "policy": policy(blind)}
+    rehearse(quadratic(rounds=2, **settings))
+    of_two = receivers.copy()
+    receivers.clear()
+    rehearse(quadratic(rounds=5, **settings))
+    assert receivers - of_two == {0: 2 * 3, 1: 2 * 3}
 
 
 def test_time_and_energy_follow_what_is_sent():
