@@ -9,24 +9,24 @@ import typer
 
 from coordinator.commands.bench.command import bench
 from coordinator.commands.doctor.command import doctor
-from coordinator.commands.export import export
 from coordinator.commands.fleet.invite import invite
 from coordinator.commands.fleet.join import join
 from coordinator.commands.fleet.relay import relay
-from coordinator.commands.generate import generate
 from coordinator.commands.init.command import init
 from coordinator.commands.launch import launch
 from coordinator.commands.link.command import link
 from coordinator.commands.plan import plan
-from coordinator.commands.plot import plot
-from coordinator.commands.predict import predict
 from coordinator.commands.render import render
-from coordinator.commands.report import report
 from coordinator.commands.reproduce import reproduce
+from coordinator.commands.results.export import export
+from coordinator.commands.results.generate import generate
+from coordinator.commands.results.plot import plot
+from coordinator.commands.results.predict import predict
+from coordinator.commands.results.report import report
+from coordinator.commands.results.serve import serve
 from coordinator.commands.run import resume, run, stop
 from coordinator.commands.schema import schema
 from coordinator.commands.script_command import WithScript
-from coordinator.commands.serve import serve
 from coordinator.commands.sweep import sweep
 
 app = typer.Typer(

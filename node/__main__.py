@@ -106,7 +106,7 @@ def _run(args: argparse.Namespace) -> int:
     if args.fetch is not None:
         return _fetch(load(args.fetch))
     if file := args.describe or args.check or args.fingerprints or args.schema:
-        from node.describe import check, describe, fingerprints, schema_of_sites  # with torch
+        from node.commands.describe import check, describe, fingerprints, schema_of_sites  # with torch
 
         ask = describe if args.describe else check if args.check else fingerprints
         with redirect_stdout(sys.stderr):  # a user's file may print, too
@@ -200,9 +200,9 @@ def _use_model(request: ExportRequest | GenerationRequest | PredictionRequest) -
     """Answer by a trained model; Ctrl-C, which the coordinator has blocked, ends that."""
     try:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
-        from node.generate import generate  # imports torch, which takes seconds
+        from node.commands.generate import generate  # imports torch, which takes seconds
+        from node.commands.predict import write_prediction
         from node.learning.export import export_model
-        from node.predict import write_prediction
         from protocol.stored.reading import stored_experiment
 
         if isinstance(request, GenerationRequest):
@@ -223,7 +223,7 @@ def _use_model(request: ExportRequest | GenerationRequest | PredictionRequest) -
 def _survey(experiment: Experiment) -> int:
     """Print the survey of this machine as JSON; raises RunError if torch cannot be loaded."""
     try:
-        from node.survey import survey
+        from node.commands.survey import survey
     except (ImportError, OSError) as error:  # OSError: a shared library of torch
         raise RunError(f"torch or one of its libraries cannot be loaded ({error})") from error
     with redirect_stdout(sys.stderr):

@@ -8,11 +8,11 @@ from dataclasses import dataclass
 
 from node.aggregation.duties import Duties
 from node.averager import Averager
-from node.checkpoints import Checkpoints
 from node.learning.training import Trainer
-from node.mean_model import MeanModelClient
-from node.outputs import LocalUpdate, Reporter
-from node.privacy_ledger import PrivacyLedger
+from node.records.checkpoints import Checkpoints
+from node.records.mean_model import MeanModelClient
+from node.records.outputs import LocalUpdate, Reporter
+from node.records.privacy_ledger import PrivacyLedger
 from protocol.experiment.experiment import Experiment
 
 

@@ -10,7 +10,6 @@ from node.aggregation.duties import Duties
 from node.aggregation.exchanged_part import exchanged_part, needs_statistics_apart
 from node.aggregation.methods.custom import with_declared_method
 from node.averager import create_averager
-from node.checkpoints import Checkpoints
 from node.connecting import find_routes, get_ready, take_leave, ways_of
 from node.control.control import Control, Leave
 from node.control.life_signs import LifeSigns
@@ -23,20 +22,21 @@ from node.host.processor import prepare_cuda, select_processor
 from node.host.turns import once
 from node.learning.data.datasets import forget_data, open_data
 from node.learning.data.flipped import as_attacked
-from node.learning.device_globals import require_own_tensors, separate_variables
+from node.learning.global_state.device_globals import require_own_tensors, separate_variables
+from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import as_begun
 from node.learning.model.passes import advance_with
 from node.learning.privacy.steps import private_steps
-from node.learning.seeded import seed_generators
 from node.learning.tasks import create_task, introduce, score_of
 from node.learning.trained import build_model, find_own_parts
 from node.learning.training import Trainer
 from node.learning.trial import try_step
 from node.learning.unused_results import unused_results
-from node.mean_model import MeanModelClient
-from node.outputs import Reporter, save_parameters, save_sample
 from node.own_parts import try_averaging_parts, with_own_parts_from_disk
-from node.privacy_ledger import PrivacyLedger
+from node.records.checkpoints import Checkpoints
+from node.records.mean_model import MeanModelClient
+from node.records.outputs import Reporter, save_parameters, save_sample
+from node.records.privacy_ledger import PrivacyLedger
 from node.transport.zmq import Context
 from protocol.data.schema import DataSummary, Schema, agree
 from protocol.data.stored import StoredData, as_decoded

@@ -25,12 +25,12 @@ from node.host.faults import PlannedFaults
 from node.host.stopwatch import Stopwatch
 from node.host.turns import current_turn
 from node.learning.model.flat_model import FlatModel
-from node.outputs import LocalUpdate
 from node.peers.inbox import Inbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
 from node.planner import Planner
 from node.radio.radio import RadioState
+from node.records.outputs import LocalUpdate
 from node.transport.transport import Transport
 from protocol.link.channel import frame_layout
 from protocol.policy.state import Private

@@ -20,7 +20,7 @@ from node.host.process_info import SHARED_PROCESS, ProcessInfo, torchrun
 from node.host.site_folder import SiteFolder
 from node.host.site_progress import SiteProgress
 from node.host.turns import Scheduler
-from node.learning.device_globals import DeviceGlobals
+from node.learning.global_state.device_globals import DeviceGlobals
 from node.transport.zmq import Context
 from protocol.errors import EXIT_FAILED, BadInput, HearsayError
 from protocol.experiment.workers import num_workers, worker_of, worker_size

@@ -8,9 +8,9 @@ import typer
 
 from coordinator.commands.exits import report_errors
 from coordinator.commands.options import AsJson, Figure, File, Overrides
+from coordinator.commands.results.serve import Port
 from coordinator.commands.run import Live, Out, print_outcome, serving_page
 from coordinator.commands.script_command import command_after_dashes
-from coordinator.commands.serve import Port
 from protocol.errors import BadInput
 
 

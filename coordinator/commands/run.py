@@ -10,7 +10,7 @@ import typer
 
 from coordinator.commands.exits import EXIT_SIGNAL, report_errors
 from coordinator.commands.options import AsJson, Figure, File, Overrides
-from coordinator.commands.serve import Port
+from coordinator.commands.results.serve import Port
 from protocol.errors import BadInput, RunError
 from protocol.host.network.addresses import MAX_PORT
 from protocol.host.storage.run_files import CHECKPOINTS

@@ -10,7 +10,7 @@ from coordinator.schedule.collisions import collision_warnings
 from coordinator.schedule.cost_estimate import estimate_costs, estimate_server_costs
 from coordinator.schedule.epochs import Epochs, Reports, SchedulePosition, plan_gossip
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
-from coordinator.schedule.pricing.server import price_server
+from coordinator.schedule.pricing.server.replay import price_server
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sized import with_method
 from protocol.link.channel import frame_layout

@@ -9,10 +9,16 @@ import numpy as np
 from scipy.sparse import csr_array, diags_array
 from scipy.sparse.csgraph import connected_components
 
-from coordinator.network.convergence import MIN_ROUNDS, check_matrix, check_rounds, is_checked, matrix_of
 from coordinator.network.custom_graph import can_vary
 from coordinator.network.graphs import DeviceGraph, given_edges, placed
 from coordinator.network.mixing_matrix import SparseFloats
+from coordinator.network.stability.convergence import (
+    MIN_ROUNDS,
+    check_matrix,
+    check_rounds,
+    is_checked,
+    matrix_of,
+)
 from coordinator.network.traces.measured import measured_of
 from protocol.arrays import Floats, Ints
 from protocol.errors import BadInput

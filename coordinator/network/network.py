@@ -10,17 +10,17 @@ import networkx as nx
 import numpy as np
 
 from coordinator.network.changing import Rounds, sample_rounds
-from coordinator.network.changing_stability import check_changing_outer_steps
 from coordinator.network.colouring import distance_two_colouring
-from coordinator.network.convergence import check_matrix, is_checked, limit_warnings, matrix_of
 from coordinator.network.graphs import DeviceGraph, given_edges, graph_of
 from coordinator.network.interference import Interference, slot_interference
 from coordinator.network.losses import GRID_DB, losses_on_grid, snrs_of_losses_db
 from coordinator.network.mixing_matrix import SparseFloats, given_matrix, mixing_matrix
-from coordinator.network.outer_stability import check_outer_steps
 from coordinator.network.own_parts import own_parts_of
 from coordinator.network.snr_matrix import read_snr_matrix
-from coordinator.network.tolerance import check_tolerance, tolerance_warnings
+from coordinator.network.stability.changing_steps import check_changing_outer_steps
+from coordinator.network.stability.convergence import check_matrix, is_checked, limit_warnings, matrix_of
+from coordinator.network.stability.outer_steps import check_outer_steps
+from coordinator.network.stability.tolerance import check_tolerance, tolerance_warnings
 from coordinator.network.traces.measured import MeasuredNetwork, measured_of
 from coordinator.network.traces.movement.drift import snr_drifts_db
 from protocol.arrays import Floats

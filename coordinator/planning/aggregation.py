@@ -10,7 +10,7 @@ from pydantic import BaseModel, ConfigDict
 from coordinator.network.network import Network
 from coordinator.schedule.epochs import CONSENSUS_ERROR, ComparedPlan, EpochPlan, Epochs
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
-from coordinator.schedule.pricing.server import ServerReplay
+from coordinator.schedule.pricing.server.replay import ServerReplay
 from coordinator.schedule.routes.costs import Cost, LinkCosts
 from coordinator.schedule.routes.schemes import gossip_steps_needed
 from coordinator.schedule.routes.tree import Tree

@@ -7,7 +7,7 @@ from coordinator.planning.aggregation import Alternative, PlannedAggregation
 from coordinator.planning.server_budgets import Account, rehearse_server
 from coordinator.planning.work import PlannedRun, PlannedWork, budget_share
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
-from coordinator.schedule.pricing.server import ServerCosts, price_server
+from coordinator.schedule.pricing.server.replay import ServerCosts, price_server
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, num_chosen
 from protocol.radio.hardware import fleet

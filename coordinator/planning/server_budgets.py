@@ -8,7 +8,7 @@ import numpy as np
 
 from coordinator.schedule.cost_estimate import estimate_server_costs
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
-from coordinator.schedule.pricing.server import ServerReplay, num_replayed_rounds
+from coordinator.schedule.pricing.server.replay import ServerReplay, num_replayed_rounds
 from protocol.experiment.participation import SERVER
 from protocol.link.budgets.step_rule import RunningMean, StepRule
 from protocol.radio.hardware import fleet

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import numpy as np
 
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
-from coordinator.schedule.pricing.server import price_server
+from coordinator.schedule.pricing.server.replay import price_server
 from coordinator.schedule.pricing.simulation import replay_rounds
 from coordinator.schedule.routes.costs import Cost
 from protocol.errors import BadInput

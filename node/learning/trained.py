@@ -9,11 +9,11 @@ import torch
 from torch import nn
 
 from node.learning.data.datasets import forget_data, open_all, open_data
+from node.learning.global_state.seeded import import_seeded
 from node.learning.inputs import Inputs, map_tensors
 from node.learning.model.flat_model import FlatModel, build
 from node.learning.model.model_file import average_, load_model_
 from node.learning.pretrained.build import build_pretrained
-from node.learning.seeded import import_seeded
 from node.learning.tasks import create_task
 from protocol.data.schema import Schema
 from protocol.data.stored import read_schema

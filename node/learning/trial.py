@@ -3,12 +3,12 @@
 import torch
 
 from node.learning.data.source import InMemory, SampleSource, Share
+from node.learning.global_state.seeded import seeded
 from node.learning.model.flops import count_flops
 from node.learning.model.modes import lone_sample
 from node.learning.model.passes import advance_with
 from node.learning.privacy.accountant import Accountant, sampling_rate
 from node.learning.privacy.trial import try_privacy
-from node.learning.seeded import seeded
 from node.learning.task import Samples, Task, overrides
 from node.learning.tasks import create_task, introduce
 from node.learning.trained import build_untrained

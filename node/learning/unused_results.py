@@ -8,10 +8,10 @@ import torch
 from torch.optim.lr_scheduler import LRScheduler
 
 from node.learning.data.source import SampleSource
+from node.learning.global_state.seeded import seeded
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.modes import on_trial
 from node.learning.optimiser import own_optimiser
-from node.learning.seeded import seeded
 from node.learning.supervised import Supervised
 from node.learning.task import Task, overrides
 from node.learning.tasks import create_task

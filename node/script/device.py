@@ -16,9 +16,9 @@ from node.control.life_signs import LifeSigns
 from node.control.site_files import open_run_files
 from node.control.supervisor import Supervisor
 from node.host.process_info import ProcessInfo
-from node.outputs import Reporter, save_parameters
 from node.own_parts import try_averaging_parts, with_own_parts_from_disk
 from node.peers.membership import Membership
+from node.records.outputs import Reporter, save_parameters
 from node.script.model import ScriptModel, adopt
 from node.script.optimisers import describe, unwrap
 from node.script.rounds import ScriptRounds, plain_torch

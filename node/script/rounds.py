@@ -14,7 +14,7 @@ from node.averager import Averager
 from node.host.checkpoint import State, from_plain_state, plain_state
 from node.learning.task import numbers_in
 from node.learning.training import Trained
-from node.outputs import LocalUpdate, PendingReport, Reporter
+from node.records.outputs import LocalUpdate, PendingReport, Reporter
 from node.script.keeper import Keeper
 from node.script.model import ScriptModel
 from node.script.optimisers import BiasHook

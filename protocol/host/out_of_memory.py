@@ -39,7 +39,7 @@ CAUSES = {
     "node.learning.prediction": ("the prediction", "give fewer rows at a time"),
     "node.learning.training": _BATCH,
     "node.learning.trial": _BATCH,
-    "node.survey": _BATCH,
+    "node.commands.survey": _BATCH,
 }
 """Package or module -> what it allocates, and the remedy. The innermost one in a traceback counts."""
 SIGKILL_HINT = "if the system ran out of memory, use fewer devices, or a smaller model, batch or data set"

@@ -5,7 +5,7 @@ from math import ceil
 import pytest
 
 from coordinator.planning.plan import make_plan
-from node.describe import describe
+from node.commands.describe import describe
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.sized import with_sizes

@@ -5,13 +5,13 @@ import sys
 import pytest
 import torch
 
-import node.survey
+import node.commands.survey
 from node.__main__ import main
+from node.commands.survey import activation_bytes, survey
 from node.learning import images
 from node.learning.data.datasets import forget_data
 from node.learning.images.store import open_images
 from node.learning.model.flat_model import build
-from node.survey import activation_bytes, survey
 from protocol.errors import EXIT_FAILED, BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load as load_experiment
@@ -29,7 +29,7 @@ def folder(tmp_path, monkeypatch):
     monkeypatch.setenv("HEARSAY_DATA", str(tmp_path / "data"))
     monkeypatch.setenv("HEARSAY_CACHE", str(tmp_path / "cache"))
     small = {"fashion_mnist": FASHION, "cifar10": CIFAR}
-    monkeypatch.setattr(node.survey, "IMAGE_SETS", small)
+    monkeypatch.setattr(node.commands.survey, "IMAGE_SETS", small)
     monkeypatch.setattr("node.learning.data.kinds.built_in.IMAGE_SETS", small)
     (tmp_path / "data").mkdir()
     forget_data()
@@ -124,7 +124,7 @@ def test_activation_bytes():
 
 
 def test_missing_torch_is_reported(small, monkeypatch, capsys):
-    monkeypatch.setitem(sys.modules, "node.survey", None)
+    monkeypatch.setitem(sys.modules, "node.commands.survey", None)
     assert main(["--survey", str(small)]) == EXIT_FAILED
     out, err = capsys.readouterr()
     assert out == ""

@@ -11,7 +11,7 @@ import pytest
 
 import hearsay
 from coordinator.launch.same_data import refuse_other_data
-from node.describe import fingerprints
+from node.commands.describe import fingerprints
 
 
 @pytest.fixture

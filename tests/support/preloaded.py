@@ -38,7 +38,7 @@ PRELOAD = (
     "coordinator.launch.quick_start",  # first, as in the fork server
     "torch._dynamo",
     "node.process",
-    "node.survey",
+    "node.commands.survey",
     "hearsay.standalone.invited",
     "coordinator.cli",
     "coordinator.run",
@@ -49,7 +49,7 @@ PRELOAD = (
     "coordinator.results.summary.table",
     "coordinator.terminal.live_view",
     "pandas",
-    "node.describe",
+    "node.commands.describe",
     "node.learning.tables.formats",
     "node.learning.tables.roles",
 )

@@ -1,4 +1,4 @@
-"""The coordinator's side of `training.evaluate = "mean"`; node/mean_model.py has that of a device.
+"""The coordinator's side of `training.evaluate = "mean"`; node/records/mean_model.py has that of a device.
 
 The coordinator has no torch, so it hands each averaged model to the first honest device that lives. That
 device evaluates it between two of its rounds, or after its last one.

@@ -6,9 +6,9 @@ from functools import cached_property
 
 from coordinator.control.member import Member
 from coordinator.control.start.script_start import ScriptStart
-from coordinator.network.changing_stability import changing_correction_step
 from coordinator.network.mixing_matrix import correction_step, step_within_delay
 from coordinator.network.network import Network, row
+from coordinator.network.stability.changing_steps import changing_correction_step
 from coordinator.schedule.epochs import SchedulePosition
 from protocol.experiment.checks.compression import max_correction_step
 from protocol.experiment.experiment import Experiment

@@ -12,9 +12,9 @@ import numpy as np
 from node.learning.data.collate import Item, split_item
 from node.learning.data.items import NUM_PROBES, ItemReader
 from node.learning.data.reader import Found, Reader, Scan, fingerprint
+from node.learning.global_state.seeded import seeded
 from node.learning.images.decoding import BYTES, ImageSource, Loss, Planes, Resize, count_pixels, decode
 from node.learning.images.high_depth import has_high_depth
-from node.learning.seeded import seeded
 from protocol.data.labels import LabelKind
 from protocol.data.pixels import PixelCounts, PixelEncoding, add_pixel_counts, agree_on_pixels
 from protocol.errors import BadInput

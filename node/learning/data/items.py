@@ -21,8 +21,8 @@ from node.learning.data.collate import (
 )
 from node.learning.data.labels import as_labels, count_labels, merged_labels
 from node.learning.data.reader import Array, Reader, Scan, as_numpy, fingerprint, form_of
+from node.learning.global_state.seeded import seeded
 from node.learning.inputs import Inputs
-from node.learning.seeded import seeded
 from node.learning.tables.collapse import spread
 from protocol.data.labels import LabelCounts, LabelKind, add_counts
 from protocol.data.schema import SampleForm

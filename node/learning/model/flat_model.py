@@ -15,6 +15,7 @@ import torch
 from torch import nn
 from torch.nn.parameter import is_lazy
 
+from node.learning.global_state.seeded import seeded
 from node.learning.inputs import Inputs, forward
 from node.learning.language.deepseek import EMBEDDING_STD, Experts, deepseek
 from node.learning.model.frozen import Frozen
@@ -23,7 +24,6 @@ from node.learning.model.networks import Vector, cnn, mlp, vector
 from node.learning.model.resnet import resnet20
 from node.learning.model.roles import Roles, find_roles, is_variance, named_tensors
 from node.learning.model.vit import Positions, vit
-from node.learning.seeded import seeded
 from protocol.arrays import Bytes
 from protocol.errors import BadInput
 from protocol.experiment.base.own_part import is_own, thaw

@@ -3,6 +3,7 @@
 import torch
 from torch import nn
 
+from node.learning.global_state.seeded import seeded
 from node.learning.images.catalogue import IMAGE_SETS
 from node.learning.inputs import Inputs
 from node.learning.model.flat_model import FlatModel, flatten
@@ -13,7 +14,6 @@ from node.learning.pretrained.images import ImageClassifier, image_format, squar
 from node.learning.pretrained.library import load_config, load_tokenizer
 from node.learning.pretrained.network import causal_model, load_network
 from node.learning.pretrained.padding import guard_padding_, saved_pad_token
-from node.learning.seeded import seeded
 from protocol.data.head import PROBLEM_TYPES
 from protocol.data.schema import SampleForm, Schema
 from protocol.errors import BadInput

@@ -10,9 +10,9 @@ import numpy as np
 from node.learning.data.collate import LABEL_KEYS, Item, label_key, split_item, stack_labels
 from node.learning.data.items import SCAN_BATCH, ItemReader
 from node.learning.data.reader import Array, Found
+from node.learning.global_state.seeded import seeded
 from node.learning.inputs import Inputs
 from node.learning.pretrained.library import load_config, load_tokenizer
-from node.learning.seeded import seeded
 from protocol.data.schema import SampleForm
 from protocol.data.spelling import listed
 from protocol.errors import BadInput

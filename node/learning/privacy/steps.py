@@ -17,10 +17,10 @@ from scipy.special import ndtri
 from torch import nn
 
 from node.learning.data.source import SampleSource
+from node.learning.global_state.seeded import seed_generators, seeded
 from node.learning.inputs import map_tensors
 from node.learning.privacy.accountant import sampling_rate
 from node.learning.privacy.library import opacus
-from node.learning.seeded import seed_generators, seeded
 from node.learning.supervised import Classification
 from node.learning.task import Samples, Task
 from protocol.data.labels import IGNORED

@@ -14,12 +14,12 @@ from torch.nn.modules.batchnorm import _BatchNorm
 
 from node.learning.data.collate import have_one_shape, row_shapes
 from node.learning.data.source import SampleSource
+from node.learning.global_state.seeded import seeded
 from node.learning.inputs import leaves, map_tensors
 from node.learning.model.modes import evaluating
 from node.learning.privacy.library import opacus
 from node.learning.privacy.state import State
 from node.learning.privacy.steps import SampleGradients, read_parts, select
-from node.learning.seeded import seeded
 from node.learning.task import Samples, Task, overrides
 from protocol.data.schema import Schema
 from protocol.errors import BadInput, HearsayError

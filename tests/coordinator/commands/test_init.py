@@ -9,7 +9,7 @@ import pytest
 from sklearn.datasets import load_wine
 
 from coordinator.commands.init.examples import examples
-from node.describe import describe
+from node.commands.describe import describe
 from protocol.experiment.base.site_files import of_device
 from protocol.experiment.files.inactive import inactive
 from protocol.experiment.files.toml_file import files_read, load, load_stages

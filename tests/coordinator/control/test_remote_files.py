@@ -17,14 +17,14 @@ from coordinator.control.roster import Roster
 from coordinator.control.server import control_socket, new_keys
 from coordinator.network.network import lay_out
 from coordinator.results.folder.resume_point import ResumePoint
-from node.checkpoints import Checkpoints
 from node.control.control import Control
 from node.control.run_files import RemoteFolder
 from node.control.site_files import open_run_files, open_start_files
 from node.control.teacher import fetch_teacher
 from node.host.process_info import SHARED_PROCESS
 from node.learning.trained import build_model
-from node.outputs import save_parameters
+from node.records.checkpoints import Checkpoints
+from node.records.outputs import save_parameters
 from protocol.data.labels import LabelCode
 from protocol.data.schema import SampleForm, Schema
 from protocol.data.stored import StoredData

@@ -15,7 +15,7 @@ from coordinator.launch.resources.footprint import (
     TURN_BYTES,
     footprint,
 )
-from node.survey import survey
+from node.commands.survey import survey
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
 from protocol.wire.node_calls import Survey

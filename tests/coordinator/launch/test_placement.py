@@ -25,7 +25,7 @@ from coordinator.launch.resources.placement import (
     place,
     without_gpus,
 )
-from node.survey import survey
+from node.commands.survey import survey
 from protocol.errors import EXIT_BAD_INPUT, BadInput, Interrupted
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import dump, load

@@ -8,7 +8,7 @@ from rich.console import Console
 from coordinator.planning import profiles
 from coordinator.planning.overview import plan_tables
 from coordinator.planning.plan import make_plan
-from node.describe import describe
+from node.commands.describe import describe
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.profiles.catalogue import FAMILIES

@@ -5,7 +5,7 @@ import pytest
 from coordinator.planning.overview import plan_tables
 from coordinator.planning.plan import make_plan
 from hearsay import plan
-from node.describe import describe
+from node.commands.describe import describe
 from tests.support import ROOT
 from tests.support.server_runs import quadratic
 

@@ -6,7 +6,7 @@ import pytest
 
 from coordinator.planning.plan import make_plan
 from coordinator.planning.profile_costs import ProfileCosts
-from node.describe import describe
+from node.commands.describe import describe
 from tests.support.server_runs import CLEAR, quadratic
 
 

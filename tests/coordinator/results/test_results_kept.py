@@ -9,7 +9,7 @@ import torch
 from coordinator.results import interim_report
 from coordinator.sweep.points import runner
 from node.control.run_files import SharedFolder
-from node.outputs import save_parameters
+from node.records.outputs import save_parameters
 from protocol.errors import RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.storage.run_files import EXPERIMENT

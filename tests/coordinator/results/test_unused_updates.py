@@ -4,7 +4,7 @@ import pytest
 
 from coordinator.planning.plan import make_plan
 from coordinator.results.summary.validity import _unused_updates
-from node.describe import describe
+from node.commands.describe import describe
 from tests.support.rehearsal import rehearse
 from tests.support.server_runs import CLEAR, history_of, plan_of, quadratic
 

@@ -8,8 +8,8 @@ import hearsay
 from coordinator.launch.resources.footprint import footprint
 from coordinator.planning.plan import make_plan
 from hearsay import testing
-from node.describe import describe
-from node.survey import survey
+from node.commands.describe import describe
+from node.commands.survey import survey
 from protocol.errors import BadInput
 from tests.support import ROOT
 from tests.support.devices import ring

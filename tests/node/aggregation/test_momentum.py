@@ -5,7 +5,7 @@ import pytest
 import torch
 
 from coordinator.network.network import lay_out
-from coordinator.network.outer_stability import outer_rate_limit
+from coordinator.network.stability.outer_steps import outer_rate_limit
 from node.aggregation.correction import OuterStep, create_corrector
 from node.host.checkpoint import read_checkpoint, write_checkpoint
 from protocol.errors import BadInput

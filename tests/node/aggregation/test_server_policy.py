@@ -7,7 +7,7 @@ import pytest
 from pydantic import ValidationError
 
 from coordinator.planning.aggregation import policy_warnings
-from coordinator.schedule.pricing.server import ServerReplay
+from coordinator.schedule.pricing.server.replay import ServerReplay
 from hearsay import Decision
 from tests.support.ether import Port
 from tests.support.policies import POLICIES

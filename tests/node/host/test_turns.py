@@ -10,10 +10,10 @@ import torch
 import zmq
 
 from node.host.turns import Poller, Scheduler, current_turn, has_ended, of_worker, pass_turn, pause
-from node.learning.device_globals import DeviceGlobals, require_own_tensors
+from node.learning.global_state.device_globals import DeviceGlobals, require_own_tensors
+from node.learning.global_state.module_variables import MAX_COPIED_ITEMS, copy_variables
+from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import flatten
-from node.learning.module_variables import MAX_COPIED_ITEMS, copy_variables
-from node.learning.seeded import seed_generators
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Model
 

@@ -5,7 +5,7 @@ import torch
 from torch import nn
 from torch.nn.functional import scaled_dot_product_attention
 
-from node.describe import describe
+from node.commands.describe import describe
 from node.learning.model.flops import count_flops
 from protocol.errors import BadInput
 from protocol.experiment.cycles import cycles_warnings

@@ -8,8 +8,8 @@ from torch import nn
 from torch.nn.functional import cross_entropy
 from torch.nn.utils import parameters_to_vector, vector_to_parameters
 
+from node.learning.global_state.seeded import seeded
 from node.learning.model.flat_model import flatten
-from node.learning.seeded import seeded
 from node.learning.training import Trainer
 from protocol.experiment.sections.learning import Model, Training
 from protocol.radio.hardware import fleet

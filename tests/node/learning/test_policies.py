@@ -7,7 +7,7 @@ from math import log
 import pytest
 import torch
 
-from node.generate import generate
+from node.commands.generate import generate
 from node.learning.data.kinds.built_in import find_built_in
 from node.learning.language.grpo import GroupRelativePolicy
 from node.learning.language.problems import Problem, byte_rows, pack, problems_of, samples_like

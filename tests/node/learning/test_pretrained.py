@@ -12,7 +12,8 @@ from safetensors.torch import load_file
 
 import hearsay
 from coordinator.launch.resources import memory
-from node.describe import describe
+from node.commands.describe import describe
+from node.commands.survey import survey
 from node.learning.data.datasets import open_all
 from node.learning.images.catalogue import IMAGE_SETS
 from node.learning.model.frozen import _private
@@ -21,7 +22,6 @@ from node.learning.pretrained.build import build_pretrained
 from node.learning.pretrained.images import ImageClassifier
 from node.learning.pretrained.library import load_tokenizer
 from node.learning.pretrained.texts import tokenise
-from node.survey import survey
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import dump, files_copied, load

@@ -6,7 +6,7 @@ import pytest
 import torch
 from torch import nn
 
-from node.generate import generate
+from node.commands.generate import generate
 from node.learning.data.kinds.problems import find_problems, read_problems
 from node.learning.data.split import split
 from node.learning.language.balance import imbalance

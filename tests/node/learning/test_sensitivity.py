@@ -11,8 +11,8 @@ from coordinator.control.roster import Roster
 from coordinator.network.network import lay_out
 from node.assembly import agree_on_data
 from node.learning.data.datasets import forget_data, open_all, open_data
+from node.learning.global_state.seeded import seeded
 from node.learning.privacy.steps import private_steps
-from node.learning.seeded import seeded
 from node.learning.supervised import Classification
 from node.learning.trained import build_model
 from node.learning.trial import try_step

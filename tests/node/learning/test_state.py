@@ -13,9 +13,9 @@ from torch import nn
 from torch.nn.functional import cross_entropy
 
 from node.host.checkpoint import read_checkpoint, write_checkpoint
+from node.learning.global_state.seeded import seeded
 from node.learning.model.flat_model import build, flatten
 from node.learning.model.model_file import load_model_, save_model
-from node.learning.seeded import seeded
 from node.learning.task import as_numbers
 from node.learning.training import Trainer
 from protocol.errors import BadInput

@@ -3,7 +3,7 @@
 import pytest
 
 from coordinator.network.network import lay_out
-from coordinator.network.tolerance import tolerance_warnings
+from coordinator.network.stability.tolerance import tolerance_warnings
 from coordinator.sweep.points.axes import parse_axes
 from coordinator.sweep.points.grid import lay_out_grid
 from protocol.errors import BadInput

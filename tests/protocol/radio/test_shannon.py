@@ -10,7 +10,7 @@ from coordinator.commands.link.options import LinkOptions, set_up
 from coordinator.commands.link.point import measure_point
 from coordinator.network.network import lay_out
 from coordinator.planning.plan import make_plan
-from node.describe import describe
+from node.commands.describe import describe
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import with_overrides
 from protocol.experiment.sections.radio import Radio

@@ -15,8 +15,8 @@ from node.learning.data.image_reader import GREY_MODES, ImageReader, ImageUse, i
 from node.learning.data.items import ItemReader, class_names
 from node.learning.data.kinds.problems import is_text, read_problems
 from node.learning.data.reader import Array, Found, Reader, as_numpy
+from node.learning.global_state.seeded import import_seeded, seeded
 from node.learning.pretrained.texts import TextReader
-from node.learning.seeded import import_seeded, seeded
 from protocol.data.spelling import shown
 from protocol.dataset import Dataset
 from protocol.errors import BadInput

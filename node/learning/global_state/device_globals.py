@@ -12,15 +12,15 @@ import torch
 from numpy.random.mtrand import get_bit_generator, set_bit_generator
 
 from node.host.turns import current_turn, of_worker, once
-from node.learning.model.flat_model import FlatModel
-from node.learning.model.roles import named_tensors
-from node.learning.module_variables import (
+from node.learning.global_state.module_variables import (
     Variables,
     copy_variables,
     own_modules,
     read_variables,
     write_variables,
 )
+from node.learning.model.flat_model import FlatModel
+from node.learning.model.roles import named_tensors
 from protocol.errors import BadInput
 
 MT19937_BYTES = 4 * 625

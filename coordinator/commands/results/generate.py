@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from coordinator.commands.exits import report_errors
-from coordinator.commands.trained import find_trained, hand_to_node, named_device
+from coordinator.commands.results.trained import find_trained, hand_to_node, named_device
 from protocol.errors import BadInput
 
 

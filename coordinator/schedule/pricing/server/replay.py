@@ -9,9 +9,9 @@ import numpy as np
 
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.frames import Hops, SimulatedLinks
-from coordinator.schedule.pricing.server_analog import AnalogRounds
-from coordinator.schedule.pricing.server_contended import ContendedRounds
-from coordinator.schedule.pricing.server_tiers import TieredRounds
+from coordinator.schedule.pricing.server.analog import AnalogRounds
+from coordinator.schedule.pricing.server.contended import ContendedRounds
+from coordinator.schedule.pricing.server.tiers import TieredRounds
 from coordinator.schedule.pricing.simulation import Frames
 from protocol.arrays import Floats
 from protocol.experiment.base.own_part import is_own

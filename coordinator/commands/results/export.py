@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from coordinator.commands.exits import report_errors
-from coordinator.commands.trained import hand_to_node
+from coordinator.commands.results.trained import hand_to_node
 from protocol.errors import BadInput
 
 

@@ -1,0 +1,1 @@
+"""Whether a method converges on a graph: its weights, step sizes and honest neighbours."""

@@ -1,0 +1,1 @@
+"""Costs of runs with a server."""
