@@ -2,6 +2,7 @@
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from typing import TypeAlias
 
 from node.radio.link_layer import Inbound, LinkLayer, Outbound
@@ -14,9 +15,11 @@ Program: TypeAlias = Iterator[Wait]
 class ProgramRunner(ABC):
     """Runs the programs of one exchange side by side, and closes the frames that they have waited for."""
 
-    def __init__(self, link_layer: LinkLayer) -> None:
+    def __init__(self, link_layer: LinkLayer, *, has_small_frames: bool) -> None:
+        """has_small_frames: whether several frames for a neighbour may be ready together."""
         self.link_layer = link_layer
         self.acknowledged = link_layer.radio.config.attempts > 1
+        self._has_small_frames = has_small_frames
         self.broken = False
         """Whether the programs have been stopped before their end."""
         self._waits: list[tuple[Program, Wait | None]] = []
@@ -36,6 +39,19 @@ class ProgramRunner(ABC):
     @abstractmethod
     def _close_missing(self, inbound: Inbound) -> None:
         """Handle an awaited frame of which no attempt has arrived."""
+
+    def _note_missed(self, receivers: Iterable[int]) -> None:  # noqa: B027  # they see a missing frame
+        """Handle the receivers whose queue has not accepted a frame."""
+
+    @contextmanager
+    def _sharing_messages(self) -> Iterator[None]:
+        """Let the small frames that are sent meanwhile share a message."""
+        if self._has_small_frames and not self.acknowledged:  # with ACKs, each frame waits for another one
+            self.link_layer.peers.gather()
+        try:
+            yield
+        finally:
+            self._note_missed(self.link_layer.peers.flush())
 
     def _start(self, programs: Iterable[Program]) -> None:
         """Run each program up to its first wait."""

@@ -17,6 +17,8 @@ from protocol.wire.frame import HEADER_BYTES
 
 BUNDLE = b"HSAY bundle"
 MAX_FRAMES = 32
+MAX_BUNDLES = 16
+"""With more different ones at once, each frame has its own message, since bundles copy their payloads."""
 SMALL_BYTES = 2**18
 """Larger payloads have a message of their own, so that hops overlap."""
 MAX_BYTES = 2**20
@@ -72,7 +74,8 @@ class Bundles:
             receivers.setdefault(tuple(frames), []).append(device)
         self._gathered = None
         for same, devices in receivers.items():
-            self._send_together(devices, same)
+            for some in [same] if len(receivers) <= MAX_BUNDLES else [(frame,) for frame in same]:
+                self._send_together(devices, some)
         refused, self._refused = self._refused, set()
         return refused
 

@@ -7,8 +7,7 @@ waited for is gone, the exchange is broken, and nothing received in it is used.
 """
 
 from abc import abstractmethod
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 from typing import Literal
 
@@ -44,7 +43,7 @@ class Allreduce(ProgramRunner):
         turns: Turns,
         slowest: Modulation,
     ) -> None:
-        super().__init__(link_layer)
+        super().__init__(link_layer, has_small_frames=self.kind == "tree")
         self._radio = link_layer.radio
         self._peers = link_layer.peers
         self._inbox = link_layer.peers.inbox
@@ -126,19 +125,6 @@ class Allreduce(ProgramRunner):
             contributors_mean=float(there.mean()) if len(there) else 0.0,
         )
         return Outcome(mean_stats, averaged)
-
-    @contextmanager
-    def _sharing_messages(self) -> Iterator[None]:
-        """Let the small frames that are sent meanwhile share a message.
-
-        In a ring, and with ACKs, each frame waits for another one.
-        """
-        if self.kind == "tree" and not self.acknowledged:
-            self._peers.gather()
-        try:
-            yield
-        finally:
-            self._note_missed(self._peers.flush())
 
     def _note_missed(self, receivers: Iterable[int]) -> None:
         """Break off if the queue of a living receiver was full: it would wait in vain."""

@@ -4,8 +4,6 @@ In every round each vector has one frame up and one down on every link. Where th
 frame is void: it costs nothing, and keeps processes and modelled clocks in step.
 """
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 
 from node.aggregation.exchange_loop import ExchangeLoop
@@ -21,12 +19,10 @@ class ServerLinks(ProgramRunner):
 
     def __init__(self, link_layer: LinkLayer, server: int | None, *, has_policy: bool) -> None:
         """server: the device whose client this one is, if any."""
-        super().__init__(link_layer)
+        super().__init__(link_layer, has_small_frames=has_policy)
         self.peers, self.radio = link_layer.peers, link_layer.radio
         self._server = server
         self._is_overdue = False
-        # A policy adds frames of a few bytes. With ACKs, a sender must know at once whom it has reached.
-        self._shares_messages = has_policy and not self.acknowledged
 
     def run(self, loop: ExchangeLoop, round_: int, ack_turns: dict[int, int], program: Program) -> None:
         """Run the exchange of a round; ack_turns: in which this device acknowledges each sender."""
@@ -53,15 +49,6 @@ class ServerLinks(ProgramRunner):
         # Whether it has left since it sent a frame depends on the host.
         frame = self.peers.inbox.get(self._server, Kind.PARAMETERS, part=part)
         return bool(frame.header.flags & FLAG_LEAVES) if frame else self.peers.inbox.has_ended(self._server)
-
-    @contextmanager
-    def _sharing_messages(self) -> Iterator[None]:
-        if self._shares_messages:
-            self.peers.gather()
-        try:
-            yield
-        finally:
-            self.peers.flush()
 
     def _give_up(self) -> None:
         self._is_overdue = True

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.peers.bundles import BUNDLE, MAX_FRAMES, SMALL_BYTES, Bundles, unbundle
+from node.peers.bundles import BUNDLE, MAX_BUNDLES, MAX_FRAMES, SMALL_BYTES, Bundles, unbundle
 from node.transport.payloads import SendBuffer, in_host_memory
 from node.transport.transport import Delivery
 from protocol.wire.frame import HEADER_BYTES
@@ -33,6 +33,12 @@ class Loopback:
 
     def receive(self, timeout_s):
         return self.messages.popleft() if self.messages else None
+
+
+class Unread(SendBuffer):
+    """A buffer that its receiver has not read yet."""
+
+    free = False
 
 
 def frame(number, size):
@@ -76,6 +82,21 @@ def test_children_share_one_buffer():
     assert one is other
     assert not bundles.send(FULL, *frames[0]), "no longer held back"
     assert bundles.flush() == set()
+
+
+@pytest.mark.parametrize(("num_clients", "num_copies"), [(MAX_BUNDLES, MAX_BUNDLES), (MAX_BUNDLES + 1, 1)])
+def test_a_model_is_not_copied_for_many_clients(num_clients, num_copies):
+    """Each client has a schedule of its own before the common model."""
+    wire, model = Loopback(), frame(0, 10_000)
+    wire.allocate = lambda num_bytes: Unread(np.empty(num_bytes, dtype=np.uint8))
+    bundles = Bundles(wire, max_bytes=2**20)
+    bundles.gather()
+    for client in range(FULL + 1, FULL + 1 + num_clients):
+        bundles.send(client, *frame(client, 64))
+        bundles.send(client, *model)
+    assert bundles.flush() == set()
+    assert len({one for one in wire.buffers if len(one.payload) >= 10_000}) == num_copies
+    assert [len(one.payload) for one in iter(lambda: bundles.receive(0), None)] == [64, 10_000] * num_clients
 
 
 @pytest.mark.parametrize("fill", [0, 1, 255, None])
