@@ -208,9 +208,11 @@ def policy_warnings(inputs: CostInputs, access: Access) -> Iterator[str]:
     )
     if network.rounds is None:
         most_j, most_s = ServerReplay(inputs).worst_round()
+        unless = ", unless measured steps take longer" if experiment.device.compute == "measured" else ""
         yield (
-            f"{setting}: this plan assumes sampled clients and the configured values; whatever the policy "
-            f"decides, a round takes at most {most_s:.3g} s and {most_j:.3g} J"
+            f"{setting}: this plan assumes sampled clients, the configured values and fixed slots, so a run "
+            f"may take more or less; whatever the policy decides, a round takes at most {most_s:.3g} s and "
+            f"{most_j:.3g} J{unless}"
         )
         return
     text = (

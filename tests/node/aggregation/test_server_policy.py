@@ -85,6 +85,14 @@ def test_slow_clients_with_weak_signals_stay_within_the_bound_of_the_plan(sectio
     assert f"at most {most_s:.3g} s and {most_j:.3g} J" in warning
 
 
+def test_the_bound_covers_devices_that_lower_their_frequency():
+    device = {"frequency": "deadline", "cpu_min_hz": 1e7, "idle_power_w": 0}
+    sections = {"radio": CLEAR, "training": ONE_SAMPLE, "budget": {"seconds": 4.0}}
+    experiment = quadratic(policy={"kind": "random"}, device=device, **sections)
+    _, most_s = ServerReplay(inputs_of(experiment)).worst_round()
+    assert 0.9 * most_s < last_round_s(rehearse(experiment)) <= most_s
+
+
 def test_a_round_takes_two_messages_in_each_direction(monkeypatch):
     """The frames of the schedule and of the clocks share a message with the model or the update."""
     receivers, send = Counter(), Port.send

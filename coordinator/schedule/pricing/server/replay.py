@@ -146,7 +146,10 @@ class ServerReplay:
             own.compute_air_s(coding_cycles(experiment, self._layout, max_links(experiment, device)))
             for device, own in enumerate(devices)
         ]
-        busy_s = max(own.local_steps * own.local_step_air_s for own in devices)
+        lowest_hz = [own.training_hz(experiment.device, num_local_steps=1, air_s=inf) for own in devices]
+        busy_s = max(
+            own.local_steps * own.local_step_cycles / hz for own, hz in zip(devices, lowest_hz, strict=True)
+        )
         signalling = Signalling.at_most(experiment, access)
         # A superframe has all uplinks and downlinks; without slots, an attempt has one direction.
         num_attempts = self._num_vectors * experiment.radio.attempts * (1 if access.num_slots else 2)
