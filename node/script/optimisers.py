@@ -97,12 +97,13 @@ class BiasHook:
 
     def _add_bias(self, optimiser: Optimizer) -> None:
         assert self._bias is not None
-        rates = {p: float(group.get("lr", 0)) for group in optimiser.param_groups for p in group["params"]}
+        rates = {id(p): group.get("lr", 0) for group in optimiser.param_groups for p in group["params"]}
         loss_scale = getattr(optimiser, "grad_scale", None)  # a fused step unscales the gradients itself
         for p, part in self._model.split(self._bias):
-            if p.requires_grad and p in rates:
-                factor = self._rate / rates[p] if self._rate and rates[p] > self._rate else 1.0
+            if p.requires_grad and id(p) in rates:
+                rate, gradient = float(rates[id(p)]), p.grad
+                factor = self._rate / rate if self._rate and rate > self._rate else 1.0
                 factor *= 1.0 if loss_scale is None else float(loss_scale)
-                if p.grad is None or p.grad.is_sparse:
-                    p.grad = torch.zeros_like(p) if p.grad is None else p.grad.to_dense()
-                p.grad.add_(part.to(p.device), alpha=factor)
+                if gradient is None or gradient.is_sparse:
+                    gradient = p.grad = torch.zeros_like(p) if gradient is None else gradient.to_dense()
+                gradient.add_(part if part.device == p.device else part.to(p.device), alpha=factor)
