@@ -1,6 +1,7 @@
 """Devices on the nodes of a Ray cluster: their resources, and runs on three real nodes on this host."""
 
 import json
+import os
 import re
 import secrets
 import shutil
@@ -184,6 +185,28 @@ def test_dead_node(cluster, run_on_ray):
     assert len(run.events("returned")) == 1 + len(moved) > 1
     assert len(run.parameters()) == DEVICES
     assert "/working_dir_files/" in (run.out / "logs" / "device-0.log").read_text()
+    assert not alive(pids(run))
+
+
+@pytest.mark.engines
+@pytest.mark.long
+@pytest.mark.timeout(CLUSTER_WALL_S)
+def test_killed_worker(cluster, hearsay, small):
+    """Its devices return together in a new task."""
+    slow = {"kind": "slow", "devices": [0], "round": 0, "rounds": ROUNDS, "wall_s": 0.1}
+    small.write_text(SMALL + tomli_w.dumps({"fault": [slow]}))
+    settings = "devices=8", "rounds=400", "resources.devices_per_process=3"
+    run = hearsay(small, *settings, options=("--launcher", "ray"), preloaded=False)
+    wait_until(lambda: run.events("report"), run.process, CLUSTER_WALL_S)
+    first = run.pids()
+    assert [first.count(pid) for pid in first] == [3] * 6 + [2] * 2
+    os.kill(first[3], signal.SIGKILL)
+    wait_until(lambda: run.events("ended"), run.process, CLUSTER_WALL_S)
+    code, _, stderr = run.finish()
+    assert code == 0, stderr
+    returned = {event["device"]: event["pid"] for event in run.events("returned")}
+    assert (sorted(returned), len(set(returned.values()))) == ([3, 4, 5], 1)
+    assert len(run.parameters()) == 8
     assert not alive(pids(run))
 
 

@@ -184,12 +184,12 @@ def cluster(tmp_path_factory):
 def submit(cluster):
     """Return a function that submits an experiment with a slow device, and returns job and run folder."""
 
-    def submit(rounds, *options, faults=()):
+    def submit(rounds, *options, faults=(), settings=()):
         slow = {"kind": "slow", "devices": [0], "round": 0, "rounds": rounds, "wall_s": 0.1}
         file = cluster.folder / "small.toml"
         file.write_text(SMALL + tomli_w.dumps({"fault": [slow, *faults]}))
         runtime = ("runtime.liveness_wall_s=3", "runtime.checkpoint_every=20")
-        settings = (f"devices={DEVICES}", f"rounds={rounds}", *runtime)
+        settings = (f"devices={DEVICES}", f"rounds={rounds}", *runtime, *settings)
         overrides = [part for setting in settings for part in ("--set", setting)]
         command = [sys.executable, "-m", "coordinator", "render", "slurm", file, *overrides]
         subprocess.run([*command, "--out", cluster.folder / "job.sh", "--force"], check=True)
@@ -224,6 +224,21 @@ def test_dead_node(cluster, submit):
     assert ended["how"] == "finished"
     assert ended["rounds"][:4] == [600] * 4
     assert len(parameters(folder)) == 4
+
+
+@pytest.mark.engines
+@pytest.mark.long
+@pytest.mark.timeout(2 * JOB_WALL_S)
+def test_killed_worker(cluster, submit):
+    """Each task has two devices, which return together."""
+    job, folder = submit(400, settings=(f"devices={2 * DEVICES}", "resources.devices_per_process=2"))
+    wait_until(lambda: events(folder, "report"), wall_s=JOB_WALL_S)
+    pids = events(folder, "started")[0]["pids"]
+    assert (pids[::2], len(set(pids))) == (pids[1::2], DEVICES)
+    psutil.Process(pids[4]).kill()
+    assert cluster.wait_for_end(job) == "COMPLETED", cluster.output(job)
+    assert sorted(event["device"] for event in events(folder, "returned")) == [4, 5]
+    assert len(parameters(folder)) == 2 * DEVICES
 
 
 @pytest.mark.engines
