@@ -85,6 +85,15 @@ def test_slow_clients_with_weak_signals_stay_within_the_bound_of_the_plan(sectio
     assert f"at most {most_s:.3g} s and {most_j:.3g} J" in warning
 
 
+def test_the_bound_covers_the_clients_that_need_most_energy():
+    device = {"cpu_hz": [1e8, 1e8, 1e9, 2e9], "idle_power_w": 0}
+    fastest = policy(watching, sends=[False, False, True, True])
+    experiment = quadratic(radio=CLEAR, training=ONE_SAMPLE, aggregation=HALF, device=device, policy=fastest)
+    most_j, _ = ServerReplay(inputs_of(experiment)).worst_round()
+    spent_j = sum(map(rehearse(experiment).joules, range(4)))
+    assert 0.95 * most_j < spent_j / experiment.rounds <= most_j
+
+
 def test_the_bound_covers_devices_that_lower_their_frequency():
     device = {"frequency": "deadline", "cpu_min_hz": 1e7, "idle_power_w": 0}
     sections = {"radio": CLEAR, "training": ONE_SAMPLE, "budget": {"seconds": 4.0}}
