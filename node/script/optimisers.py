@@ -8,6 +8,7 @@ import torch
 from pydantic import ValidationError
 from torch.optim import SGD, Optimizer
 
+from node.learning.gradients import dense_gradient
 from node.learning.model.flat_model import FlatModel
 from protocol.errors import BadInput
 from protocol.experiment.script_optimiser import ScriptOptimiser
@@ -65,12 +66,15 @@ class BiasHook:
         self._handles = [one.register_step_pre_hook(disable(self._before_step)) for one in optimisers]
         self._optimisers = optimisers
         self._bias: torch.Tensor | None = None
+        self._parts: dict[torch.Tensor, torch.Tensor | None] = {}
+        """The view of the bias for each parameter; None for one that is not shared."""
         self._steps_left: dict[int, int] = {}
 
     def begin_round(self, bias: torch.Tensor | None, steps_done: int = 0) -> None:
         """Set the vector for the gradients of a round, shaped like the model's `parameters`."""
-        self._bias = bias
-        self._steps_left = {id(optimiser): self._num_steps - steps_done for optimiser in self._optimisers}
+        if bias is not self._bias:  # exact diffusion updates its bias in place
+            self._bias, self._parts = bias, {}
+        self._steps_left = dict.fromkeys(map(id, self._optimisers), self._num_steps - steps_done)
 
     def remove(self) -> None:
         """Leave the optimisers as they were."""
@@ -96,14 +100,21 @@ class BiasHook:
         return (args[0], *args[2:]), kwargs | {"closure": then_add_bias}
 
     def _add_bias(self, optimiser: Optimizer) -> None:
-        assert self._bias is not None
-        rates = {id(p): group.get("lr", 0) for group in optimiser.param_groups for p in group["params"]}
         loss_scale = getattr(optimiser, "grad_scale", None)  # a fused step unscales the gradients itself
-        for p, part in self._model.split(self._bias):
-            if p.requires_grad and id(p) in rates:
-                rate, gradient = float(rates[id(p)]), p.grad
-                factor = self._rate / rate if self._rate and rate > self._rate else 1.0
-                factor *= 1.0 if loss_scale is None else float(loss_scale)
-                if gradient is None or gradient.is_sparse:
-                    gradient = p.grad = torch.zeros_like(p) if gradient is None else gradient.to_dense()
-                gradient.add_(part if part.device == p.device else part.to(p.device), alpha=factor)
+        for group in optimiser.param_groups:
+            rate = float(group.get("lr", 0))
+            factor = self._rate / rate if self._rate and rate > self._rate else 1.0
+            factor *= 1.0 if loss_scale is None else float(loss_scale)
+            for p in group["params"]:
+                if (part := self._part_for(p)) is not None and p.requires_grad:
+                    if (gradient := p.grad) is None or gradient.is_sparse:
+                        gradient = p.grad = dense_gradient(p)
+                    gradient.add_(part if part.device == p.device else part.to(p.device), alpha=factor)
+
+    def _part_for(self, p: torch.Tensor) -> torch.Tensor | None:
+        if p not in self._parts:  # the bias is new, or the script has replaced a parameter
+            assert self._bias is not None
+            groups = (group for optimiser in self._optimisers for group in optimiser.param_groups)
+            self._parts = {one: None for group in groups for one in group["params"]}
+            self._parts.update(self._model.split(self._bias))
+        return self._parts[p]

@@ -60,6 +60,7 @@ class ScriptRounds:
             not is_plain or experiment.aggregation.kind == "server" or experiment.policy.is_active
         )
         self._keeper = Keeper(self._attend, experiment.runtime.life_sign_wall_s / 2)
+        self._heartbeats = on_progress(averager.signs.advance)
         self.rounds_done = 0
         self._steps = _Steps()
         self._pending: PendingReport | None = None
@@ -73,7 +74,7 @@ class ScriptRounds:
 
     def begin(self, round_: int, *, has_returned: bool) -> None:
         """Begin the first round; raises Leave when the run is ended, as all methods do."""
-        with self._engine():
+        with self._keeper, self._heartbeats, plain_torch():
             self.rounds_done = round_
             self._received = self._model.x.clone() if has_returned else None
             self._begin_round()
@@ -88,7 +89,7 @@ class ScriptRounds:
         if steps.number < self._num_steps:
             self._keeper.check()
             return False
-        with self._engine():
+        with self._keeper, self._heartbeats, plain_torch():
             self._end_round(steps.trained())
             # Neighbours that have stopped waiting for this device are ahead; it follows without steps.
             while self._averager.peers.can_catch_up(self.rounds_done):
@@ -139,7 +140,7 @@ class ScriptRounds:
     def load_state_dict(self, plain: Mapping[str, Any]) -> None:
         """Continue from such a state; raises BadInput for one that does not fit."""
         averager, model, state = self._averager, self._model, self._checked(plain)
-        with self._engine():
+        with self._keeper, self._heartbeats, plain_torch():
             model.gather_(trained=False)
             if self._received is not None:  # the run has gone on, and the neighbour's model is newer
                 model.x.copy_(self._received)
@@ -240,11 +241,6 @@ class ScriptRounds:
     def _attend(self) -> None:
         self._averager.signs.advance()
         self._averager.membership.handle_news()
-
-    @contextmanager
-    def _engine(self) -> Iterator[None]:
-        with self._keeper, on_progress(self._averager.signs.advance), plain_torch():
-            yield
 
 
 def plain_torch() -> AbstractContextManager[None]:

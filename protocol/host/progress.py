@@ -1,7 +1,6 @@
 """Signs of life: long work says that it advances, without knowing who waits for it."""
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from contextvars import ContextVar
 
 _listener: ContextVar[Callable[[], object] | None] = ContextVar("_listener", default=None)
@@ -13,11 +12,14 @@ def advanced() -> None:
         listener()
 
 
-@contextmanager
-def on_progress(listener: Callable[[], object]) -> Iterator[None]:
-    """Call a function whenever the work of this thread advances."""
-    token = _listener.set(listener)
-    try:
-        yield
-    finally:
-        _listener.reset(token)
+class on_progress:  # noqa: N801  # named as in contextlib; a script enters it in every round
+    """A context in which a function is called whenever the work of this thread advances."""
+
+    def __init__(self, listener: Callable[[], object]) -> None:
+        self._listener = listener
+
+    def __enter__(self) -> None:
+        self._token = _listener.set(self._listener)
+
+    def __exit__(self, *_: object) -> None:
+        _listener.reset(self._token)
