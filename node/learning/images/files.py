@@ -4,11 +4,11 @@ import gzip
 import lzma
 import tarfile
 import zlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
-from hashlib import md5
+from hashlib import file_digest, md5
+from io import BufferedIOBase
 from pathlib import Path
-from typing import BinaryIO
 
 from node.host.cache import cache_folder, folder_named_by
 from node.learning.images import hugging_face
@@ -17,7 +17,7 @@ from node.learning.images.cifar import pickle_to_records, write_records
 from node.learning.images.idx import write_idx
 from protocol.errors import BadInput
 
-SUFFIXES = ("", ".gz", ".xz")
+_UNPACKERS: dict[str, Callable[[Path], BufferedIOBase]] = {".gz": gzip.open, ".xz": lzma.open}
 _UNREADABLE = (OSError, EOFError, zlib.error, lzma.LZMAError, tarfile.TarError)
 
 
@@ -48,7 +48,7 @@ def find(image_set: ImageSet, folder: Path) -> dict[str, Path]:
         places += [folder / name for name in image_set.torchvision_folders]
         files = {}
         for part in image_set.parts:
-            there = [place / (part.name + suffix) for place in places for suffix in SUFFIXES]
+            there = [place / (part.name + suffix) for place in places for suffix in ("", *_UNPACKERS)]
             if part.pickle_md5:
                 there += [folder / image_set.pickle_folder / part.pickle, folder / part.pickle]
             if file := next((file for file in there if file.is_file()), None):
@@ -97,7 +97,7 @@ def read(image_set: ImageSet, files: Mapping[str, Path]) -> dict[str, bytes]:
 def _read_file(part: Part, file: Path) -> bytes:
     """Read a file, decompressed by its suffix, up to one byte more than expected: enough to detect excess."""
     try:
-        with _open(file) as unpacked:
+        with _UNPACKERS[file.suffix](file) if file.suffix in _UNPACKERS else file.open("rb") as unpacked:
             return unpacked.read(part.num_bytes + 1)
     except _UNREADABLE as error:
         raise _broken(file, error) from error
@@ -127,25 +127,13 @@ def _read_split(image_set: ImageSet, parts: list[Part], file: Path) -> dict[str,
     return dict(zip([part.name for part in parts], [*pieces, records[size * len(pieces) :]], strict=True))
 
 
-def _open(file: Path) -> BinaryIO | gzip.GzipFile | lzma.LZMAFile:
-    match file.suffix:
-        case ".gz":
-            return gzip.open(file)
-        case ".xz":
-            return lzma.open(file)
-        case _:
-            return file.open("rb")
-
-
 def _read_archive(image_set: ImageSet, archive: Path) -> dict[str, bytes]:
     """Read the parts from the archive in one pass; writes nothing, and ignores all other members."""
     wanted = {f"{image_set.archive_folder}/{part.name}": part for part in image_set.parts}
     contents = {}
     try:
         with archive.open("rb") as packed:
-            digest = md5(usedforsecurity=False)
-            while block := packed.read(2**20):
-                digest.update(block)
+            digest = file_digest(packed, lambda: md5(usedforsecurity=False))
         _same_md5(archive, digest.hexdigest(), image_set.downloads[image_set.archive])
         with tarfile.open(archive, "r:gz") as tar:
             for member in tar:
