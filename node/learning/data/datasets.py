@@ -7,7 +7,7 @@ from functools import cache, partial
 from math import prod
 from pathlib import Path
 from threading import Lock
-from typing import TypeAlias
+from typing import NamedTuple, TypeAlias
 
 import numpy as np
 import torch
@@ -161,21 +161,20 @@ def open_data(
 
     encodes_pixels: False for a run that began with release 0.3.
     """
-    data, site = experiment.data, device if is_local(experiment) else None
-    pretrained = experiment.pretrained_classifier
+    request = _Request(
+        experiment.data,
+        experiment.seed,
+        label_kind,
+        device if is_local(experiment) else None,
+        experiment.devices,
+        experiment.model.takes_floats,
+        experiment.pretrained_classifier,
+        experiment.task.has_problems,
+        encodes_pixels,
+        experiment.privacy.is_on,
+    )
     with _opening:
-        found, rows, summary = _open(
-            data,
-            experiment.seed,
-            label_kind,
-            site,
-            experiment.devices,
-            experiment.model.takes_floats,
-            pretrained,
-            experiment.task.has_problems,
-            encodes_pixels,
-            experiment.privacy.is_on,
-        )
+        found, rows, summary = _open(request)
     summary = summary.model_copy(update={"model_revision": revision_of(experiment.model)})
     return DeviceData(experiment, device, found, rows, summary)
 
@@ -197,20 +196,26 @@ def forget_data() -> None:
     _open.cache_clear()
 
 
+class _Request(NamedTuple):
+    """All that opened data depend on."""
+
+    data: Data
+    seed: int
+    wanted: LabelKind
+    site: int | None
+    """The device whose own data these are; None for common data."""
+    num_devices: int
+    takes_floats: bool
+    pretrained: Model | None
+    has_problems: bool
+    encodes_pixels: bool
+    is_private: bool
+
+
 @cache
-def _open(
-    data: Data,
-    seed: int,
-    wanted: LabelKind,
-    site: int | None,
-    num_devices: int,
-    takes_floats: bool,
-    pretrained: Model | None,
-    has_problems: bool,
-    encodes_pixels: bool,
-    is_private: bool,
-) -> tuple[Found, Split, DataSummary]:
-    """site: the device whose own data these are; None for common data."""
+def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
+    data, wanted, site = request.data, request.wanted, request.site
+    num_devices, pretrained = request.num_devices, request.pretrained
     if site is not None and data.partition != "iid":
         raise BadInput(
             f"data.partition = {data.partition}: each device has its own data; remove this setting"
@@ -220,23 +225,13 @@ def _open(
         raise BadInput(
             f"{first}: there is no such file, but {second.name}; number the files from 0, like the devices"
         )
-    found = _find(
-        data,
-        seed,
-        wanted,
-        site,
-        pretrained,
-        takes_floats=takes_floats,
-        has_problems=has_problems,
-        encodes_pixels=encodes_pixels,
-    )
-    found, pixels = (
-        with_pixel_encoding(found, data, is_private=is_private) if encodes_pixels else (found, None)
-    )
+    found, pixels = _find(request), None
+    if request.encodes_pixels:
+        found, pixels = with_pixel_encoding(found, data, is_private=request.is_private)
     max_samples = data.max_samples if site is None else -(-data.max_samples // num_devices)
     file = of_device(data.file, site or 0)
     whose = "" if site is None else f"device {site}" + f" ({file})" * bool(file)
-    rows = split(found, data, seed=seed, max_samples=max_samples, site=whose)
+    rows = split(found, data, seed=request.seed, max_samples=max_samples, site=whose)
     if site is not None and len(rows.train) < data.min_samples_per_device:
         raise BadInput(
             f"data.min_samples_per_device = {data.min_samples_per_device}: {whose} has only "
@@ -284,27 +279,19 @@ def _open(
     return found, rows, summary
 
 
-def _find(
-    data: Data,
-    seed: int,
-    wanted: LabelKind,
-    site: int | None,
-    pretrained: Model | None,
-    *,
-    takes_floats: bool,
-    has_problems: bool,
-    encodes_pixels: bool,
-) -> Found:
+def _find(request: _Request) -> Found:
+    data, seed, site, pretrained = request.data, request.seed, request.site, request.pretrained
+    takes_floats, has_problems = request.takes_floats, request.has_problems
     of_texts = pretrained if pretrained and not takes_images(pretrained) else None
     if is_own(data.kind):
         use: ImageUse = "pretrained" if pretrained else "built-in" if takes_floats else "own"
-        image_use = use if encodes_pixels and not (of_texts or has_problems) else None
+        image_use = use if request.encodes_pixels and not (of_texts or has_problems) else None
         return find_own(data, seed, site, of_texts, has_problems=has_problems, image_use=image_use)
     file, test_file = (of_device(name, site or 0) for name in (data.file, data.test_file))
     mine = data.model_copy(update={"file": file, "test_file": test_file})
     match data.kind:
         case "table":
-            return find_table(file, test_file, data, wanted, of_texts, takes_floats=takes_floats)
+            return find_table(file, test_file, data, request.wanted, of_texts, takes_floats=takes_floats)
         case "image_folder" if pretrained and not of_texts:
             images = image_format(pretrained)
             return find_images(mine.model_copy(update={"image_size": images.side}), images.fit)

@@ -10,7 +10,7 @@ from typing import Literal, TypeAlias
 import numpy as np
 
 from node.learning.data.collate import Item, split_item
-from node.learning.data.items import NUM_PROBES, ItemReader
+from node.learning.data.items import NUM_PROBES, ItemReader, probed_rows
 from node.learning.data.reader import Found, Reader, Scan, fingerprint
 from node.learning.global_state.seeded import seeded
 from node.learning.images.decoding import BYTES, ImageSource, Loss, Planes, Resize, count_pixels, decode
@@ -124,11 +124,6 @@ class ImageReader(ItemReader):
             return decode(image, self._encoding, resize=self._resize, grey=self._grey), label
         except (BadInput, OSError) as error:
             raise BadInput(f"{self._where}: sample {row} cannot be read: {error}") from error
-
-
-def probed_rows(num_rows: int) -> list[int]:
-    """Return up to NUM_PROBES rows from all over a data set."""
-    return sorted(set(np.linspace(0, num_rows - 1, min(num_rows, NUM_PROBES)).astype(np.int64).tolist()))
 
 
 def is_pil_image(sample: Item) -> bool:

@@ -93,7 +93,7 @@ class ItemReader(Reader):
 
     def scan(self, rows: Indices, wanted: LabelKind) -> Scan:
         """Read all rows once; only a few if the data set lists its labels, and these agree with the list."""
-        probes = rows[np.unique(np.linspace(0, len(rows) - 1, NUM_PROBES).astype(np.int64))]
+        probes = rows[probed_rows(len(rows))]
         listed = _listed_labels(self._items)
         scan = self._scan(rows if listed is None else probes, wanted)
         if listed is None:
@@ -171,6 +171,11 @@ class ItemReader(Reader):
         except Exception as error:  # of a user's code, or of a library that it calls
             reason = error if isinstance(error, BadInput) else locate_error(error)
             raise BadInput(f"{self._where}: sample {row} cannot be read: {reason}") from error
+
+
+def probed_rows(num_rows: int) -> list[int]:
+    """Return up to NUM_PROBES rows from all over a data set."""
+    return sorted(set(np.linspace(0, num_rows - 1, min(num_rows, NUM_PROBES)).astype(np.int64).tolist()))
 
 
 def _has_tuple(item: Item) -> bool:

@@ -11,7 +11,8 @@ import numpy as np
 import torch
 
 from node.learning.data.collate import LABEL_KEYS, Collate, Item, collate, stack_samples, without_label
-from node.learning.data.image_reader import Inspection, is_pil_image, probed_rows
+from node.learning.data.image_reader import Inspection, is_pil_image
+from node.learning.data.items import probed_rows
 from node.learning.data.kinds.image_folder import SUFFIXES, files_below
 from node.learning.data.kinds.leaf import leaf_samples, read_leaf
 from node.learning.data.kinds.own import as_items, in_order
@@ -92,12 +93,12 @@ def read_for_pretrained(rows: Item, data: Data, schema: Schema, model: Model) ->
     first = rows[0] if isinstance(rows, list | tuple) and rows else rows
     if schema.form.dtype != "other":
         are_files = isinstance(first, str | Path) and Path(first).suffix not in (".npy", ".npz", ".json")
-        if data.kind == "image_folder" or are_files or hasattr(first, "getbands"):
+        if data.kind == "image_folder" or are_files or is_pil_image(first):
             return _images(rows, data, schema, _fit_of(model, data, schema.form))
         return read_rows(rows, data, schema)
     has_columns = isinstance(first, Mapping) or any(hasattr(rows, n) for n in ("columns", "column_names"))
     if is_named and rows.suffix.lower() == ".txt" != Path(data.file).suffix.lower():
-        rows = read_text(rows, str(rows)).replace("\r\n", "\n").removesuffix("\n").split("\n")
+        rows = read_text(rows, str(rows)).removesuffix("\n").split("\n")
     elif is_named or (has_columns and data.kind == "table"):
         rows = texts_of_rows(rows, data)
     elif hasattr(rows, "iterrows"):
