@@ -5,6 +5,8 @@ import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from unicodedata import normalize
 
+POINT_OR_THOUSANDS = re.compile(r"-?[1-9]\d{0,2}\.\d{3}")
+"""A number whose point may be a decimal point, or separate thousands."""
 _WHOLE = re.compile(r"([+-]?\d{1,18})(\.0*)?")
 
 

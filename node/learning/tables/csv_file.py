@@ -16,19 +16,19 @@ from node.learning.tables.cells import MAX_CELL_CHARACTERS, Cells, numbered_name
 from node.learning.tables.layout import Layout, Row, find_layout, head_of, usual_width
 from node.learning.tables.notation import evident_decimal
 from node.learning.tables.quotes import escape_stray_quotes
-from protocol.data.spelling import match_names
+from protocol.data.spelling import POINT_OR_THOUSANDS, match_names
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
-from protocol.host.storage.text_file import MARKS
+from protocol.host.storage.text_file import as_utf8
 
-_THOUSANDS = re.compile(r"-?[1-9]\d{0,2}\.\d{3}")
 SEPARATORS = "\t;,| "
 """Of those that fit equally well, the first counts: a comma may also be a decimal mark."""
 
 
 def read_csv(content: bytes, source: str, data: Data, expected: Sequence[str]) -> Cells:
     """Return the cells of a text file; raises BadInput."""
-    text, notes = _utf8(content, source)
+    text, notes = as_utf8(content, source, may_guess=True)
+    text = text.removesuffix(b"\x1a")
     if re.match(rb"\s*(\{\s*\"|\[\s*[{\[]|<[!?]|<html|version https://git-lfs)", text[:100]):
         raise BadInput(
             f"{source}: is JSON, a web page or a Git LFS pointer; save the table as CSV or Parquet"
@@ -50,35 +50,11 @@ def read_csv(content: bytes, source: str, data: Data, expected: Sequence[str]) -
     body = (row.cells for row in head if row.line >= layout.first_line)
     sample = list(islice((cell for row in body for k, cell in enumerate(row) if k not in ignored), 5000))
     cells.decimal = evident_decimal(sample) or (";" if separator == ";" else "")
-    if cells.decimal == ";" and data.decimal == "auto" and any(map(_THOUSANDS.fullmatch, sample)):
+    if cells.decimal == ";" and data.decimal == "auto" and any(map(POINT_OR_THOUSANDS.fullmatch, sample)):
         cells.warnings.append('1.234 is read with a decimal point; for thousands, set data.decimal = ","')
     cells.notes += [*notes, *of_quotes]
     cells.warnings += warnings
     return cells
-
-
-def _utf8(content: bytes, source: str) -> tuple[bytes, list[str]]:
-    """Return the text as UTF-8 with line feeds, and a note if its encoding was guessed."""
-    notes = []
-    if not content.isascii():
-        encoding = next((encoding for mark, encoding in MARKS.items() if content.startswith(mark)), "utf-8")
-        try:
-            content = content.decode(encoding).encode()
-        except UnicodeDecodeError as error:
-            line = content.count(b"\n", 0, error.start) + 1
-            fault = BadInput(f"{source}: line {line} is not {encoding.upper()}; save the file as UTF-8")
-            if encoding != "utf-8" or re.search(rb"\xc3[\x80-\xbf]", content):  # in part it is UTF-8
-                raise fault from error
-            try:
-                content = content.decode("cp1252").encode()
-            except UnicodeDecodeError:
-                raise fault from error
-            notes.append(f"line {line} is not UTF-8, so the file is read as Windows-1252")
-    if b"\0" in content:
-        raise BadInput(f"{source}: is not text, or UTF-16 without a byte-order mark; save the file as UTF-8")
-    if b"\r" in content:
-        content = content.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
-    return content.removesuffix(b"\x1a"), notes
 
 
 def _fit(text: bytes, separator: str, data: Data, expected: Sequence[str]) -> tuple[bool, float]:

@@ -26,6 +26,7 @@ from protocol.data.record import Record
 from protocol.data.spelling import listed, match_names
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
+from protocol.host.storage import text_file
 
 if TYPE_CHECKING:
     from node.learning.tables.cells import Cells
@@ -221,6 +222,7 @@ def _code_hash() -> str:
     files = [
         *sorted(Path(__file__).parent.glob("*.py")),
         *sorted(Path(spelling.__file__).parent.glob("*.py")),
+        Path(text_file.__file__),
     ]
     return sha256(b"".join(file.read_bytes() for file in files)).hexdigest()
 

@@ -2,12 +2,13 @@
 
 import codecs
 import gzip
+import re
 import zlib
 from pathlib import Path
 
 from protocol.errors import BadInput
 
-MARKS = {  # UTF-32 first, since its marks begin like those of UTF-16
+_MARKS = {  # UTF-32 first, since its marks begin like those of UTF-16
     codecs.BOM_UTF32_LE: "utf-32",
     codecs.BOM_UTF32_BE: "utf-32",
     codecs.BOM_UTF16_LE: "utf-16",
@@ -37,12 +38,31 @@ def read_text(file: Path, source: str) -> str:
         ) from error
     if data.startswith(_WORKBOOKS):
         raise BadInput(f"{source}: is a workbook or a zip archive, not text; save it as CSV, or unpack it")
-    encoding = next((encoding for mark, encoding in MARKS.items() if data.startswith(mark)), "utf-8")
-    try:
-        text = data.decode(encoding)
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        raise BadInput(f"{source}: line {line} is not {encoding.upper()}; save the file as UTF-8") from error
-    if "\0" in text:
+    return as_utf8(data, source)[0].decode()
+
+
+def as_utf8(data: bytes, source: str, *, may_guess: bool = False) -> tuple[bytes, list[str]]:
+    """Return a text as UTF-8 with line feeds, and a note if its encoding was guessed; raises BadInput.
+
+    may_guess: whether a text that has no byte-order mark and is not UTF-8 is read as Windows-1252.
+    """
+    notes = []
+    if not data.isascii():
+        encoding = next((encoding for mark, encoding in _MARKS.items() if data.startswith(mark)), "utf-8")
+        try:
+            data = data.decode(encoding).encode()
+        except UnicodeDecodeError as error:
+            line = data.count(b"\n", 0, error.start) + 1
+            fault = BadInput(f"{source}: line {line} is not {encoding.upper()}; save the file as UTF-8")
+            if not may_guess or encoding != "utf-8" or re.search(rb"\xc3[\x80-\xbf]", data):  # in part UTF-8
+                raise fault from error
+            try:
+                data = data.decode("cp1252").encode()
+            except UnicodeDecodeError:
+                raise fault from error
+            notes.append(f"line {line} is not UTF-8, so the file is read as Windows-1252")
+    if b"\0" in data:
         raise BadInput(f"{source}: is not text, or UTF-16 without a byte-order mark; save the file as UTF-8")
-    return text.replace("\r\n", "\n").replace("\r", "\n")
+    if b"\r" in data:
+        data = data.replace(b"\r\n", b"\n").replace(b"\r", b"\n")
+    return data, notes

@@ -17,14 +17,13 @@ from coordinator.network.traces.text.times import Times
 from coordinator.network.traces.text.values import is_time, read_number
 from protocol.arrays import Int64s
 from protocol.data.dates import is_date
-from protocol.data.spelling import listed
+from protocol.data.spelling import POINT_OR_THOUSANDS, listed
 from protocol.errors import BadInput
 from protocol.host.notes import note
 
 T = TypeVar("T")
 
 TIME_NAMES = "t time timestamp datetime date seconds"
-_THOUSANDS = re.compile(r"-?[1-9]\d{0,2}\.\d{3}")
 _UNIT = re.compile(r"[ _]*[(\[](s|m)[)\]]$|_(s|m)$")
 _OTHER_UNIT = re.compile(
     r"\b(?:t|time|timestamp|x|y)(?:_| ?[(\[])(?:[mnuµ]s|min|minutes|h|hours|days|[kcm]m|ft)\b[)\]]?",
@@ -113,7 +112,7 @@ class Table:
         """Raise BadInput if all points in a column may separate thousands, as is usual beside semicolons."""
         place = self.places[name]
         rows = [row for row in self.rows if "." in row.cells[place]] if self.separator == ";" else []
-        may_be_grouped = rows and all(_THOUSANDS.fullmatch(row.cells[place]) for row in rows)
+        may_be_grouped = rows and all(POINT_OR_THOUSANDS.fullmatch(row.cells[place]) for row in rows)
         if may_be_grouped and (name in ("time", "end", "duration") or len(rows) < len(self.rows)):
             raise self.error(
                 rows[0],
