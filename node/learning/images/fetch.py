@@ -1,8 +1,5 @@
 """Downloads an image set, once for all devices of a machine."""
 
-import os
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pooch
@@ -13,7 +10,7 @@ from node.learning.images.files import data_folder, find, missing
 from node.learning.images.store import cached_parts, find_all, unpack
 from protocol.errors import BadInput, RunError
 from protocol.host.notes import say
-from protocol.host.storage.files import atomic_file, lock
+from protocol.host.storage.files import atomic_file, holding_lock
 
 DOWNLOAD_TIMEOUT_WALL_S = 30.0
 """Timeout of a download: the longest time without data from the server [s]."""
@@ -44,7 +41,7 @@ def download(image_set: ImageSet, folder: Path, *, base_url: str) -> None:
     pooch.get_logger().setLevel("WARNING")
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        with _alone_in(folder):
+        with holding_lock(folder):  # one process at a time downloads into it
             own.mkdir(exist_ok=True)
             try:
                 for name in wanted(image_set, folder):
@@ -104,17 +101,3 @@ def wanted(image_set: ImageSet, folder: Path) -> list[str]:
         for name in image_set.downloads
         if absent and (name == image_set.archive or name.removesuffix(".gz") in absent)
     ]
-
-
-@contextmanager
-def _alone_in(folder: Path) -> Iterator[None]:
-    """Wait for an exclusive lock on the folder, so that one process at a time downloads into it.
-
-    The lock ends with the process that holds it.
-    """
-    descriptor = os.open(folder, os.O_RDONLY)
-    try:
-        lock(descriptor, wait=True)
-        yield
-    finally:
-        os.close(descriptor)

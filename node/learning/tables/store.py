@@ -3,8 +3,8 @@
 import json
 import os
 import shutil
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import TypeAlias
@@ -13,7 +13,7 @@ import numpy as np
 import numpy.typing as npt
 
 from node.host.cache import cache_folder
-from protocol.host.storage.files import atomic_file, lock
+from protocol.host.storage.files import atomic_file, holding_lock
 
 Array: TypeAlias = npt.NDArray[np.generic]
 Arrays: TypeAlias = dict[str, Array]
@@ -35,7 +35,7 @@ def cached(key: str, compute: Callable[[], Arrays]) -> Arrays:
         try:
             _make_private(entry.parent)
             entry.mkdir(mode=0o700, exist_ok=True)
-            stack.enter_context(_locked(entry, wait=True))
+            stack.enter_context(holding_lock(entry))
         except OSError:
             return compute()
         with suppress(OSError, ValueError, EOFError):  # missing or damaged
@@ -59,16 +59,6 @@ def _make_private(folder: Path) -> None:
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     if folder.stat().st_uid != os.getuid():
         raise PermissionError(folder)
-
-
-@contextmanager
-def _locked(entry: Path, *, wait: bool) -> Iterator[None]:
-    descriptor = os.open(entry, os.O_RDONLY)
-    try:
-        lock(descriptor, wait=wait)
-        yield
-    finally:
-        os.close(descriptor)
 
 
 def _mapped(entry: Path) -> Arrays:
@@ -98,5 +88,5 @@ def _evict(folder: Path) -> None:
     for rank, (_, size, entry) in enumerate(sorted(entries, reverse=True)):
         num_bytes += size
         if rank >= MAX_ENTRIES or (rank >= NUM_SPARED and num_bytes > MAX_BYTES):
-            with suppress(OSError), _locked(entry, wait=False):
+            with suppress(OSError), holding_lock(entry, wait=False):
                 shutil.rmtree(entry)

@@ -6,6 +6,7 @@ import os
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP)
@@ -50,14 +51,18 @@ def temporary_path(file: Path) -> Path:
 
 
 @contextmanager
-def shared_lock(file: Path) -> Iterator[int]:
-    """Yield the descriptor of a file that is locked, together with others, as in use. Raises OSError."""
-    descriptor = os.open(file, os.O_RDONLY | os.O_CLOEXEC)
+def holding_lock(path: Path, *, wait: bool = True, shared: bool = False) -> Iterator[int]:
+    """Yield the descriptor of a locked file or folder; the lock ends with its process. Raises OSError."""
+    descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
-        lock(descriptor, wait=True, shared=True)
+        lock(descriptor, wait=wait, shared=shared)
         yield descriptor
     finally:
         os.close(descriptor)
+
+
+shared_lock = partial(holding_lock, shared=True)
+"""Locks a file, together with others, as in use."""
 
 
 def lock(descriptor: int, *, wait: bool, shared: bool = False) -> None:
