@@ -1,7 +1,6 @@
 """A progress bar that appears only if the work takes longer than PATIENCE_WALL_S."""
 
 from time import monotonic
-from types import TracebackType
 from typing import Self
 
 from rich.console import Console
@@ -39,12 +38,7 @@ class DelayedProgress:
         """Return this display; nothing is shown yet."""
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         """Remove the bar."""
         if self._bar.live.is_started:  # stopping a bar that never started prints an empty line
             self._bar.stop()

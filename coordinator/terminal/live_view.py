@@ -1,7 +1,6 @@
 """The live view of a run: a table of devices in a terminal or a notebook, plain lines elsewhere."""
 
 from time import monotonic
-from types import TracebackType
 from typing import TYPE_CHECKING, Self
 
 from rich.console import Console, Group
@@ -76,12 +75,7 @@ class LiveView:
         self._draw()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         """Draw the final state and leave it on the screen."""
         self._draw()
         self._live.stop()

@@ -1,5 +1,6 @@
 """Downloads an image set, once for all devices of a machine."""
 
+from dataclasses import dataclass
 from pathlib import Path
 
 import pooch
@@ -58,28 +59,24 @@ def download(image_set: ImageSet, folder: Path, *, base_url: str) -> None:
         raise BadInput(f"{own}: cannot be written ({error.strerror or error}); set HEARSAY_DATA") from error
 
 
+@dataclass
 class Progress:
-    """Progress display for pooch: a line on stderr for every tenth of a download."""
+    """Progress display for pooch, which sets `total`: a line on stderr for every tenth of a download."""
 
-    def __init__(self, name: str) -> None:
-        self.total = 0
-        self._name = name
-        self._done = 0
-        self._tenths = 0
+    name: str
+    total: int = 0
+    done: int = 0
 
     def update(self, num_bytes: int) -> None:
         """Count received bytes."""
-        self._done = min(self._done + num_bytes, self.total)
-        tenths = 10 * self._done // self.total if self.total else 0
-        if tenths > self._tenths:
-            self._tenths = tenths
-            say(f"{self._name}: {10 * tenths} % of {self.total / 1e6:.3g} MB")
+        before, self.done = self.done, min(self.done + num_bytes, self.total)
+        if self.total and (tenths := 10 * self.done // self.total) > 10 * before // self.total:
+            say(f"{self.name}: {10 * tenths} % of {self.total / 1e6:.3g} MB")
 
     def reset(self) -> None:
         """Do nothing: at the end pooch counts the whole file once more, which `update` ignores."""
 
-    def close(self) -> None:
-        """Do nothing: all lines have been written."""
+    close = reset
 
 
 def _download(url: str, file: Path, *, md5: str) -> None:
