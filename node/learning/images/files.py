@@ -18,7 +18,7 @@ from node.learning.images.idx import write_idx
 from protocol.errors import BadInput
 
 _UNPACKERS: dict[str, Callable[[Path], BufferedIOBase]] = {".gz": gzip.open, ".xz": lzma.open}
-_UNREADABLE = (OSError, EOFError, zlib.error, lzma.LZMAError, tarfile.TarError)
+_UNREADABLE = (OSError, ValueError, EOFError, zlib.error, lzma.LZMAError, tarfile.TarError)
 
 
 def data_folder() -> Path:
@@ -77,17 +77,21 @@ def read(image_set: ImageSet, files: Mapping[str, Path]) -> dict[str, bytes]:
     contents: dict[str, bytes] = {}
     for file in dict.fromkeys(files.values()):
         parts = [part for part in image_set.parts if files.get(part.name) == file]
-        if file.name == image_set.archive:
-            found = _read_archive(image_set, file)
-        elif file.suffix in hugging_face.SUFFIXES:
-            found = _read_split(image_set, parts, file)
-            if image_set.layout == "records":  # in another order
-                parts = [replace(part, md5=None) for part in parts]
-        elif parts[0].pickle_md5 and file.name == parts[0].pickle:
-            found = {parts[0].name: _read_pickle(parts[0], file)}
-            parts = [replace(parts[0], md5=None)]
-        else:
-            found = {parts[0].name: _read_file(parts[0], file)}
+        try:
+            if file.name == image_set.archive:
+                found = _read_archive(image_set, file)
+            elif file.suffix in hugging_face.SUFFIXES:
+                found = _read_split(image_set, parts, file)
+                if image_set.layout == "records":  # in another order
+                    parts = [replace(part, md5=None) for part in parts]
+            elif parts[0].pickle_md5 and file.name == parts[0].pickle:
+                found = {parts[0].name: _read_pickle(parts[0], file)}
+                parts = [replace(parts[0], md5=None)]
+            else:
+                found = {parts[0].name: _read_file(parts[0], file)}
+        except _UNREADABLE as error:
+            reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
+            raise BadInput(f"{file}: cannot be read ({reason}); download it again") from error
         for part in parts:
             _check(part, found[part.name], file)
         contents |= found
@@ -96,29 +100,20 @@ def read(image_set: ImageSet, files: Mapping[str, Path]) -> dict[str, bytes]:
 
 def _read_file(part: Part, file: Path) -> bytes:
     """Read a file, decompressed by its suffix, up to one byte more than expected: enough to detect excess."""
-    try:
-        with _UNPACKERS[file.suffix](file) if file.suffix in _UNPACKERS else file.open("rb") as unpacked:
-            return unpacked.read(part.num_bytes + 1)
-    except _UNREADABLE as error:
-        raise _broken(file, error) from error
+    with _UNPACKERS[file.suffix](file) if file.suffix in _UNPACKERS else file.open("rb") as unpacked:
+        return unpacked.read(part.num_bytes + 1)
 
 
 def _read_pickle(part: Part, file: Path) -> bytes:
     """Return the records in a pickle with the published checksum."""
-    try:
-        data = file.read_bytes()
-        _same_md5(file, md5(data, usedforsecurity=False).hexdigest(), part.pickle_md5 or "")
-        return pickle_to_records(data)
-    except (OSError, ValueError) as error:
-        raise _broken(file, error) from error
+    data = file.read_bytes()
+    _same_md5(file, md5(data, usedforsecurity=False).hexdigest(), part.pickle_md5 or "")
+    return pickle_to_records(data)
 
 
 def _read_split(image_set: ImageSet, parts: list[Part], file: Path) -> dict[str, bytes]:
     """Return the parts of a training or test set that is one file of Hugging Face."""
-    try:
-        pixels, labels = hugging_face.read_images(file)
-    except (OSError, ValueError) as error:
-        raise _broken(file, error) from error
+    pixels, labels = hugging_face.read_images(file)
     if image_set.layout == "idx":
         images, numbers = parts
         return {images.name: write_idx(pixels[:, 0]), numbers.name: write_idx(labels)}
@@ -131,17 +126,14 @@ def _read_archive(image_set: ImageSet, archive: Path) -> dict[str, bytes]:
     """Read the parts from the archive in one pass; writes nothing, and ignores all other members."""
     wanted = {f"{image_set.archive_folder}/{part.name}": part for part in image_set.parts}
     contents = {}
-    try:
-        with archive.open("rb") as packed:
-            digest = file_digest(packed, lambda: md5(usedforsecurity=False))
-        _same_md5(archive, digest.hexdigest(), image_set.downloads[image_set.archive])
-        with tarfile.open(archive, "r:gz") as tar:
-            for member in tar:
-                part = wanted.get(member.name)
-                if part is not None and (file := tar.extractfile(member)) is not None:
-                    contents[part.name] = file.read(part.num_bytes + 1)
-    except _UNREADABLE as error:
-        raise _broken(archive, error) from error
+    with archive.open("rb") as packed:
+        digest = file_digest(packed, lambda: md5(usedforsecurity=False))
+    _same_md5(archive, digest.hexdigest(), image_set.downloads[image_set.archive])
+    with tarfile.open(archive, "r:gz") as tar:
+        for member in tar:
+            part = wanted.get(member.name)
+            if part is not None and (file := tar.extractfile(member)) is not None:
+                contents[part.name] = file.read(part.num_bytes + 1)
     if absent := [part.name for part in image_set.parts if part.name not in contents]:
         raise BadInput(f"{archive}: does not contain {', '.join(absent)}; download it again")
     return contents
@@ -159,8 +151,3 @@ def _check(part: Part, contents: bytes, file: Path) -> None:
 def _same_md5(file: Path, found: str, expected: str) -> None:
     if found != expected:
         raise BadInput(f"{file}: wrong checksum, MD5 {found} instead of {expected}; download it again")
-
-
-def _broken(file: Path, error: Exception) -> BadInput:
-    reason = getattr(error, "strerror", None) or str(error) or type(error).__name__
-    return BadInput(f"{file}: cannot be read ({reason}); download it again")
