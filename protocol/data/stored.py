@@ -2,12 +2,10 @@
 
 from pathlib import Path
 
-from pydantic import ValidationError
-
 from protocol.data.record import Record
 from protocol.data.schema import Schema
-from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.host.storage.files import read_stored
 
 DATA = "data.json"
 
@@ -38,15 +36,8 @@ def as_decoded(experiment: Experiment, stored: StoredData | None) -> Experiment:
 
 def read_data(run_dir: Path) -> StoredData | None:
     """Return what a run keeps about its data; None for runs of earlier releases. Raises BadInput."""
-    file = run_dir / DATA
-    try:
-        return StoredData.model_validate_json(file.read_bytes())
-    except FileNotFoundError:
-        return None
-    except OSError as error:
-        raise BadInput(f"{file}: cannot be read ({error.strerror})") from error
-    except ValidationError as error:
-        raise BadInput(f"{file}: is damaged; restore it, or delete it to continue without it") from error
+    remedy = "restore it, or delete it to continue without it"
+    return read_stored(run_dir / DATA, StoredData.model_validate_json, remedy)
 
 
 def read_schema(run_dir: Path) -> Schema | None:

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from pydantic import BaseModel, NonNegativeInt, ValidationError
+from pydantic import BaseModel, NonNegativeInt
 
-from protocol.errors import BadInput
+from protocol.host.storage.files import read_stored
 
 SITE = "site.json"
 SITE_LOG = "site-log"
@@ -20,14 +20,5 @@ class Site(BaseModel, frozen=True):
 
 def read_site(folder: Path) -> Site | None:
     """Return the owner of a site folder; None for any other folder. Raises BadInput."""
-    file = folder / SITE
-    try:
-        return Site.model_validate_json(file.read_bytes())
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-    except OSError as error:
-        raise BadInput(f"{file}: cannot be read ({error.strerror})") from error
-    except ValidationError as error:
-        raise BadInput(
-            f'{file}: is damaged; expected a line like {{"run_id": "NAME", "device": 0}}'
-        ) from error
+    remedy = 'expected a line like {"run_id": "NAME", "device": 0}'
+    return read_stored(folder / SITE, Site.model_validate_json, remedy)

@@ -10,7 +10,7 @@ import json
 from pathlib import Path
 
 from protocol.errors import BadInput
-from protocol.host.storage.files import atomic_file
+from protocol.host.storage.files import atomic_file, read_stored
 
 FORMAT = 4
 FORMAT_FILE = "format.json"
@@ -24,16 +24,9 @@ def write_format(folder: Path) -> None:
 
 def check_format(folder: Path) -> int | None:
     """Return the format that a folder states, if it does; raises BadInput for a newer one."""
-    file = folder / FORMAT_FILE
-    try:
-        found = int(json.loads(file.read_bytes())["format"])
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-    except OSError as error:
-        raise BadInput(f"{file}: cannot be read ({error.strerror})") from error
-    except (ValueError, KeyError, TypeError, OverflowError) as error:
-        raise BadInput(f'{file}: is damaged; expected a line like {{"format": {FORMAT}}}') from error
-    refuse_newer(folder, found)
+    remedy = f'expected a line like {{"format": {FORMAT}}}'
+    found = read_stored(folder / FORMAT_FILE, lambda text: int(json.loads(text)["format"]), remedy)
+    refuse_newer(folder, found or 0)
     return found
 
 

@@ -4,10 +4,15 @@ import errno
 import fcntl
 import os
 import secrets
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import TypeVar
+
+from protocol.errors import BadInput
+
+T = TypeVar("T")
 
 NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP)
 """Errors of a file system without locks, such as Lustre unless it is mounted with `flock`."""
@@ -34,6 +39,18 @@ def atomic_file(file: Path, *, flushed: bool = False) -> Iterator[Path]:
             flush(file.parent)
     finally:
         draft.unlink(missing_ok=True)
+
+
+def read_stored(file: Path, parse: Callable[[bytes], T], remedy: str) -> T | None:
+    """Return what a small file contains; None without the file. Raises BadInput, with a remedy for damage."""
+    try:
+        return parse(file.read_bytes())
+    except (FileNotFoundError, NotADirectoryError):
+        return None
+    except OSError as error:
+        raise BadInput(f"{file}: cannot be read ({error.strerror})") from error
+    except (ValueError, KeyError, TypeError, OverflowError) as error:
+        raise BadInput(f"{file}: is damaged; {remedy}") from error
 
 
 def flush(path: Path) -> None:
