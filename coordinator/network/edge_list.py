@@ -7,6 +7,7 @@ from pathlib import Path
 from coordinator.network.cells import CellRow, number, read_rows
 from protocol.errors import BadInput
 from protocol.host.notes import note
+from protocol.topology.given import check_devices
 
 END_NAMES = (("source", "target"), ("from", "to"), ("src", "dst"), ("sender", "receiver"), ("u", "v"))
 """Headers of the two columns with devices."""
@@ -78,16 +79,6 @@ def _read(file: Path, num_devices: int) -> tuple[list[tuple[tuple[int, int], Cel
         check_devices((a, b), num_devices, where)
         edges.append(((a, b), row))
     return edges, names, has_more
-
-
-def check_devices(pair: tuple[int, int], num_devices: int, where: str) -> None:
-    """Raise BadInput if an edge names a device that does not exist."""
-    for device in pair:
-        if not 0 <= device < num_devices:
-            raise BadInput(
-                f"{where}: there is no device {str(device)[:40]}; {num_devices} devices are numbered "
-                f"0 to {num_devices - 1}"
-            )
 
 
 def find_ends(names: Sequence[str]) -> tuple[int, int] | None:

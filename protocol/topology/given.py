@@ -61,6 +61,16 @@ def weighted_edges(
     return edges
 
 
+def check_devices(pair: tuple[int, int], num_devices: int, where: str) -> None:
+    """Raise BadInput if an edge names a device that does not exist."""
+    for device in pair:
+        if not 0 <= device < num_devices:
+            raise BadInput(
+                f"{where}: there is no device {str(device)[:40]}; {num_devices} devices are numbered "
+                f"0 to {num_devices - 1}"
+            )
+
+
 def _as_matrix(found: Any, n: int) -> Floats | None:  # noqa: ANN401
     """Return a table of n by n numbers as an array; None for anything else, such as three weighted edges."""
     if isinstance(found, list | tuple):
@@ -101,10 +111,7 @@ def _by_ends(found: object, num_devices: int, where: str) -> dict[tuple[int, int
         except (TypeError, ValueError) as error:
             shown = " ".join(repr(edge).split())[:40]
             raise BadInput(f"{where}: {shown} is not an edge; {_EXPECTED}") from error
-        for device in (a, b):
-            if not 0 <= device < num_devices:
-                last = num_devices - 1
-                raise BadInput(f"{where}: there is no device {device}; devices are numbered 0 to {last}")
+        check_devices((a, b), num_devices, where)
         weight = weight.get("weight") if isinstance(weight, Mapping) else weight
         if weight is None:
             raise BadInput(

@@ -12,7 +12,7 @@ from protocol.experiment.base.own_part import thaw
 from protocol.experiment.experiment import Experiment
 from protocol.host.own_code import call, short
 from protocol.random_streams import Purpose, stream
-from protocol.topology.given import FOR_MATRIX, splits_weights, weighted_edges
+from protocol.topology.given import FOR_MATRIX, check_devices, splits_weights, weighted_edges
 from protocol.topology.places import Places
 from protocol.topology.sources import Edges, EdgeSource
 from protocol.topology.unused import note_unused, note_unused_beside_weights
@@ -76,10 +76,7 @@ class OwnSource(EdgeSource):
                 raise BadInput(
                     f"{where}: {' '.join(repr(edge).split())[:40]} is not an edge; {expected}; {FOR_MATRIX}"
                 ) from error
-            for device in (a, b):
-                if not 0 <= device < self.num_devices:
-                    last = self.num_devices - 1
-                    raise BadInput(f"{where}: there is no device {device}; devices are numbered 0 to {last}")
+            check_devices((a, b), self.num_devices, where)
             if weight is not None and not (isinstance(weight, Real) and 0 < float(weight) <= 1):
                 raise BadInput(
                     f"{where}: edge ({a}, {b}) has the weight {weight}; expected a weight in (0, 1], or set "
