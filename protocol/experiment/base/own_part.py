@@ -5,7 +5,7 @@ options stand in the same table as its name.
 """
 
 from collections.abc import Mapping
-from typing import Annotated, TypeAlias
+from typing import Annotated, TypeAlias, TypeVar
 
 from pydantic import BeforeValidator, Discriminator, Field, PlainSerializer, Tag
 from pydantic_core import PydanticCustomError
@@ -28,13 +28,14 @@ PARTS = {
 """Section -> its keys that may name an own part."""
 PART_KEYS = tuple(f"{section}.{name}" for section, names in PARTS.items() for name in names)
 
+_BuiltIn = TypeVar("_BuiltIn")
 Value: TypeAlias = "str | bool | int | float | tuple[Value, ...]"
 
 OwnPart: TypeAlias = Annotated[str, Field(pattern=r"^.+:[A-Za-z_]\w*$"), Tag("own")]
 """Name of an own part."""
-BUILT_IN = Tag("built-in")
-BY_COLON = Discriminator(lambda value: "own" if isinstance(value, str) and ":" in value else "built-in")
-"""One error message, for a built-in part or for an own one, not for both."""
+_BY_COLON = Discriminator(lambda value: "own" if isinstance(value, str) and ":" in value else "built-in")
+OrOwn: TypeAlias = Annotated[Annotated[_BuiltIn, Tag("built-in")] | OwnPart, _BY_COLON]
+"""A built-in part or an own one, with one error message, not one for each."""
 
 
 def is_own(kind: object) -> bool:

@@ -1,15 +1,27 @@
 """Base class of all sections of an experiment: a frozen model that refuses unknown keys."""
 
 from collections.abc import Iterator
-from typing import Self, get_args
+from typing import Annotated, Literal, Self, TypeAlias, TypeVar, get_args
 
-from pydantic import BaseModel, ConfigDict, Discriminator, ValidationInfo, field_validator, model_validator
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Discriminator,
+    Tag,
+    ValidationInfo,
+    field_validator,
+    model_validator,
+)
 from pydantic_core import PydanticCustomError
 
 from protocol.experiment.base.refusal import Refusal, Refused
 
 NUMBER_OR_WORD = Discriminator(lambda value: "word" if isinstance(value, str) else "number")
 """One error message, for a number or for a word, not for both."""
+_Number = TypeVar("_Number")
+OrAuto: TypeAlias = Annotated[
+    Annotated[_Number, Tag("number")] | Annotated[Literal["auto"], Tag("word")], NUMBER_OR_WORD
+]
 
 
 class Section(BaseModel):

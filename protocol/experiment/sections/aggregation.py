@@ -3,12 +3,12 @@
 from math import inf
 from typing import TYPE_CHECKING, Annotated, Literal, TypeAlias, get_args
 
-from pydantic import Field, Tag
+from pydantic import Field
 
 from protocol.experiment.base.limits import MAX_DEVICES
 from protocol.experiment.base.method_specs import CORRECTION_SPECS, METHOD_SPECS, MethodSpec
-from protocol.experiment.base.own_part import BUILT_IN, BY_COLON, OWN, Options, OwnPart
-from protocol.experiment.base.section import NUMBER_OR_WORD, Section
+from protocol.experiment.base.own_part import OWN, Options, OrOwn
+from protocol.experiment.base.section import OrAuto, Section
 
 RobustRule: TypeAlias = Literal["trimmed_mean", "median", "krum", "clipping", "nearest_neighbours"]
 ROBUST_RULES: tuple[str, ...] = get_args(RobustRule)
@@ -33,7 +33,7 @@ CodecKind = Literal["float32", "float16", "int8", "fp8", "rotated", "top_k", "ra
 class Codec(Section):
     """Encoding and compression of the parameters as radio packets; see docs/compression.md."""
 
-    kind: Annotated[Annotated[CodecKind, BUILT_IN] | OwnPart, BY_COLON] = "float32"
+    kind: OrOwn[CodecKind] = "float32"
     """Number format of the packets. `float32` and `float16` are floating-point formats. `int8` and `fp8`
     (E4M3) quantise with unbiased stochastic rounding, with one scale per packet or per 128 values,
     respectively. `rotated` (quantisation after a random rotation), `top_k` and `random_k` (sparsification)
@@ -44,7 +44,7 @@ class Codec(Section):
     """With `kind = "top_k"` or `"random_k"`: fraction of the parameters that a frame carries."""
     packet_bytes: Annotated[int, Field(ge=16, le=65_536)] = 512
     """Size of a radio packet in bytes, including its checksum and scale."""
-    parameters: Annotated[Annotated[Literal["all", "turns"], BUILT_IN] | OwnPart, BY_COLON] = "all"
+    parameters: OrOwn[Literal["all", "turns"]] = "all"
     """Parameters that are exchanged in a round: `all`, or with `turns` a different subset in each round."""
     turns: Annotated[int, Field(ge=2, le=1000)] = 4
     """With `parameters = "turns"`: number of rounds in which each parameter is exchanged once."""
@@ -92,26 +92,21 @@ class Aggregation(Section):
     """Simulated time in seconds for which a device accepts the frames of a round, from the start of its own
     transmission. In a tree or ring, a partial mean that waited for a chain of n others gets 1 + n times as
     long. A server counts it from the start of the round, so it includes the clients' local steps."""
-    method: Annotated[Annotated[MethodName, BUILT_IN] | OwnPart, BY_COLON] = "mixing"
+    method: OrOwn[MethodName] = "mixing"
     """Gossip algorithm. `mixing` sends the parameters, and combines them by `rule`. `gradient_tracking` also
     sends their change in the local steps. `push_sum` sends shares of the parameters and of a mass."""
-    rule: Annotated[Annotated[Literal["weighted_mean", RobustRule], BUILT_IN] | OwnPart, BY_COLON] = (
-        "weighted_mean"
-    )
+    rule: OrOwn[Literal["weighted_mean", RobustRule]] = "weighted_mean"
     """With `kind = "gossip"` or `"server"`, and a digital or ideal radio: rule that combines a device's
     parameters with those of its neighbours, or the updates at the server. `weighted_mean` uses the mixing
     matrix. The other built-in rules are Byzantine-robust; see docs/robustness.md."""
     tolerated: Annotated[int, Field(ge=0, lt=MAX_DEVICES)] = 1
     """With a robust `rule`: number f of Byzantine neighbours or clients that it tolerates."""
-    correction: Annotated[Annotated[CorrectionName, BUILT_IN] | OwnPart, BY_COLON] = "auto"
+    correction: OrOwn[CorrectionName] = "auto"
     """Correction after mixing. `exact_diffusion` removes the bias of gossip under non-IID data (client
     drift). `auto` chooses it where its assumptions hold, and `none` otherwise. `quasi_global`: quasi-global
     momentum. `outer`: an outer optimiser step, as in DiLoCo, or on a server as in FedAvgM. `scaffold`:
     control variates, which need a server."""
-    correction_step: Annotated[
-        Annotated[float, Field(gt=0, le=1), Tag("number")] | Annotated[Literal["auto"], Tag("word")],
-        NUMBER_OR_WORD,
-    ] = "auto"
+    correction_step: OrAuto[Annotated[float, Field(gt=0, le=1)]] = "auto"
     """With `correction = "exact_diffusion"`: its step size beta. `auto` is 0.5, or less if the graph, the
     momentum or the codec requires it."""
     correction_scale: Literal["own", "common"] = "own"

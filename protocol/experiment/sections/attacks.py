@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import Annotated, Literal, TypeAlias
 
-from pydantic import Field, Tag
+from pydantic import Field
 
-from protocol.experiment.base.section import NUMBER_OR_WORD, Section
+from protocol.experiment.base.section import OrAuto, Section
 from protocol.experiment.sections.faults import DeviceNumber
 
 AttackKind: TypeAlias = Literal["sign_flip", "noise", "label_flip", "alie", "ipm"]
@@ -28,10 +28,7 @@ class Attack(Section):
     devices: Annotated[tuple[DeviceNumber, ...], Field(min_length=1)]
     """Numbers of the Byzantine devices, counted from 0. A device may be in only one attack, and at least one
     device must be honest."""
-    strength: Annotated[
-        Annotated[float, Field(gt=0, le=1e30), Tag("number")] | Annotated[Literal["auto"], Tag("word")],
-        NUMBER_OR_WORD,
-    ] = "auto"
+    strength: OrAuto[Annotated[float, Field(gt=0, le=1e30)]] = "auto"
     """The factor s, which `label_flip` does not have. `auto` is 4 for `sign_flip`, 0.5 for `ipm`, 1.5 for
     `alie` and 20 for `noise`."""
 

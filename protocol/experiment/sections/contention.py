@@ -1,10 +1,10 @@
 """Settings of random access; docs/access.md has the model."""
 
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, TypeAlias
 
-from pydantic import Field, Tag
+from pydantic import Field
 
-from protocol.experiment.base.section import NUMBER_OR_WORD, Section
+from protocol.experiment.base.section import OrAuto, Section
 
 Window: TypeAlias = Annotated[int, Field(ge=1, le=1_000_000)]
 Seconds: TypeAlias = Annotated[float, Field(ge=0, le=1000)]
@@ -13,11 +13,7 @@ Seconds: TypeAlias = Annotated[float, Field(ge=0, le=1000)]
 class Contention(Section):
     """Random access with `radio.access = "aloha"` or `"csma"`. The defaults are those of IEEE 802.11a."""
 
-    send_probability: Annotated[
-        Annotated[Annotated[float, Field(ge=1e-6, le=1)], Tag("number")]
-        | Annotated[Literal["auto"], Tag("word")],
-        NUMBER_OR_WORD,
-    ] = "auto"
+    send_probability: OrAuto[Annotated[float, Field(ge=1e-6, le=1)]] = "auto"
     """With `radio.access = "aloha"`: probability p that a device with packets sends in a slot. `auto` is 1 /
     (1 + d), where d is the largest degree among its receivers."""
     slot_s: Annotated[float, Field(ge=1e-9, le=1000)] = 9e-6

@@ -5,7 +5,7 @@ from typing import Annotated, Literal, get_args
 
 from pydantic import Field
 
-from protocol.experiment.base.own_part import BUILT_IN, BY_COLON, Options, OwnPart, is_own
+from protocol.experiment.base.own_part import Options, OrOwn, is_own
 from protocol.experiment.base.section import Section
 
 ChangingKind = Literal["in_range", "random_pairs", "exponential", "random_neighbours", "contacts"]
@@ -31,7 +31,7 @@ GraphKind = Literal[
 class Graph(Section):
     """The communication graph (topology), and the positions of the devices; see docs/topology.md."""
 
-    kind: Annotated[Annotated[Literal[GraphKind, ChangingKind], BUILT_IN] | OwnPart, BY_COLON] = "ring"
+    kind: OrOwn[Literal[GraphKind, ChangingKind]] = "ring"
     """Topology. `geometric` links devices within `radius_m`, `edges` reads `file`, and `trace` follows
     `trace.links`. `in_range`, `random_pairs`, `exponential`, `random_neighbours` and `contacts` are
     time-varying: their links change in each round."""

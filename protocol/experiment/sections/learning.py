@@ -5,8 +5,8 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import Discriminator, Field, Tag
 
-from protocol.experiment.base.own_part import BUILT_IN, BY_COLON, Options, OwnPart, is_own
-from protocol.experiment.base.section import NUMBER_OR_WORD, Section
+from protocol.experiment.base.own_part import Options, OrOwn, is_own
+from protocol.experiment.base.section import NUMBER_OR_WORD, OrAuto, Section
 
 MAX_CALIBRATION_ROUNDS = 10_000
 NUM_IMAGES = {"digits": 1797, "fashion_mnist": 60_000, "cifar10": 50_000}
@@ -26,27 +26,22 @@ Names: TypeAlias = Annotated[
 class Data(Section):
     """The data set, and its partition over the devices; see docs/data.md and docs/tables.md."""
 
-    kind: Annotated[
-        Annotated[
-            Literal[
-                "digits",
-                "synthetic",
-                "fashion_mnist",
-                "cifar10",
-                "table",
-                "image_folder",
-                "leaf",
-                "quadratic",
-                "python",
-                "shakespeare",
-                "text",
-                "sums",
-                "problems",
-            ],
-            BUILT_IN,
+    kind: OrOwn[
+        Literal[
+            "digits",
+            "synthetic",
+            "fashion_mnist",
+            "cifar10",
+            "table",
+            "image_folder",
+            "leaf",
+            "quadratic",
+            "python",
+            "shakespeare",
+            "text",
+            "sums",
+            "problems",
         ]
-        | OwnPart,
-        BY_COLON,
     ] = "digits"
     """Data set. Ready to use: `digits` (8x8, offline), `synthetic` (Gaussian classes), `fashion_mnist`,
     `cifar10` and `quadratic` (losses with a known minimum). Your files: `table`, `image_folder` and `leaf`.
@@ -65,10 +60,7 @@ class Data(Section):
     image_range: tuple[Annotated[float, Field(ge=-1e38, le=1e38)], ...] = ()
     """With `kind = "image_folder"` or PIL images: the two pixel values that are mapped to 0 and 1, such as
     `[0, 4095]`. If empty, they follow from the bit depth and the values of all images."""
-    image_background: Annotated[
-        Annotated[int, Field(ge=0, le=255), Tag("number")] | Annotated[Literal["auto"], Tag("word")],
-        NUMBER_OR_WORD,
-    ] = "auto"
+    image_background: OrAuto[Annotated[int, Field(ge=0, le=255)]] = "auto"
     """With `kind = "image_folder"` or PIL images: grey level of transparent pixels. `auto` is white, unless
     that would hide shapes."""
     context: Annotated[int, Field(ge=2, le=65_536)] = 128
@@ -107,9 +99,7 @@ class Data(Section):
     """With `kind = "table"`: additional words or numbers that mean a missing value, such as -999."""
     match_case: bool = False
     """With `kind = "table"`: whether categories and classes are case-sensitive."""
-    header: Annotated[
-        Annotated[int, Field(ge=0), Tag("number")] | Annotated[Literal["auto"], Tag("word")], NUMBER_OR_WORD
-    ] = "auto"
+    header: OrAuto[Annotated[int, Field(ge=0)]] = "auto"
     """With `kind = "table"`: number of the line with the column names, counted from 1. 0 means that there is
     no header."""
     columns: tuple[str, ...] = ()
@@ -139,9 +129,7 @@ class Data(Section):
     """Maximum number of training samples of all devices together, drawn at random. 0 means no limit."""
     max_test_samples: Annotated[int, Field(ge=0)] = 0
     """Maximum number of samples in the common test set, drawn at random. 0 means no limit."""
-    partition: Annotated[
-        Annotated[Literal["iid", "dirichlet", "shards", "quantity", "groups"], BUILT_IN] | OwnPart, BY_COLON
-    ] = "iid"
+    partition: OrOwn[Literal["iid", "dirichlet", "shards", "quantity", "groups"]] = "iid"
     """Partition of the training samples over the devices. `iid`: equal random shares. The others are non-IID.
     `dirichlet`: label skew. `shards`: shards of the data sorted by label. `quantity`: unequal amounts.
     `groups`: by the groups of the data set, such as persons."""
@@ -206,11 +194,7 @@ class Data(Section):
 class Model(Section):
     """The neural network that every device trains; see docs/models.md."""
 
-    kind: Annotated[
-        Annotated[Literal["cnn", "mlp", "resnet20", "vit", "vector", "deepseek", "pretrained"], BUILT_IN]
-        | OwnPart,
-        BY_COLON,
-    ] = "cnn"
+    kind: OrOwn[Literal["cnn", "mlp", "resnet20", "vit", "vector", "deepseek", "pretrained"]] = "cnn"
     """Architecture: `cnn` (convolutional network), `mlp` (multilayer perceptron), `resnet20`, `vit` (vision
     transformer), `vector` (plain parameters, for quadratic losses), `deepseek` (byte-level language model),
     or `pretrained` (a model of transformers)."""
@@ -299,22 +283,17 @@ class Model(Section):
 class TaskSection(Section):
     """The loss that devices minimise, and the metrics; for language models, see docs/language.md."""
 
-    kind: Annotated[
-        Annotated[
-            Literal[
-                "classification",
-                "multilabel",
-                "regression",
-                "quadratic",
-                "language",
-                "solutions",
-                "grpo",
-                "distillation",
-            ],
-            BUILT_IN,
+    kind: OrOwn[
+        Literal[
+            "classification",
+            "multilabel",
+            "regression",
+            "quadratic",
+            "language",
+            "solutions",
+            "grpo",
+            "distillation",
         ]
-        | OwnPart,
-        BY_COLON,
     ] = "classification"
     """`classification`: cross-entropy and accuracy. `multilabel`: 0 or 1 for each of several labels.
     `regression`: squared error. `quadratic`: a loss with a known minimum. `language`: bits per byte.
@@ -323,7 +302,7 @@ class TaskSection(Section):
     teacher: str = ""
     """With `kind = "distillation"`: the teacher's run folder, or the name of an earlier stage. Each device
     learns from the device with the same number."""
-    reward: Annotated[Annotated[Literal["sums", "exact", "number"], BUILT_IN] | OwnPart, BY_COLON] = "sums"
+    reward: OrOwn[Literal["sums", "exact", "number"]] = "sums"
     """With `kind = "solutions"`, `"grpo"` or `"distillation"`: reward of a completion, which is at least 1 if
     it is correct. `exact`: it equals the answer. `number`: its last number does. `sums`: 1 for the answer and
     0.1 for the format of a sum, otherwise as `exact`. The mean of a custom reward becomes the score."""
@@ -375,7 +354,7 @@ class Training(Section):
     batch_size: Annotated[int, Field(ge=1)] = 32
     """Number of samples per local step; a device with fewer samples uses all of them. For a training script,
     it only sets the simulated cost of steps whose samples are not counted."""
-    optimiser: Annotated[Annotated[Literal["sgd", "adamw"], BUILT_IN] | OwnPart, BY_COLON] = "sgd"
+    optimiser: OrOwn[Literal["sgd", "adamw"]] = "sgd"
     """Local optimiser: `sgd` or `adamw`. Its state stays on the device; only parameters are exchanged."""
     learning_rate: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 0.1
     """Learning rate eta. AdamW needs a much smaller one than SGD, such as 0.001."""
@@ -393,10 +372,7 @@ class Training(Section):
         0.999,
     )
     """With `optimiser = "adamw"`: decay rates of the first and second moment."""
-    schedule: Annotated[
-        Annotated[Literal["constant", "linear", "cosine", "step", "inverse_time"], BUILT_IN] | OwnPart,
-        BY_COLON,
-    ] = "constant"
+    schedule: OrOwn[Literal["constant", "linear", "cosine", "step", "inverse_time"]] = "constant"
     """Learning-rate schedule. `linear` and `cosine` decay to a tenth over all local steps of the run. In
     round t, `step` multiplies the rate by decay_factor ^ floor(t / decay_rounds), and `inverse_time` by
     1 / (1 + t / decay_rounds)."""

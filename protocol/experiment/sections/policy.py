@@ -4,18 +4,14 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from protocol.experiment.base.own_part import BUILT_IN, BY_COLON, Options, OwnPart
+from protocol.experiment.base.own_part import Options, OrOwn
 from protocol.experiment.base.section import Section
 
 
 class PolicySection(Section):
     """Who trains and who sends in each round, and with what power, band and bits; see docs/policies.md."""
 
-    kind: Annotated[
-        Annotated[Literal["none", "random", "round_robin", "best_channel", "proportional_fair"], BUILT_IN]
-        | OwnPart,
-        BY_COLON,
-    ] = "none"
+    kind: OrOwn[Literal["none", "random", "round_robin", "best_channel", "proportional_fair"]] = "none"
     """The policy, which turns a `hearsay.RoundState` into a `hearsay.Decision`. With `none`, devices use the
     configured values in every round. The others choose `aggregation.participation` of the devices: at
     `random`, in turn (`round_robin`), by the highest SNR (`best_channel`), or by the highest ratio of SNR to

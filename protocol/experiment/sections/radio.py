@@ -10,7 +10,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import Field
 
-from protocol.experiment.base.own_part import BUILT_IN, BY_COLON, Options, OwnPart, is_own, thaw
+from protocol.experiment.base.own_part import Options, OrOwn, is_own, thaw
 from protocol.experiment.base.per_device import Each, PerDevice, least
 from protocol.experiment.base.section import Section
 from protocol.experiment.sections.contention import Contention
@@ -85,9 +85,7 @@ class Radio(Section):
     snr_file: str = ""
     """With `snr = "matrix"`: file of mean SNRs (Es/N0) in dB, with a row for each sender and a column for
     each receiver. The path is relative to the experiment file."""
-    path_loss: Annotated[
-        Annotated[Literal["log_distance", "free_space", "3gpp"], BUILT_IN] | OwnPart, BY_COLON
-    ] = "log_distance"
+    path_loss: OrOwn[Literal["log_distance", "free_space", "3gpp"]] = "log_distance"
     """With `snr = "geometry"`: path-loss model. `log_distance`, `free_space` (Friis), or `3gpp`, which is
     128.1 + 37.6 log10(d / 1 km) dB."""
     path_loss_exponent: Annotated[float, Field(ge=1, le=8)] = 3.0
@@ -100,7 +98,7 @@ class Radio(Section):
     """With `snr = "geometry"`: standard deviation of log-normal shadowing in dB. Both directions of a link
     have the same shadowing."""
 
-    fading: Annotated[Annotated[FadingKind, BUILT_IN] | OwnPart, BY_COLON] = "rayleigh"
+    fading: OrOwn[FadingKind] = "rayleigh"
     """Small-scale fading of each link, with a mean power gain of 1."""
     rician_k: Annotated[float, Field(ge=0, le=1e4)] = 6.0
     """With `fading = "rician"`: K-factor, the power of the direct path divided by that of the scattered

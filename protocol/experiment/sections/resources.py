@@ -5,7 +5,7 @@ from typing import Annotated, Literal
 from pydantic import Discriminator, Field, Tag
 
 from protocol.experiment.base.limits import MAX_DEVICES
-from protocol.experiment.base.section import NUMBER_OR_WORD, Section
+from protocol.experiment.base.section import OrAuto, Section
 
 
 def _list_or_word(value: object) -> str:
@@ -28,9 +28,6 @@ class Resources(Section):
     error unless all devices fit. `none`: the CPU. A list selects GPUs by number."""
     devices_per_gpu: Annotated[int, Field(ge=0, le=4096)] = 0
     """Maximum number of devices that share a GPU. 0 allows as many as fit into its memory."""
-    devices_per_process: Annotated[
-        Annotated[int, Field(ge=1, le=MAX_DEVICES), Tag("number")] | Annotated[Literal["auto"], Tag("word")],
-        NUMBER_OR_WORD,
-    ] = 1
+    devices_per_process: OrAuto[Annotated[int, Field(ge=1, le=MAX_DEVICES)]] = 1
     """Number of devices that take turns in one worker process, where they share data and frozen weights.
     Results do not change. `auto`: one worker per GPU, or else per core; on clusters, 32 devices in each."""

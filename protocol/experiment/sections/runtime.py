@@ -3,11 +3,11 @@
 from math import inf
 from typing import Annotated, Literal
 
-from pydantic import Field, Tag
+from pydantic import Field
 
 from protocol.experiment.base.limits import MAX_DEVICES
-from protocol.experiment.base.own_part import BUILT_IN, BY_COLON, Options, OwnPart
-from protocol.experiment.base.section import NUMBER_OR_WORD, Section
+from protocol.experiment.base.own_part import Options, OrOwn
+from protocol.experiment.base.section import OrAuto, Section
 
 
 class Transport(Section):
@@ -51,10 +51,7 @@ class Runtime(Section):
     of a neighbour."""
     restarts: Annotated[int, Field(ge=0, le=1_000_000)] = 3
     """Maximum number of times that a crashed device is restarted, with an increasing delay."""
-    checkpoint_every: Annotated[
-        Annotated[int, Field(ge=0, le=10_000_000), Tag("number")] | Annotated[Literal["auto"], Tag("word")],
-        NUMBER_OR_WORD,
-    ] = "auto"
+    checkpoint_every: OrAuto[Annotated[int, Field(ge=0, le=10_000_000)]] = "auto"
     """Number of rounds between checkpoints, from which `hearsay resume` continues. 0 writes none, not even
     after the last round. `auto` writes none in the first 10 seconds, and then spends at most 2 % of the time
     on them."""
@@ -88,9 +85,7 @@ class Log(Section):
     other rounds are dropped; their energy, time and packets remain as sums."""
     former_fields: bool = False
     """Whether events also have the field names of the first release, such as `heard` beside `links`."""
-    sinks: tuple[
-        Annotated[Annotated[Literal["tensorboard", "wandb", "trackio"], BUILT_IN] | OwnPart, BY_COLON], ...
-    ] = ()
+    sinks: tuple[OrOwn[Literal["tensorboard", "wandb", "trackio"]], ...] = ()
     """Destinations that receive the metrics during the run: `tensorboard`, `wandb` (Weights & Biases),
     `trackio`, or custom functions."""
     options: Options = ()
