@@ -94,11 +94,11 @@ def as_numpy(values: object) -> Array:
     return np.asarray(values)
 
 
-def form_of(x: Inputs, *, varies: bool = False) -> SampleForm:
+def form_of(x: Inputs) -> SampleForm:
     """Return the form of one sample of a batch."""
     if not isinstance(x, torch.Tensor):
         return SampleForm(dtype="other")
-    return SampleForm(shape=x.shape[1:], dtype="float32" if x.is_floating_point() else "int64", varies=varies)
+    return SampleForm(shape=x.shape[1:], dtype="float32" if x.is_floating_point() else "int64")
 
 
 def fingerprint(*values: object) -> str:

@@ -5,10 +5,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from node.learning.images.catalogue import NUM_CLASSES, ImageSet, Part, Pixels
+from node.learning.images.catalogue import NUM_CLASSES, ImageSet, Part
 from node.learning.images.cifar import RECORD_BYTES, parse_records
 from node.learning.images.idx import parse_idx
-from protocol.arrays import Float32s
+from protocol.arrays import Bytes, Float32s
 from protocol.errors import BadInput
 from protocol.partition import Indices
 
@@ -20,7 +20,7 @@ class Images:
     Labels have shape (n,). A device scales only its own training samples.
     """
 
-    train_x: Pixels
+    train_x: Bytes
     train_y: Indices
     test_x: Float32s
     test_y: Indices
@@ -37,7 +37,7 @@ def assemble(image_set: ImageSet, contents: Mapping[str, bytes]) -> Images:
 
 def _pixels_and_labels(
     image_set: ImageSet, parts: tuple[Part, ...], contents: Mapping[str, bytes]
-) -> tuple[Pixels, Indices]:
+) -> tuple[Bytes, Indices]:
     there = [part for part in parts if part.name in contents]
     pixels, labels = [], []
     for part in there:

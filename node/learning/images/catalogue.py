@@ -11,8 +11,6 @@ import numpy.typing as npt
 from node.learning.images.cifar import RECORD_BYTES
 from protocol.arrays import Float32s
 
-Pixels = npt.NDArray[np.uint8]
-
 
 @dataclass(frozen=True)
 class Part:

@@ -11,15 +11,15 @@ import re
 from itertools import pairwise
 
 import numpy as np
-import numpy.typing as npt
 
-Tokens = npt.NDArray[np.int64]
+from protocol.arrays import Int64s
+
 PROMPT_END, END, PADDING = ord("="), ord("\n"), 0
 FORM = re.compile(r"<[^<>\n]*>(\d)\n")
 FORM_REWARD = 0.1
 
 
-def draw(number: int, terms: int, shown: float, rng: np.random.Generator) -> tuple[Tokens, Tokens]:
+def draw(number: int, terms: int, shown: float, rng: np.random.Generator) -> tuple[Int64s, Int64s]:
     """Return problems with solutions, shape (number, num_bytes), and their answers, shape (number,).
 
     shown: share of the solutions that show the running totals.
