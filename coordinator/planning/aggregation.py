@@ -1,8 +1,8 @@
 """The first aggregation of a run, hop by hop, and all alternatives to it."""
 
 from collections.abc import Iterator
-from itertools import pairwise, starmap
-from math import isfinite
+from itertools import starmap
+from math import ceil, inf, isfinite, log
 from typing import ClassVar, Literal
 
 from pydantic import BaseModel, ConfigDict
@@ -12,7 +12,7 @@ from coordinator.schedule.epochs import CONSENSUS_ERROR, ComparedPlan, EpochPlan
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.server.replay import ServerReplay
 from coordinator.schedule.routes.costs import Cost, LinkCosts
-from coordinator.schedule.routes.schemes import gossip_steps_needed
+from coordinator.schedule.routes.ring import ring_hops
 from coordinator.schedule.routes.tree import Tree
 from protocol.experiment.experiment import Experiment
 from protocol.former_fields import former_name
@@ -23,6 +23,7 @@ from protocol.radio.hardware import fleet
 
 MAX_GOSSIP_STEPS = 10_000
 """Gossip that needs more steps is not an alternative."""
+_ROUNDING = 1e-9
 
 
 class PlannedHop(BaseModel):
@@ -104,40 +105,41 @@ def plan_aggregation(
 
 def plan_only_gossip(experiment: Experiment, plan: EpochPlan) -> PlannedAggregation:
     """Return the mean round of a changing graph, or with random access, where no tree or bound holds."""
-    cost, name = plan.cost, f"gossip, {_number(experiment.aggregation.gossip_steps, 'step')}"
+    name = f"gossip, {_number(experiment.aggregation.gossip_steps, 'step')}"
+    reason = "mean round with random access, for which there are no trees, rings or bounds"
+    if experiment.links_change:
+        reason = "mean round of a changing graph"
+    return plan_only(experiment, "gossip", reason, _alternative(name, plan.cost, exact=False))
+
+
+def plan_only(
+    experiment: Experiment, kind: Literal["gossip", "server"], reason: str, only: Alternative
+) -> PlannedAggregation:
+    """Return an aggregation that is compared with no other."""
     return PlannedAggregation(
-        kind="gossip",
-        reason="mean round of a changing graph"
-        if experiment.links_change
-        else "mean round with random access, for which there are no trees, rings or bounds",
+        kind=kind,
+        reason=reason,
         parents=(),
         order=(),
         hops=(),
-        tx_joules=cost.total_tx_j,
-        idle_joules=cost.total_idle_j,
-        joules=cost.total_j,
-        air_s=cost.air_s,
+        tx_joules=only.tx_joules,
+        idle_joules=only.idle_joules,
+        joules=only.joules,
+        air_s=only.air_s,
         precision=experiment.codec.kind,
-        alternatives=(_alternative(name, cost, exact=False),),
+        alternatives=(only,),
     )
 
 
 def _hops(experiment: Experiment, plan: ComparedPlan) -> Iterator[PlannedHop]:
     event, cost_model = plan.event, plan.choice.cost_model
     if event.aggregation == "tree":
-        tree, links = Tree(event.parents), cost_model.chunked
-        for device in tree.leaves_first[:-1]:
-            parent = tree.parents[device]
-            yield _hop(links, device, (parent,))
-        for parent in reversed(tree.leaves_first):
-            children = tree.children[parent]
-            together = experiment.radio.cast == "broadcast"
-            for group in [children] if together and children else [(child,) for child in children]:
-                yield _hop(links, parent, group)
+        for sender, receivers in Tree(event.parents).hops(multicast=experiment.radio.cast == "broadcast"):
+            yield _hop(cost_model.chunked, sender, receivers)
     elif event.aggregation == "ring":
         share = 2 * (len(event.order) - 1) / len(event.order)
-        for device, following in pairwise((*event.order, event.order[0])):
-            yield _hop(cost_model.parted, device, (following,), share=share)
+        for sender, receivers in ring_hops(event.order):
+            yield _hop(cost_model.parted, sender, receivers, share=share)
 
 
 def _hop(links: LinkCosts, sender: int, receivers: tuple[int, ...], *, share: float = 1.0) -> PlannedHop:
@@ -179,6 +181,19 @@ def _costs(
         if gossip_steps <= MAX_GOSSIP_STEPS and not (what and gossip_steps == set_):
             name = f"gossip, {_number(int(gossip_steps), 'step')}{what}"
             yield name, cost_model.gossip(edges, gossip_steps=int(gossip_steps), cast=cast), False
+
+
+def gossip_steps_needed(contraction: float, consensus_error: float) -> float:
+    """Return the gossip steps after which consensus_error of the squared distance from consensus is left.
+
+    ceil(ln eps / ln rho), with eps for consensus_error and rho the contraction of one gossip step; at least
+    1, and infinite for rho >= 1.
+    """
+    if contraction >= 1:
+        return inf
+    if contraction <= consensus_error:
+        return 1
+    return ceil(log(consensus_error) / log(contraction) - _ROUNDING)
 
 
 def _alternative(name: str, cost: Cost, exact: bool) -> Alternative:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from math import inf
 
-from coordinator.planning.aggregation import Alternative, PlannedAggregation
+from coordinator.planning.aggregation import Alternative, PlannedAggregation, plan_only
 from coordinator.planning.server_budgets import Account, rehearse_server
 from coordinator.planning.work import PlannedRun, PlannedWork, budget_share
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
@@ -120,17 +120,5 @@ def _aggregation(experiment: Experiment, costs: ServerCosts) -> PlannedAggregati
         joules=tx_j + rx_j + idle_j,
         air_s=air_s,
     )
-    return PlannedAggregation(
-        kind="server",
-        reason="aggregation.kind = server",
-        parents=(),
-        order=(),
-        hops=(),
-        tx_joules=tx_j,
-        idle_joules=idle_j,
-        joules=only.joules,
-        air_s=air_s,
-        precision=experiment.codec.kind,
-        alternatives=(only,),
-        backhaul_joules=costs.backhaul_j / experiment.rounds,
-    )
+    planned = plan_only(experiment, "server", "aggregation.kind = server", only)
+    return planned.model_copy(update={"backhaul_joules": costs.backhaul_j / experiment.rounds})

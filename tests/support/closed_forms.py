@@ -1,18 +1,84 @@
-"""Costs of trees and rings in closed form: (4) to (6), (9) and (10) of docs/developers/simulation.md.
+"""Costs of gossip, trees and rings in closed form: (1) to (10) of docs/developers/simulation.md.
 
 The searches minimise these energies, and tests rate their results with them. Plans show the replayed costs.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from math import inf
+from typing import Literal
 
 import numpy as np
 
-from coordinator.schedule.routes.costs import Cost, LinkCosts, charge
+from coordinator.schedule.routes.costs import Cost, LinkCosts
 from coordinator.schedule.routes.tree import Tree
+from protocol.arrays import Bools, Floats
 
 
-def tree_cost(tree: Tree, costs: LinkCosts, *, multicast: bool, chunks: int = 1) -> Cost:
+@dataclass(frozen=True, eq=False, kw_only=True)
+class TimedCosts(LinkCosts):
+    """Link costs with the airtime of a model on every link."""
+
+    air_s: Floats
+    access: Literal["tdma", "parallel"]
+    """`tdma`: one transmission follows the other; `parallel`: every link has its own band."""
+
+    def without(self, devices: Iterable[int]) -> "TimedCosts":
+        left = super().without(devices)
+        return replace(left, air_s=np.where(np.isfinite(left.tx_j), self.air_s, inf))
+
+
+def timed(tx_j: Floats, rx_j: Floats, air_s: Floats, access: Literal["tdma", "parallel"]) -> TimedCosts:
+    return TimedCosts(tx_j, rx_j, air_s=air_s, access=access)
+
+
+def charge(costs: TimedCosts, unicast: Bools, multicast: Bools, *, parallel_s: float) -> Cost:
+    """Sum up transmissions of whole models: one for each pair in unicast, and one for each row of multicast.
+
+    unicast and multicast are Boolean matrices, shape (n, n): the row sends, the column receives. parallel_s
+    is the duration if every link has its own band. With `tdma` the duration is the sum of all airtimes. This
+    is an upper bound, since transmissions that do not interfere could overlap.
+    """
+    tx_j = _each(unicast, costs.tx_j).sum(axis=1) + _each(multicast, costs.tx_j).max(axis=1, initial=0.0)
+    longest_rx_j = _each(multicast, costs.rx_j).max(axis=1, initial=0.0)
+    rx_j = _each(unicast, costs.rx_j).sum(axis=0) + _each(multicast, longest_rx_j[:, None]).sum(axis=0)
+    if costs.acks is not None:
+        for sent in (unicast, multicast):
+            tx_j += _each(sent, costs.acks.tx_j).sum(axis=0)
+            rx_j += _each(sent, costs.acks.rx_j).sum(axis=1)
+    if costs.access == "parallel":
+        return Cost(tx_j, rx_j, parallel_s)
+    air_s = _each(unicast, costs.air_s).sum() + _each(multicast, costs.air_s).max(axis=1, initial=0.0).sum()
+    return Cost(tx_j, rx_j, float(air_s))
+
+
+def _each(sent: Bools, matrix: Floats) -> Floats:
+    return np.where(sent, matrix, 0.0)
+
+
+def gossip(
+    costs: TimedCosts,
+    edges: Iterable[tuple[int, int]],
+    *,
+    gossip_steps: float,
+    cast: Literal["unicast", "broadcast"],
+) -> Cost:
+    """Return the cost of this many gossip steps over a graph's edges, without those of absent devices."""
+    sent, nothing = np.zeros((2, *costs.tx_j.shape), dtype=bool)
+    a, b = np.array(list(edges), dtype=np.intp).reshape(-1, 2).T
+    sent[a, b] = sent[b, a] = a != b
+    absent = list(costs.absent)
+    sent[absent] = sent[:, absent] = False
+    unicast, multicast = (sent, nothing) if cast == "unicast" else (nothing, sent)
+    slowest_s = float(costs.air_s[sent].max(initial=0.0))
+    return _times(charge(costs, unicast, multicast, parallel_s=slowest_s), gossip_steps)
+
+
+def _times(cost: Cost, factor: float) -> Cost:
+    return Cost(cost.tx_j * factor, cost.rx_j * factor, cost.air_s * factor)
+
+
+def tree_cost(tree: Tree, costs: TimedCosts, *, multicast: bool, chunks: int = 1) -> Cost:
     """Return the cost of an all-reduce over a tree, with multicast or unicasts from parents to children.
 
     chunks: number of chunks of the model that follow each other through the tree. They change only the
@@ -28,7 +94,7 @@ def tree_cost(tree: Tree, costs: LinkCosts, *, multicast: bool, chunks: int = 1)
     return charge(costs, sent, heard_at_once, parallel_s=parallel_s)
 
 
-def _pipelined_s(tree: Tree, costs: LinkCosts, *, multicast: bool, chunks: int) -> float:
+def _pipelined_s(tree: Tree, costs: TimedCosts, *, multicast: bool, chunks: int) -> float:
     """Return the duration of the critical path if every link has its own band.
 
     Equal chunks follow each other through hops of constant speed. The first one takes the sum of t / C, and
@@ -58,7 +124,7 @@ def _pipelined_s(tree: Tree, costs: LinkCosts, *, multicast: bool, chunks: int) 
     return float(max(slow_up_s, slow_down_s)) / chunks
 
 
-def ring_cost(order: Sequence[int], costs: LinkCosts) -> Cost:
+def ring_cost(order: Sequence[int], costs: TimedCosts) -> Cost:
     """Return the cost of a ring all-reduce.
 
     The model has N parts; N - 1 steps add them up, and N - 1 steps distribute the sums.
@@ -68,4 +134,4 @@ def ring_cost(order: Sequence[int], costs: LinkCosts) -> Cost:
     if len(order) > 1:
         sent[on_ring, np.roll(on_ring, -1)] = True
     cost = charge(costs, sent, np.zeros_like(sent), parallel_s=costs.air_s[sent].max(initial=0.0))
-    return cost.times(2 * (len(order) - 1) / len(order))
+    return _times(cost, 2 * (len(order) - 1) / len(order))

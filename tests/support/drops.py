@@ -2,8 +2,8 @@
 
 import numpy as np
 
-from coordinator.schedule.routes.costs import LinkCosts
 from coordinator.schedule.routes.spanning import as_tree, hubs_by_joules, star_parents
+from tests.support.closed_forms import timed
 
 MODEL_BITS = 32 * 21_840
 TX_POWER_W = 0.1
@@ -32,7 +32,7 @@ def drop(rng, num_devices, *, area_m=500.0, rayleigh=False, access="parallel", p
         tx_j = TX_POWER_W * air_s
     for matrix in (tx_j, air_s):
         np.fill_diagonal(matrix, np.inf)
-    return LinkCosts(tx_j, np.zeros((n, n)), air_s, access)
+    return timed(tx_j, np.zeros((n, n)), air_s, access)
 
 
 def uneven_links(rng, num_devices, *, density=1.0, access="parallel"):
@@ -41,7 +41,7 @@ def uneven_links(rng, num_devices, *, density=1.0, access="parallel"):
     missing = np.triu(rng.random(shape) > density, 1)
     missing = missing | missing.T | np.eye(num_devices, dtype=bool)
     tx_j, rx_j, air_s = (np.where(missing, np.inf, rng.uniform(0.1, 1.0, shape)) for _ in range(3))
-    return LinkCosts(tx_j, rx_j, air_s, access)
+    return timed(tx_j, rx_j, air_s, access)
 
 
 def hub_tree(costs):

@@ -1,6 +1,7 @@
 """Expected cost of sending one model over each link, from the link's SNR."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import cached_property
 from math import inf
 
 import numpy as np
@@ -33,17 +34,17 @@ class CostInputs:
     network: Network
     tables: tuple[PacketErrorTable, ...] = ()
 
+    @cached_property
+    def whole(self) -> Frames:
+        """The model in one frame, as in gossip."""
+        return Frames.of(self.experiment, self.network, (self.layout,), scheduled=False)
+
     def among(self, members: int) -> "CostFromSnr":
-        """Split the model for this number of devices: whole, in chunks, and in one part per ring device."""
+        """Split the model for this number of devices: in chunks, and in one part per ring device."""
         experiment, network, most = self.experiment, self.network, self.layout.num_values
         chunks, parts = tree_chunks(experiment, self.layout), self.layout.cut(min(max(members, 1), most))
-        chunked, parted = (tuple(chunk.layout for chunk in some) for some in (chunks, parts))
-        return CostFromSnr(
-            self,
-            whole=Frames.of(experiment, network, (self.layout,), scheduled=False),
-            chunked=Frames.of(experiment, network, chunked, scheduled=True),
-            parted=Frames.of(experiment, network, parted, scheduled=True),
-        )
+        layouts = (tuple(chunk.layout for chunk in some) for some in (chunks, parts))
+        return CostFromSnr(self, *(Frames.of(experiment, network, some, scheduled=True) for some in layouts))
 
     @property
     def cast(self) -> Cast:
@@ -76,17 +77,15 @@ class CostInputs:
         simulation = self.simulation()
         return simulation, simulation.gossip(edges, gossip_steps=gossip_steps, cast=self.cast)
 
-    def simulation(self) -> AggregationSimulation:
-        """Return the replay of whole frames over all links."""
-        experiment = self.experiment
-        frames = Frames.of(experiment, self.network, (self.layout,), scheduled=False)
-        attempt_s = frames.grid.of_gossip.attempt_s
+    def simulation(self, links: LinkSnrs | None = None, *, faded: bool = True) -> AggregationSimulation:
+        """Return the replay of whole frames over some links; by default over all, at their mean SINRs."""
+        experiment, frames = self.experiment, self.whole
         air = SimulatedLinks(
             experiment,
             self.tables,
-            self.mean_snrs(),
-            faded=True,
-            attempt_s=attempt_s,
+            links or self.mean_snrs(),
+            faded=faded,
+            attempt_s=frames.grid.of_gossip.attempt_s,
             deliveries=self.network.deliveries,
             drifts_db=self.network.drifts_db,
         )
@@ -98,7 +97,6 @@ class CostFromSnr:
     """Cost functions for one model among a number of devices, for each way of splitting it."""
 
     inputs: CostInputs
-    whole: Frames
     chunked: Frames
     parted: Frames
 
@@ -109,42 +107,19 @@ class CostFromSnr:
         over fading (faded), or the current value. In chunks and parts, a link that delivers next to nothing
         has an infinite cost.
         """
-        frames = self.whole, self.chunked, self.parted
+        inputs, links, analog = self.inputs, LinkSnrs.of(snrs_db), None
         if self._radio.kind == "analog":
-            whole, chunked, parted = self._analog(snrs_db), *(2 * [self._no_links(snrs_db)])
+            nothing = np.full_like(snrs_db, inf)
+            analog, chunked, parted = self._analog(snrs_db), *(2 * [LinkCosts(nothing, nothing)])
         else:
-            whole, chunked, parted = (self._digital(snrs_db, cut, faded=faded) for cut, _ in frames)
-        experiment = self.inputs.experiment
-        simulation = AggregationSimulation(
-            experiment,
-            self._air(experiment, self.whole, snrs_db, faded=faded),
-            *frames,
-            refresh=self._refresh(snrs_db, faded=faded),
-        )
-        return CostModel(whole, chunked, parted, simulation)
-
-    def _refresh(self, snrs_db: Floats, *, faded: bool) -> AggregationSimulation | None:
-        """Return the replay of the refreshes of analog copies; None without refreshes."""
-        if self._radio.refresh is None:
-            return None
-        inputs = self.inputs
-        experiment = inputs.experiment.model_copy(update={"radio": self._radio.refresh})
-        frames = Frames.of(experiment, inputs.network, (inputs.layout,), scheduled=False)
-        air = self._air(experiment, frames, snrs_db, faded=faded)
-        return AggregationSimulation(experiment, air, frames, frames, frames)
-
-    def _air(self, experiment: Experiment, frames: Frames, snrs_db: Floats, *, faded: bool) -> SimulatedLinks:
-        links, attempt_s = LinkSnrs.of(snrs_db), frames.grid.of_gossip.attempt_s
-        tables, network = self.inputs.tables, self.inputs.network
-        return SimulatedLinks(
-            experiment,
-            tables,
-            links,
-            faded=faded,
-            attempt_s=attempt_s,
-            deliveries=network.deliveries,
-            drifts_db=network.drifts_db,
-        )
+            cuts = self.chunked.cut, self.parted.cut
+            chunked, parted = (self._digital(snrs_db, cut, faded=faded) for cut in cuts)
+        simulation = replace(inputs.simulation(links, faded=faded), chunked=self.chunked, parted=self.parted)
+        if self._radio.refresh is not None:
+            digital = inputs.experiment.model_copy(update={"radio": self._radio.refresh})
+            refresh = replace(inputs, experiment=digital).simulation(links, faded=faded)
+            simulation = replace(simulation, refresh=refresh)
+        return CostModel(chunked, parted, simulation, np.isfinite(snrs_db), analog)
 
     def _digital(self, snrs_db: Floats, cut: Segmentation, *, faded: bool) -> LinkCosts:
         radio = self._radio
@@ -152,20 +127,17 @@ class CostFromSnr:
         linked = np.isfinite(snrs_db)
         if radio.kind == "ideal":
             free = np.where(linked, 0.0, inf)
-            return LinkCosts(free, free, free, "parallel")
+            return LinkCosts(free, free)
         takes = symbols_at(np.where(linked, snrs_db, 0.0), radio, cut, self.inputs.tables, faded=faded)
-        if cut.scheduled:  # gossip also uses links that deliver nothing, and pays for them
-            linked &= takes.lost < MAX_PACKET_LOSS
-        access = self.whole.grid.of_gossip
+        linked &= takes.lost < MAX_PACKET_LOSS
+        access = self.inputs.whole.grid.of_gossip
         data_s = takes.data / access.bandwidth_hz
         acks_s = access.parallel_acks * takes.acks / access.bandwidth_hz
         acks = AckCosts(tx_j=tx_w[None, :] * acks_s, rx_j=rx_w[:, None] * acks_s)
         return LinkCosts(
             tx_j=np.where(linked, tx_w[:, None] * data_s, inf),
             rx_j=np.where(linked, rx_w[None, :] * data_s, inf),
-            air_s=np.where(linked, data_s, inf),
-            access=radio.access,
-            acks=acks if cut.acknowledged else None,
+            acks=acks if radio.attempts > 1 else None,
         )
 
     def _analog(self, snrs_db: Floats) -> LinkCosts:
@@ -179,7 +151,7 @@ class CostFromSnr:
         radio, layout, weights = self._radio, self.inputs.layout, self.inputs.network.weights.toarray()
         tx_w, rx_w = self._powers_w()
         linked = np.isfinite(snrs_db)
-        access = self.whole.grid.of_gossip
+        access = self.inputs.whole.grid.of_gossip
         senders = np.maximum(linked.sum(axis=0), 1)
         signal_s = access.symbols_airtime_s(layout.coded.num_values)
         norms_s = access.side_airtime_s(NORM_BITS * num_blocks(radio, layout))
@@ -193,16 +165,10 @@ class CostFromSnr:
         return LinkCosts(
             tx_j=np.where(linked, tx_w[:, None] * (signal_s * shares + announced_s), inf),
             rx_j=np.where(linked, rx_w[None, :] * (signal_s / at_once + announced_s), inf),
-            air_s=np.where(linked, access.data_turn_s, inf),
-            access=radio.access,
             acks=AckCosts(
                 tx_j=free + tx_w[None, :] * norms_s / at_once[None, :], rx_j=free + rx_w[:, None] * norms_s
             ),
         )
-
-    def _no_links(self, snrs_db: Floats) -> LinkCosts:
-        nothing = np.full_like(snrs_db, inf)
-        return LinkCosts(nothing, nothing, nothing, self._radio.access)
 
     def _powers_w(self) -> tuple[Floats, Floats]:
         devices = fleet(self.inputs.experiment)

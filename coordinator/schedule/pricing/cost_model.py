@@ -4,7 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import combinations
-from math import inf, isfinite
+from math import inf
 
 import numpy as np
 
@@ -13,9 +13,9 @@ from coordinator.schedule.pricing.simulation import AggregationSimulation
 from coordinator.schedule.routes.costs import Cost, LinkCosts
 from coordinator.schedule.routes.energy_tree import min_energy_tree
 from coordinator.schedule.routes.ring import ring_order
-from coordinator.schedule.routes.schemes import gossip
 from coordinator.schedule.routes.spanning import minimum_spanning_tree
 from coordinator.schedule.routes.tree import Tree
+from protocol.arrays import Bools
 
 
 @dataclass(frozen=True, eq=False)
@@ -26,23 +26,20 @@ class CostModel:
     the replay, which the energy ledger would charge.
     """
 
-    whole: LinkCosts
-    """In one frame, for gossip."""
     chunked: LinkCosts
     """In frames that follow each other through a tree."""
     parted: LinkCosts
     """In one frame for each device of a ring."""
     simulation: AggregationSimulation
+    linked: Bools
+    """Whether the row has a link to the column; gossip also pays for those that deliver nothing."""
+    analog: LinkCosts | None = None
+    """In one analog signal, whose energy the replay does not compute; None with other radios."""
 
     def without(self, devices: Iterable[int]) -> "CostModel":
         """Return the costs without these devices."""
         gone = frozenset(devices)
-        return replace(
-            self,
-            whole=self.whole.without(gone),
-            chunked=self.chunked.without(gone),
-            parted=self.parted.without(gone),
-        )
+        return replace(self, chunked=self.chunked.without(gone), parted=self.parted.without(gone))
 
     @cached_property
     def spanning_tree(self) -> Tree | None:
@@ -72,13 +69,16 @@ class CostModel:
         return self.simulation.ring(order)
 
     def gossip(self, edges: Sequence[tuple[int, int]], *, gossip_steps: int, cast: Cast) -> Cost:
-        """Return the cost of this many gossip steps over the edges of a graph."""
-        cost = gossip(self.whole, edges, gossip_steps=gossip_steps, cast=cast)
-        if not isfinite(cost.total_j):  # an edge has no link
-            return cost
-        if self.simulation.experiment.radio.kind == "analog":
-            return self.simulation.analog(cost, edges, gossip_steps=gossip_steps)
-        return self.simulation.gossip(edges, gossip_steps=gossip_steps, cast=cast)
+        """Return the cost of this many gossip steps over edges between participating devices."""
+        sent = np.zeros_like(self.linked)
+        a, b = np.array(edges, dtype=np.intp).reshape(-1, 2).T
+        sent[a, b] = sent[b, a] = True
+        if not self.linked[sent].all():
+            return self._infinite()
+        if self.analog is None:
+            return self.simulation.gossip(edges, gossip_steps=gossip_steps, cast=cast)
+        tx_j, rx_j = (gossip_steps * joules for joules in self.analog.of_unicasts(sent))
+        return self.simulation.analog(tx_j, rx_j, edges, gossip_steps=gossip_steps)
 
     def all_pairs(self, *, cast: Cast) -> Cost:
         """Return the cost of an exchange in which every device sends to all others.
@@ -86,9 +86,12 @@ class CostModel:
         Such an exchange averages exactly. The cost is infinite if a device receives next to nothing from
         another one.
         """
-        devices = self.whole.devices
+        devices = self.chunked.devices
         deaf = ~np.isfinite(self.chunked.tx_j[np.ix_(devices, devices)]) & ~np.eye(len(devices), dtype=bool)
         if deaf.any():
-            nothing = np.full(self.whole.num_devices, inf)
-            return Cost(nothing, nothing, inf)
+            return self._infinite()
         return self.gossip(list(combinations(devices.tolist(), 2)), gossip_steps=1, cast=cast)
+
+    def _infinite(self) -> Cost:
+        joules = np.full(self.chunked.num_devices, inf)
+        return Cost(joules, joules, inf)

@@ -56,9 +56,6 @@ class Segmentation:
     """Side information of all frames together, headers included."""
     slowest: Modulation
     """With adaptive rates: the slowest permitted modulation."""
-    scheduled: bool
-    """Whether the frames are for a tree or a ring."""
-    acknowledged: bool
     sizes: tuple[tuple[int, int], ...] = ()
     """Bytes of packets, and how many have this size."""
 
@@ -71,7 +68,7 @@ class Segmentation:
         num_packets = sum(layout.num_packets for layout in layouts)
         each = HEADER_BITS + (STATS_BITS if experiment.training.is_adaptive else 0)
         per_packet = partial_mean_bits(has_stamps=experiment.codec.has_memory) if scheduled else 0
-        radio, sizes = experiment.radio, Counter[int]()
+        sizes = Counter[int]()
         for layout in (section.layout for frame in layouts for section in frame.sections):
             sizes[int(layout.packet_bits[0]) // 8] += layout.num_packets - 1
             sizes[int(layout.packet_bits[-1]) // 8] += 1
@@ -83,8 +80,6 @@ class Segmentation:
             packet_bits=largest.max_packet_bits,
             side_bits=len(layouts) * each + per_packet * num_packets,
             slowest=slowest,
-            scheduled=scheduled,
-            acknowledged=radio.attempts > 1 if scheduled else radio.acknowledged,
             sizes=tuple(sizes.items()),
         )
 
@@ -108,7 +103,7 @@ class Symbols(NamedTuple):
 def symbols_at(
     snrs_db: Floats, radio: Radio, cut: Segmentation, tables: tuple[PacketErrorTable, ...], *, faded: bool
 ) -> Symbols:
-    """Return the symbols for one model at each SNR; faded: the SNRs are means over fading."""
+    """Return the symbols for a model in a tree or ring at each SNR; faded: the SNRs are means over fading."""
     step_db = _FADED_STEP_DB if faded else _STEP_DB
     on_grid = _symbols_on_grid(radio, cut, tables, faded=faded)
     lowest_db, highest_db = _range_db(radio)
@@ -144,7 +139,7 @@ def _symbols_on_grid(
     side = cut.side_bits * (side_symbols(radio, side_bits) / side_bits)
     # A retransmission has a header and a bitmap of its packets.
     retransmissions = cut.num_frames * (on_air - 1) * side_symbols(radio, HEADER_BITS + packets)
-    ack = side_symbols(radio, HEADER_BITS + cut.most_packets) if cut.acknowledged else 0.0
+    ack = side_symbols(radio, HEADER_BITS + cut.most_packets) if attempts > 1 else 0.0
     return Symbols(
         data=(cut.num_bits * sent / rates + (side + retransmissions)).mean(axis=1),
         acks=(cut.num_frames * on_air * ack).mean(axis=1),

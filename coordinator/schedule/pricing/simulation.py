@@ -152,18 +152,19 @@ class AggregationSimulation:
         in_pauses_s = (gossip_steps - 1) * self._coding_s() if has_pauses else 0.0
         return self._cost(on_air.tx_j, on_air.rx_j, hops, ends, in_pauses_s)
 
-    def analog(self, cost: Cost, edges: Iterable[tuple[int, int]], *, gossip_steps: int) -> Cost:
-        """Return the cost of this many analog gossip steps; cost: of their sending and receiving.
+    def analog(
+        self, tx_j: Floats, rx_j: Floats, edges: Sequence[tuple[int, int]], *, gossip_steps: int
+    ) -> Cost:
+        """Return the cost of this many analog gossip steps; tx_j, rx_j: for their sending and receiving.
 
         The result is the mean over rounds with and without a refresh, which replaces the last gossip step.
         """
-        edges = list(edges)
         hops = Hops.to_neighbours(edges, "unicast")
         if not len(hops.senders):
-            return cost
+            return self._nothing()
         sums_s = analog_ends_s(self.whole.grid, hops, gossip_steps)
         if self.refresh is None:
-            return self._cost(cost.tx_j, cost.rx_j, hops, sums_s)
+            return self._cost(tx_j, rx_j, hops, sums_s)
         share = 1 / self.experiment.radio.analog.refresh_rounds
         before_s = analog_ends_s(self.whole.grid, hops, gossip_steps - 1)
         refresh = self.refresh.gossip(edges, gossip_steps=1, cast=self.refresh.experiment.radio.cast)
@@ -174,7 +175,7 @@ class AggregationSimulation:
             return (1 - share) * sums_s(ready_s) + share * refreshed_s(before_s(ready_s))
 
         left = 1 - share / gossip_steps
-        tx_j, rx_j = left * cost.tx_j + share * refresh.tx_j, left * cost.rx_j + share * refresh.rx_j
+        tx_j, rx_j = left * tx_j + share * refresh.tx_j, left * rx_j + share * refresh.rx_j
         return self._cost(tx_j, rx_j, hops, ends_s)
 
     def _contended(self, hops: Hops, gossip_steps: int) -> Cost:

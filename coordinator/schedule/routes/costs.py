@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Literal, TypeAlias
+from typing import TypeAlias
 
 import numpy as np
 
@@ -26,26 +26,23 @@ class AckCosts:
 
 @dataclass(frozen=True, eq=False)
 class LinkCosts:
-    """Cost of sending one whole model over every link.
+    """Energy for sending one whole model over every link.
 
     Matrices have shape (n, n): the row sends, the column receives. A cost is infinite without a link, and
     diagonals are ignored. A transmission to several receivers lasts as long as the slowest one needs, and all
-    receive it to its end. It therefore costs the largest tx_j and air_s among them once, and the largest rx_j
+    receive it to its end. It therefore costs the largest tx_j among them once, and the largest rx_j
     for each receiver. Acknowledgements are charged for each receiver.
     """
 
     tx_j: Floats
     rx_j: Floats
-    air_s: Floats
-    access: Literal["tdma", "parallel", "aloha", "csma"]
-    """`tdma`: one transmission follows the other; `parallel`: every link has its own band."""
     absent: frozenset[int] = frozenset()
     """Devices that do not take part: lost, or without the energy for it."""
     acks: AckCosts | None = None
     """None without acknowledgements."""
 
     def __post_init__(self) -> None:
-        assert self.tx_j.shape == self.rx_j.shape == self.air_s.shape == (self.num_devices,) * 2
+        assert self.tx_j.shape == self.rx_j.shape == (self.num_devices,) * 2
 
     @property
     def num_devices(self) -> int:
@@ -62,13 +59,20 @@ class LinkCosts:
         absent = self.absent | set(devices)
         present = np.isin(np.arange(self.num_devices), list(absent), invert=True)
         left = np.logical_and.outer(present, present)
-        tx_j, rx_j, air_s = (np.where(left, matrix, np.inf) for matrix in (self.tx_j, self.rx_j, self.air_s))
-        return replace(self, tx_j=tx_j, rx_j=rx_j, air_s=air_s, absent=absent)
+        tx_j, rx_j = (np.where(left, matrix, np.inf) for matrix in (self.tx_j, self.rx_j))
+        return replace(self, tx_j=tx_j, rx_j=rx_j, absent=absent)
 
     @property
     def each_j(self) -> Floats:
         """Energy that each receiver adds: receiving a transmission, and acknowledgements at both ends."""
         return self.rx_j if self.acks is None else self.rx_j + self.acks.tx_j + self.acks.rx_j
+
+    def of_unicasts(self, sent: Bools) -> tuple[Floats, Floats]:
+        """Return each device's energy for sending, and for receiving, one model on each link in sent."""
+        assert self.acks is not None
+        matrices = self.tx_j, self.rx_j, self.acks.tx_j, self.acks.rx_j
+        tx_j, rx_j, acks_tx_j, acks_rx_j = (np.where(sent, matrix, 0.0) for matrix in matrices)
+        return tx_j.sum(axis=1) + acks_tx_j.sum(axis=0), rx_j.sum(axis=0) + acks_rx_j.sum(axis=1)
 
     def among_present(self, matrix: Floats) -> Floats:
         """Return the rows and columns of participating devices, shape (k, k), with an infinite diagonal."""
@@ -116,31 +120,3 @@ class Cost:
     def total_j(self) -> float:
         """Total energy of all devices."""
         return float(self.radio_j.sum()) + self.total_idle_j
-
-    def times(self, factor: float) -> "Cost":
-        """Return the cost of this many aggregations, one after the other."""
-        return Cost(self.tx_j * factor, self.rx_j * factor, self.air_s * factor)
-
-
-def charge(costs: LinkCosts, unicast: Bools, multicast: Bools, *, parallel_s: float) -> Cost:
-    """Sum up transmissions of whole models: one for each pair in unicast, and one for each row of multicast.
-
-    unicast and multicast are Boolean matrices, shape (n, n): the row sends, the column receives. parallel_s
-    is the duration if every link has its own band. With `tdma` the duration is the sum of all airtimes. This
-    is an upper bound, since transmissions that do not interfere could overlap.
-    """
-    tx_j = _each(unicast, costs.tx_j).sum(axis=1) + _each(multicast, costs.tx_j).max(axis=1, initial=0.0)
-    longest_rx_j = _each(multicast, costs.rx_j).max(axis=1, initial=0.0)
-    rx_j = _each(unicast, costs.rx_j).sum(axis=0) + _each(multicast, longest_rx_j[:, None]).sum(axis=0)
-    if costs.acks is not None:
-        for sent in (unicast, multicast):
-            tx_j += _each(sent, costs.acks.tx_j).sum(axis=0)
-            rx_j += _each(sent, costs.acks.rx_j).sum(axis=1)
-    if costs.access == "parallel":
-        return Cost(tx_j, rx_j, parallel_s)
-    air_s = _each(unicast, costs.air_s).sum() + _each(multicast, costs.air_s).max(axis=1, initial=0.0).sum()
-    return Cost(tx_j, rx_j, float(air_s))
-
-
-def _each(sent: Bools, matrix: Floats) -> Floats:
-    return np.where(sent, matrix, 0.0)

@@ -9,11 +9,9 @@ import pytest
 
 from coordinator.schedule.kind_choice import Channel, Gossip, choose
 from coordinator.schedule.pricing.cost_model import CostModel
-from coordinator.schedule.routes import schemes
-from coordinator.schedule.routes.costs import LinkCosts
 from coordinator.schedule.routes.energy_tree import min_energy_tree
 from coordinator.schedule.routes.ring import ring_order
-from tests.support.closed_forms import ring_cost, tree_cost
+from tests.support.closed_forms import gossip, ring_cost, timed, tree_cost
 from tests.support.drops import drop, uneven_links
 
 N = 10
@@ -27,7 +25,7 @@ COSTLY_GOSSIP = Gossip(ALL_PAIRS, gossip_steps=66, averages=True, cast="unicast"
 class ClosedForms(CostModel):
     """Prices aggregations by formulas, since these link costs have no experiment to replay."""
 
-    chunks: int
+    chunks: int = 1
 
     def tree(self, tree, *, multicast):
         return tree_cost(tree, self.chunked, multicast=multicast, chunks=self.chunks)
@@ -36,13 +34,13 @@ class ClosedForms(CostModel):
         return ring_cost(order, self.parted)
 
     def gossip(self, edges, **how):
-        return schemes.gossip(self.whole, edges, **how)
+        return gossip(self.chunked, edges, **how)
 
 
 def channel_of(mean, now=None, chunks=1, **known):
     """Return a channel whose link costs do not depend on the number of chunks."""
     prices = {
-        id(costs): ClosedForms(costs, costs, costs, None, chunks)
+        id(costs): ClosedForms(costs, costs, None, None, chunks=chunks)
         for costs in (mean, now)
         if costs is not None
     }
@@ -85,7 +83,7 @@ def test_coherence_time_must_exceed_epoch():
 
 def test_gossip_is_chosen_if_cheapest():
     """On a chain of ten a tree takes 9 + 8 transmissions, and a gossip step 10."""
-    costs = LinkCosts(np.ones((N, N)), np.zeros((N, N)), np.ones((N, N)), "parallel")
+    costs = timed(np.ones((N, N)), np.zeros((N, N)), np.ones((N, N)), "parallel")
     costs.tx_j[np.abs(np.subtract.outer(range(N), range(N))) == 1] = 0.1
     chain = tuple((i, i + 1) for i in range(N - 1))
     one_gossip_step = choose(channel_of(mean=costs, now=costs), Gossip(chain, 1, True, "broadcast"))
@@ -115,7 +113,7 @@ def test_chunks_shorten_tree_aggregation():
     path = np.full((5, 5), np.inf)
     for i in range(4):
         path[i, i + 1] = path[i + 1, i] = 1.0
-    costs = LinkCosts(path, np.zeros((5, 5)), path, "parallel")
+    costs = timed(path, np.zeros((5, 5)), path, "parallel")
     costly_gossip = Gossip(((0, 1),), 197, True, "unicast")
     assert choose(channel_of(mean=costs, now=costs), costly_gossip).costs["tree"].air_s == 4.0
     quick = choose(channel_of(mean=costs, now=costs, chunks=8), costly_gossip)
@@ -125,7 +123,7 @@ def test_chunks_shorten_tree_aggregation():
 def test_graph_without_ring():
     star = np.full((N, N), np.inf)
     star[0, 1:] = star[1:, 0] = 1.0
-    costs = LinkCosts(star, np.zeros((N, N)), star, "parallel")
+    costs = timed(star, np.zeros((N, N)), star, "parallel")
     gossip = Gossip(tuple((0, i) for i in range(1, N)), 31, True, "broadcast")
     choice = choose(channel_of(mean=costs, now=costs), gossip)
     assert (choice.kind, choice.ring) == ("tree", None)
@@ -154,7 +152,7 @@ def test_gossip_without_consensus_is_excluded():
 
 def test_free_links_use_a_tree():
     free = np.zeros((N, N))
-    costs = LinkCosts(free, free, free, "parallel")
+    costs = timed(free, free, free, "parallel")
     choice = choose(channel_of(mean=costs, now=costs), COSTLY_GOSSIP)
     assert choice.kind == "tree"
     assert all(cost.total_j == 0 for cost in choice.costs.values())
@@ -189,7 +187,7 @@ def test_costs_on_sparse_graph():
     joules = np.full((6, 6), np.inf)
     for a, b in graph.edges:
         joules[a, b] = joules[b, a] = 1.0
-    costs = LinkCosts(joules, np.zeros((6, 6)), joules, "tdma")
+    costs = timed(joules, np.zeros((6, 6)), joules, "tdma")
     choice = choose(channel_of(mean=costs, now=costs), Gossip(tuple(graph.edges), 7, True, "broadcast"))
     assert set(choice.costs) == {"tree", "ring", "gossip"}
     assert choice.costs["ring"].total_j == pytest.approx(2 * 5 / 6 * 6)

@@ -15,9 +15,8 @@ from scipy.stats import norm
 
 from coordinator.schedule.routes.energy_tree import min_energy_tree
 from coordinator.schedule.routes.ring import ring_order
-from coordinator.schedule.routes.schemes import gossip
 from coordinator.schedule.routes.spanning import minimum_spanning_tree
-from tests.support.closed_forms import ring_cost, tree_cost
+from tests.support.closed_forms import gossip, ring_cost, tree_cost
 from tests.support.drops import drop, hub_tree
 
 pytestmark = pytest.mark.long

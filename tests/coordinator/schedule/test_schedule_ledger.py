@@ -117,3 +117,17 @@ def test_reports_are_compared_without_path_loss(kept, finding):
         }
         plan = epochs.next(10, Reports(snrs_db, dict.fromkeys(range(N), np.inf)))
     assert finding in plan.event.reason
+
+
+@pytest.mark.parametrize("kind", ["digital", "analog"])
+def test_gossip_over_a_link_that_is_missing_in_one_direction_has_infinite_cost(kind):
+    experiment = experiment_of(Radio(kind=kind), devices=N, kind="gossip").model_copy(
+        update={"graph": Graph(kind="complete")}
+    )
+    inputs = CostInputs(experiment, frame_layout(experiment, NUM_VALUES), lay_out(experiment))
+    snrs_db = inputs.mean_matrix()
+    snrs_db[1, 0] = -np.inf
+    costs = inputs.among(N).of(snrs_db, faded=False)
+    missing = costs.gossip([(0, 1), (1, 2)], gossip_steps=1, cast="unicast")
+    assert missing.total_j == missing.air_s == np.inf
+    assert np.isfinite(costs.gossip([(0, 2), (1, 2)], gossip_steps=1, cast="unicast").total_j)

@@ -6,9 +6,8 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from coordinator.schedule.routes.costs import LinkCosts
 from coordinator.schedule.routes.ring import ring_order
-from tests.support.closed_forms import ring_cost
+from tests.support.closed_forms import ring_cost, timed
 from tests.support.drops import drop, uneven_links
 
 
@@ -35,7 +34,7 @@ def links_of(graph, seed):
         graph.edges, np.random.default_rng(seed).uniform(0.5, 1.5, graph.size()), strict=True
     ):
         joules[a, b] = joules[b, a] = drawn
-    return LinkCosts(joules, np.zeros((n, n)), joules, "parallel")
+    return timed(joules, np.zeros((n, n)), joules, "parallel")
 
 
 @pytest.mark.parametrize(
@@ -160,13 +159,13 @@ def test_one_way_links():
     joules = np.full((5, 5), np.inf)
     one_way = [0, 3, 1, 4, 2]
     joules[one_way, np.roll(one_way, -1)] = 1.0
-    costs = LinkCosts(joules, np.zeros((5, 5)), joules, "parallel")
+    costs = timed(joules, np.zeros((5, 5)), joules, "parallel")
     assert ring_order(costs) == tuple(one_way)
 
 
 def test_free_links():
     free = np.zeros((5, 5))
-    assert sorted(ring_order(LinkCosts(free, free, free, "parallel"))) == [0, 1, 2, 3, 4]
+    assert sorted(ring_order(timed(free, free, free, "parallel"))) == [0, 1, 2, 3, 4]
 
 
 def test_order_of_remaining_devices():
@@ -176,7 +175,7 @@ def test_order_of_remaining_devices():
         dead = np.random.default_rng(seed).choice(12, seed % 11, replace=False)
         left = np.setdiff1d(np.arange(12), dead)
         part = np.ix_(left, left)
-        alone = LinkCosts(costs.tx_j[part], costs.rx_j[part], costs.air_s[part], "parallel")
+        alone = timed(costs.tx_j[part], costs.rx_j[part], costs.air_s[part], "parallel")
         assert ring_order(costs.without(dead.tolist())) == tuple(left[list(ring_order(alone))])
 
 

@@ -8,11 +8,10 @@ import numpy as np
 import pytest
 
 from coordinator.network.mixing_matrix import mixing_matrix
-from coordinator.schedule.routes.costs import LinkCosts
+from coordinator.planning.aggregation import gossip_steps_needed
 from coordinator.schedule.routes.energy_tree import min_energy_tree
-from coordinator.schedule.routes.schemes import gossip, gossip_steps_needed
 from coordinator.schedule.routes.spanning import minimum_spanning_tree
-from tests.support.closed_forms import ring_cost, tree_cost
+from tests.support.closed_forms import gossip, ring_cost, timed, tree_cost
 from tests.support.covering import every_pair
 from tests.support.drops import hub_tree, uneven_links
 
@@ -210,7 +209,7 @@ def test_chunks_overlap_on_path():
     air_s = np.full((4, 4), np.inf)
     for a, b, hop_s in [(0, 1, 1.0), (1, 2, 2.0), (2, 3, 1.0)]:
         air_s[a, b] = air_s[b, a] = hop_s
-    costs = LinkCosts(air_s, np.zeros((4, 4)), air_s, "parallel")
+    costs = timed(air_s, np.zeros((4, 4)), air_s, "parallel")
     tree = minimum_spanning_tree(costs)
     assert tree.heights[tree.root] == 2
     assert tree_cost(tree, costs, multicast=True).air_s == 1 + 2 + 2 + 1

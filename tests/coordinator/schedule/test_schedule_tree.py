@@ -7,11 +7,10 @@ import numpy as np
 import pytest
 
 from coordinator.schedule.routes.budget import budget_weights
-from coordinator.schedule.routes.costs import LinkCosts
 from coordinator.schedule.routes.energy_tree import min_energy_tree
 from coordinator.schedule.routes.spanning import minimum_spanning_tree
 from coordinator.schedule.routes.tree import ABSENT, ROOT, Tree
-from tests.support.closed_forms import ring_cost, tree_cost
+from tests.support.closed_forms import ring_cost, timed, tree_cost
 from tests.support.drops import drop, hub_tree, uneven_links
 
 PLANNERS = [minimum_spanning_tree, hub_tree, min_energy_tree]
@@ -99,7 +98,7 @@ def test_spanning_tree_against_networkx(density):
 
 def test_free_links():
     free = np.zeros((6, 6))
-    costs = LinkCosts(free, free, free, "parallel")
+    costs = timed(free, free, free, "parallel")
     for plan in PLANNERS:
         assert multicast_j(plan(costs), costs) == 0
 
@@ -235,7 +234,7 @@ def test_tree_of_remaining_devices(plan):
         dead = np.random.default_rng(seed).choice(11, seed % 10, replace=False)
         left = np.setdiff1d(np.arange(11), dead)
         part = np.ix_(left, left)
-        alone = LinkCosts(costs.tx_j[part], costs.rx_j[part], costs.air_s[part], "parallel")
+        alone = timed(costs.tx_j[part], costs.rx_j[part], costs.air_s[part], "parallel")
         expected = np.full(11, ABSENT)
         expected[left] = [left[parent] if parent >= 0 else ROOT for parent in plan(alone).parents]
         assert plan(costs.without(dead.tolist())).parents == tuple(expected)

@@ -8,7 +8,7 @@ from math import ceil, inf
 import numpy as np
 
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
-from coordinator.schedule.pricing.frames import Hops, SimulatedLinks
+from coordinator.schedule.pricing.frames import Hops
 from coordinator.schedule.pricing.server.analog import AnalogRounds
 from coordinator.schedule.pricing.server.contended import ContendedRounds
 from coordinator.schedule.pricing.server.tiers import TieredRounds
@@ -95,18 +95,11 @@ class ServerReplay:
 
     def __init__(self, inputs: CostInputs) -> None:
         experiment = self._experiment = inputs.experiment
-        self._cut, grid = Frames.of(experiment, inputs.network, (inputs.layout,), scheduled=False)
+        self._cut, grid = inputs.whole
         uplink = uplink_layout(experiment, inputs.layout)
         self._uplink_cut = Frames.of(experiment, inputs.network, (uplink,), scheduled=False).cut
         self._access, self._turns = grid.of_gossip, ServerTurns.of(experiment)
-        self._air = SimulatedLinks(
-            experiment,
-            inputs.tables,
-            inputs.mean_snrs(),
-            faded=True,
-            attempt_s=self._access.attempt_s,
-            drifts_db=inputs.network.drifts_db,
-        )
+        self._air = inputs.simulation().air
         self._num_vectors = experiment.correction_spec.num_vectors
         self.tx_j, self.rx_j = np.zeros(experiment.devices), np.zeros(experiment.devices)
         self._slots, self.tiers = inputs.network.colours, None
