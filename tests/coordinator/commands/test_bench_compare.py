@@ -11,7 +11,7 @@ from scipy import stats
 
 from coordinator.commands.bench.comparison.compare import QUANTITIES, compare_records
 from coordinator.commands.bench.comparison.table import comparison_table
-from coordinator.commands.bench.comparison.welch import ratio_of, real
+from coordinator.commands.bench.comparison.welch import ratios_of, real
 from coordinator.commands.bench.record import SizeRecord, write
 from protocol.errors import BadInput
 from tests.support.bench_records import (
@@ -36,7 +36,7 @@ def share_limit(share, n):
 def test_ratio_uses_welchs_test(sizes):
     rng = np.random.default_rng(sum(sizes))
     a, b = (rng.lognormal(sigma=0.1, size=size) for size in sizes)
-    found = ratio_of(a.tolist(), b.tolist())
+    [found] = ratios_of([(a.tolist(), b.tolist())])
     expected = stats.ttest_ind(np.log(b), np.log(a), equal_var=False)
     low, high = expected.confidence_interval(0.95)
     assert found.p == pytest.approx(expected.pvalue, rel=1e-9)
@@ -45,9 +45,20 @@ def test_ratio_uses_welchs_test(sizes):
 
 
 def test_ratio_without_variance():
-    assert ratio_of([2.0, 2.0], [2.0, 2.0]).p == 1
-    different = ratio_of([2.0, 2.0], [3.0, 3.0])
+    equal, different = ratios_of([([2.0, 2.0], [2.0, 2.0]), ([2.0, 2.0], [3.0, 3.0])])
+    assert equal.p == 1
     assert (different.ratio, different.p) == (pytest.approx(1.5), 0)
+
+
+def test_quantities_may_differ_in_their_repeats():
+    """With one constant side and two repeats on the other, t = 2 follows Cauchy's distribution."""
+    short, longer = ([1.0, 1.0], np.exp([0.1, 0.3]).tolist()), ([1.0, 1.1, 1.3], [2.0, 2.1, 2.3, 2.2])
+    found, other, constant = ratios_of([short, longer, ([2.0, 2.0], [2.0, 2.0, 2.0])])
+    half = 0.1 * np.tan(0.475 * np.pi)
+    assert np.log([found.ratio, found.low, found.high]) == pytest.approx([0.2, 0.2 - half, 0.2 + half])
+    assert found.p == pytest.approx(1 - 2 * np.arctan(2) / np.pi)
+    assert vars(other) == pytest.approx(vars(ratios_of([longer])[0]))
+    assert vars(constant) == pytest.approx({"ratio": 1, "low": 1, "high": 1, "p": 1})
 
 
 def test_benjamini_hochberg_procedure():
@@ -65,7 +76,7 @@ def test_false_positive_rate():
     for _ in range(n):
         baselines = 0.05 * rng.standard_normal((2, 6, 1, 1, 3))
         numbers = np.exp(0.05 * rng.standard_normal((2, 6, 4, 1, 3)) - baselines).reshape(2, 24, 3)
-        claims += any(real([ratio_of(*pair).p for pair in numbers.transpose(1, 0, 2).tolist()]))
+        claims += any(real([ratio.p for ratio in ratios_of(numbers.transpose(1, 0, 2).tolist())]))
     assert claims / n <= share_limit(0.05, n)
     assert claims  # a test without any false positive would be too strict
 

@@ -6,7 +6,7 @@ from statistics import median
 from pydantic import BaseModel, ConfigDict
 
 from coordinator.commands.bench.cases import Case
-from coordinator.commands.bench.comparison.welch import MIN_REPEATS, ratio_of, real
+from coordinator.commands.bench.comparison.welch import MIN_REPEATS, ratios_of, real
 from coordinator.commands.bench.record import BenchRecord, CaseRecord, Measurement, middle, read
 from protocol.errors import BadInput
 
@@ -87,22 +87,20 @@ def compare_records(a: BenchRecord, b: BenchRecord, *, names: tuple[str, str]) -
     enough = [case for case in common if min(map(len, values[case, ROUND])) >= MIN_REPEATS]
     if not enough:
         raise BadInput(f"{name_a} and {name_b}: no case has repeats in both; measure with --repeats 3")
-    found = {key: ratio_of(*pair) for key, pair in values.items() if key[0] in enough and all(pair)}
-    verdicts = real([ratio.p for ratio in found.values()])
+    pairs = {key: pair for key, pair in values.items() if key[0] in enough and all(pair)}
+    ratios = ratios_of(pairs.values())
+    verdicts = real([ratio.p for ratio in ratios])
     differences = [
         Difference(
             case=case,
             quantity=quantity,
             a=middle(cases_a[case], QUANTITIES[quantity]),
             b=middle(cases_b[case], QUANTITIES[quantity]),
-            ratio=ratio.ratio,
-            low=ratio.low,
-            high=ratio.high,
-            p=ratio.p,
+            **vars(ratio),
             real=verdict,
             where=_where(cases_a[case], cases_b[case]) if verdict and quantity == ROUND else "",
         )
-        for ((case, quantity), ratio), verdict in zip(found.items(), verdicts, strict=True)
+        for (case, quantity), ratio, verdict in zip(pairs, ratios, verdicts, strict=True)
     ]
     left_out = [str(case) for case in {**cases_a, **cases_b} if case not in enough]
     where_a, where_b = a.environment, b.environment

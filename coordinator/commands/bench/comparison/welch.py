@@ -14,11 +14,13 @@ q (Benjamini and Hochberg, "Controlling the false discovery rate", Journal of th
 (Benjamini and Yekutieli, Annals of Statistics 29, 2001).
 """
 
-from collections.abc import Sequence
+import warnings
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from math import exp, fsum, inf, log, sqrt
+from itertools import zip_longest
 
-from scipy.special import stdtr, stdtrit
+import numpy as np
+from scipy.stats import false_discovery_control, ttest_ind
 
 CONFIDENCE = 0.95
 FALSE_DISCOVERY_RATE = 0.05
@@ -35,29 +37,19 @@ class Ratio:
     p: float
 
 
-def ratio_of(a: Sequence[float], b: Sequence[float]) -> Ratio:
-    """Compare the repeats of one quantity: at least two positive values on either side."""
-    (mean_a, var_a), (mean_b, var_b) = _moments(a), _moments(b)
-    d, se_sq = mean_b - mean_a, var_a + var_b
-    if se_sq == 0:  # without variance any difference is certain
-        return Ratio(exp(d), exp(d), exp(d), 1.0 if d == 0 else 0.0)
-    nu = se_sq**2 / (var_a**2 / (len(a) - 1) + var_b**2 / (len(b) - 1))
-    half = float(stdtrit(nu, (1 + CONFIDENCE) / 2)) * sqrt(se_sq)
-    p = 2 * float(stdtr(nu, -abs(d) / sqrt(se_sq)))
-    return Ratio(exp(d), exp(d - half), exp(d + half), p)
+def ratios_of(pairs: Iterable[tuple[Sequence[float], Sequence[float]]]) -> list[Ratio]:
+    """Compare the repeats a and b of each quantity: at least two positive values on either side."""
+    # All are tested at once, since scipy takes milliseconds for a call. NaN stands for a missing repeat.
+    a, b = (np.log(list(zip_longest(*side, fillvalue=np.nan))) for side in zip(*pairs, strict=True))
+    with warnings.catch_warnings(action="ignore", category=RuntimeWarning):  # about equal repeats
+        test = ttest_ind(b, a, equal_var=False, nan_policy="omit")
+        ratios = np.exp(
+            [np.nanmean(b, axis=0) - np.nanmean(a, axis=0), *test.confidence_interval(CONFIDENCE)]
+        )
+    p = np.nan_to_num(test.pvalue, nan=1.0)  # without variance any difference is certain, and none is 0 / 0
+    return [Ratio(*row) for row in np.column_stack([*ratios, p]).tolist()]
 
 
 def real(probabilities: Sequence[float]) -> list[bool]:
     """Return for each p-value whether its difference is significant."""
-    ranked = sorted(probabilities)
-    m = len(ranked)
-    bound = max((p for k, p in enumerate(ranked, start=1) if p <= FALSE_DISCOVERY_RATE * k / m), default=-inf)
-    return [p <= bound for p in probabilities]
-
-
-def _moments(values: Sequence[float]) -> tuple[float, float]:
-    """Return the mean of the logarithms and the variance of that mean."""
-    logs = [log(value) for value in values]
-    n = len(logs)
-    mean = fsum(logs) / n
-    return mean, fsum((value - mean) ** 2 for value in logs) / (n - 1) / n
+    return [bool(p <= FALSE_DISCOVERY_RATE) for p in false_discovery_control(probabilities)]
