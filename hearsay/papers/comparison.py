@@ -84,6 +84,10 @@ class Measured:
         """Return the mean of a quantity over an arm's runs, with its interval; None if no run has it."""
         return hearsay.estimate(self.values(arm, quantity))
 
+    def estimates(self, arms: Iterable[str], quantity: Quantity) -> list[hearsay.Estimate | None]:
+        """Return the estimate of a quantity for each of some arms."""
+        return [self.estimate(arm, quantity) for arm in arms]
+
     def paired(
         self, arm: str, other: str, quantity: Quantity, combine: Callable[[float, float], float]
     ) -> list[float]:
@@ -103,15 +107,13 @@ class Measured:
         """Return the first arm's value divided by the second arm's, for each seed."""
         return self.paired(arm, other, quantity, lambda a, b: a / b)
 
+    def cells(self, arm: str, *quantities: Quantity, form: str = "") -> tuple[str, ...]:
+        """Return the end of an arm's row: the estimates of the quantities, and the number of seeds."""
+        return (*(written(self.estimate(arm, one), form) for one in quantities), f"{len(self.of(arm))}")
+
     def table(self, arms: Iterable[str], columns: Mapping[str, Quantity]) -> Table:
         """Return a row for each arm, with the estimates of the quantities and the number of seeds."""
-        return Table(
-            head=("arm", *columns, "seeds"),
-            rows=[
-                (arm, *(written(self.estimate(arm, one)) for one in columns.values()), f"{len(self.of(arm))}")
-                for arm in arms
-            ],
-        )
+        return Table(("arm", *columns, "seeds"), [(arm, *self.cells(arm, *columns.values())) for arm in arms])
 
 
 @dataclass(frozen=True)
@@ -181,6 +183,16 @@ def written(found: hearsay.Estimate | None, form: str = "") -> str:
 def accuracy(run: Run) -> float | None:
     """Return the test accuracy at the last evaluation, mean over devices."""
     return run.summary.score_mean
+
+
+def worst_score(run: Run) -> float | None:
+    """Return the score of the worst device at the last evaluation."""
+    return run.summary.score_worst
+
+
+def total_j(run: Run) -> float | None:
+    """Return the energy of all devices."""
+    return run.summary.joules
 
 
 def consensus_distance(run: Run) -> float | None:

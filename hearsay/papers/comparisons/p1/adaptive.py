@@ -17,6 +17,7 @@ from hearsay.papers.comparison import (
     Shown,
     Table,
     accuracy,
+    worst_score,
     written,
 )
 from hearsay.papers.curves import bars, dots, dress, panels
@@ -130,7 +131,7 @@ def _show_fixed(measured: Measured) -> Shown:
         judge(
             "The worst device is at least as accurate as with that number, where each one continues until "
             "its own budget is spent",
-            [Case("accuracy gained", measured.differences(ADAPTIVE, FIXED, _worst), low=0.0)],
+            [Case("accuracy gained", measured.differences(ADAPTIVE, FIXED, worst_score), low=0.0)],
         ),
         no_violation(measured),
     ]
@@ -180,15 +181,11 @@ def _shown(
         "",
         aside="mean and 95 % interval",
     )
-    dots(
-        left,
-        arms,
-        {end: [measured.estimate(arm, quantity) for arm in arms] for end, quantity in ends.items()},
-    )
-    bars(right, arms, [measured.estimate(arm, _local_steps) for arm in arms])
+    dots(left, arms, {end: measured.estimates(arms, quantity) for end, quantity in ends.items()})
+    bars(right, arms, measured.estimates(arms, _local_steps))
     columns: dict[str, Quantity] = {
         **ends,
-        "worst device": _worst,
+        "worst device": worst_score,
         "local steps": _local_steps,
         "rounds": _rounds,
         "left early": lambda run: float(len(run.summary.devices_left)),
@@ -258,10 +255,6 @@ def _when_the_first_leaves(run: Run) -> float | None:
     rounds = run.rounds[(run.rounds["round"] == last) & run.rounds["device"].isin(run.history.survivors)]
     found = rounds["accuracy"].mean()
     return None if isnan(found) else float(found)
-
-
-def _worst(run: Run) -> float | None:
-    return run.summary.score_worst
 
 
 def _rounds(run: Run) -> float:

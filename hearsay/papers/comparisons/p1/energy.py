@@ -5,7 +5,7 @@ from math import ceil, log
 from pathlib import Path
 
 import hearsay
-from hearsay.papers.comparison import Arm, Comparison, Measured, Run, Shown, Table, written
+from hearsay.papers.comparison import Arm, Comparison, Measured, Run, Shown, Table, total_j, written
 from hearsay.papers.comparisons.links import mixing_weights
 from hearsay.papers.curves import bars, dress, panels
 from hearsay.papers.verdicts import Case, judge
@@ -86,7 +86,7 @@ def _show(measured: Measured) -> Shown:
     left.set_xlim(1, 200)
     left.set_xticks([1, 2, 5, 10, 20, 50, 100], ["1", "2", "5", "10", "20", "50", "100"])
     arms = [label for label in drawn if label in ARMS]
-    bars(right, arms, [measured.estimate(arm, _joules) for arm in arms])
+    bars(right, arms, measured.estimates(arms, total_j))
     num_devices = measured.runs[0].experiment.devices
     return Shown(
         figure=figure,
@@ -150,7 +150,7 @@ def _table(measured: Measured, drawn: dict[str, hearsay.Estimate | None]) -> Tab
                 label,
                 written(hearsay.estimate([1000 * j for j in measured.values(label, _tx_j)])),
                 written(share),
-                written(hearsay.estimate([1000 * j for j in measured.values(label, _joules)])),
+                written(hearsay.estimate([1000 * j for j in measured.values(label, total_j)])),
                 written(measured.estimate(label, _over_predicted)),
                 written(measured.estimate(label, lambda run: run.summary.air_s)),
                 f"{len(measured.of(label))}" if label in ARMS else "computed",
@@ -162,10 +162,6 @@ def _table(measured: Measured, drawn: dict[str, hearsay.Estimate | None]) -> Tab
 
 def _tx_j(run: Run) -> float | None:
     return run.summary.joules_tx
-
-
-def _joules(run: Run) -> float | None:
-    return run.summary.joules
 
 
 def _over_cheapest(measured: Measured) -> list[float]:

@@ -68,8 +68,8 @@ def _show(measured: Measured) -> Shown:
     dress(left, "error", "squared gradient norm, mean and 95 % interval", "")
     dress(right, "tolerable noise", "measured / predicted", "")
     series: dict[str, Quantity] = {"measured": error, "B3": _bound}
-    dots(left, arms, {name: [measured.estimate(arm, one) for arm in arms] for name, one in series.items()})
-    dots(right, arms, {"": [measured.estimate(arm, _tolerance) for arm in arms]})
+    dots(left, arms, {name: measured.estimates(arms, one) for name, one in series.items()})
+    dots(right, arms, {"": measured.estimates(arms, _tolerance)})
     left.set_xscale("log")
     right.set_xlim(left=0)
     noise = {arm: 10 ** (-snr_db / 10) for arm, snr_db in SNRS_DB.items()}

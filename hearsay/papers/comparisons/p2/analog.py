@@ -13,9 +13,10 @@ from hearsay.papers.comparison import (
     Table,
     accuracy,
     consensus_distance,
-    written,
+    total_j,
 )
-from hearsay.papers.curves import Curve, draw_curves, dress, legend, panels, ticks_at
+from hearsay.papers.comparisons.p2.success import accuracy_and_consensus
+from hearsay.papers.curves import legend
 from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
 
@@ -66,37 +67,22 @@ def analog_over_snr(
 
 
 def _show(snrs_db: Sequence[float], measured: Measured) -> Shown:
-    figure, [left, right] = panels(2)
-    x = "mean SNR of every link [dB]"
-    dress(left, "test accuracy", x, "accuracy", aside="mean and 95 % interval")
-    dress(right, "consensus distance", x, "L2 distance to the mean parameters")
-    for axes, quantity in ((left, accuracy), (right, consensus_distance)):
-        curves = [
-            Curve(payload, snrs_db, [measured.estimate(_name(payload, s), quantity) for s in snrs_db])
-            for payload in PAYLOADS
-        ]
-        draw_curves(axes, curves)
-        ticks_at(axes, snrs_db)
-        legend(axes)
-        if axes is right:
-            axes.set_yscale("log")
+    arms = {payload: [_name(payload, snr_db) for snr_db in snrs_db] for payload in PAYLOADS}
+    figure, [left, right] = accuracy_and_consensus(measured, "mean SNR of every link [dB]", snrs_db, arms)
+    legend(left)
+    legend(right)
+    right.set_yscale("log")
     left.set_ylim(0, 1)
     models, differences = PAYLOADS
     low = min(snrs_db)
+    columns = (accuracy, consensus_distance, total_j)
     return Shown(
         figure=figure,
         caption="Rayleigh fading, truncated channel inversion, over-the-air sums, mixing without damping.",
         table=Table(
             head=("sent", "SNR [dB]", "accuracy", "consensus distance", "energy [J]", "seeds"),
             rows=[
-                (
-                    payload,
-                    f"{snr_db:g}",
-                    written(measured.estimate(_name(payload, snr_db), accuracy)),
-                    written(measured.estimate(_name(payload, snr_db), consensus_distance)),
-                    written(measured.estimate(_name(payload, snr_db), lambda run: run.summary.joules)),
-                    f"{len(measured.of(_name(payload, snr_db)))}",
-                )
+                (payload, f"{snr_db:g}", *measured.cells(_name(payload, snr_db), *columns))
                 for payload in PAYLOADS
                 for snr_db in snrs_db
             ],

@@ -4,7 +4,7 @@ Every round is a calibration round: each device reports a sketch of the gradient
 of the mean gradient has the norm that the bounds limit, apart from the distance between the models.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from math import fsum
 from pathlib import Path
@@ -98,10 +98,8 @@ def _show(
         aside="mean and 95 % interval",
     )
     left.plot(successes, [b2[p] for p in successes], color=RED, label="bound B2")
-    draw_curves(
-        left, [Curve("measured", successes, _estimates(measured, map(_digital, successes), gradient))]
-    )
-    at_most = _estimates(measured, map(_analog, snrs_db), b3)
+    draw_curves(left, [Curve("measured", successes, measured.estimates(map(_digital, successes), gradient))])
+    at_most = measured.estimates(map(_analog, snrs_db), b3)
     right.plot(snrs_db, [one.mean if one else np.nan for one in at_most], color=RED, label="bound B3")
     right.axhline(
         _gossip_bound(base, constants, 1.0),
@@ -110,7 +108,7 @@ def _show(
         linestyle=(0, (2, 2)),
         label="B2, without noise",
     )
-    draw_curves(right, [Curve("measured", snrs_db, _estimates(measured, map(_analog, snrs_db), gradient))])
+    draw_curves(right, [Curve("measured", snrs_db, measured.estimates(map(_analog, snrs_db), gradient))])
     drawn = [*b2.values(), *(value for run in measured.runs for value in (gradient(run), b3(run)) if value)]
     log_scale((left, right), low=min(drawn) / 2, high=2 * max(drawn))
     for axes, x in ((left, successes), (right, snrs_db)):
@@ -164,10 +162,6 @@ def gradient(run: Run) -> float | None:
         norm_sq = np.square(np.mean(sketches, axis=0)).sum()
         norms_sq.append(float(norm_sq) - fsum(differences) / (4 * len(differences) ** 2))
     return max(0.0, fmean(norms_sq)) if norms_sq else None
-
-
-def _estimates(measured: Measured, arms: Iterable[str], quantity: Quantity) -> list[hearsay.Estimate | None]:
-    return [measured.estimate(arm, quantity) for arm in arms]
 
 
 def _gossip_bound(base: hearsay.Experiment, constants: Constants, p: float) -> float:

@@ -10,6 +10,7 @@ import hearsay
 from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown
 from hearsay.papers.comparisons.links import mixing_weights, snr_db_for
 from hearsay.papers.comparisons.p2.scaling import SCORE, SLACK, proportional
+from hearsay.papers.comparisons.p2.success import arm_name
 from hearsay.papers.curves import PALE, Curve, draw_curves, dress, legend, panels
 from hearsay.papers.verdicts import judge
 from hearsay.settings import Settings
@@ -30,7 +31,7 @@ def complexity(file: Path, *, successes: Sequence[float], target: float, seeds: 
     base = hearsay.load_experiment(file)
     arms = tuple(
         Arm(
-            _name(graph, p),
+            arm_name(graph, p),
             {
                 **DECAYING,
                 "graph.kind": graph,
@@ -59,9 +60,9 @@ def complexity(file: Path, *, successes: Sequence[float], target: float, seeds: 
 
 def _show(successes: Sequence[float], target: float, measured: Measured) -> Shown:
     slowness = {  # 1 / delta
-        _name(graph, p): 1 / consensus_rate(contraction(mixing_weights(run), p))
+        arm_name(graph, p): 1 / consensus_rate(contraction(mixing_weights(run), p))
         for graph, p in product(ROUNDS, successes)
-        for run in list(measured.of(_name(graph, p)).values())[:1]
+        for run in list(measured.of(arm_name(graph, p)).values())[:1]
     }
 
     def among(arms: Sequence[str]) -> dict[str, float]:
@@ -71,8 +72,8 @@ def _show(successes: Sequence[float], target: float, measured: Measured) -> Show
         found = _rounds_to(target, run)
         return None if found is None else DECAY_ROUNDS + found
 
-    by_graph = {graph: among([_name(graph, p) for p in successes]) for graph in ROUNDS}
-    by_success = {p: among([_name(graph, p) for graph in ROUNDS]) for p in successes}
+    by_graph = {graph: among([arm_name(graph, p) for p in successes]) for graph in ROUNDS}
+    by_success = {p: among([arm_name(graph, p) for graph in ROUNDS]) for p in successes}
     figure, [axes] = panels(1)
     figure.set_size_inches(7.2, 4.2)
     dress(
@@ -80,10 +81,7 @@ def _show(successes: Sequence[float], target: float, measured: Measured) -> Show
     )
     draw_curves(
         axes,
-        [
-            Curve(graph, list(x.values()), [measured.estimate(arm, shifted) for arm in x])
-            for graph, x in by_graph.items()
-        ],
+        [Curve(graph, list(x.values()), measured.estimates(x, shifted)) for graph, x in by_graph.items()],
     )
     slowest = max(slowness, key=lambda arm: slowness[arm])
     if anchor := measured.estimate(slowest, shifted):
@@ -135,7 +133,3 @@ def _kilobytes_to(target: float, run: Run) -> float | None:
     return (
         None if rounds is None else float(run.rounds["bytes_sent"][run.rounds["round"] < rounds].sum()) / 1e3
     )
-
-
-def _name(graph: str, p: float) -> str:
-    return f"{graph}, p = {p:g}"

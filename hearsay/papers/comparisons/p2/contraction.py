@@ -24,6 +24,7 @@ from hearsay.papers.comparison import (
     written,
 )
 from hearsay.papers.comparisons.links import equal_weights, snr_db_for
+from hearsay.papers.comparisons.p2.success import P_AXIS, arm_name
 from hearsay.papers.curves import Curve, Floats, draw_curves, dress, legend, panels, ticks_at
 from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
@@ -49,7 +50,7 @@ def measured_contraction(file: Path, *, successes: Sequence[float], seeds: Seque
     for graph in GRAPHS:
         on = {**once, "graph.kind": graph}
         base = hearsay.load_experiment(file, on)
-        arms += [Arm(_name(graph, p), {**on, "radio.snr_db": snr_db_for(base, p)}) for p in successes]
+        arms += [Arm(arm_name(graph, p), {**on, "radio.snr_db": snr_db_for(base, p)}) for p in successes]
     return Comparison(
         name="contraction",
         title="Contraction of one exchange over lossy links",
@@ -69,7 +70,7 @@ def _show(successes: Sequence[float], measured: Measured) -> Shown:
     weights = dict(zip(GRAPHS, (equal_weights(NUM_DEVICES), _ring_weights(NUM_DEVICES)), strict=True))
     ratios = {
         (graph, p): measured.paired(
-            _name(graph, p), APART, consensus_distance, lambda after, before: (after / before) ** 2
+            arm_name(graph, p), APART, consensus_distance, lambda after, before: (after / before) ** 2
         )
         for graph in GRAPHS
         for p in successes
@@ -77,12 +78,7 @@ def _show(successes: Sequence[float], measured: Measured) -> Shown:
     predicted = {(graph, p): contraction(weights[graph], p) for graph, p in ratios}
     figure, [axes] = panels(1)
     figure.set_size_inches(7.2, 4.2)
-    dress(
-        axes,
-        "squared distance from consensus after one exchange",
-        "p, probability that a packet arrives in both directions",
-        "remaining share",
-    )
+    dress(axes, "squared distance from consensus after one exchange", P_AXIS, "remaining share")
     draw_curves(
         axes,
         [
@@ -149,7 +145,7 @@ def _table(
             (
                 graph,
                 f"{p:g}",
-                written(measured.estimate(_name(graph, p), packet_success)),
+                written(measured.estimate(arm_name(graph, p), packet_success)),
                 written(hearsay.estimate(ratios[graph, p])),
                 f"{predicted[graph, p]:.3g}",
                 f"{len(ratios[graph, p])}",
@@ -158,7 +154,3 @@ def _table(
             for p in successes
         ],
     )
-
-
-def _name(graph: str, p: float) -> str:
-    return f"{graph}, p = {p:g}"

@@ -14,17 +14,17 @@ from hearsay.papers.comparison import (
     accuracy,
     consensus_distance,
     packet_success,
-    written,
 )
 from hearsay.papers.comparisons.links import snr_db_for
 from hearsay.papers.comparisons.p2.success import (
     P_AXIS,
     TOLERANCE,
+    accuracy_and_consensus,
     arm_name,
     losses_of_accuracy,
     most_with_losses,
 )
-from hearsay.papers.curves import INK, Curve, draw_curves, dress, legend, mark, panels, ticks_at
+from hearsay.papers.curves import INK, legend, mark
 from hearsay.papers.verdicts import Case, Verdict, judge
 from hearsay.settings import Settings
 
@@ -62,24 +62,11 @@ def loss_threshold(
 
 
 def _show_threshold(lines: Sequence[str], successes: Sequence[float], measured: Measured) -> Shown:
-    figure, [left, right] = panels(2)
-    dress(left, "test accuracy", P_AXIS, "accuracy", aside="mean and 95 % interval")
-    dress(right, "consensus distance", P_AXIS, "L2 distance to the mean parameters")
+    arms = {line: [arm_name(line, p) for p in successes] for line in lines}
+    figure, [left, right] = accuracy_and_consensus(measured, P_AXIS, successes, arms)
+    legend(left, place="lower left")
+    legend(right, place="upper right")
     thresholds = {line: _threshold(measured, line, successes) for line in lines}
-    for axes, quantity in ((left, accuracy), (right, consensus_distance)):
-        draw_curves(
-            axes,
-            [
-                Curve(
-                    line,
-                    successes,
-                    [measured.estimate(arm_name(line, p), quantity) for p in successes],
-                )
-                for line in lines
-            ],
-        )
-        ticks_at(axes, successes)
-        legend(axes, place="lower left" if axes is left else "upper right")
     left.set_ylim(0, 1.08)  # space for the threshold's label above the curves
     for found in {at for at in thresholds.values() if at is not None}:
         of = [line for line in lines if thresholds[line] == found]
@@ -95,10 +82,7 @@ def _show_threshold(lines: Sequence[str], successes: Sequence[float], measured: 
                 (
                     line,
                     f"{p:g}",
-                    written(measured.estimate(arm_name(line, p), packet_success)),
-                    written(measured.estimate(arm_name(line, p), accuracy)),
-                    written(measured.estimate(arm_name(line, p), consensus_distance)),
-                    f"{len(measured.of(arm_name(line, p)))}",
+                    *measured.cells(arm_name(line, p), packet_success, accuracy, consensus_distance),
                 )
                 for line in lines
                 for p in successes

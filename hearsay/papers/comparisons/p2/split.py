@@ -6,7 +6,7 @@ from math import fsum
 from pathlib import Path
 
 import hearsay
-from hearsay.papers.comparison import Arm, Comparison, Measured, Run, Shown, Table, accuracy, written
+from hearsay.papers.comparison import Arm, Comparison, Measured, Run, Shown, Table, accuracy, total_j
 from hearsay.papers.comparisons.links import equal_weights
 from hearsay.papers.curves import RED, Curve, draw_curves, dress, legend, mark, panels, ticks_at
 from hearsay.papers.verdicts import Case, Verdict, judge
@@ -78,15 +78,13 @@ def _show(
 def _table(
     rates: dict[str, float], labels: dict[str, str], local_steps: Sequence[int], measured: Measured
 ) -> Table:
-    quantities = (accuracy, _rounds, _joules)
     return Table(
         head=("learning rate", "tau", "accuracy", "rounds", "energy [J]", "seeds"),
         rows=[
             (
                 labels[line],
                 f"{tau}",
-                *(written(measured.estimate(_name(line, tau), one), ".4g") for one in quantities),
-                f"{len(measured.of(_name(line, tau)))}",
+                *measured.cells(_name(line, tau), accuracy, _rounds, total_j, form=".4g"),
             )
             for line in rates
             for tau in local_steps
@@ -184,10 +182,6 @@ def _computing_share(run: Run) -> float | None:
 
 def _rounds(run: Run) -> float:
     return float(run.summary.rounds)
-
-
-def _joules(run: Run) -> float | None:
-    return run.summary.joules
 
 
 def _name(line: str, tau: int) -> str:

@@ -4,11 +4,14 @@ p is the probability of arriving in both directions, since only such packets are
 sets the SNR of all links to the value that gives this p.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from math import inf, sqrt
 from pathlib import Path
+
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
 
 import hearsay
 from hearsay.papers.comparison import (
@@ -77,25 +80,20 @@ def _show_success(
     condition = GOSSIP_STEP_LIMIT * training.learning_rate * constants.smoothness * training.num_local_steps
     p_min = minimum_success_probability(weights, condition)
     allowed = {p: _allowed_distance(constants, training, contraction(weights, p)) for p in successes}
-    figure, [left, right] = panels(2)
-    dress(left, "test accuracy", P_AXIS, "accuracy", aside="mean and 95 % interval")
-    dress(right, "consensus distance", P_AXIS, "L2 distance to the mean parameters")
-    at = {p: measured.estimate(arm_name("", p), accuracy) for p in successes}
-    apart = {p: measured.estimate(arm_name("", p), consensus_distance) for p in successes}
-    draw_curves(left, [Curve("measured", successes, [at[p] for p in successes])])
-    draw_curves(right, [Curve("measured", successes, [apart[p] for p in successes])])
+    arms = [arm_name("", p) for p in successes]
+    figure, [left, right] = accuracy_and_consensus(measured, P_AXIS, successes, {"measured": arms})
     promised = [p for p in successes if p_min is not None and p >= p_min]
     right.plot(promised, [allowed[p] for p in promised], color=RED, label="bound")
     # Without losses a complete graph agrees exactly: rounding must not stretch the axis by decades.
-    drawn, _ = columns([apart[p] for p in successes if p < 1])
+    drawn, _ = columns([measured.estimate(arm_name("", p), consensus_distance) for p in successes if p < 1])
     if (drawn > 0).any():
         log_scale((right,), low=drawn[drawn > 0].min() / 5, high=5 * max(drawn.max(), *allowed.values()))
     left.set_ylim(0, 1)
-    for axes in (left, right):
-        ticks_at(axes, successes)
-        if p_min is not None:
+    if p_min is not None:
+        for axes in (left, right):
             mark(axes, p_min, f"p_min = {p_min:.2f}", colour=RED)
     legend(right, place="upper right")
+    quantities = (packet_success, accuracy, consensus_distance)
     return Shown(
         figure=figure,
         caption="At p = 1 devices agree except for rounding, below the range of the right axis. p_min "
@@ -106,9 +104,7 @@ def _show_success(
             rows=[
                 (
                     f"{p:g}",
-                    written(measured.estimate(arm_name("", p), packet_success)),
-                    written(at[p]),
-                    written(apart[p]),
+                    *(written(measured.estimate(arm_name("", p), one)) for one in quantities),
                     f"{allowed[p]:.3g}" if p in promised else "no bound: below p_min",
                     f"{consensus_rate(contraction(weights, p)):.3g}",
                 )
@@ -152,6 +148,20 @@ def _show_success(
         ),
         notes=(_target_note(base, constants, training, weights),),
     )
+
+
+def accuracy_and_consensus(
+    measured: Measured, x_label: str, x: Sequence[float], lines: Mapping[str, Sequence[str]]
+) -> tuple[Figure, list[Axes]]:
+    """Draw accuracy and consensus distance side by side; lines: label -> its arm at each x."""
+    figure, [left, right] = panels(2)
+    dress(left, "test accuracy", x_label, "accuracy", aside="mean and 95 % interval")
+    dress(right, "consensus distance", x_label, "L2 distance to the mean parameters")
+    for axes, quantity in ((left, accuracy), (right, consensus_distance)):
+        curves = [Curve(label, x, measured.estimates(arms, quantity)) for label, arms in lines.items()]
+        draw_curves(axes, curves)
+        ticks_at(axes, x)
+    return figure, [left, right]
 
 
 def training_of(base: hearsay.Experiment) -> Training:

@@ -16,6 +16,7 @@ from hearsay.papers.comparison import (
     Run,
     Shown,
     accuracy,
+    worst_score,
 )
 from hearsay.papers.curves import bars, dress, mark, panels
 from hearsay.papers.verdicts import Case, Verdict, judge
@@ -77,15 +78,15 @@ def _show(max_tokens: int, measured: Measured) -> Shown:
     figure, [left, right] = panels(2, height=3.0)
     dress(left, "accuracy on held-out problems", "mean over devices, and 95 % interval", "")
     dress(right, "completion length", "tokens", "")
-    bars(left, arms, [measured.estimate(arm, accuracy) for arm in arms])
-    bars(right, arms, [measured.estimate(arm, _length) for arm in arms])
+    bars(left, arms, measured.estimates(arms, accuracy))
+    bars(right, arms, measured.estimates(arms, _length))
     left.set_xlim(0, 1)
     right.set_xlim(0, 1.2 * max_tokens)
     mark(left, CHANCE, "chance")
     mark(right, max_tokens, "limit")
     columns: dict[str, Quantity] = {
         "accuracy": accuracy,
-        "worst device": lambda run: run.summary.score_worst,
+        "worst device": worst_score,
         "completion length [tokens]": _length,
         "packet loss": lambda run: run.summary.packets_lost / max(1, run.summary.packets_sent),
     }

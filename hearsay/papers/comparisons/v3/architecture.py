@@ -5,7 +5,18 @@ from pathlib import Path
 from typing import Any
 
 import hearsay
-from hearsay.papers.comparison import PILOT_SEEDS, Arm, Comparison, Measured, Pilot, Quantity, Run, Shown
+from hearsay.papers.comparison import (
+    PILOT_SEEDS,
+    Arm,
+    Comparison,
+    Measured,
+    Pilot,
+    Quantity,
+    Run,
+    Shown,
+    total_j,
+    worst_score,
+)
 from hearsay.papers.curves import bars, dots, dress, panels
 from hearsay.papers.verdicts import Case, Verdict, judge
 from hearsay.settings import Settings
@@ -62,15 +73,15 @@ def _show(measured: Measured) -> Shown:
     dress(right, "load of the fullest expert", "share above the mean load", "")
     dots(left, others, {"": [hearsay.estimate(measured.differences(arm, V3, _bits)) for arm in others]})
     left.axvline(0, color="black", linewidth=0.8)
-    bars(right, routed, [measured.estimate(arm, _load) for arm in routed])
+    bars(right, routed, measured.estimates(routed, _load))
     columns: dict[str, Quantity] = {
         "bits per byte": _bits,
-        "worst device": lambda run: run.summary.score_worst,
+        "worst device": worst_score,
         "expert load above mean": _load,
         "cache per token [values]": _cache_values,
         "parameters": lambda run: run.history.started.num_parameters,
         "computing [J]": lambda run: run.summary.joules_compute,
-        "total [J]": lambda run: run.summary.joules,
+        "total [J]": total_j,
     }
     return Shown(
         figure=figure,
