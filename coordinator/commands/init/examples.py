@@ -19,8 +19,7 @@ def examples() -> dict[str, Path]:
 
 def read_example(name: str) -> tuple[str, dict[str, bytes]]:
     """Return the text of an example, and the files beside it that it reads; raises BadInput."""
-    from coordinator.commands.init.grid import with_fitted_grid  # not for --help
-    from coordinator.commands.init.mean_model import with_mean_model
+    from coordinator.commands.init.new_defaults import with_fitted_grid, with_mean_model  # not for --help
     from protocol.experiment.base.site_files import is_per_device, of_device
     from protocol.experiment.files.toml_file import files_read, load, load_stages
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import tomli_w
 
-from coordinator.commands.init.mean_model import gains_by_mean_model
+from coordinator.commands.init.new_defaults import gains_by_mean_model
 from coordinator.launch.describe import describe
 from protocol.data.labels import MEASUREMENTS
 from protocol.errors import BadInput

@@ -1,4 +1,4 @@
-"""New experiments evaluate the averaged model, which is not the default of earlier ones."""
+"""Settings that new experiments get, although they are not the defaults of earlier ones."""
 
 import re
 from collections.abc import Iterable
@@ -6,8 +6,14 @@ from collections.abc import Iterable
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.checks.evaluation import obstacles_to_mean
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.inactive import inactive
 
-_LINE = 'evaluate = "mean"\n'
+
+def with_fitted_grid(text: str, stages: Iterable[Experiment]) -> str:
+    """Return the text of an experiment with `radio.grid`, if all its stages lack it and can use it."""
+    if any(one.radio.grid == "fitted" or inactive(one, "radio.grid") for one in stages):
+        return text
+    return _with_line(text, "radio", 'grid = "fitted"\n')
 
 
 def gains_by_mean_model(experiment: Experiment) -> bool:
@@ -26,5 +32,10 @@ def with_mean_model(text: str, stages: Iterable[Experiment]) -> str:
     """Return the text of an experiment with `training.evaluate`, if it lacks that and all stages gain."""
     if re.search(r"^(evaluate|training) = ", text, re.MULTILINE) or not all(map(gains_by_mean_model, stages)):
         return text
-    found = re.search(r"^\[training\].*\n(?:\w.*\n)*", text, re.MULTILINE)
-    return f"{text[: found.end()]}{_LINE}{text[found.end() :]}" if found else f"{text}\n[training]\n{_LINE}"
+    return _with_line(text, "training", 'evaluate = "mean"\n')
+
+
+def _with_line(text: str, section: str, line: str) -> str:
+    """Insert a line after the first settings of a section, which is appended if it is missing."""
+    found = re.search(rf"^\[{section}\].*\n(?:\w.*\n)*", text, re.MULTILINE)
+    return f"{text[: found.end()]}{line}{text[found.end() :]}" if found else f"{text}\n[{section}]\n{line}"
