@@ -11,7 +11,7 @@ from coordinator.network.changing import Rounds, mixing_of
 from coordinator.schedule.pricing.asynchronous import AsyncRound, mean_round_s
 from coordinator.schedule.pricing.contended import ContendedLinks, num_played, radio_j
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
-from coordinator.schedule.pricing.frames import Cast, Hops
+from coordinator.schedule.pricing.frames import Cast, Hops, powers_w
 from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.simulation import AggregationSimulation
 from coordinator.schedule.pricing.timing import async_times_s, contended_ends_s, gossip_ends_s
@@ -83,9 +83,8 @@ def _price(
     cost = _price_frames(inputs, simulation, round_, links, slots, busy_s)
     if not slots.announcing_s:
         return cost
-    devices, header_s = fleet(inputs.experiment), slots.access.side_airtime_s(0)
-    tx_j = header_s * (links.degrees > 0) * [own.tx_power_w for own in devices]
-    rx_j = header_s * links.degrees * [own.rx_power_w for own in devices]
+    (tx_w, rx_w), header_s = powers_w(inputs.experiment), slots.access.side_airtime_s(0)
+    tx_j, rx_j = header_s * (links.degrees > 0) * tx_w, header_s * links.degrees * rx_w
     return replace(cost, tx_j=cost.tx_j + tx_j, rx_j=cost.rx_j + rx_j)
 
 

@@ -9,13 +9,12 @@ from typing import NamedTuple
 
 import numpy as np
 
-from coordinator.schedule.pricing.frames import Hops
+from coordinator.schedule.pricing.frames import Hops, powers_w
 from protocol.arrays import Floats
 from protocol.experiment.experiment import Experiment
 from protocol.link.access.contention import Attempt, Medium
 from protocol.link.access.medium_access import Access
 from protocol.link.access.star_medium import StarMedium
-from protocol.radio.hardware import fleet
 from protocol.random_streams import Purpose, stream
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.device_stats import STATS_BITS
@@ -47,7 +46,7 @@ def num_played(experiment: Experiment, num_packets: float) -> int:
 def radio_j(experiment: Experiment, steps: Sequence[Contended], on_s: Floats) -> tuple[Floats, Floats]:
     """Return each device's energy for sending, and for receiving and listening; its radio is on for on_s."""
     tx_s, rx_s = np.sum([(step.tx_s, step.rx_s) for step in steps], axis=0)
-    tx_w, rx_w = np.array([(own.tx_power_w, own.rx_power_w) for own in fleet(experiment)]).T
+    tx_w, rx_w = powers_w(experiment)
     return tx_w * tx_s, rx_w * np.maximum(rx_s, on_s - tx_s)
 
 

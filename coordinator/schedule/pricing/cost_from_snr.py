@@ -8,7 +8,7 @@ import numpy as np
 
 from coordinator.network.network import Network
 from coordinator.schedule.pricing.cost_model import CostModel
-from coordinator.schedule.pricing.frames import Cast, LinkSnrs, SimulatedLinks
+from coordinator.schedule.pricing.frames import Cast, LinkSnrs, SimulatedLinks, powers_w
 from coordinator.schedule.pricing.segmentation import Segmentation, symbols_at
 from coordinator.schedule.pricing.simulation import AggregationSimulation, Frames
 from coordinator.schedule.routes.costs import AckCosts, Cost, LinkCosts
@@ -17,7 +17,6 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Radio
 from protocol.link.access.medium_access import NORM_BITS, num_blocks, statistics_airtime_s
 from protocol.link.channel import tree_chunks
-from protocol.radio.hardware import fleet
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.codecs.codec import Layout
 
@@ -123,7 +122,7 @@ class CostFromSnr:
 
     def _digital(self, snrs_db: Floats, cut: Segmentation, *, faded: bool) -> LinkCosts:
         radio = self._radio
-        tx_w, rx_w = self._powers_w()
+        tx_w, rx_w = powers_w(self.inputs.experiment)
         linked = np.isfinite(snrs_db)
         if radio.kind == "ideal":
             free = np.where(linked, 0.0, inf)
@@ -149,7 +148,7 @@ class CostFromSnr:
         fade.
         """
         radio, layout, weights = self._radio, self.inputs.layout, self.inputs.network.weights.toarray()
-        tx_w, rx_w = self._powers_w()
+        tx_w, rx_w = powers_w(self.inputs.experiment)
         linked = np.isfinite(snrs_db)
         access = self.inputs.whole.grid.of_gossip
         senders = np.maximum(linked.sum(axis=0), 1)
@@ -169,10 +168,6 @@ class CostFromSnr:
                 tx_j=free + tx_w[None, :] * norms_s / at_once[None, :], rx_j=free + rx_w[:, None] * norms_s
             ),
         )
-
-    def _powers_w(self) -> tuple[Floats, Floats]:
-        devices = fleet(self.inputs.experiment)
-        return np.array([d.tx_power_w for d in devices]), np.array([d.rx_power_w for d in devices])
 
     @property
     def _radio(self) -> Radio:

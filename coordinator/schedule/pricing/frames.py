@@ -45,6 +45,12 @@ _RARE = 1e-6
 """Share of frames below which further attempts are ignored."""
 
 
+def powers_w(experiment: Experiment) -> tuple[Floats, Floats]:
+    """Return the power of each device while it sends, and while it receives."""
+    devices = fleet(experiment)
+    return np.array([own.tx_power_w for own in devices]), np.array([own.rx_power_w for own in devices])
+
+
 @dataclass(frozen=True, eq=False)
 class Hops:
     """Transmissions that every frame takes; each goes from one sender to one or more receivers."""
@@ -186,13 +192,13 @@ class SimulatedLinks:
 
         tx_s = by_device(hops.senders, frame_s + retransmissions_s) + by_device(hops.receivers, acks_s)
         rx_s = by_device(hops.receivers, heard_s) + by_device(hops.senders[links], acks_s)
-        devices = fleet(self._experiment)
+        tx_w, rx_w = powers_w(self._experiment)
         return FrameTransmission(
             frame_s,
             retransmissions_s / np.maximum(retransmissions, _RARE),
             self._draw_attempts(p, parts, num_frames),
-            tx_s * np.array([own.tx_power_w for own in devices]),
-            rx_s * np.array([own.rx_power_w for own in devices]),
+            tx_s * tx_w,
+            rx_s * rx_w,
         )
 
     def losses(self, hops: Hops, cut: Segmentation) -> Floats:

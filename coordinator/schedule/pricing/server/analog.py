@@ -9,13 +9,13 @@ from math import isnan
 import numpy as np
 
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from coordinator.schedule.pricing.frames import powers_w
 from protocol.arrays import Floats
 from protocol.experiment.participation import SERVER
 from protocol.experiment.sized import sizes_of
 from protocol.link.access.medium_access import NORM_BITS, Access, num_blocks, statistics_airtime_s
 from protocol.link.access.server_turns import uplink_layout
 from protocol.radio.analog import Signal, truncated_inversion
-from protocol.radio.hardware import fleet
 from protocol.random_streams import Purpose, stream
 from protocol.theory.fading_distributions import equally_likely_gains
 
@@ -40,7 +40,7 @@ class AnalogRounds:
         self._weights = sizes or [1] * experiment.devices
         self._gains = equally_likely_gains(experiment.radio.fade)
         self._rng = stream(experiment.seed, Purpose.PLANNING)
-        self._tx_w, self._rx_w = np.array([(own.tx_power_w, own.rx_power_w) for own in fleet(experiment)]).T
+        self._tx_w, self._rx_w = powers_w(experiment)
 
     def exchange(
         self, round_: int, ready_s: Floats, ranks: Mapping[int, int], down: list[int]

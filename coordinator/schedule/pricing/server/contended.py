@@ -7,24 +7,20 @@ import numpy as np
 
 from coordinator.schedule.pricing.contended import Contended, ContendedLinks, num_played, radio_j
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
-from coordinator.schedule.pricing.frames import Hops
+from coordinator.schedule.pricing.frames import Hops, SimulatedLinks
 from coordinator.schedule.pricing.simulation import Frames
 from protocol.arrays import Floats
 from protocol.experiment.participation import SERVER, max_clients
-from protocol.link.access.server_turns import uplink_layout
 from protocol.link.access.star_medium import StarMedium
 
 
 class ContendedRounds:
     """Prices the exchange of each round."""
 
-    def __init__(self, inputs: CostInputs) -> None:
-        experiment, simulation = inputs.experiment, inputs.simulation()
-        self._experiment, self._air = experiment, simulation.air
-        uplink = uplink_layout(experiment, inputs.layout)
-        self._uplink = uplink, Frames.of(experiment, inputs.network, (uplink,), scheduled=False).cut
-        self._downlink = inputs.layout, simulation.whole.cut
-        self._access = simulation.whole.grid.of_gossip
+    def __init__(self, inputs: CostInputs, air: SimulatedLinks, uplink: Frames) -> None:
+        experiment = self._experiment = inputs.experiment
+        self._air, self._uplink, self._downlink = air, uplink, inputs.whole
+        self._access = inputs.whole.grid.of_gossip
         self._medium = StarMedium(experiment, self._access)
         self._num_vectors = experiment.correction_spec.num_vectors
         self._num_played = num_played(experiment, max_clients(experiment) * inputs.layout.num_packets)
@@ -83,7 +79,7 @@ class ContendedRounds:
             hops = Hops.of((SERVER, [device]) for device in clients)
         else:
             hops = Hops.of([(SERVER, clients)])
-        layout, cut = self._uplink if is_up else self._downlink
+        cut, grid = self._uplink if is_up else self._downlink
         losses = self._air.losses(hops, cut)
-        links = ContendedLinks(self._experiment, self._access, layout, self._medium, hops)
+        links = ContendedLinks(self._experiment, self._access, grid.layout, self._medium, hops)
         return links.steps(losses[[round_ % len(losses)]], [round_], self._num_vectors)

@@ -96,8 +96,8 @@ class ServerReplay:
     def __init__(self, inputs: CostInputs) -> None:
         experiment = self._experiment = inputs.experiment
         self._cut, grid = inputs.whole
-        uplink = uplink_layout(experiment, inputs.layout)
-        self._uplink_cut = Frames.of(experiment, inputs.network, (uplink,), scheduled=False).cut
+        layout = uplink_layout(experiment, inputs.layout)
+        self._uplink = Frames.of(experiment, inputs.network, (layout,), scheduled=False)
         self._access, self._turns = grid.of_gossip, ServerTurns.of(experiment)
         self._air = inputs.simulation().air
         self._num_vectors = experiment.correction_spec.num_vectors
@@ -113,7 +113,7 @@ class ServerReplay:
         if experiment.radio.kind == "analog":
             self.shared = AnalogRounds(inputs, self._access)
         elif experiment.radio.contends:
-            self.shared = ContendedRounds(inputs)
+            self.shared = ContendedRounds(inputs, self._air, self._uplink)
         self.signalling_s = 0.0
         """Airtime of a policy's schedules and reports; it lies outside the slots, and so in no clock."""
         self.stepped_s = 0.0
@@ -285,7 +285,7 @@ class ServerReplay:
         )[links]
         if self._experiment.radio.kind == "ideal":
             return starts_s.tolist(), starts_s.tolist()
-        on_air = self._air.send(hops, self._uplink_cut if is_up else self._cut, access, 1)
+        on_air = self._air.send(hops, self._uplink.cut if is_up else self._cut, access, 1)
         self.tx_j += on_air.tx_j
         self.rx_j += on_air.rx_j
         frame_s, again_s, attempts = (
