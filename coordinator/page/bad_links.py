@@ -10,10 +10,9 @@ the number of links (Bonferroni correction).
 from math import log
 
 import numpy as np
-import numpy.typing as npt
 from scipy.special import rel_entr
 
-from protocol.arrays import Floats
+from protocol.arrays import Bools, Floats
 from protocol.experiment.sections.radio import Radio
 
 SIGNIFICANCE = 0.05
@@ -26,7 +25,7 @@ MIN_EXPECTED = 0.001
 
 def find_bad_links(
     radio: Radio, *, loss: Floats, missing: Floats, planned: Floats, rounds: Floats, air_s: float
-) -> npt.NDArray[np.bool_]:
+) -> Bools:
     """Return which links lose more packets or miss more frames than chance explains.
 
     loss, missing: shares of each link in both directions together; NaN if it carried nothing.

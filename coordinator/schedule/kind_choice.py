@@ -6,6 +6,7 @@ from math import inf, isfinite
 from typing import Literal
 
 from coordinator.schedule.pricing.cost_model import CostModel
+from coordinator.schedule.pricing.frames import Cast
 from coordinator.schedule.routes.costs import Cost
 from coordinator.schedule.routes.tree import Tree
 
@@ -38,7 +39,7 @@ class Gossip:
     """Gossip steps per round."""
     averages: bool
     """Whether these steps come close enough to the mean to count as averaging."""
-    cast: Literal["unicast", "broadcast"]
+    cast: Cast
 
 
 @dataclass(frozen=True, eq=False)

@@ -5,13 +5,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import numpy as np
-import numpy.typing as npt
 from safetensors.numpy import load_file
 
 from coordinator.commands.doctor.finding import Finding
 from coordinator.commands.doctor.trial import run_once
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.resources.gpus import Seen
+from protocol.arrays import Float32s
 from protocol.errors import RunError
 from protocol.host.storage.run_files import parameters_file
 
@@ -37,8 +37,6 @@ of 30 steps only add up. A gradient, the mean of 32 products below 1, has an err
 and probabilities at most half of that. In total these are 30 x 0.1 x 1.2e-5 = 4e-5."""
 GPU_REMEDY = "check driver and build of torch; `--set resources.gpus=none` runs without GPUs"
 NCCL_REMEDY = "use zmq; NCCL_DEBUG=INFO writes the diagnostics of NCCL to the logs of a run"
-
-Parameters = npt.NDArray[np.float32]
 
 
 def compare_with_cpu(seen: Seen, interrupt: Interrupt) -> Iterator[Finding]:
@@ -77,7 +75,7 @@ def compare_with_cpu(seen: Seen, interrupt: Interrupt) -> Iterator[Finding]:
         yield compare("nccl", f"GPUs {working[0]} and {working[1]}", working[:2], "nccl")
 
 
-def _train(gpus: str, transport: str, interrupt: Interrupt) -> Parameters:
+def _train(gpus: str, transport: str, interrupt: Interrupt) -> Float32s:
     """Return the final parameters of both devices; raises RunError. GPUs that are listed are required."""
     with TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         if fault := run_once(SETTINGS.format(gpus=gpus, transport=transport), Path(folder), interrupt):

@@ -7,7 +7,8 @@ from coordinator.results.history.history import History
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import inactive
 
-Choices: TypeAlias = dict[str, bool | int | float | str]
+Value: TypeAlias = bool | int | float | str
+Choices: TypeAlias = dict[str, Value]
 """Chosen value by the key of its setting."""
 
 SEVERAL = " and "

@@ -2,15 +2,12 @@
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TypeAlias
 
-from coordinator.results.summary.choices import SEVERAL, Choices, has_effect
+from coordinator.results.summary.choices import SEVERAL, Choices, Value, has_effect
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat, nested, value_of, without_inactive
 from protocol.experiment.files.resolve import parse
-
-Value: TypeAlias = bool | int | float | str
 
 BY_DEFINITION = ("attack.strength", "device.cycles_per_sample", "graph.rows")
 """Choices that only restate the kind of attack, the size of the model or the number of devices. One value for

@@ -26,6 +26,7 @@ from coordinator.results.figures.drawing import (
     save_whole,
     say,
 )
+from coordinator.results.summary.choices import Value
 from coordinator.sweep.analysis.quantities import (
     MEAN_MODEL_SCORE,
     Quantity,
@@ -33,7 +34,7 @@ from coordinator.sweep.analysis.quantities import (
     interval_note,
     quantities,
 )
-from coordinator.sweep.points.grid import Value, apart_from_seed, label
+from coordinator.sweep.points.grid import apart_from_seed, label
 from coordinator.sweep.points.intervals import Estimate
 from coordinator.sweep.points.record import Cell, SweepRecord
 from protocol.arrays import Floats

@@ -7,6 +7,7 @@ from typing import TypeAlias
 from urllib.parse import quote
 
 from coordinator.launch.scripts.user_script import UserScript, require_command, with_loop
+from coordinator.results.summary.choices import Value
 from coordinator.sweep.points.axes import SEED, Axis
 from coordinator.sweep.points.request import Request
 from protocol.errors import BadInput
@@ -20,7 +21,6 @@ from protocol.experiment.files.toml_file import load
 from protocol.experiment.files.toml_text import TomlSource
 from protocol.host.own_code import without_temporary_folders
 
-Value: TypeAlias = bool | int | float | str
 Settings: TypeAlias = Mapping[str, Value]
 """Value of each axis by key, in the order of the axes."""
 

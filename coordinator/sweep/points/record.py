@@ -5,10 +5,11 @@ from typing import Literal, NamedTuple
 
 from pydantic import BaseModel, ConfigDict, JsonValue, TypeAdapter
 
+from coordinator.results.summary.choices import Value
 from coordinator.results.summary.differences import Differences
 from coordinator.results.summary.summary import Summary
 from coordinator.sweep.points.axes import SEED
-from coordinator.sweep.points.grid import GridPoint, SweepGrid, Value, describe
+from coordinator.sweep.points.grid import GridPoint, SweepGrid, describe
 from coordinator.sweep.points.intervals import Estimate, estimate
 from coordinator.sweep.points.runner import Result
 from protocol.experiment.experiment import Experiment
