@@ -10,7 +10,7 @@ from coordinator.planning.plan_fields import PlanFields, PlannedDevice
 from coordinator.planning.profile_costs import profiles_table
 from coordinator.planning.tables import MAX_DEVICES, aggregation_parts, left_out, theory_parts, work_table
 from coordinator.results.summary.data_lines import data_lines
-from coordinator.results.summary.grouped_table import add_groups_
+from coordinator.results.summary.table_parts import add_groups_, or_dash
 from protocol.data.epsilon_caveats import MARK
 
 MAX_LINKS = 40
@@ -38,7 +38,7 @@ def _totals_table(plan: PlanFields) -> Table:
         "energy, all devices (J)": f"{plan.run.joules:.4g}",
         "simulated time (s)": f"{plan.run.air_s:,.2f}",
         "simulated time per round (s)": f"{plan.run.air_s / max(plan.run.rounds_taken(plan.rounds)):.4g}",
-        f"packet loss, mean over {lossy}": _number(plan.packet_loss_mean, ".2%"),
+        f"packet loss, mean over {lossy}": or_dash(plan.packet_loss_mean, ".2%"),
     }
     if plan.collided is not None:
         totals["packets lost to collisions"] = f"{plan.collided:.2%}"
@@ -56,7 +56,7 @@ def _totals_table(plan: PlanFields) -> Table:
         "graph": f"{plan.graph_kind}, {len(plan.links)} links, degree {degrees}",
         **({"mean degree (links change)": f"{plan.degree_mean:.3g}"} if plan.links_change else {}),
         "mixing weights": plan.weights,
-        "spectral gap": _number(plan.spectral_gap, ".4f"),
+        "spectral gap": or_dash(plan.spectral_gap, ".4f"),
     }
     of_all = ", all possible links" if plan.links_change else ""
     radio = {
@@ -105,7 +105,7 @@ def _links_table(plan: PlanFields) -> Table:
     for link in plan.links[:MAX_LINKS]:
         links.add_row(
             f"{link.devices[0]} - {link.devices[1]}",
-            *([_number(link.distance_m, ".1f")] if placed else []),
+            *([or_dash(link.distance_m, ".1f")] if placed else []),
             _both_ends(link.directed_weights or (link.weight, link.weight), ".3f"),
             *([_both_ends(link.mean_snr_db, ".1f")] if has_snr else ()),
             *([_both_ends(link.mean_sinr_db, ".1f")] if interfered else ()),
@@ -159,7 +159,3 @@ def _both_ends(values: tuple[float, float], form: str) -> str:
     """Return the values at both ends of a link, or one value if they are the same."""
     here, there = (format(value, form) for value in values)
     return here if values[0] == values[1] else f"{here} / {there}"
-
-
-def _number(value: float | None, form: str) -> str:
-    return "-" if value is None else format(value, form)

@@ -1,5 +1,6 @@
 """What a run costs over each radio profile, as data and as a table."""
 
+from itertools import starmap
 from math import floor, inf
 
 from pydantic import BaseModel, ConfigDict
@@ -7,6 +8,7 @@ from rich.table import Table
 from rich.text import Text
 
 from coordinator.planning.work import PlannedRun
+from coordinator.results.summary.table_parts import left_table, or_dash
 from protocol.experiment.experiment import Experiment
 from protocol.radio.hardware import fleet
 
@@ -78,11 +80,9 @@ def profiles_table(compared: ComparedProfiles) -> Table:
         "each row is this plan with --set radio.profile=NAME, including computation and duty cycle",
         *(f"{one.name}: {one.refused}" for one in compared.costs if one.refused),
     ]
-    table = Table(
+    table = left_table(
         title="cost of one round by radio profile",
-        title_justify="left",
         caption=Text("\n".join(notes)),
-        caption_justify="left",
     )
     table.add_column("profile", overflow="fold")
     for name in (
@@ -101,7 +101,5 @@ def profiles_table(compared: ComparedProfiles) -> Table:
             (one.rounds_per_battery, ",.0f"),
             (one.packet_loss_mean, ".1%"),
         )
-        table.add_row(
-            Text(one.name), *("-" if value is None else format(value, form) for value, form in figures)
-        )
+        table.add_row(Text(one.name), *starmap(or_dash, figures))
     return table

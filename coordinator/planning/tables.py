@@ -13,6 +13,7 @@ from coordinator.planning.convergence.digital_or_analog import DigitalOrAnalog
 from coordinator.planning.convergence.findings import LeastSuccess, PlannedBounds
 from coordinator.planning.convergence.theory import PlannedTheory
 from coordinator.planning.work import LIMITS, PlannedRun, Suggestion
+from coordinator.results.summary.table_parts import left_table, or_dash
 
 MAX_DEVICES = 40
 MAX_NAMED = 8
@@ -50,19 +51,17 @@ def work_table(run: PlannedRun) -> Table:
     columns = {
         "device": [str(device) for device in range(len(shown))],
         **steps,
-        "steps\nwithin\nbudget": [_or_dash(work.local_steps_affordable) for work in shown],
-        "best\nfixed\nsteps": [_or_dash(work.local_steps_best) for work in shown],
+        "steps\nwithin\nbudget": [or_dash(work.local_steps_affordable) for work in shown],
+        "best\nfixed\nsteps": [or_dash(work.local_steps_best) for work in shown],
         "limited\nby": [LIMITS[work.binding] if work.binding else "-" for work in shown],
         "energy\n(J)": [f"{work.joules:.3g}{_share(work.joules_share)}" for work in shown],
         "simulated\ntime (s)": [f"{work.air_s:.3g}{_share(work.air_s_share)}" for work in shown],
     }
     columns = {name: cells for name, cells in columns.items() if set(cells) != {"-"}}
     is_wide = len(columns) > MAX_PADDED_COLUMNS
-    table = Table(
+    table = left_table(
         title="local steps and costs per device",
-        title_justify="left",
         caption="\n".join(_work_captions(run)) or None,
-        caption_justify="left",
         min_width=60,
         padding=0 if is_wide else (0, 1),
     )
@@ -98,11 +97,9 @@ def left_out(number: int, most: int) -> list[str]:
 
 def aggregation_parts(aggregation: PlannedAggregation) -> list[RenderableType]:
     """Return a drawing of the first epoch's tree or ring, and the table of all alternatives."""
-    table = Table(
+    table = left_table(
         title=Text(f"cost of one aggregation by scheme ({aggregation.reason})", "table.title"),
-        title_justify="left",
         caption="energy of all devices, excluding computation; time starts when all are ready",
-        caption_justify="left",
     )
     table.add_column("scheme")
     for name in (
@@ -169,12 +166,10 @@ def _ring(aggregation: PlannedAggregation) -> str:
 def theory_parts(theory: PlannedTheory) -> list[RenderableType]:
     """Return the table of the convergence bounds, and a line on the results that are missing."""
     source = f", constants from {theory.constants.source}" if theory.bounds else ""
-    table = Table(
+    table = left_table(
         title=Text(f"convergence theory{source}", "table.title"),
-        title_justify="left",
         show_header=False,
         caption=NO_FORECAST if theory.bounds else None,
-        caption_justify="left",
     )
     table.add_column("", overflow="fold")
     table.add_column("", justify="right", overflow="fold")
@@ -272,10 +267,6 @@ def _bound(value: float) -> str:
 def _suggested(one: Suggestion) -> str:
     whose = "" if one.device is None else f" of device {one.device}"
     return f"{one.local_steps} local steps, {one.rounds:,} rounds, limited by {LIMITS[one.binding]}{whose}"
-
-
-def _or_dash(number: int | None) -> str:
-    return "-" if number is None else f"{number}"
 
 
 def _share(share: float | None) -> str:

@@ -1,6 +1,7 @@
 """The table of a sweep: a row for each setting, with means and intervals over its seeds."""
 
 from collections.abc import Mapping
+from itertools import starmap
 
 from rich.console import Console
 from rich.table import Table
@@ -8,6 +9,7 @@ from rich.text import Text
 
 from coordinator.results.summary.differences import shown as shown_choice
 from coordinator.results.summary.summary import Summary
+from coordinator.results.summary.table_parts import left_table, or_dash
 from coordinator.sweep.analysis.quantities import COSTS, TO_TARGET, interval_note, quantities
 from coordinator.sweep.points.folder import PICTURE, RECORD
 from coordinator.sweep.points.grid import describe, label
@@ -47,12 +49,10 @@ def _reasons(what: str, points: list[PointRecord]) -> list[str]:
 
 def results_table(record: SweepRecord) -> Table:
     """Return the table of all cells' means; quantities that no point has are left out."""
-    table = Table(
+    table = left_table(
         title=f"{record.name}: {record.num_finished} of {len(record.points)} points finished",
-        title_justify="left",
         min_width=60,
         caption="\n".join(_captions(record)) or None,
-        caption_justify="left",
     )
     keys = list(record.cells[0].settings)
     shown = [q for q in quantities(record) if any(q.name in cell.estimates for cell in record.cells)]
@@ -81,7 +81,7 @@ def runs_table(finished: Mapping[str, tuple[Summary, Numbers]], failed: Mapping[
     """Return a table with a row for each named run; failed: the reason of each run without results."""
     notes = [f"FAILED: {name}: {reason}" for name, reason in failed.items()]
     notes += [f"INVALID: {name}: {s.invalid_reason}" for name, (s, _) in finished.items() if not s.valid]
-    table = Table(caption="\n".join(notes) or None, caption_justify="left")
+    table = left_table(caption="\n".join(notes) or None)
     table.add_column("run")
     scores = list(dict.fromkeys(summary.score.name for summary, _ in finished.values()))
     has_mean = any(summary.mean_model_metrics for summary, _ in finished.values())
@@ -91,7 +91,7 @@ def runs_table(finished: Mapping[str, tuple[Summary, Numbers]], failed: Mapping[
         values = [(numbers.score_mean if score == summary.score.name else None, ".4f") for score in scores]
         values += [(numbers.mean_model_score, ".4f")] * has_mean
         values += [(getattr(numbers, cost.name), cost.form) for cost in COSTS]
-        table.add_row(name, *("-" if value is None else format(value, form) for value, form in values))
+        table.add_row(name, *starmap(or_dash, values))
     return table
 
 

@@ -13,6 +13,7 @@ from rich.table import Table
 from coordinator.commands.bench.latency import PICTURE, Bench
 from coordinator.commands.bench.record import BenchRecord, CaseRecord, middle, over_limit, over_local
 from coordinator.commands.bench.rounds import shown_stages
+from coordinator.results.summary.table_parts import left_table
 from coordinator.results.summary.traffic_tables import traffic_tables
 from coordinator.terminal.wide_tables import fitted
 from protocol.wire.messages.from_device import Way
@@ -133,7 +134,7 @@ def _costs_table(record: BenchRecord) -> Table:
 
 
 def _table(title: str) -> Table:
-    table = Table(title=title, title_justify="left", caption_justify="left")
+    table = left_table(title=title)
     for name in CASE_COLUMNS:
         table.add_column(name, justify="right" if name == "devices" else "left")
     return table

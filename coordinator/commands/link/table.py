@@ -7,6 +7,7 @@ from rich.table import Table
 from coordinator.commands.link.options import SETTINGS
 from coordinator.commands.link.point import LinkPoint
 from coordinator.commands.link.sweep import CurvePoints, Sweep, headline
+from coordinator.results.summary.table_parts import or_dash
 
 _DASH = "-"
 _PREFIXES = {-4: "p", -3: "n", -2: "µ", -1: "m", 0: "", 1: "k", 2: "M", 3: "G"}
@@ -29,7 +30,7 @@ def link_table(point: LinkPoint) -> Table:
         ),
     ):
         within = _DASH if low is None or high is None else f"{low:.3g} to {high:.3g}"
-        table.add_row(name, _number(measured), _number(theory), within)
+        table.add_row(name, or_dash(measured, ".4g"), or_dash(theory, ".4g"), within)
     for name, measured_or_none, theory, unit in (
         ("attempts, mean", point.attempts_mean, point.attempts_mean_theory, ""),
         ("goodput", point.goodput_bps, point.goodput_bps_theory, "bit/s"),
@@ -76,12 +77,8 @@ def sweep_table(sweep: Sweep, measured: CurvePoints) -> Table:
     return table
 
 
-def _number(value: float | None) -> str:
-    return _DASH if value is None else f"{value:.4g}"
-
-
 def _both(measured: float, theory: float | None) -> str:
-    return f"{measured:.3g} ({'-' if theory is None else format(theory, '.3g')})"
+    return f"{measured:.3g} ({or_dash(theory, '.3g')})"
 
 
 def _with_unit(value: float | None, unit: str) -> str:

@@ -9,7 +9,7 @@ from rich.table import Table
 from rich.text import Text
 from rich.tree import Tree
 
-from coordinator.results.summary.grouped_table import HEADING
+from coordinator.results.summary.table_parts import HEADING
 
 _CELL_STYLE = "white-space: pre-wrap; padding: 0.2em 0.6em"
 _NO_MATH = "tex2jax_ignore mathjax_ignore"

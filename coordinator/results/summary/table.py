@@ -11,7 +11,7 @@ from rich.text import Text
 from coordinator.results.summary.data_lines import data_lines
 from coordinator.results.summary.differences import shown
 from coordinator.results.summary.fields import SummaryFields
-from coordinator.results.summary.grouped_table import add_groups_
+from coordinator.results.summary.table_parts import add_groups_, left_table, or_dash
 from coordinator.results.summary.traffic_tables import traffic_tables
 from protocol.data.epsilon_caveats import MARK
 from protocol.host.storage.run_files import SAMPLE
@@ -61,12 +61,10 @@ def summary_table(summary: SummaryFields) -> Table:
     notes = [f"{name}: {_CONDITIONS[name]}" for name in summary.compare if name in _CONDITIONS]
     if summary.transport == "memory":
         notes.append("wall-clock times are those of devices that take turns in one process")
-    table = Table(
+    table = left_table(
         title=summary.run_id,
-        title_justify="left",
         min_width=60,
         caption="\n".join(notes) or None,
-        caption_justify="left",
     )
     table.add_column("", overflow="fold")
     for name in columns:
@@ -94,7 +92,7 @@ def summary_table(summary: SummaryFields) -> Table:
 
 def _learning_rows(summary: SummaryFields) -> Rows:
     rows = _logged_rows(summary) if summary.rounds_of_scripts else _task_rows(summary)
-    rows["consensus distance"] = lambda s: _number(s.consensus_distance, ".4g")
+    rows["consensus distance"] = lambda s: or_dash(s.consensus_distance, ".4g")
     if summary.attackers:
         rows["Byzantine devices, not scored"] = lambda s: str(list(s.attackers)) if s.attackers else "-"
     return rows
@@ -104,8 +102,8 @@ def _privacy_rows(summary: SummaryFields) -> Rows:
     if summary.epsilon is None:
         return {}
     return {
-        "epsilon, worst device": lambda s: _number(s.epsilon, ".4g") + f" ({MARK})" * bool(s.epsilon_caveats),
-        "private steps per device, minimum": lambda s: _number(
+        "epsilon, worst device": lambda s: or_dash(s.epsilon, ".4g") + f" ({MARK})" * bool(s.epsilon_caveats),
+        "private steps per device, minimum": lambda s: or_dash(
             min(s.private_steps_per_device, default=None), ","
         ),
     }
@@ -113,7 +111,7 @@ def _privacy_rows(summary: SummaryFields) -> Rows:
 
 def _policy_rows(runs: Sequence[SummaryFields]) -> Rows:
     def mean(name: str, spec: str) -> Callable[[SummaryFields], str]:
-        return lambda s: _number(getattr(s.policy, f"{name}_mean", None), spec)
+        return lambda s: or_dash(getattr(s.policy, f"{name}_mean", None), spec)
 
     if not any(s.policy for s in runs):
         return {}
@@ -146,7 +144,7 @@ def _communication_rows(runs: Sequence[SummaryFields]) -> Rows:
     }
     rows |= {label: value for label, value in rare.items() if any(value(s).split()[0] != "0" for s in runs)}
     if any(s.stale_rounds_mean is not None for s in runs):
-        rows["staleness, mean (rounds)"] = lambda s: _number(s.stale_rounds_mean, ".2f")
+        rows["staleness, mean (rounds)"] = lambda s: or_dash(s.stale_rounds_mean, ".2f")
     if any(s.large_payload_bytes for s in runs):
         rows["transport of large payloads"] = lambda s: _ways(s.large_payload_bytes or {})
     return rows
@@ -154,24 +152,24 @@ def _communication_rows(runs: Sequence[SummaryFields]) -> Rows:
 
 def _time_rows() -> Rows:
     return {
-        "simulated time (s)": lambda s: _number(s.air_s, ".2f"),
-        "  computing, mean (s)": lambda s: _number(s.compute_air_s, ".2f"),
-        "  waiting for slots, mean (s)": lambda s: _number(s.slot_wait_air_s, ".2f"),
-        "airtime, all devices (s)": lambda s: _number(s.tx_air_s, ".2f"),
+        "simulated time (s)": lambda s: or_dash(s.air_s, ".2f"),
+        "  computing, mean (s)": lambda s: or_dash(s.compute_air_s, ".2f"),
+        "  waiting for slots, mean (s)": lambda s: or_dash(s.slot_wait_air_s, ".2f"),
+        "airtime, all devices (s)": lambda s: or_dash(s.tx_air_s, ".2f"),
         "wall-clock time (s)": lambda s: f"{s.wall_s:.2f}",
-        "  round, median (s)": lambda s: _number(s.round_wall_s_p50, ".4f"),
-        "  round, 95th percentile (s)": lambda s: _number(s.round_wall_s_p95, ".4f"),
+        "  round, median (s)": lambda s: or_dash(s.round_wall_s_p50, ".4f"),
+        "  round, 95th percentile (s)": lambda s: or_dash(s.round_wall_s_p95, ".4f"),
         "wall-clock start-up (s)": lambda s: f"{s.startup_wall_s:.2f}",
     }
 
 
 def _energy_rows() -> Rows:
     return {
-        "energy, all devices (J)": lambda s: _number(s.joules, ".4g"),
-        "  computing (J)": lambda s: _number(s.joules_compute, ".3g"),
-        "  sending (J)": lambda s: _number(s.joules_tx, ".3g"),
-        "  receiving (J)": lambda s: _number(s.joules_rx, ".3g"),
-        "  idling (J)": lambda s: _number(s.joules_idle, ".3g"),
+        "energy, all devices (J)": lambda s: or_dash(s.joules, ".4g"),
+        "  computing (J)": lambda s: or_dash(s.joules_compute, ".3g"),
+        "  sending (J)": lambda s: or_dash(s.joules_tx, ".3g"),
+        "  receiving (J)": lambda s: or_dash(s.joules_rx, ".3g"),
+        "  idling (J)": lambda s: or_dash(s.joules_idle, ".3g"),
     }
 
 
@@ -205,14 +203,14 @@ def _rounds(summary: SummaryFields) -> str:
 
 def _task_rows(summary: SummaryFields) -> Rows:
     return {
-        f"test {summary.score.name}, mean": lambda s: _number(s.score_mean, ".4f"),
-        f"test {summary.score.name}, worst device": lambda s: _number(s.score_worst, ".4f"),
+        f"test {summary.score.name}, mean": lambda s: or_dash(s.score_mean, ".4f"),
+        f"test {summary.score.name}, worst device": lambda s: or_dash(s.score_worst, ".4f"),
         **(
-            {f"test {summary.score.name}, averaged model": lambda s: _number(s.mean_model_score, ".4f")}
+            {f"test {summary.score.name}, averaged model": lambda s: or_dash(s.mean_model_score, ".4f")}
             if summary.mean_model_metrics
             else {}
         ),
-        "training loss, mean": lambda s: _number(s.loss_mean, ".4f"),
+        "training loss, mean": lambda s: or_dash(s.loss_mean, ".4f"),
     }
 
 
@@ -220,16 +218,16 @@ def _logged_rows(summary: SummaryFields) -> Rows:
     """Return rows for what scripts have logged: the score, the loss, and the first other metrics."""
 
     def mean_of(name: str) -> Callable[[SummaryFields], str]:
-        return lambda s: _number(s.metrics_mean.get(name), ".4g")
+        return lambda s: or_dash(s.metrics_mean.get(name), ".4g")
 
     score, rows = summary.score, Rows()
     if summary.score_mean is not None:
         rows[f"{score.name}, mean"] = mean_of(score.name)
-        rows[f"{score.name}, worst device"] = lambda s: _number(
+        rows[f"{score.name}, worst device"] = lambda s: or_dash(
             s.score_worst if s.score == score else None, ".4g"
         )
     if summary.loss_mean is not None:
-        rows["training loss, mean"] = lambda s: _number(s.loss_mean, ".4f")
+        rows["training loss, mean"] = lambda s: or_dash(s.loss_mean, ".4f")
     others = [name for name in summary.metrics_mean if name != score.name][:MAX_METRICS]
     rows |= {f"{name}, mean": mean_of(name) for name in others}
     return rows or {"metrics (peer.log)": lambda _: "none"}
@@ -238,10 +236,6 @@ def _logged_rows(summary: SummaryFields) -> Rows:
 def _ways(num_bytes: Mapping[Way, int]) -> str:
     total = sum(num_bytes.values())
     return "\n".join(f"{part / total:.1%} {_WAYS[way]}" for way, part in num_bytes.items()) or "-"
-
-
-def _number(value: float | None, form: str) -> str:
-    return "-" if value is None else format(value, form)
 
 
 def _share(part: int, whole: int) -> str:

@@ -3,6 +3,7 @@
 from rich.table import Table
 
 from coordinator.results.history.real_traffic import RealTraffic, slowest_first
+from coordinator.results.summary.table_parts import left_table
 
 MAX_ROWS = 24
 
@@ -42,7 +43,7 @@ def traffic_tables(traffic: RealTraffic, of_what: str = "") -> list[Table]:
 
 
 def _table(title: str, columns: tuple[str, ...], caption: str | None) -> Table:
-    table = Table(title=title, title_justify="left", caption=caption, caption_justify="left", min_width=60)
+    table = left_table(title=title, caption=caption, min_width=60)
     for name in columns:
         table.add_column(name, justify="left" if name in ("link", "route") else "right")
     return table

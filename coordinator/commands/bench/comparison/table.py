@@ -5,11 +5,12 @@ from rich.table import Table
 
 from coordinator.commands.bench.comparison.compare import MEMORY, ROUND, Comparison, Difference
 from coordinator.commands.bench.comparison.welch import CONFIDENCE, FALSE_DISCOVERY_RATE
+from coordinator.results.summary.table_parts import left_table
 
 
 def comparison_table(comparison: Comparison) -> Table:
     """Return a table with the round of each case, and all other significant differences."""
-    table = Table(title=f"A {comparison.a}\nB {comparison.b}", title_justify="left", caption_justify="left")
+    table = left_table(title=f"A {comparison.a}\nB {comparison.b}")
     for name in ("devices", "params", "transport", "radio", "quantity", "A", "B"):
         table.add_column(name, justify="right" if name in ("devices", "A", "B") else "left")
     table.add_column("B / A", justify="right")
