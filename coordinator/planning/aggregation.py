@@ -5,9 +5,8 @@ from itertools import starmap
 from math import ceil, inf, isfinite, log
 from typing import ClassVar, Literal
 
-from pydantic import BaseModel, ConfigDict
-
 from coordinator.network.network import Network
+from coordinator.results.models import Frozen
 from coordinator.schedule.epochs import CONSENSUS_ERROR, ComparedPlan, EpochPlan, Epochs
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.server.replay import ServerReplay
@@ -26,20 +25,16 @@ MAX_GOSSIP_STEPS = 10_000
 _ROUNDING = 1e-9
 
 
-class PlannedHop(BaseModel):
+class PlannedHop(Frozen):
     """One transmission; its energy is that of sender and receivers, acknowledgements included."""
-
-    model_config = ConfigDict(frozen=True)
 
     sender: int
     receivers: tuple[int, ...]
     joules: float
 
 
-class Alternative(BaseModel):
+class Alternative(Frozen):
     """One kind of aggregation, and what one aggregation would cost all devices."""
-
-    model_config = ConfigDict(frozen=True)
 
     name: str
     exact: bool
@@ -56,10 +51,8 @@ class Alternative(BaseModel):
     """Time from when all devices are ready until the last one has finished."""
 
 
-class PlannedAggregation(BaseModel):
+class PlannedAggregation(Frozen):
     """The aggregation of the first epoch: its transmissions, the reason for it, and its cost."""
-
-    model_config = ConfigDict(frozen=True)
 
     kind: Literal["tree", "ring", "gossip", "server"]
     reason: str

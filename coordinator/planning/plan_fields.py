@@ -2,19 +2,16 @@
 
 from typing import ClassVar
 
-from pydantic import BaseModel, ConfigDict
-
 from coordinator.planning.aggregation import PlannedAggregation
 from coordinator.planning.convergence.theory import PlannedTheory
 from coordinator.planning.profile_costs import ComparedProfiles
 from coordinator.planning.work import PlannedRun
+from coordinator.results.models import Frozen, FrozenWithInf
 from protocol.former_fields import former_name
 
 
-class PlannedLink(BaseModel):
+class PlannedLink(Frozen):
     """One link of the graph; a pair holds the values at both of its devices."""
-
-    model_config = ConfigDict(frozen=True)
 
     devices: tuple[int, int]
     distance_m: float | None
@@ -29,10 +26,8 @@ class PlannedLink(BaseModel):
     packet_loss: tuple[float, float]
 
 
-class PlannedDevice(BaseModel):
+class PlannedDevice(FrozenWithInf):
     """The hardware of one device, and its budgets."""
-
-    model_config = ConfigDict(frozen=True, ser_json_inf_nan="strings")
 
     cpu_hz: float
     local_step_air_s: float
@@ -46,10 +41,8 @@ class PlannedDevice(BaseModel):
     local_round_j: ClassVar = former_name("local_step_j", float)
 
 
-class PlanFields(BaseModel):
+class PlanFields(Frozen):
     """The predictions for a run; units are in the names."""
-
-    model_config = ConfigDict(frozen=True)
 
     name: str
     devices: int

@@ -3,11 +3,11 @@
 from itertools import starmap
 from math import floor, inf
 
-from pydantic import BaseModel, ConfigDict
 from rich.table import Table
 from rich.text import Text
 
 from coordinator.planning.work import PlannedRun
+from coordinator.results.models import Frozen, FrozenWithInf
 from coordinator.results.summary.table_parts import left_table, or_dash
 from protocol.experiment.experiment import Experiment
 from protocol.radio.hardware import fleet
@@ -15,10 +15,8 @@ from protocol.radio.hardware import fleet
 JOULES_PER_WH = 3600
 
 
-class ProfileCosts(BaseModel):
+class ProfileCosts(FrozenWithInf):
     """The mean round of a run over one profile; the figures are None if there is no such run."""
-
-    model_config = ConfigDict(frozen=True, ser_json_inf_nan="strings")
 
     name: str
     round_air_s: float | None = None
@@ -65,10 +63,8 @@ class ProfileCosts(BaseModel):
         )
 
 
-class ComparedProfiles(BaseModel):
+class ComparedProfiles(Frozen):
     """A run over several profiles."""
-
-    model_config = ConfigDict(frozen=True)
 
     battery_wh: float
     costs: tuple[ProfileCosts, ...]

@@ -5,10 +5,9 @@ from dataclasses import replace
 from math import inf, isfinite
 from typing import ClassVar
 
-from pydantic import BaseModel, ConfigDict
-
 from coordinator.network.network import Network
 from coordinator.planning.rehearsal import SimulatedDevice, rehearse
+from coordinator.results.models import Frozen, FrozenWithInf
 from coordinator.schedule.cost_estimate import ExchangeCost
 from coordinator.schedule.epochs import EpochPlan
 from protocol.experiment.experiment import Experiment
@@ -23,10 +22,8 @@ LIMITS: dict[Binding, str] = {"joules": "energy", "seconds": "time", "drift": "d
 """The name of each limit in tables and messages."""
 
 
-class PlannedWork(BaseModel):
+class PlannedWork(FrozenWithInf):
     """Work of one device in the run, and what it would spend."""
-
-    model_config = ConfigDict(frozen=True, ser_json_inf_nan="strings")
 
     local_steps_first: int
     local_steps_mean: float
@@ -58,10 +55,8 @@ class PlannedWork(BaseModel):
     local_rounds_best: ClassVar = former_name("local_steps_best", int | None)
 
 
-class Suggestion(BaseModel):
+class Suggestion(Frozen):
     """A number of local steps that all devices can afford, and the number of rounds."""
-
-    model_config = ConfigDict(frozen=True)
 
     local_steps: int
     rounds: int
@@ -72,10 +67,8 @@ class Suggestion(BaseModel):
     local_rounds: ClassVar = former_name("local_steps", int)
 
 
-class PlannedRun(BaseModel):
+class PlannedRun(FrozenWithInf):
     """Work of all devices, and alternatives to it."""
-
-    model_config = ConfigDict(frozen=True, ser_json_inf_nan="strings")
 
     devices: tuple[PlannedWork, ...]
     bottleneck: int | None

@@ -6,11 +6,10 @@ from pathlib import Path
 from statistics import median
 from typing import ClassVar, Final, Literal
 
-from pydantic import BaseModel, ConfigDict
-
 from coordinator.commands.bench.cases import Case, Size
 from coordinator.results.folder.run_folder import write_whole
 from coordinator.results.history.real_traffic import RealTraffic
+from coordinator.results.models import Strict
 from protocol.errors import BadInput
 from protocol.former_fields import WithFormerNames, former_name
 from protocol.stored.reading import stored_bench
@@ -25,11 +24,7 @@ VERSION: Final = 2
 """Version of the file format."""
 
 
-class _Part(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
-
-
-class Environment(_Part):
+class Environment(Strict):
     """Machine and software of a measurement."""
 
     machine: str
@@ -45,7 +40,7 @@ class Environment(_Part):
     """Load average of the minute before the measurement, caused by other processes."""
 
 
-class Quantiles(_Part):
+class Quantiles(Strict):
     """Quantiles and mean over the rounds after the warm-up, host seconds."""
 
     p50: float
@@ -54,7 +49,7 @@ class Quantiles(_Part):
     mean: float
 
 
-class Times(_Part):
+class Times(Strict):
     """Durations of the rounds and of their stages.
 
     A round is the sum of its stages, but its quantiles are not the sums of theirs.
@@ -64,7 +59,7 @@ class Times(_Part):
     stages: dict[str, Quantiles]
 
 
-class Measurement(_Part):
+class Measurement(Strict):
     """One run of a case."""
 
     repeat: int
@@ -92,7 +87,7 @@ class Measurement(_Part):
     coordinator_cpu_s: float | None
 
 
-class Limits(_Part, WithFormerNames):
+class Limits(Strict, WithFormerNames):
     """Lower limits for the duration of a round, host seconds, measured between the cases."""
 
     repeat: int
@@ -108,7 +103,7 @@ class Limits(_Part, WithFormerNames):
     floor_wall_s: ClassVar = former_name("baseline_wall_s", float)
 
 
-class CaseRecord(_Part):
+class CaseRecord(Strict):
     """A case and its measurements, one for each repeat."""
 
     case: Case
@@ -126,7 +121,7 @@ class CaseRecord(_Part):
         return spread([measurement.all_devices.round.p50 for measurement in self.measurements])
 
 
-class SizeRecord(_Part):
+class SizeRecord(Strict):
     """A size and its limits in each repeat."""
 
     size: Size
@@ -138,7 +133,7 @@ class SizeRecord(_Part):
         return spread([limits.baseline_wall_s for limits in self.limits])
 
 
-class BenchRecord(_Part):
+class BenchRecord(Strict):
     """The object that `hearsay bench latency --json` prints and `bench.json` holds."""
 
     version: Literal[2] = VERSION

@@ -4,8 +4,6 @@ import os
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from pydantic import BaseModel, ConfigDict
-
 from coordinator.commands.doctor import capacity, clusters, containers, software
 from coordinator.commands.doctor.facts import Facts
 from coordinator.commands.doctor.finding import Finding
@@ -18,6 +16,7 @@ from coordinator.launch.launcher import require_zmq
 from coordinator.launch.resources.footprint import Footprint, footprint
 from coordinator.launch.resources.gpus import query_gpus
 from coordinator.network.network import lay_out
+from coordinator.results.models import Frozen
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.workers import with_worker_size, worker_size
@@ -26,10 +25,8 @@ from protocol.host.bundled import EXPERIMENTS
 QUICKSTART = EXPERIMENTS / "quickstart.toml"
 
 
-class Diagnosis(BaseModel):
+class Diagnosis(Frozen):
     """The object that `hearsay doctor --json` prints."""
-
-    model_config = ConfigDict(frozen=True)
 
     experiment: str
     devices: int

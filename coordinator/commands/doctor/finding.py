@@ -3,18 +3,15 @@
 import re
 from typing import Literal, TypeAlias
 
-from pydantic import BaseModel, ConfigDict
-
 from coordinator.commands.doctor.launchers import Launcher
+from coordinator.results.models import Frozen
 
 Status: TypeAlias = Literal["green", "yellow", "red"]
 MIB, GIB = 2**20, 2**30
 
 
-class Finding(BaseModel):
+class Finding(Frozen):
     """The result of one check; a red one names the launchers that it stops."""
-
-    model_config = ConfigDict(frozen=True)
 
     check: str
     status: Status

@@ -3,11 +3,12 @@
 from math import inf, isfinite
 from typing import Literal
 
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import ValidationError
 
 from coordinator.network.network import lay_out
 from coordinator.planning.convergence.bounds import noise_per_norm_sq
 from coordinator.planning.convergence.setting import Setting
+from coordinator.results.models import FrozenWithInf
 from coordinator.schedule.epochs import Epochs
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from protocol.errors import BadInput
@@ -23,10 +24,8 @@ from protocol.theory.gossip.digital_or_analog import Candidate, Forecast, foreca
 Scheme = Literal["digital", "analog"]
 
 
-class DigitalOrAnalog(BaseModel):
+class DigitalOrAnalog(FrozenWithInf):
     """Forecasts for digital and analog gossip in the same time, and the noise limit of analog gossip."""
-
-    model_config = ConfigDict(frozen=True, ser_json_inf_nan="strings")
 
     air_s: float
     """The time budget; without one, the duration of this run."""

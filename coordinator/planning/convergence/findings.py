@@ -2,15 +2,12 @@
 
 from typing import ClassVar
 
-from pydantic import BaseModel, ConfigDict
-
+from coordinator.results.models import Frozen, FrozenWithInf
 from protocol.former_fields import former_name
 
 
-class Agreement(BaseModel):
+class Agreement(Frozen):
     """How fast gossip over these links reaches consensus, and how often packets arrive."""
-
-    model_config = ConfigDict(frozen=True)
 
     contraction: float
     """rho: largest share of the squared distance from consensus that one gossip step leaves."""
@@ -24,10 +21,8 @@ class Agreement(BaseModel):
     num_sweeps: ClassVar = former_name("num_gossip_steps", int)
 
 
-class LeastSuccess(BaseModel):
+class LeastSuccess(Frozen):
     """The lowest probability of correct communication with which B2 holds and meets the target."""
-
-    model_config = ConfigDict(frozen=True)
 
     consensus_rate_needed: float | None
     """delta_min; None if not even exact averaging meets the target."""
@@ -45,10 +40,8 @@ class LeastSuccess(BaseModel):
     num_sweeps: ClassVar = former_name("num_gossip_steps", int | None)
 
 
-class Complexity(BaseModel):
+class Complexity(Frozen):
     """Rounds and bits after which gossip is sure to meet the target, at the best learning rate for that."""
-
-    model_config = ConfigDict(frozen=True)
 
     learning_rate: float
     rounds: int
@@ -56,10 +49,8 @@ class Complexity(BaseModel):
     """Parameters sent by all devices together, without headers and retransmissions."""
 
 
-class BestSplit(BaseModel):
+class BestSplit(Frozen):
     """The best numbers of local steps and gossip steps for a budget, by B2."""
-
-    model_config = ConfigDict(frozen=True)
 
     resource: str
     """`joules` of all devices, or `seconds` of the run."""
@@ -73,10 +64,8 @@ class BestSplit(BaseModel):
     sweeps: ClassVar = former_name("gossip_steps", int)
 
 
-class TolerableNoise(BaseModel):
+class TolerableNoise(Frozen):
     """With analog gossip: the receiver noise with which the target can still be met."""
-
-    model_config = ConfigDict(frozen=True)
 
     noise_power_sum: float
     """Sum over all rounds, mean over devices."""
@@ -88,10 +77,8 @@ class TolerableNoise(BaseModel):
     """Largest squared norm per round that keeps within this noise."""
 
 
-class PlannedBounds(BaseModel):
+class PlannedBounds(FrozenWithInf):
     """Results that need the constants of [theory]."""
-
-    model_config = ConfigDict(frozen=True, ser_json_inf_nan="strings")
 
     of: str
     """`B1` for exact averaging, `B2` or `B3` for digital or analog gossip."""

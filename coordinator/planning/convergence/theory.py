@@ -1,21 +1,18 @@
 """The theory part of a plan: agreement always, bounds if the constants of the task are known."""
 
-from pydantic import BaseModel, ConfigDict
-
 from coordinator.planning.convergence.bounds import plan_agreement, plan_bounds
 from coordinator.planning.convergence.digital_or_analog import DigitalOrAnalog, plan_digital_or_analog
 from coordinator.planning.convergence.findings import Agreement, PlannedBounds
 from coordinator.planning.convergence.setting import Setting
+from coordinator.results.models import Frozen, FrozenWithInf
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.theory import Theory
 from protocol.host.own_code import short
 from protocol.radio.packet_errors import PacketErrorTable
 
 
-class KnownConstants(BaseModel):
+class KnownConstants(Frozen):
     """The constants in the bounds, and where they come from."""
-
-    model_config = ConfigDict(frozen=True)
 
     source: str
     smoothness: float | None
@@ -27,10 +24,8 @@ class KnownConstants(BaseModel):
     """Keys of [theory] that are not set."""
 
 
-class PlannedTheory(BaseModel):
+class PlannedTheory(FrozenWithInf):
     """Results of the convergence theory for a run."""
-
-    model_config = ConfigDict(frozen=True, ser_json_inf_nan="strings")
 
     constants: KnownConstants
     agreement: Agreement | None

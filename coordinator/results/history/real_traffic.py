@@ -3,18 +3,13 @@
 from collections.abc import Sequence
 from typing import Literal
 
-from pydantic import BaseModel, ConfigDict
-
 from coordinator.results.history.history import History
 from coordinator.results.log.real_totals import CoordinatorBytes, RealLinkTotals
+from coordinator.results.models import Strict
 from protocol.wire.traffic import Route
 
 
-class _Figures(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
-
-
-class RealLink(_Figures):
+class RealLink(Strict):
     """One direction of a link between two hosts."""
 
     sender: int
@@ -29,7 +24,7 @@ class RealLink(_Figures):
     """Mean over the rounds on this route."""
 
 
-class RealDevice(_Figures):
+class RealDevice(Strict):
     """All traffic of a device with other hosts and the coordinator."""
 
     device: int
@@ -46,7 +41,7 @@ class RealDevice(_Figures):
     file_bytes_received: int
 
 
-class RealTraffic(_Figures):
+class RealTraffic(Strict):
     """What the links between hosts and the devices have really carried."""
 
     links: tuple[RealLink, ...]

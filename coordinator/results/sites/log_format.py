@@ -9,9 +9,10 @@ device that the user has stopped.
 
 from typing import Literal
 
-from pydantic import BaseModel, ConfigDict, NonNegativeInt
+from pydantic import NonNegativeInt
 
 from coordinator.results.log.events import Started
+from coordinator.results.models import FrozenWithInf
 
 LOG_FORMAT = 1
 SETUP = "experiment"
@@ -20,10 +21,8 @@ SAMPLE_BITS = 8
 """The first 2**8 rounds have a consensus sample; after them, half as many whenever the rounds double."""
 
 
-class Header(BaseModel):
+class Header(FrozenWithInf):
     """One process of a device, at the start of its rounds."""
-
-    model_config = ConfigDict(frozen=True, ser_json_inf_nan="strings")
 
     kind: Literal["site_log"] = "site_log"
     format: int = LOG_FORMAT

@@ -2,17 +2,14 @@
 
 from collections.abc import Sequence
 
-from pydantic import BaseModel, ConfigDict
-
 from coordinator.results.log.choice_totals import MEAN_OVER, ChoiceTotals
 from coordinator.results.log.totals import DeviceTotals
+from coordinator.results.models import Strict
 from protocol.experiment.participation import SERVER
 
 
-class PolicySummary(BaseModel):
+class PolicySummary(Strict):
     """Means of the decisions over all devices and rounds."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
 
     trains_mean: float
     """Share of the devices that train in a round."""

@@ -3,19 +3,14 @@
 from pathlib import Path
 from statistics import median
 
-from pydantic import BaseModel, ConfigDict
-
 from coordinator.commands.bench.cases import Case
 from coordinator.commands.bench.comparison.welch import MIN_REPEATS, ratios_of, real
 from coordinator.commands.bench.record import BenchRecord, CaseRecord, Measurement, middle, read
+from coordinator.results.models import Strict
 from protocol.errors import BadInput
 
 
-class _Part(BaseModel):
-    model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
-
-
-class Difference(_Part):
+class Difference(Strict):
     """One quantity of one case, in both records."""
 
     case: Case
@@ -36,7 +31,7 @@ class Difference(_Part):
     """The stage whose median changed most, if the quantity is the round and the difference is significant."""
 
 
-class Comparison(_Part):
+class Comparison(Strict):
     """The object that `hearsay bench compare --json` prints."""
 
     a: str
