@@ -189,24 +189,29 @@ def test_written_correction_is_refused_for_an_optimiser_that_it_does_not_hold_fo
         without_steps(scripted(aggregation={"correction": "exact_diffusion"}), lambda m, _: with_scheduler(m))
 
 
-@pytest.mark.parametrize("way", ["plain", "closure", "twenty steps a call", "rising rate", "falling rate"])
+@pytest.mark.parametrize(
+    "way", ["plain", "closure", "twenty steps a call", "rising rate", "falling rate", "new parameter"]
+)
 def test_exact_diffusion_reaches_the_common_minimum_however_the_script_steps(way):
     """Device i minimises (x - i)^2 / 2; without a correction, devices of a ring stay apart."""
     models = [nn.Linear(1, 1, bias=False) for _ in range(4)]
     steps_per_call = 20 if way == "twenty steps a call" else 1
 
     def script(device):
-        x = models[device].weight
-        optimiser = torch.optim.SGD([x], {"twenty steps a call": 0.025, "rising rate": 0.05}.get(way, 0.5))
+        model, rate = models[device], {"twenty steps a call": 0.025, "rising rate": 0.05}.get(way, 0.5)
+        optimiser = torch.optim.SGD([model.weight], rate)
 
         def closure():
             optimiser.zero_grad()
-            ((x - device).square().sum() / 2).backward()
+            ((model.weight - device).square().sum() / 2).backward()
 
-        with join(models[device], optimiser) as peer:
+        with join(model, optimiser) as peer:
             optimiser.param_groups[0]["lr"] *= 10 if way == "rising rate" else 1
             for round_ in range(100 if way == "falling rate" else 40):
                 optimiser.param_groups[0]["lr"] /= 2 if (way, round_) == ("falling rate", 2) else 1
+                if (way, round_) == ("new parameter", 3):
+                    model.weight = nn.Parameter(model.weight.detach().clone())
+                    optimiser.param_groups[0]["params"] = [model.weight]
                 for _ in range(steps_per_call):
                     optimiser.step(closure if way == "closure" else closure())
                 peer.step()
