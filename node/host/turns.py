@@ -41,8 +41,6 @@ class Turn(greenlet):
     def __init__(self, run: Callable[[], object], scheduler: "Scheduler", own: Globals) -> None:
         super().__init__(run)
         self.own = own
-        self.has_waited = False
-        """Whether other devices have run since the last `pass_turn`."""
         self.is_called = False
         """Whether another device has ended the current wait."""
         self.away_s = 0.0
@@ -74,7 +72,6 @@ class Turn(greenlet):
         left_s = thread_time()
         self.parent.switch()
         self.away_s += thread_time() - left_s
-        self.has_waited = True
 
 
 class Scheduler:
@@ -204,11 +201,13 @@ def has_ended(future: Future[None], wall_s: float) -> bool:
 
 
 def pass_turn() -> None:
-    """Let the other devices of a worker run, unless they have done so since the last call."""
+    """Let the other devices of a worker run.
+
+    Devices call this between the phases of a round. They then take each phase one after the other, while its
+    code is in the CPU's caches.
+    """
     if turn := current_turn():
-        if not turn.has_waited:
-            turn.step_back()
-        turn.has_waited = False
+        turn.step_back()
 
 
 def device_time() -> float:
