@@ -1,7 +1,7 @@
-"""The script of `benchmarks.scripts`: `own_loop.py HIDDEN ROUNDS FILE STEP`.
+"""The script of `benchmarks.scripts`: `own_loop.py HIDDEN ROUNDS FILE STEP MOMENTUM`.
 
 Device 0 writes its start to FILE. STEP is `usual` for `x[batch]` and `torch.optim.SGD.step`, or `same` for
-the operations with which the built-in trainer computes the same values.
+the operations with which the built-in trainer computes the same values without momentum.
 """
 
 import json
@@ -23,7 +23,7 @@ def main() -> None:
     layers = [layer for shape in pairwise(widths) for layer in (nn.Linear(*shape), nn.ReLU())]
     model = nn.Sequential(*layers[:-1])
     parameters = list(model.parameters())
-    optimiser = torch.optim.SGD(parameters, LEARNING_RATE)
+    optimiser = torch.optim.SGD(parameters, LEARNING_RATE, momentum=float(sys.argv[5]))
     x, y = torch.randn(NUM_SAMPLES, 784), torch.randint(10, (NUM_SAMPLES,))
     batches = (batch for _ in range(rounds) for batch in torch.randperm(NUM_SAMPLES).view(-1, BATCH_SIZE))
 

@@ -3,8 +3,8 @@
 Both train the same model with one local step per round, on a ring with an ideal radio. The runs take turns of
 half a second. A round is a run's wall time over its rounds, so it includes all that happens between two.
 
-For plain SGD, the built-in trainer bypasses `torch.optim`. The script runs once with its usual step, and once
-with the trainer's operations, which leaves only the cost of Hearsay in the ratio.
+With momentum, both use `torch.optim`. For plain SGD, the built-in trainer bypasses it. The script then runs
+with the trainer's operations, and with its usual step, whose ratio includes the cost of `torch.optim`.
 """
 
 import argparse
@@ -12,6 +12,7 @@ import json
 import sys
 from collections.abc import Sequence
 from contextlib import ExitStack
+from itertools import product
 from pathlib import Path
 from statistics import linear_regression, median
 from tempfile import TemporaryDirectory
@@ -24,7 +25,11 @@ from benchmarks.own_loop import LEARNING_RATE
 from benchmarks.side_by_side import LOOK_WALL_S, WatchedRun, stopped, watched
 
 SCRIPT = Path(__file__).with_name("own_loop.py")
-STEPS = {"usual": "torch.optim", "same": "the built-in trainer's step"}
+STEPS = {
+    0.9: {"usual": "momentum, both with torch.optim"},
+    0.0: {"same": "plain SGD, both without torch.optim", "usual": "plain SGD, only the script with it"},
+}
+"""The kinds of the script's step, and their descriptions, by momentum."""
 ENDLESS, WARMUP_ROUNDS, NUM_STARTS = 1_000_000, 50, 3
 BUILT_IN = "runtime.checkpoint_every=0", f"training.learning_rate={LEARNING_RATE}"
 EXPERIMENT = """\
@@ -43,41 +48,35 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=30, help="of each run (default: %(default)s)")
     args, goals = parser.parse_args(), []
     print(runs.environment())
-    for params in runs.HIDDEN:
-        case, ratios = runs.Case(args.devices, params, ENDLESS), {step: list[float]() for step in STEPS}
+    for params, momentum in product(runs.HIDDEN, STEPS):
+        ratios = {name: list[float]() for name in STEPS[momentum].values()}
         for _ in range(args.repeats):
-            built_in_wall_s, *own = round_wall_s(case, args.turns)
-            print(f"{params}: built in {1000 * built_in_wall_s:.2f} ms", end="")
-            for (step, name), own_wall_s in zip(STEPS.items(), own, strict=True):
-                print(f", own loop with {name} {1000 * own_wall_s:.2f} ms", end="")
-                ratios[step].append(own_wall_s / built_in_wall_s)
-            print()
-        goals += [
-            Goal(f"own loop with {name} over built-in round, {params}", median(ratios[step]), 1.05)
-            for step, name in STEPS.items()
-        ]
+            built_in_s, *own = round_wall_s(runs.Case(args.devices, params, ENDLESS), momentum, args.turns)
+            for name, own_s in zip(ratios, own, strict=True):
+                print(f"{params}, {name}: own loop {1e3 * own_s:.2f} ms, built in {1e3 * built_in_s:.2f} ms")
+                ratios[name].append(own_s / built_in_s)
+        goals += [Goal(f"own over built-in round, {params}, {n}", median(ratios[n]), 1.05) for n in ratios]
     starts = [start_up() for _ in range(NUM_STARTS)]
     goals.append(Goal("import hearsay and join (wall s)", median(wall_s for wall_s, _ in starts), 1))
     goals.append(Goal("pandas and matplotlib loaded", max(len(loaded) for _, loaded in starts), 0))
     judge(goals)
 
 
-def round_wall_s(case: runs.Case, num_turns: int) -> list[float]:
+def round_wall_s(case: runs.Case, momentum: float, num_turns: int) -> list[float]:
     """Return the duration of a round with the built-in trainer, and with each step of the script."""
     with TemporaryDirectory() as name, ExitStack() as stack:
         folder, file = Path(name), Path(name, "benchmark.toml")
         file.write_text(EXPERIMENT, encoding="utf-8")
-        built_in = [f"--set={one}" for one in (*runs.settings(case), *BUILT_IN)]
-        arms = {"built-in": ("run", built_in)} | {
-            step: ("launch", [f"--set=devices={case.devices}", "--", *_command(case, folder / "start", step)])
-            for step in STEPS
-        }
-        started = [
-            stack.enter_context(watched(command, file, folder / arm, arguments))
-            for arm, (command, arguments) in arms.items()
-        ]
-        for run in started:
-            run.await_reports(WARMUP_ROUNDS * case.devices)
+        settings = *runs.settings(case), *BUILT_IN, f"training.momentum={momentum}"
+        arms = {"built-in": ("run", [f"--set={one}" for one in settings])}
+        for step in STEPS[momentum]:
+            script = _command(case, folder / "start", step, momentum)
+            arms[step] = "launch", [f"--set=devices={case.devices}", "--", *script]
+        started: list[WatchedRun] = []
+        for arm, (command, arguments) in arms.items():
+            with stopped([run.process for run in started]):  # they would slow its start
+                started.append(stack.enter_context(watched(command, file, folder / arm, arguments)))
+                started[-1].await_reports(WARMUP_ROUNDS * case.devices)
         return [case.devices * wall_s for wall_s in _wall_s_per_report(started, num_turns)]
 
 
@@ -85,7 +84,7 @@ def start_up() -> tuple[float, list[str]]:
     """Return the seconds of `import hearsay` and `join` on a single device, and the heavy modules loaded."""
     with TemporaryDirectory() as folder:
         start = Path(folder, "start.json")
-        command = _command(runs.Case(1, "100k", 1), start, "usual")
+        command = _command(runs.Case(1, "100k", 1), start, "usual", 0.0)
         settings = {"devices": 1, "training": {"local_steps": 1}}
         hearsay.run(settings, command=command, out=Path(folder, "run"), progress=False)
         join_wall_s, loaded = json.loads(start.read_text())
@@ -104,9 +103,10 @@ def _wall_s_per_report(started: Sequence[WatchedRun], num_turns: int) -> list[fl
     return [linear_regression(*zip(*so_far, strict=True)).slope for so_far in samples.values()]
 
 
-def _command(case: runs.Case, start: Path, step: str) -> list[str]:
+def _command(case: runs.Case, start: Path, step: str, momentum: float) -> list[str]:
     # Without -P, the benchmark coordinator.py beside the script would hide the package.
-    return [sys.executable, "-P", str(SCRIPT), runs.HIDDEN[case.params], str(case.rounds), str(start), step]
+    arguments = runs.HIDDEN[case.params], case.rounds, start, step, momentum
+    return [sys.executable, "-P", str(SCRIPT), *map(str, arguments)]
 
 
 if __name__ == "__main__":

@@ -4,15 +4,17 @@ On a shared machine, two runs of one program can differ by a third. Programs eit
 turns: one has the whole machine, while the processes of the others are stopped.
 """
 
+import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from time import sleep
+from time import monotonic, sleep
 
 import psutil
 
+from benchmarks.runs import RUN_WALL_S
 from coordinator.results.log.event_log import has_log
 from coordinator.results.log.tail import LogTail
 from protocol.experiment.sections.runtime import Log
@@ -37,18 +39,29 @@ def cpu_s(process: psutil.Process) -> float:
 
 
 @contextmanager
+def _unwinding_on_sigterm() -> Iterator[None]:
+    """Let SIGTERM run the clean-up, which would else leave processes running, or stopped for ever."""
+    before = signal.signal(signal.SIGTERM, lambda number, _: sys.exit(128 + number))
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, before)
+
+
+@contextmanager
 def stopped(processes: Sequence[psutil.Process]) -> Iterator[None]:
     """Stop processes and their descendants for the duration of the context."""
     everyone = [one for process in processes for one in family(process)]
-    try:
-        for one in everyone:
-            with suppress(psutil.NoSuchProcess):
-                one.suspend()
-        yield
-    finally:
-        for one in everyone:
-            with suppress(psutil.NoSuchProcess):
-                one.resume()
+    with _unwinding_on_sigterm():
+        try:
+            for one in everyone:
+                with suppress(psutil.NoSuchProcess):
+                    one.suspend()
+            yield
+        finally:
+            for one in everyone:
+                with suppress(psutil.NoSuchProcess):
+                    one.resume()
 
 
 class WatchedRun:
@@ -69,7 +82,10 @@ class WatchedRun:
 
     def await_reports(self, number: int) -> None:
         """Wait until the log has so many reports."""
+        deadline_s = monotonic() + RUN_WALL_S
         while self.num_reports() < number:
+            if monotonic() > deadline_s:
+                raise SystemExit(f"a run has not logged {number} reports within {RUN_WALL_S} s")
             sleep(LOOK_WALL_S)
 
     def stop(self) -> None:
@@ -83,6 +99,7 @@ def watched(command: str, file: Path, folder: Path, arguments: Sequence[str]) ->
     """Start `hearsay COMMAND FILE` with a run folder; the run is stopped at the end of the context."""
     words = [sys.executable, "-m", "coordinator", command, str(file), "--no-figure", f"--out={folder}"]
     with (
+        _unwinding_on_sigterm(),
         psutil.Popen([*words, *arguments], stdout=subprocess.DEVNULL) as process,
         closing(LogTail(folder, Log().roll_bytes).lines()) as lines,
     ):
