@@ -1,6 +1,6 @@
 """Training on one device: local steps on the task's loss, and evaluation on the test set."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import nullcontext
 from copy import deepcopy
 from dataclasses import dataclass
@@ -46,8 +46,16 @@ class Trained:
     loss: float | None
     samples: int
     processor_s: float
-    """Processor time of this thread on the host [s]."""
+    """Processor time of this thread on the host [s]; it may be 0 unless `device.compute = "measured"`."""
     local_steps: int = 0
+
+
+def processor_clock(compute: str) -> Callable[[], float]:
+    """Return the clock of `Trained.processor_s` for a value of `device.compute`.
+
+    Reading CPU time lets Linux preempt the device just before it sends, which slows small rounds by 2 %.
+    """
+    return thread_time if compute == "measured" else lambda: 0.0
 
 
 CLASSIFICATION = Classification()
@@ -70,16 +78,18 @@ class Trainer:
         num_rounds: int = 1,
         averages_exactly: bool = False,
         private: PrivateSteps | None = None,
+        clock: Callable[[], float] = thread_time,
     ) -> None:
         """num_rounds: length of the schedule of the learning rate.
 
         averages_exactly: whether each round ends with the mean over all devices. Only then running statistics
         count by the device's weight: a weight above 1 overshoots, and gossip does not take all of that back.
         private: draws the batches and computes their gradients, for differential privacy.
+        clock: reads the processor time of local steps [s].
         """
         self._statistics_weight = share.weight if averages_exactly else 1.0
         self._model = model
-        self._task, self._private = task, private
+        self._task, self._private, self._clock = task, private, clock
         self._training, self._seed, self._device = training, seed, device
         self._batch_size = min(training.batch_size, len(share.train))
         self._momentum = training.momentum
@@ -151,7 +161,7 @@ class Trainer:
 
         bias: a vector like the model's `parameters` that is added to every gradient.
         """
-        x, began_s = self._model.x, thread_time()
+        x, began_s = self._model.x, self._clock()
         pending: list[torch.Tensor] = []
         scale = self._weight
         if self._normalises and num_local_steps and mean_local_steps:
@@ -187,7 +197,7 @@ class Trainer:
         return Trained(
             loss=sum(losses) / len(losses) if losses else None,
             samples=num_samples + round(task.forward_samples / FORWARDS_PER_STEP),
-            processor_s=thread_time() - began_s,
+            processor_s=self._clock() - began_s,
             local_steps=num_steps,
         )
 

@@ -4,7 +4,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
-from time import thread_time
 from typing import Any
 
 import torch
@@ -13,7 +12,7 @@ from torch.overrides import has_torch_function
 from node.averager import Averager
 from node.host.checkpoint import State, from_plain_state, plain_state
 from node.learning.task import numbers_in
-from node.learning.training import Trained
+from node.learning.training import Trained, processor_clock
 from node.records.outputs import LocalUpdate, PendingReport, Reporter
 from node.script.keeper import Keeper
 from node.script.model import ScriptModel
@@ -29,15 +28,15 @@ from protocol.stored.version import refuse_newer
 class _Steps:
     """The local steps of the current round so far."""
 
+    began_s: float
     number: int = 0
     samples: int = 0
     losses: list[torch.Tensor | float] = field(default_factory=list)
-    began_s: float = field(default_factory=thread_time)
 
-    def trained(self) -> Trained:
+    def trained(self, now_s: float) -> Trained:
         losses = [float(loss) for loss in self.losses]  # only now, since reading waits for the GPU
         loss = sum(losses) / len(losses) if losses else None
-        return Trained(loss, self.samples, max(0.0, thread_time() - self.began_s), self.number)
+        return Trained(loss, self.samples, max(0.0, now_s - self.began_s), self.number)
 
 
 class ScriptRounds:
@@ -61,8 +60,9 @@ class ScriptRounds:
         )
         self._keeper = Keeper(self._attend, experiment.runtime.life_sign_wall_s / 2)
         self._heartbeats = on_progress(averager.signs.advance)
+        self._clock = processor_clock(experiment.device.compute)
         self.rounds_done = 0
-        self._steps = _Steps()
+        self._steps = _Steps(self._clock())
         self._pending: PendingReport | None = None
         """The report of the last round; it waits for the metrics that the script logs after that round."""
         self._metrics: dict[str, float] = {}
@@ -90,7 +90,7 @@ class ScriptRounds:
             self._keeper.check()
             return False
         with self._keeper, self._heartbeats, plain_torch():
-            self._end_round(steps.trained())
+            self._end_round(steps.trained(self._clock()))
             # Neighbours that have stopped waiting for this device are ahead; it follows without steps.
             while self._averager.peers.can_catch_up(self.rounds_done):
                 self._end_round(None)
@@ -161,7 +161,7 @@ class ScriptRounds:
             self._begin_round()
             model.x.copy_(state["x"])
             model.scatter_()
-            self._steps = _Steps(*state["steps"])
+            self._steps = _Steps(self._clock(), *state["steps"])
             self._hook.begin_round(averager.bias, self._steps.number)
 
     @property
@@ -207,7 +207,7 @@ class ScriptRounds:
         averager.begin_round(self.rounds_done)
         self._start = self._model.x.clone() if self._needs_start else None
         self._hook.begin_round(averager.bias)
-        self._steps = _Steps()
+        self._steps = _Steps(self._clock())
 
     def _end_round(self, trained: Trained | None) -> None:
         averager, model = self._averager, self._model

@@ -220,6 +220,19 @@ def test_exact_diffusion_reaches_the_common_minimum_however_the_script_steps(way
     assert [model.weight.item() for model in models] == pytest.approx([1.5] * 4, abs=1e-3)
 
 
+@pytest.mark.parametrize("has_script", [False, True])
+def test_measured_computing_charges_the_processor_time_of_each_round(has_script):
+    def script(device):
+        with join(model := seeded_mlp(device), optimiser := sgd(model)) as peer:
+            train(peer, model, optimiser, device, range(6))
+
+    sections = {"device": {"compute": "measured"}}
+    run = rehearse(scripted(**sections), script=script) if has_script else rehearse(experiment_of(**sections))
+    times_s = [report.cost.compute_air_s for report in run.reports[0]]
+    assert min(times_s) > 0
+    assert len(set(times_s)) == len(times_s) > 1
+
+
 def test_loops_of_unequal_length_end_without_a_timeout_and_metrics_belong_to_the_last_round():
     def script(device):
         with join(model := seeded_mlp(device), optimiser := sgd(model)) as peer:
