@@ -105,7 +105,7 @@ class BiasHook:
             rate = float(group.get("lr", 0))
             factor = self._rate / rate if self._rate and rate > self._rate else 1.0
             factor *= 1.0 if loss_scale is None else float(loss_scale)
-            for p in group["params"]:
+            for p in dict.fromkeys(group["params"]):  # tied weights may be listed twice
                 if (part := self._part_for(p)) is not None and p.requires_grad:
                     if (gradient := p.grad) is None or gradient.is_sparse:
                         gradient = p.grad = dense_gradient(p)

@@ -14,6 +14,8 @@ from torch.nn.functional import cross_entropy
 from hearsay import join
 from node.learning.supervised import Classification
 from node.learning.trained import build_model
+from node.script.model import adopt
+from node.script.optimisers import BiasHook
 from node.script.rounds import plain_torch
 from protocol.errors import BadInput, HearsayError
 from tests.support.gpu import CPU, GPU, StandIn
@@ -218,6 +220,15 @@ def test_exact_diffusion_reaches_the_common_minimum_however_the_script_steps(way
 
     rehearse(scripted(devices=4, local_steps=1, radio={"kind": "ideal"}), script=script)
     assert [model.weight.item() for model in models] == pytest.approx([1.5] * 4, abs=1e-3)
+
+
+@pytest.mark.filterwarnings("ignore:optimizer contains a parameter group with duplicate")
+def test_parameter_that_an_optimiser_lists_twice_gets_its_bias_once():
+    layer = nn.Linear(1, 1, bias=False)
+    optimiser = torch.optim.SGD([layer.weight, layer.weight], 0.1)
+    BiasHook(adopt(layer, scripted().model), [optimiser], 1).begin_round(torch.ones(1))
+    optimiser.step()
+    assert layer.weight.grad.item() == 1
 
 
 @pytest.mark.parametrize("has_script", [False, True])
