@@ -8,7 +8,6 @@ from dataclasses import dataclass
 
 from node.aggregation.duties import Duties
 from node.averager import Averager
-from node.host.turns import pass_turn
 from node.learning.training import Trainer
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
@@ -45,8 +44,6 @@ class Agent:
             if not averager.begin_round(round_):
                 break
             learned = self.train(round_)
-            pass_turn()
-            averager.watch.lap("wait")
             outcome = averager.end_round(round_, learned)
             metrics = self.evaluate(round_) if self.is_evaluated(round_, learned) else {}
             if self.mean_model:

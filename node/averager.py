@@ -23,7 +23,7 @@ from node.control.supervisor import Supervisor
 from node.host.checkpoint import Stateful
 from node.host.faults import PlannedFaults
 from node.host.stopwatch import Stopwatch
-from node.host.turns import current_turn
+from node.host.turns import current_turn, pass_turn
 from node.learning.model.flat_model import FlatModel
 from node.peers.inbox import Inbox
 from node.peers.membership import Membership
@@ -108,6 +108,7 @@ class Averager:
         before, self._before = self._before, None  # frees the copy before the next training
         assert before is not None
         self._tell_policy(learned)
+        self.watch.set_aside("wait", pass_turn())
         trained = self.corrector.copy(model.parameters)
         stats = planner.plan_next_round(round_, learned.trained, aggregator.max_energy_j)
         is_last = not planner.can_continue_after(round_, aggregator.max_energy_j)
@@ -118,6 +119,7 @@ class Averager:
         model.keep_variances_positive_()
         if self.radio.row.is_awake:
             self.corrector.correct_(model.parameters, before, trained)
+        self.watch.set_aside("wait", pass_turn())
         self.signs.begin(round_ + 1)
         planner.record_exchange(outcome.mean_stats)
         planner.end_server_round(round_, aggregator.max_energy_j, server_has_left=outcome.server_has_left)

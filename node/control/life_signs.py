@@ -4,7 +4,7 @@ from collections.abc import Callable
 from time import monotonic
 
 from node.control.supervisor import Supervisor
-from node.host.turns import of_worker, pass_turn
+from node.host.turns import of_worker
 from protocol.experiment.sections.runtime import Runtime
 from protocol.wire.messages.base import Working
 
@@ -40,8 +40,6 @@ class LifeSigns:
     def begin(self, round_: int) -> None:
         """Begin the work that comes before the exchange of a round."""
         self._round = round_
-        if self._worker:
-            pass_turn()
         if not self._always:
             self._said_s = monotonic()
 

@@ -26,6 +26,11 @@ class Stopwatch:
         self._spent[stage] += now - self._lap
         self._lap = now
 
+    def set_aside(self, stage: Stage, wall_s: float) -> None:
+        """Move a part of the current lap to another stage."""
+        self._spent[stage] += wall_s
+        self._lap += wall_s
+
     def skip(self) -> None:
         """Leave out the time since the last lap."""
         self._lap = perf_counter()

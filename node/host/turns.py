@@ -200,14 +200,17 @@ def has_ended(future: Future[None], wall_s: float) -> bool:
     return future.done()
 
 
-def pass_turn() -> None:
-    """Let the other devices of a worker run.
+def pass_turn() -> float:
+    """Let the other devices of a worker run; return for how long they did [s].
 
     Devices call this between the phases of a round. They then take each phase one after the other, while its
     code is in the CPU's caches.
     """
-    if turn := current_turn():
-        turn.step_back()
+    if (turn := current_turn()) is None:
+        return 0.0
+    left_s = monotonic()
+    turn.step_back()
+    return monotonic() - left_s
 
 
 def device_time() -> float:

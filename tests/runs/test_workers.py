@@ -60,6 +60,15 @@ def test_same_results_also_after_a_resume_with_other_workers(hearsay, small):
     np.testing.assert_equal(parameters(together.out), parameters(alone.out))
 
 
+def test_rounds_of_a_device_include_the_turns_of_the_others(hearsay, small):
+    run = hearsay(small, "devices=6", "rounds=16", "training.local_steps=30", IN_WORKERS(6))
+    finished(run)
+    reports = run.events("report")
+    amid_s = sum(one["stages_wall_s"]["train"] for one in reports if 1 <= one["round"] < 15)
+    for device in range(6):
+        assert sum(one["wall_s"] for one in reports if one["device"] == device) > amid_s
+
+
 def test_devices_of_a_killed_worker_return(hold, hearsay, small):
     """Devices 1 and 2 have no neighbour outside their worker."""
     hold.after(3)
