@@ -29,7 +29,7 @@ from node.learning.model.passes import advance_with
 from node.learning.privacy.steps import private_steps
 from node.learning.tasks import create_task, introduce, score_of
 from node.learning.trained import build_model, find_own_parts
-from node.learning.training import Trainer, processor_clock
+from node.learning.training import Trainer
 from node.learning.trial import try_step
 from node.learning.unused_results import unused_results
 from node.own_parts import try_averaging_parts, with_own_parts_from_disk
@@ -109,7 +109,7 @@ def _run_device(
         num_rounds=experiment.rounds,
         averages_exactly=averages_exactly(experiment),
         private=private,
-        clock=processor_clock(experiment.device.compute),
+        compute=experiment.device.compute,
     )
     return_free_memory()  # of reading the data, and of the trial
     signs.advance()  # the devices of a worker load one after the other

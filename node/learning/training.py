@@ -78,18 +78,18 @@ class Trainer:
         num_rounds: int = 1,
         averages_exactly: bool = False,
         private: PrivateSteps | None = None,
-        clock: Callable[[], float] = thread_time,
+        compute: str = "measured",
     ) -> None:
         """num_rounds: length of the schedule of the learning rate.
 
         averages_exactly: whether each round ends with the mean over all devices. Only then running statistics
         count by the device's weight: a weight above 1 overshoots, and gossip does not take all of that back.
         private: draws the batches and computes their gradients, for differential privacy.
-        clock: reads the processor time of local steps [s].
+        compute: `device.compute`, which says whether the processor time of local steps is needed.
         """
         self._statistics_weight = share.weight if averages_exactly else 1.0
         self._model = model
-        self._task, self._private, self._clock = task, private, clock
+        self._task, self._private, self._clock = task, private, processor_clock(compute)
         self._training, self._seed, self._device = training, seed, device
         self._batch_size = min(training.batch_size, len(share.train))
         self._momentum = training.momentum
