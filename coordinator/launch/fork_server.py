@@ -28,6 +28,7 @@ PRELOAD = [
     "coordinator.launch.quick_start",
     "torch",
     "torch._dynamo",
+    "scipy.special",  # SciPy loads it on first use, which each device would repeat
     "node.process",
     __name__,
     "coordinator.launch.quick_exit",

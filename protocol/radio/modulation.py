@@ -9,7 +9,7 @@ from functools import cache
 from math import log, log2, pi, sqrt
 
 import numpy as np
-from scipy.special import entr, erfc
+import scipy
 
 from protocol.arrays import Floats
 from protocol.experiment.sections.radio import Modulation, Radio
@@ -59,7 +59,7 @@ def bit_error_probability(modulation: Modulation, snr: Floats) -> Floats:
     terms = constellation(modulation)
     ber = np.zeros_like(snr, dtype=np.float64)
     for weight, slope in zip(terms.weights, terms.slopes, strict=True):
-        ber += weight * erfc(np.sqrt(slope * snr))
+        ber += weight * scipy.special.erfc(np.sqrt(slope * snr))
     return np.clip(ber, 0.0, 0.5)
 
 
@@ -121,7 +121,7 @@ def coded_bit_error_probability(radio: Radio, modulation: Modulation, snr: Float
 def _binary_entropy() -> tuple[Floats, Floats]:
     """Return h(p) in bits and p, both ascending from 0; linear interpolation overestimates p."""
     p = np.concatenate(([0.0], np.geomspace(1e-15, 0.5, 5000)))
-    return (entr(p) + entr(1 - p)) / log(2), p
+    return (scipy.special.entr(p) + scipy.special.entr(1 - p)) / log(2), p
 
 
 def bit_rate_bps(radio: Radio, modulation: Modulation, bandwidth_hz: float) -> float:

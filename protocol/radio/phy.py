@@ -8,7 +8,7 @@ from math import ceil, comb, sqrt
 from typing import NamedTuple
 
 import numpy as np
-from scipy.special import erfc
+import scipy
 
 from protocol.arrays import Floats
 from protocol.experiment.sections.phy import ofdm_code_rate
@@ -105,7 +105,7 @@ def _code_rate(radio: Radio) -> float:
 
 
 def _q(x: Floats) -> Floats:
-    tail: Floats = erfc(x / sqrt(2)) / 2
+    tail: Floats = scipy.special.erfc(x / sqrt(2)) / 2
     return tail
 
 

@@ -26,7 +26,7 @@ from typing import Literal, NamedTuple, TypeAlias
 
 import numpy as np
 import numpy.typing as npt
-from scipy.special import chndtr, chndtrix, gammaincc, gammainccinv
+import scipy
 
 from protocol.arrays import Floats
 from protocol.errors import BadInput
@@ -74,7 +74,10 @@ def gains_of(fading: Fading, scatter: Complexes) -> Floats:
             k = fading.shape
             gains = np.abs(sqrt(k / (k + 1)) + sqrt(1 / (k + 1)) * scatter) ** 2
         case "nakagami":
-            gains = np.asarray(gammainccinv(fading.shape, np.exp(-power)), dtype=np.float64) / fading.shape
+            gains = (
+                np.asarray(scipy.special.gammainccinv(fading.shape, np.exp(-power)), dtype=np.float64)
+                / fading.shape
+            )
         case _:
             gains = np.interp(power, POWERS, _own_gains(fading))
     return gains
@@ -91,9 +94,9 @@ def survival_probability(fading: Fading, gain: float) -> float:
             return float(np.exp(-gain))
         case "rician":  # 2 (K + 1) g is noncentral chi-squared: 2 degrees of freedom, noncentrality 2 K
             k = fading.shape
-            return float(1 - chndtr(2 * (k + 1) * gain, 2, 2 * k))
+            return float(1 - scipy.special.chndtr(2 * (k + 1) * gain, 2, 2 * k))
         case "nakagami":
-            return float(gammaincc(fading.shape, fading.shape * gain))
+            return float(scipy.special.gammaincc(fading.shape, fading.shape * gain))
         case _:
             return float(np.mean(equally_likely_gains(fading) >= gain))
 
@@ -110,9 +113,11 @@ def equally_likely_gains(fading: Fading) -> Floats:
             gains = -np.log1p(-u)
         case "rician":
             k = fading.shape
-            gains = chndtrix(u, 2, 2 * k) / (2 * (k + 1))
+            gains = scipy.special.chndtrix(u, 2, 2 * k) / (2 * (k + 1))
         case "nakagami":
-            gains = np.asarray(gammainccinv(fading.shape, 1 - u), dtype=np.float64) / fading.shape
+            gains = (
+                np.asarray(scipy.special.gammainccinv(fading.shape, 1 - u), dtype=np.float64) / fading.shape
+            )
         case _:
             gains = np.interp(-np.log1p(-u), POWERS, _own_gains(fading))
     gains.setflags(write=False)

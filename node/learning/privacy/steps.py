@@ -12,8 +12,8 @@ from dataclasses import dataclass
 
 import numpy as np
 import numpy.typing as npt
+import scipy
 import torch
-from scipy.special import ndtri
 from torch import nn
 
 from node.learning.data.source import SampleSource
@@ -145,7 +145,7 @@ class PrivateSteps:
         std = self._privacy.noise_multiplier * self._privacy.clip_norm
         for p, clipped in zip(parameters, sums or map(torch.zeros_like, parameters), strict=True):
             # Added in float64 and then rounded, so that the last bits do not show what was added.
-            noisy = torch.from_numpy(std * ndtri(self._uniform(p.numel()))).view(p.shape)
+            noisy = torch.from_numpy(std * scipy.special.ndtri(self._uniform(p.numel()))).view(p.shape)
             p.grad = noisy.add_(clipped.cpu()).div_(self.batch_size).to(p.device, p.dtype)
         return loss
 
