@@ -17,6 +17,7 @@ from node.aggregation.gossip.asynchronous.create import meet_asynchronously
 from node.aggregation.gossip.compressed import CompressedExchange
 from node.aggregation.gossip.digital import DigitalExchange
 from node.aggregation.gossip.gossip import Gossip, GossipExchange
+from node.aggregation.gossip.ideal import IdealExchange, needs_link_layer
 from node.aggregation.gossip.link_memories import LinkMemoryExchange
 from node.aggregation.methods.choice import create_method
 from node.aggregation.methods.method import Method, create_accumulator
@@ -152,7 +153,8 @@ def create_aggregator(
             exchange = with_memory(link_layer, layout, arrived, initial, experiment)
         else:
             needs_acks = aggregation.method_spec.sends_shares
-            exchange = DigitalExchange(
+            exchange_type = DigitalExchange if needs_link_layer(experiment) else IdealExchange
+            exchange = exchange_type(
                 link_layer, radio.grid, layout, arrived, aggregation, adaptive=adaptive, needs_acks=needs_acks
             )
     gossip_type = AnnouncingGossip if experiment.policy.is_active else Gossip

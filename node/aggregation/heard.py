@@ -50,6 +50,9 @@ class _Message(WeightedSum):
 
     delivered: Mask | None = None
 
+    def add_whole_(self, xj: torch.Tensor, weight: float) -> None:
+        super().add_whole_(xj, 1.0)
+
     def add_(self, xj: torch.Tensor, weight: float, intact: Mask) -> None:
         super().add_(xj, 1.0, intact)
 

@@ -44,11 +44,19 @@ class WeightedSum:
         self.s = self._rows.view(-1)[: layout.num_values]
         self.m = np.zeros(layout.num_packets, dtype=np.float32)
         self._empty = True
+        self._all = np.ones(layout.num_packets, dtype=np.bool_)
+        self._half = x.new_full((), 0.5)  # torch would convert a number in each call
+        self._partner: torch.Tensor | None = None
+        """The only message so far, if it is whole and has the weight 1/2; it is not in s and m yet."""
 
     def clear_(self) -> None:
         """Reset for a new round."""
         self.m.fill(0)
-        self._empty = True
+        self._empty, self._partner = True, None
+
+    def release(self) -> None:
+        """End a gossip step: let go of received memory, which its sender can then reuse."""
+        self._partner = None
 
     def expect(self, weights: Mapping[int, float]) -> None:
         """Ignore which neighbours a round has: a sum does not depend on that."""
@@ -60,8 +68,24 @@ class WeightedSum:
     def record_delivery(self, device: int, packets: Mask | None) -> None:
         """Ignore which packets of this device count at a neighbour: a sum does not depend on that."""
 
+    def add_whole_(self, xj: torch.Tensor, weight: float) -> None:
+        """Add all packets of a neighbour; xj must stay unchanged until `mix_`, `total` or `mean`.
+
+        The mean of a pair needs no sum, so s and m may lack this message until then.
+        """
+        if self._empty and self._partner is None and weight == 0.5:
+            self._partner = xj
+        else:
+            self.add_(xj, weight, self._all)
+
+    def _add_partner_(self) -> None:
+        partner, self._partner = self._partner, None
+        if partner is not None:
+            self.add_(partner, 0.5, self._all)
+
     def add_(self, xj: torch.Tensor, weight: float, intact: Mask) -> None:
         """Add a neighbour's intact packets: s += w x_j and m += w, packet by packet."""
+        self._add_partner_()
         num_intact = np.count_nonzero(intact)
         if not num_intact:
             return
@@ -103,10 +127,12 @@ class WeightedSum:
 
     def total(self) -> torch.Tensor:
         """Return a copy of s, shape (num_values,)."""
+        self._add_partner_()
         return torch.zeros_like(self.s) if self._empty else self.s.clone()
 
     def mean(self) -> torch.Tensor:
         """Return s / m, shape (num_values,); NaN for packets that have no weight."""
+        self._add_partner_()
         masses = np.where(self.m > 0, self.m, np.float32("nan"))
         return self.s / spread(bring(masses, self.s.device), self._layout)
 
@@ -115,6 +141,10 @@ class WeightedSum:
 
         xhat: x as the neighbours decode it; None if that is x itself. step: the step size g.
         """
+        if self._partner is not None and xhat is None and step == 1:
+            x.add_(self._partner).mul_(self._half)  # halving is exact: the bits are those of a sum
+            return
+        self._add_partner_()
         if self._empty:
             return
         if step != 1:

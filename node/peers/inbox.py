@@ -17,10 +17,13 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Protocol
 
+import numpy as np
+
 from node.peers.frame_filter import SCHEDULED, Frame, FrameSpec, FrameStatus, PartFormat, Position
 from node.peers.sender_state import SenderState
 from protocol.wire.frame import FLAG_LEAVES, Header, Kind
 
+_NO_PAYLOAD = np.empty(0, dtype=np.uint8)
 ROUNDS_ALONE = 3
 """Rounds that a device continues without its neighbours, all silent, before it waits for them again.
 
@@ -223,6 +226,13 @@ class SyncInbox:
     def get(self, device: int, kind: Kind, *, part: int = 0, attempt: int = 0) -> Frame | None:
         """Return a neighbour's frame of this round; None if it has not arrived."""
         return self._senders[device].frames.get((self.round, part, kind, attempt))
+
+    def take(self, device: int, kind: Kind, *, part: int) -> Frame | None:
+        """Return a first attempt as `get` does, and keep only its header: the sender can reuse its buffer."""
+        frames, key = self._senders[device].frames, (self.round, part, kind, 0)
+        if (frame := frames.get(key)) is not None:
+            frames[key] = Frame(frame.header, _NO_PAYLOAD)
+        return frame
 
     def died(self, device: int, incarnation: int) -> bool:
         """Stop waiting for a neighbour; False if the incarnation that ended is not its current one."""

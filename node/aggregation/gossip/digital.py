@@ -23,7 +23,6 @@ from node.radio.link_layer import Inbound, LinkLayer, Outbound, Reader, accumula
 from node.radio.packets import decoded_copy, encode_packets, quantised, rounding_stream
 from node.radio.phy import FrameFormat
 from node.radio.radio import SlotTiming
-from node.transport.payloads import SendBuffer
 from protocol.arrays import Bytes
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.link.bit_errors import Mask
@@ -135,21 +134,15 @@ class DigitalExchange:
     def begin(self, sent: Encoded, round_: int, gossip_step: int) -> None:
         """Send the neighbours their frames, or silence, and await the neighbours' frames and ACKs."""
         link_layer, grid, row = self._link_layer, self._grid, self._radio.row
-        self._arrived.clear_()
-        self.mixed = {}
-        self._gossip_step = gossip_step
-        if gossip_step == 0:
-            self.mean_stats = DeviceStats().joined(self._stats, max(1 - sum(row.weights.values()), 0.0))
+        self._begin_step(gossip_step)
         link_layer.begin(
             round_, gossip_step, grid, acknowledged=self._acknowledged, waives_acks=self._waives_acks
         )
         self._inbounds, self._outbounds, self._only_sent_to = [], {}, list(row.only_sent_to)
         broadcast, frame_format = self._config.cast == "broadcast", self._frame_format(gossip_step)
-        turns_by_frame: dict[SendBuffer, dict[int, int]] = {}
-        for device, outgoing in sent.outgoing.items():
-            turns_by_frame.setdefault(outgoing, {})[device] = 0 if broadcast else grid.turns[device]
         ready_air_s, starts_air_s = self._radio.air_s, []
-        for outgoing, turns in turns_by_frame.items():
+        for outgoing, devices in sent.receivers().items():
+            turns = {device: 0 if broadcast else grid.turns[device] for device in devices}
             outbound = link_layer.send(frame_format, outgoing, turns, ready_air_s=ready_air_s)
             self._outbounds |= dict.fromkeys(turns, outbound)
             starts_air_s.append(outbound.start_air_s)
@@ -187,6 +180,14 @@ class DigitalExchange:
     def end(self) -> float:
         """Return the modelled time at which the last frame sent or awaited here has ended [s]."""
         return self._link_layer.end_air_s
+
+    def _begin_step(self, gossip_step: int) -> None:
+        row = self._radio.row
+        self._arrived.clear_()
+        self.mixed = {}
+        self._gossip_step = gossip_step
+        if gossip_step == 0:
+            self.mean_stats = DeviceStats().joined(self._stats, max(1 - sum(row.weights.values()), 0.0))
 
     def _frame_format(self, gossip_step: int) -> FrameFormat:
         if gossip_step not in self._frame_formats:

@@ -30,6 +30,13 @@ class Encoded(NamedTuple):
     outgoing: dict[int, SendBuffer]
     xhat: torch.Tensor | None
 
+    def receivers(self) -> dict[SendBuffer, list[int]]:
+        """Return the neighbours that get each buffer."""
+        found: dict[SendBuffer, list[int]] = {}
+        for device, buffer in self.outgoing.items():
+            found.setdefault(buffer, []).append(device)
+        return found
+
 
 class GossipExchange(Exchange, Stateful, Protocol):
     """One exchange of parameters with all neighbours: digital, analog or asynchronous."""
@@ -136,6 +143,7 @@ class Gossip:
             if decoded is None:
                 decoded = message if isinstance(message, torch.Tensor) else placeholder(x, len(arrived.s))
             self.method.update_(x, Answers(decoded, arrived), step)
+            arrived.release()
             self._loop.watch.lap("mix")
             if self._radio.is_out_of_time:
                 # It cannot send any more, and its neighbours wait until it announces that it leaves.
