@@ -10,8 +10,6 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import zmq
-
 from node.assembly import run_device
 from node.control.control import Control, Leave, as_failed
 from node.control.supervisor import Supervisor
@@ -21,7 +19,7 @@ from node.host.site_folder import SiteFolder
 from node.host.site_progress import SiteProgress
 from node.host.turns import Scheduler
 from node.learning.global_state.device_globals import DeviceGlobals
-from node.transport.zmq import Context
+from node.transport.zmq import Context, create_context
 from protocol.errors import EXIT_FAILED, BadInput, HearsayError
 from protocol.experiment.workers import num_workers, worker_of, worker_size
 from protocol.host.extras import explain_missing
@@ -58,8 +56,7 @@ def serve(
     parts: folder with own parts; None: the run folder. Raises BadInput if no coordinator answers at url, or
     if it refuses the process.
     """
-    context = zmq.Context()
-    context.set(zmq.MAX_SOCKETS, context.get(zmq.SOCKET_LIMIT))  # this process may run all devices
+    context = create_context()
     open_control = partial(Control.open, context, url, terminated, key)
     with context, open_control() as control:
         among = torchrun(os.environ)

@@ -6,8 +6,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple, TypeAlias
 
-import zmq
-
 from hearsay.standalone.mesh import Contact, Mesh
 from hearsay.standalone.past import Past
 from hearsay.standalone.presence_thread import PresenceThread
@@ -16,7 +14,7 @@ from hearsay.standalone.starts import StartPlanner
 from hearsay.standalone.supervisor import Standalone
 from node.host.process_info import ProcessInfo
 from node.host.site_folder import SiteFolder
-from node.transport.zmq import Context
+from node.transport.zmq import Context, create_context
 from protocol.data.schema import Schema
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.standalone import require_standalone
@@ -90,8 +88,7 @@ def open_session(setup: Setup) -> Iterator[Session]:
         log = stack.enter_context(SiteLog.open(folder, welcome, setup.terminated.is_set))
         mesh = stack.enter_context(Mesh.open(device, setup.key, setup.place, setup.control_port, setup.relay))
         contacts = setup.directory(mesh.contact)
-        context: Context = stack.enter_context(zmq.Context())
-        context.set(zmq.MAX_SOCKETS, context.get(zmq.SOCKET_LIMIT))
+        context = stack.enter_context(create_context())
         supervisor = Standalone(
             welcome=welcome,
             planner=planner,

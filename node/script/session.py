@@ -8,8 +8,6 @@ from threading import Event
 from typing import NoReturn
 from urllib.parse import urlsplit
 
-import zmq
-
 from node.control.control import Control
 from node.device_options import add_device_options, check_device_options, find_key
 from node.host.addresses import own_address
@@ -17,6 +15,7 @@ from node.host.process_info import ProcessInfo, torchrun
 from node.host.site_folder import SiteFolder
 from node.host.site_progress import SiteProgress
 from node.script.device import Session
+from node.transport.zmq import create_context
 from protocol.errors import BadInput
 from protocol.host.notes import say
 
@@ -37,8 +36,7 @@ def with_coordinator(arguments: Sequence[str], terminated: Event, *, source: str
     add_device_options(parser)
     args = parser.parse_args(arguments)
     check_device_options(args)
-    key, context, among = find_key(args, terminated), zmq.Context(), torchrun(os.environ)
-    context.set(zmq.MAX_SOCKETS, context.get(zmq.SOCKET_LIMIT))  # one for each neighbour
+    key, context, among = find_key(args, terminated), create_context(), torchrun(os.environ)
     with context, Control.open(context, args.coordinator, terminated, key) as control:
         welcome = control.join(args.connect_wall_s, among, device=args.device)
         coordinator_host, folder = urlsplit(args.coordinator).hostname or "", args.folder

@@ -17,6 +17,7 @@ from torch.distributed import PrefixStore, Store, TCPStore, distributed_c10d  # 
 from node.host.addresses import interface_of
 from node.host.process_info import ProcessInfo, torchrun
 from protocol.errors import BadInput
+from protocol.host.system import batch_scheduling
 from protocol.host.threads import start_thread
 
 ENDLESS = timedelta(days=365)
@@ -38,7 +39,10 @@ class ProcessGroup:
         """Connect to all ranks within `wait`; host: the address of this one."""
         # By default gloo uses the address of the host's own name: on Debian a loopback address, elsewhere one
         # that other hosts reach.
-        with _variable("GLOO_SOCKET_IFNAME", os.environ.get("GLOO_SOCKET_IFNAME") or interface_of(host)):
+        interface = os.environ.get("GLOO_SOCKET_IFNAME") or interface_of(host)
+        # gloo's thread spins while a link is locked. If it preempts the lock's holder, it does so for a whole
+        # time slice.
+        with _variable("GLOO_SOCKET_IFNAME", interface), batch_scheduling():
             # The stubs of torch lack the methods of its backends.
             self._gloo: Any = dist.ProcessGroupGloo(PrefixStore("gloo", store), rank, size, wait)
         self._others = [other for other in range(size) if other != rank]

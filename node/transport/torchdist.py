@@ -52,6 +52,7 @@ from protocol.arrays import Bytes
 from protocol.errors import RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.network.addresses import tcp_url
+from protocol.host.system import batch_scheduling
 from protocol.host.threads import start_thread
 from protocol.wire.messages.from_coordinator import Neighbour, Start
 from protocol.wire.messages.from_device import Way
@@ -177,7 +178,8 @@ class TorchTransport:
             others = set(range(self._experiment.devices)) - {self._rank}
             raise PeerLost(f"the rendezvous at {where} failed: {reason}", others) from error
         neighbours = sorted(neighbour.device for neighbour in start.neighbours)
-        self._readers = {n: start_thread(f"gloo {n}", self._read, self._group, n) for n in neighbours}
+        with batch_scheduling():  # as for the thread of gloo
+            self._readers = {n: start_thread(f"gloo {n}", self._read, self._group, n) for n in neighbours}
         if self._device != CPU and neighbours:
             # nccl connects a link in its first batch, and blocks the thread that would accept payloads.
             ones = [(n, torch.ones(1, dtype=torch.uint8, device=self._device)) for n in neighbours]

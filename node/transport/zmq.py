@@ -36,6 +36,7 @@ from node.transport.ways import MAX_PARTS, PayloadWays
 from protocol.errors import BadInput
 from protocol.host.network.addresses import is_remote, tcp_url
 from protocol.host.network.connections import CONNECT_TIMEOUT_MS, Keys, protected, receive_parts, use_key
+from protocol.host.system import batch_scheduling
 from protocol.wire.frame import HEADER_BYTES
 from protocol.wire.messages.from_coordinator import Neighbour, Start
 from protocol.wire.traffic import LinkTraffic, Route
@@ -55,6 +56,16 @@ ROUTES_WALL_S = 10.0
 """How long a device looks for the routes to its neighbours before the first round."""
 ADMISSION_WALL_S = 1.0
 """How long a device that joins lets its neighbours dial first; they may not have been told of it yet."""
+
+
+def create_context() -> Context:
+    """Return the ZeroMQ context for the devices of a process, with sockets for any number of neighbours."""
+    context: Context = zmq.Context()
+    context.set(zmq.MAX_SOCKETS, context.get(zmq.SOCKET_LIMIT))
+    # The first socket starts the I/O thread. On busy cores, each message would else interrupt a local step.
+    with batch_scheduling():
+        context.socket(zmq.PAIR).close()
+    return context
 
 
 class ZmqTransport:

@@ -13,7 +13,8 @@ import resource
 import socket
 import struct
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from time import clock_gettime, sleep
 from typing import NamedTuple
@@ -320,3 +321,17 @@ def _is_running(pid: int) -> bool:
     except OSError:
         return False
     return True
+
+
+@contextmanager
+def batch_scheduling() -> Iterator[None]:
+    """Let threads that are started in this context wait for a free core, and not preempt their waker.
+
+    They keep their share of the CPU. Does nothing without Linux's SCHED_BATCH, or under another policy.
+    """
+    with ExitStack() as stack:
+        with suppress(AttributeError, OSError):
+            if os.sched_getscheduler(0) == os.SCHED_OTHER:
+                os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+                stack.callback(os.sched_setscheduler, 0, os.SCHED_OTHER, os.sched_param(0))
+        yield
