@@ -27,6 +27,7 @@ from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import as_begun
 from node.learning.model.passes import advance_with
 from node.learning.privacy.steps import private_steps
+from node.learning.supervised import reports_progress
 from node.learning.tasks import create_task, introduce, score_of
 from node.learning.trained import build_model, find_own_parts
 from node.learning.training import Trainer
@@ -96,7 +97,7 @@ def _run_device(
     if summary.is_local or not place.worker:  # a worker opens common data once
         forget_data()
     mine, model = mine.on(processor), model.on(processor)
-    advance_with(model.module)
+    advance_with(model.module, only_layers=reports_progress(task))
     introduce(task, model.module, mine)
     private = private_steps(experiment, model.module, len(mine.train), device)
     trainer = Trainer(

@@ -83,8 +83,7 @@ class LiveView:
     def show(self, event: Event) -> None:
         """Update the view with an event of the run."""
         incident = self._state.apply(event)
-        has_table = self._console.is_terminal or self._cell
-        if incident and (incident.device is None or not has_table):
+        if incident and (incident.device is None or not (self._console.is_terminal or self._cell)):
             self._print(incident.text)
         match event:
             case Report():

@@ -69,6 +69,8 @@ NAME_WALL_S = 3.0
 """How long a device waits for an answer to Hello before it checks that the coordinator's name resolves."""
 SLICE_WALL_S = MAX_GAP_S
 """Longest wait before a device checks the connection, signals and the clock again."""
+CHECK_WALL_S = 0.05
+"""Short rounds look at a connected lifeline only so often; sending reports always does."""
 REPORT_WALL_S = 0.1
 """Reports wait at most about this long, to share a message with later ones."""
 WORKER_REPORT_WALL_S = 1.0
@@ -128,6 +130,7 @@ class Control:
         self._unbuilt: list[tuple[Callable[[], Report], bytes]] = []
         self._reports: list[bytes] = []
         self._reported_s, self._report_wall_s = float("-inf"), REPORT_WALL_S
+        self._checked_s = float("-inf")
         self._was_away = False
         """Whether the coordinator may have missed messages, or be a new one."""
         self._follower = follower
@@ -407,6 +410,10 @@ class Control:
         """
         if self._terminated.is_set():
             raise Terminated("terminated")
+        now_s = monotonic()
+        if self._is_amid_rounds and self._absent_since is None and now_s - self._checked_s < CHECK_WALL_S:
+            return
+        self._checked_s = now_s
         if self.absent and self._absent_since is not None:
             if self._is_revoked:
                 raise BadInput(REVOKED)

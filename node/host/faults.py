@@ -32,6 +32,8 @@ class PlannedFaults:
 
     def meet(self, round_: int) -> tuple[int, ...]:
         """Carry out the faults that are planned for the start of a round; return their indices."""
+        if not self.faults:
+            return ()
         due = {
             k: one for k, one in enumerate(self.faults) if one.holds(round_) and self.device in one.devices
         }

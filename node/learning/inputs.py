@@ -11,7 +11,8 @@ Inputs: TypeAlias = Any
 
 def forward(model: nn.Module, x: Inputs) -> torch.Tensor:
     """Return the outputs of a model: a dict gives its keyword arguments, a tuple its arguments."""
-    outputs = model(**x) if isinstance(x, Mapping) else model(*x) if type(x) is tuple else model(x)
+    has_names = type(x) is not torch.Tensor and isinstance(x, Mapping)  # the latter is slow
+    outputs = model(**x) if has_names else model(*x) if type(x) is tuple else model(x)
     logits: torch.Tensor = getattr(outputs, "logits", outputs)
     return logits
 

@@ -54,9 +54,9 @@ class Optimiser:
         losses = [gradient()]
         if self._is_plain_sgd:
             [group] = self._torch.param_groups
-            for p in group["params"]:
-                if p.grad is not None:
-                    p.detach().add_(p.grad, alpha=-group["lr"])
+            if trained := [p for p in group["params"] if p.grad is not None]:
+                with torch.set_grad_enabled(False):
+                    torch._foreach_add_(trained, [p.grad for p in trained], alpha=-group["lr"])
             return losses[0], 1
         if not self._wants_closure:
             self._torch.step()

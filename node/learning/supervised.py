@@ -7,9 +7,10 @@ import torch
 from torch import nn
 from torch.nn.functional import binary_cross_entropy_with_logits, cross_entropy, mse_loss
 
-from node.learning.inputs import forward
+from node.learning.inputs import Inputs, forward
 from node.learning.task import Samples, Task, in_batches
 from protocol.data.labels import IGNORED
+from protocol.host.progress import advanced
 
 
 class Supervised(Task):
@@ -37,13 +38,13 @@ class Classification(Supervised):
 
     def loss(self, model: nn.Module, batch: Samples) -> torch.Tensor:
         """Return the mean cross-entropy [nat]."""
-        return cross_entropy(forward(model, batch.x), batch.y)
+        return cross_entropy(_forward(model, batch.x), batch.y)
 
     def evaluate_batches(self, model: nn.Module, batches: Iterable[Samples]) -> Mapping[str, float]:
         """Return the share of labels that are predicted, and the mean cross-entropy."""
         sums = _Sums()
         for x, y in batches:
-            logits, classes = forward(model, x), y.argmax(1) if y.is_floating_point() else y
+            logits, classes = _forward(model, x), y.argmax(1) if y.is_floating_point() else y
             sums.add(
                 (logits.argmax(1) == classes).sum(),
                 cross_entropy(logits, y, reduction="sum"),
@@ -62,13 +63,13 @@ class MultiLabel(Supervised):
 
     def loss(self, model: nn.Module, batch: Samples) -> torch.Tensor:
         """Return the mean binary cross-entropy [nat]."""
-        return binary_cross_entropy_with_logits(forward(model, batch.x).view_as(batch.y), batch.y)
+        return binary_cross_entropy_with_logits(_forward(model, batch.x).view_as(batch.y), batch.y)
 
     def evaluate_batches(self, model: nn.Module, batches: Iterable[Samples]) -> Mapping[str, float]:
         """Return the micro-averaged F1 score, the share of labels that are predicted, and the mean loss."""
         sums, number = _Sums(), 0
         for x, y in batches:
-            logits = forward(model, x).view_as(y)
+            logits = _forward(model, x).view_as(y)
             said, true = logits > 0, y > 0
             sums.add(
                 (said & true).sum(),
@@ -92,12 +93,23 @@ class Regression(Supervised):
 
     def loss(self, model: nn.Module, batch: Samples) -> torch.Tensor:
         """Return the mean squared error."""
-        return mse_loss(forward(model, batch.x).view_as(batch.y), batch.y)
+        return mse_loss(_forward(model, batch.x).view_as(batch.y), batch.y)
 
     def evaluate_batches(self, model: nn.Module, batches: Iterable[Samples]) -> Mapping[str, float]:
         """Return the root of the mean squared error, and the mean absolute error."""
-        error = torch.cat([(forward(model, x).view_as(y) - y).flatten() for x, y in batches])
+        error = torch.cat([(_forward(model, x).view_as(y) - y).flatten() for x, y in batches])
         return {"rmse": error.square().mean().sqrt().item(), "mae": error.abs().mean().item()}
+
+
+def reports_progress(task: Task) -> bool:
+    """Say whether a task counts each pass as progress, so that the model needs no hook, which slows it."""
+    return type(task) in (Classification, MultiLabel, Regression)
+
+
+def _forward(model: nn.Module, x: Inputs) -> torch.Tensor:
+    if not torch.compiler.is_compiling():
+        advanced()
+    return forward(model, x)
 
 
 class _Sums:

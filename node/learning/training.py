@@ -100,7 +100,8 @@ class Trainer:
         self._schedule = Schedule(training, num_steps=num_steps, num_rounds=num_rounds, device=device)
         self._steps_done = 0
         self._generator = torch.Generator().manual_seed(sub_seed(seed, Purpose.BATCHES, a=device))
-        self._order = torch.empty(0, dtype=torch.int64)
+        self._order = np.empty(0, dtype=np.int64)
+        """The rest of this pass over the samples; NumPy slices ten times as fast as torch."""
         self._augmentation_seed = sub_seed(seed, Purpose.AUGMENTATION, a=device)
         """Seed of the next batch; apart from the generator, which orders lazy samples as those in memory."""
         self._train, self._test, self._weight = share.train, share.test, share.weight
@@ -118,7 +119,7 @@ class Trainer:
             "global_generator": torch.get_rng_state(),
             "other_generators": generator_states(),
             "augmentation_seed": self._augmentation_seed,
-            "order": self._order,
+            "order": torch.from_numpy(self._order),
             "task": self._task.state_dict(),
         }
 
@@ -131,7 +132,7 @@ class Trainer:
         if self._model.x.is_cuda and "gpu_generator" in state:
             torch.cuda.set_rng_state(state["gpu_generator"].cpu(), self._model.x.device)
         self._augmentation_seed = state.get("augmentation_seed", self._augmentation_seed)
-        order = state["order"].cpu()
+        order = state["order"].cpu().numpy()
         self._order = order[order < len(self._train)]  # with data.allow_new_rows, there may be fewer samples
         self._task.load_state_dict(state["task"])
 
@@ -175,12 +176,13 @@ class Trainer:
         for batch in islice(self._batches(), num_local_steps):
             size = 0  # of a private batch, which must not show
             if not isinstance(batch, PrivateBatch):
-                size = len(batch.x if isinstance(batch.x, torch.Tensor) else batch.y)
+                size = batch.x.shape[0] if isinstance(batch.x, torch.Tensor) else len(batch.y)
             self._set_learning_rate(round_)
             with lone_sample(module) if size == 1 else nullcontext():
                 loss, num_gradients = self._optimiser.step(partial(self._set_gradients, batch, bias, start))
-            with torch.no_grad():
-                task.after_step(module)
+            if getattr(task.after_step, "__func__", None) is not Task.after_step:
+                with torch.no_grad():
+                    task.after_step(module)
             advanced()
             if not isinstance(batch, PrivateBatch) or batch.shows_loss:
                 pending.append(loss)  # read at the end, since reading waits for the GPU
@@ -189,11 +191,11 @@ class Trainer:
         if private:
             num_samples = int(round(num_steps * private.batch_size, 6))  # never more than is planned
         self._model.gather_()
-        end = len(self._model.parameters)
+        end = self._model.parameters.numel()
         for part, factor in ((slice(end), scale), (slice(end, None), self._statistics_weight)):
             if factor != 1:
                 x[part].sub_(start[part]).mul_(factor).add_(start[part])
-        losses = torch.stack(pending).tolist() if pending else []
+        losses = torch.stack(pending).tolist() if len(pending) > 1 else [loss.item() for loss in pending]
         return Trained(
             loss=sum(losses) / len(losses) if losses else None,
             samples=num_samples + round(task.forward_samples / FORWARDS_PER_STEP),
@@ -327,9 +329,9 @@ class Trainer:
         Each pass over the samples has a new random order. Only local epochs use an incomplete last batch.
         """
         if len(self._order) < (1 if self._training.local_epochs else self._batch_size):
-            self._order = torch.randperm(len(self._train), generator=self._generator)
+            self._order = torch.randperm(len(self._train), generator=self._generator).numpy()
         batch, self._order = self._order[: self._batch_size], self._order[self._batch_size :]
-        return batch
+        return torch.from_numpy(batch)
 
 
 def sketch(gradient: npt.NDArray[np.float32], seed: int, round_: int) -> tuple[float, ...]:

@@ -11,7 +11,7 @@ import numpy as np
 import torch
 from torch.nn.functional import pad
 
-from node.host.processor import CPU, bring
+from node.host.processor import bring
 from protocol.arrays import Bytes
 from protocol.link.bit_errors import Counts, Mask
 from protocol.random_streams import Purpose, stream
@@ -54,7 +54,7 @@ def encode_packets(
             encode_packets(x[s.values], s.layout, payload[s.payload], rounding) for s in layout.sections
         )
     layout = layout.coded
-    if x.device == CPU or _needs_host(layout):
+    if x.is_cpu or _needs_host(layout):
         encode(x.cpu().numpy(), layout, payload, rounding)
     else:
         torch.from_numpy(layout.body(payload)).copy_(_encoded(x, layout, payload, rounding))
@@ -79,7 +79,7 @@ def decode_packets(payload: Bytes, layout: Layout, *, like: torch.Tensor) -> tor
     if layout.num_exact:
         return torch.cat([decode_packets(payload[s.payload], s.layout, like=like) for s in layout.sections])
     layout = layout.coded
-    if like.device == CPU:
+    if like.is_cpu:
         return torch.from_numpy(decode(payload, layout))
     if _needs_host(layout):
         return bring(decode(payload, layout), like.device)
@@ -92,7 +92,7 @@ def decode_packets(payload: Bytes, layout: Layout, *, like: torch.Tensor) -> tor
 
 def is_finite(x: torch.Tensor) -> bool:
     """Check x cheaply: its squared norm is finite only if every number is. False above 1e19, too."""
-    return isfinite(x.dot(x))
+    return isfinite(x.dot(x).item())
 
 
 def finite(x: torch.Tensor, layout: Layout) -> Mask:
@@ -100,7 +100,7 @@ def finite(x: torch.Tensor, layout: Layout) -> Mask:
     if layout.num_exact:
         return np.concatenate([finite(x[s.values], s.layout) for s in layout.sections])
     layout = layout.coded
-    if x.device == CPU:
+    if x.is_cpu:
         return finite_packets(x.numpy(), layout)
     return _peaks(x, layout).isfinite().all(dim=1).cpu().numpy()
 

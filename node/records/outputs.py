@@ -20,6 +20,7 @@ from node.learning.training import Trained, Trainer
 from node.peers.inbox import Inbox
 from node.peers.neighbours import Peers
 from node.radio.radio import RadioState
+from protocol.arrays import Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import say
 from protocol.host.own_code import locate_error
@@ -67,7 +68,7 @@ class Reporter:
         self._peers = peers
         self._radio = radio
         self._watch = watch
-        self._sample = consensus_sample(welcome.experiment, model.x.numel()).to(model.x.device)
+        self._read_sample = _reader(model.x, consensus_sample(welcome.experiment, model.x.numel()))
 
     def prepare(
         self, round_: int, learned: LocalUpdate, outcome: Outcome, faults: tuple[int, ...], *, is_last: bool
@@ -114,8 +115,7 @@ class Reporter:
                 choice=choice,
             )
 
-        sample = self._model.x.index_select(0, self._sample).cpu().numpy().tobytes()
-        return PendingReport(build, sample, has_checkpoint=stages["checkpoint"] > 0)
+        return PendingReport(build, self._read_sample().tobytes(), has_checkpoint=stages["checkpoint"] > 0)
 
     def send(self, pending: PendingReport, metrics: dict[str, float]) -> None:
         """Send the report of a round, with the metrics that were measured after it."""
@@ -134,6 +134,14 @@ def consensus_sample(experiment: Experiment, num_values: int) -> torch.Tensor:
     )
     chosen = rng.choice(num_values, size=size, replace=False)
     return torch.from_numpy(np.sort(chosen))
+
+
+def _reader(x: torch.Tensor, indices: torch.Tensor) -> Callable[[], Float32s]:
+    """Return a function that copies some of the current values of x to the host."""
+    if x.is_cpu:
+        return partial(x.numpy().take, indices.numpy())  # three times as fast as torch
+    indices = indices.to(x.device)
+    return lambda: x.index_select(0, indices).cpu().numpy()
 
 
 def save_parameters(model: FlatModel, welcome: Welcome, files: RunFiles) -> str:

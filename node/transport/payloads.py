@@ -58,7 +58,10 @@ class BufferPool:
 
     def take(self, number: int) -> list[SendBuffer]:
         """Return so many different buffers that are free; allocates them if necessary."""
-        free = [buffer for buffer in self._buffers if buffer.free][:number]
+        free: list[SendBuffer] = []
+        for buffer in self._buffers:
+            if len(free) < number and buffer.free:
+                free.append(buffer)
         fresh = [self._allocate(self._num_bytes) for _ in range(number - len(free))]
         self._buffers += fresh
         return free + fresh

@@ -88,7 +88,7 @@ class FlatModel:
     @property
     def is_finite(self) -> bool:
         """Whether all parameters are finite, and their range, maximum minus minimum, fits into float32."""
-        if isfinite(float(torch.dot(self.x, self.x))):  # the fastest test, but it fails above 1e19
+        if isfinite(self.x.dot(self.x).item()):  # the fastest test, but it fails above 1e19
             return True
         least, greatest = torch.aminmax(self.x)  # one pass; NaN propagates to both
         return bool((greatest - least).isfinite())

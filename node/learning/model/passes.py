@@ -8,10 +8,10 @@ LARGE = 10**7
 """Parameters above which each layer counts; its work then dwarfs a hook."""
 
 
-def advance_with(model: torch.nn.Module) -> None:
-    """Let each pass through a model count as progress."""
+def advance_with(model: torch.nn.Module, *, only_layers: bool = False) -> None:
+    """Let each pass through a model count as progress; only_layers: the caller counts whole passes."""
     embeddings = [layer for layer in model.modules() if isinstance(layer, torch.nn.Embedding)]
-    for layer in (model, *embeddings[:1]):  # sampling may call an inner module
+    for layer in () if only_layers else (model, *embeddings[:1]):  # sampling may call an inner module
         if not isinstance(layer, torch.jit.ScriptModule):  # which takes no hooks
             layer.register_forward_pre_hook(_advance)
     if sum(p.numel() for p in model.parameters()) > LARGE:
