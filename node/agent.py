@@ -4,6 +4,8 @@ The model is one parameter vector x. In every round `trainer.local_sgd` updates 
 `averager.end_round` mixes it with the parameters of the neighbours.
 """
 
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
 from node.aggregation.duties import Duties
@@ -30,6 +32,8 @@ class Agent:
     mean_model: MeanModelClient | None = None
     evaluates_throughout: bool = True
     """Whether the device also evaluates its model before its last round."""
+    exchanging: Callable[[], AbstractContextManager[None]] = nullcontext
+    """Returns the context in which the device averages."""
     rounds_done: int = 0
 
     def run(self) -> None:
@@ -44,7 +48,8 @@ class Agent:
             if not averager.begin_round(round_):
                 break
             learned = self.train(round_)
-            outcome = averager.end_round(round_, learned)
+            with self.exchanging():
+                outcome = averager.end_round(round_, learned)
             metrics = self.evaluate(round_) if self.is_evaluated(round_, learned) else {}
             if self.mean_model:
                 self.mean_model.end_round(round_)

@@ -1,6 +1,6 @@
 """One device of a run, from Hello to Bye: builds its components and lets an `Agent` run the rounds."""
 
-from contextlib import closing
+from contextlib import closing, nullcontext
 from functools import partial
 
 import torch
@@ -19,7 +19,7 @@ from node.control.teacher import fetch_teacher
 from node.host.checkpoint import Stateful
 from node.host.process_info import ProcessInfo
 from node.host.processor import prepare_cuda, select_processor
-from node.host.turns import once
+from node.host.turns import once, without_globals
 from node.learning.data.datasets import forget_data, open_data
 from node.learning.data.flipped import as_attacked
 from node.learning.global_state.device_globals import require_own_tensors, separate_variables
@@ -33,7 +33,7 @@ from node.learning.trained import build_model, find_own_parts
 from node.learning.training import Trainer
 from node.learning.trial import try_step
 from node.learning.unused_results import unused_results
-from node.own_parts import try_averaging_parts, with_own_parts_from_disk
+from node.own_parts import has_custom_exchange, try_averaging_parts, with_own_parts_from_disk
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
 from node.records.outputs import Reporter, save_parameters, save_sample
@@ -168,6 +168,9 @@ def _run_device(
             privacy=PrivacyLedger(experiment.privacy, private, files, device) if private else None,
             mean_model=mean_model,
             evaluates_throughout=is_evaluated_throughout(experiment, device),
+            exchanging=without_globals
+            if place.worker and not has_custom_exchange(experiment)
+            else nullcontext,
         )
         own_seed = sub_seed(experiment.seed, Purpose.BATCHES, a=device)  # for dropout and draws of own parts
         seed_generators(own_seed)

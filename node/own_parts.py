@@ -50,3 +50,10 @@ def try_averaging_parts(experiment: Experiment) -> None:
         load_policy(experiment)
     if "codec.kind" in own:
         own_format(own["codec.kind"], experiment.codec.options)
+
+
+def has_custom_exchange(experiment: Experiment) -> bool:
+    """Say whether a user's code may run while a device averages."""
+    return any(
+        not key.startswith(("data.", "model.", "task.", "training.")) for key in device_parts(experiment)
+    )

@@ -7,8 +7,9 @@ functions of this module block as usual.
 
 import selectors
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future, wait
+from contextlib import contextmanager
 from heapq import heappop, heappush
 from itertools import count
 from time import monotonic, sleep, thread_time
@@ -41,6 +42,7 @@ class Turn(greenlet):
     def __init__(self, run: Callable[[], object], scheduler: "Scheduler", own: Globals) -> None:
         super().__init__(run)
         self.own = own
+        self.needs_globals = True
         self.is_called = False
         """Whether another device has ended the current wait."""
         self.away_s = 0.0
@@ -68,7 +70,8 @@ class Turn(greenlet):
 
     def _leave(self) -> None:
         assert self.parent is not None
-        self.own.save()
+        if self.needs_globals:
+            self.own.save()
         left_s = thread_time()
         self.parent.switch()
         self.away_s += thread_time() - left_s
@@ -94,7 +97,8 @@ class Scheduler:
             while num_left:
                 for _ in range(len(self.queue)):
                     turn = self.queue.popleft()
-                    turn.own.restore()
+                    if turn.needs_globals:
+                        turn.own.restore()
                     turn.switch()
                     if turn.dead:
                         self._watch(turn, [])
@@ -211,6 +215,20 @@ def pass_turn() -> float:
     left_s = monotonic()
     turn.step_back()
     return monotonic() - left_s
+
+
+@contextmanager
+def without_globals() -> Iterator[None]:
+    """In a worker, swap the global state once for all turns in this context; its code must not use it."""
+    turn = current_turn()
+    assert turn is not None
+    turn.own.save()
+    turn.needs_globals = False
+    try:
+        yield
+    finally:
+        turn.needs_globals = True
+        turn.own.restore()
 
 
 def device_time() -> float:
