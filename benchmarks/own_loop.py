@@ -22,7 +22,7 @@ def main() -> None:
     widths, rounds = [784, *json.loads(sys.argv[1]), 10], int(sys.argv[2])
     layers = [layer for shape in pairwise(widths) for layer in (nn.Linear(*shape), nn.ReLU())]
     model = nn.Sequential(*layers[:-1])
-    parameters = list(model.parameters())
+    parameters: list[torch.Tensor] = list(model.parameters())
     optimiser = torch.optim.SGD(parameters, LEARNING_RATE, momentum=float(sys.argv[5]))
     x, y = torch.randn(NUM_SAMPLES, 784), torch.randint(10, (NUM_SAMPLES,))
     batches = (batch for _ in range(rounds) for batch in torch.randperm(NUM_SAMPLES).view(-1, BATCH_SIZE))
@@ -39,9 +39,9 @@ def main() -> None:
         for p in parameters:
             p.grad = None
         loss.backward()  # type: ignore[no-untyped-call]
-        for p in parameters:
-            assert p.grad is not None
-            p.detach().add_(p.grad, alpha=-LEARNING_RATE)
+        with torch.set_grad_enabled(False):
+            gradients = [p.grad for p in parameters if p.grad is not None]
+            torch._foreach_add_(parameters, gradients, alpha=-LEARNING_RATE)
         return loss
 
     step = {"usual": usual_step, "same": same_step}[sys.argv[4]]

@@ -17,6 +17,7 @@ from pathlib import Path
 from statistics import linear_regression, median
 from tempfile import TemporaryDirectory
 from time import perf_counter, sleep
+from typing import NamedTuple
 
 import hearsay
 from benchmarks import runs
@@ -25,16 +26,29 @@ from benchmarks.own_loop import LEARNING_RATE
 from benchmarks.side_by_side import LOOK_WALL_S, WatchedRun, stopped, watched
 
 SCRIPT = Path(__file__).with_name("own_loop.py")
-STEPS = {
-    0.9: {"usual": "momentum, both with torch.optim"},
-    0.0: {"same": "plain SGD, both without torch.optim", "usual": "plain SGD, only the script with it"},
+
+
+class Setup(NamedTuple):
+    """What both runs of a comparison have in common, and the kind of the script's step."""
+
+    momentum: float
+    correction: str
+    step: str
+
+
+SETUPS = {
+    "momentum, both with torch.optim": Setup(0.9, "auto", "usual"),
+    # A correction reaches a script through its optimiser, so only the built-in trainer would pay for it here.
+    "plain SGD, both without torch.optim": Setup(0.0, "none", "same"),
+    "plain SGD, only the script with it": Setup(0.0, "auto", "usual"),
 }
-"""The kinds of the script's step, and their descriptions, by momentum."""
 ENDLESS, WARMUP_ROUNDS, NUM_STARTS = 1_000_000, 50, 3
 BUILT_IN = "runtime.checkpoint_every=0", f"training.learning_rate={LEARNING_RATE}"
 EXPERIMENT = """\
 [training]
 local_steps = 1
+[aggregation]
+correction = "{correction}"
 [radio]
 kind = "ideal"
 """
@@ -48,30 +62,32 @@ def main() -> None:
     parser.add_argument("--turns", type=int, default=30, help="of each run (default: %(default)s)")
     args, goals = parser.parse_args(), []
     print(runs.environment())
-    for params, momentum in product(runs.HIDDEN, STEPS):
-        ratios = {name: list[float]() for name in STEPS[momentum].values()}
+    for params, name in product(runs.HIDDEN, SETUPS):
+        ratios = []
         for _ in range(args.repeats):
-            built_in_s, *own = round_wall_s(runs.Case(args.devices, params, ENDLESS), momentum, args.turns)
-            for name, own_s in zip(ratios, own, strict=True):
-                print(f"{params}, {name}: own loop {1e3 * own_s:.2f} ms, built in {1e3 * built_in_s:.2f} ms")
-                ratios[name].append(own_s / built_in_s)
-        goals += [Goal(f"own over built-in round, {params}, {n}", median(ratios[n]), 1.05) for n in ratios]
+            built_in_s, own_s = round_wall_s(
+                runs.Case(args.devices, params, ENDLESS), SETUPS[name], args.turns
+            )
+            print(f"{params}, {name}: own loop {1e3 * own_s:.2f} ms, built in {1e3 * built_in_s:.2f} ms")
+            ratios.append(own_s / built_in_s)
+        goals.append(Goal(f"own over built-in round, {params}, {name}", median(ratios), 1.05))
     starts = [start_up() for _ in range(NUM_STARTS)]
     goals.append(Goal("import hearsay and join (wall s)", median(wall_s for wall_s, _ in starts), 1))
     goals.append(Goal("pandas and matplotlib loaded", max(len(loaded) for _, loaded in starts), 0))
     judge(goals)
 
 
-def round_wall_s(case: runs.Case, momentum: float, num_turns: int) -> list[float]:
-    """Return the duration of a round with the built-in trainer, and with each step of the script."""
+def round_wall_s(case: runs.Case, setup: Setup, num_turns: int) -> list[float]:
+    """Return the duration of a round with the built-in trainer, and with the script."""
     with TemporaryDirectory() as name, ExitStack() as stack:
         folder, file = Path(name), Path(name, "benchmark.toml")
-        file.write_text(EXPERIMENT, encoding="utf-8")
-        settings = *runs.settings(case), *BUILT_IN, f"training.momentum={momentum}"
-        arms = {"built-in": ("run", [f"--set={one}" for one in settings])}
-        for step in STEPS[momentum]:
-            script = _command(case, folder / "start", step, momentum)
-            arms[step] = "launch", [f"--set=devices={case.devices}", "--", *script]
+        file.write_text(EXPERIMENT.format(correction=setup.correction), encoding="utf-8")
+        settings = *runs.settings(case), *BUILT_IN, f"training.momentum={setup.momentum}"
+        script = _command(case, folder / "start", setup.step, setup.momentum)
+        arms = {
+            "built-in": ("run", [f"--set={one}" for one in settings]),
+            "script": ("launch", [f"--set=devices={case.devices}", "--", *script]),
+        }
         started: list[WatchedRun] = []
         for arm, (command, arguments) in arms.items():
             with stopped([run.process for run in started]):  # they would slow its start
