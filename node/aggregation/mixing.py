@@ -142,7 +142,7 @@ class WeightedSum:
         xhat: x as the neighbours decode it; None if that is x itself. step: the step size g.
         """
         if self._partner is not None and xhat is None and step == 1:
-            x.add_(self._partner).mul_(self._half)  # halving is exact: the bits are those of a sum
+            x.add_(self._partner).mul_(self._half)  # the same bits, but for subnormal numbers
             return
         self._add_partner_()
         if self._empty:

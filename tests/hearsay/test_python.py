@@ -170,6 +170,12 @@ def test_import_is_light(python, tmp_path):
     assert python(tmp_path, script).communicate(timeout=RUN_WALL_S)[0] == "set()\n"
 
 
+def test_joining_needs_no_slow_imports(python, tmp_path):
+    slow = {"pandas", "matplotlib", "scipy.special"}
+    script = f"import node.script.session, sys; print({slow} & sys.modules.keys())"
+    assert python(tmp_path, script).communicate(timeout=RUN_WALL_S)[0] == "set()\n"
+
+
 def build_here(sample_shape): ...
 
 

@@ -60,6 +60,19 @@ def test_same_results_also_after_a_resume_with_other_workers(hearsay, small):
     np.testing.assert_equal(parameters(together.out), parameters(alone.out))
 
 
+def test_a_custom_method_draws_from_the_generators_of_its_device(hearsay, small):
+    small.with_name("own.py").write_text(
+        "import hearsay, torch\n"
+        "class Noisy(hearsay.Method):\n"
+        "    def update_(self, x, answers, step):\n"
+        "        answers.mix_(x, float(torch.rand(())))\n"
+    )
+    runs = [hearsay(small, "aggregation.method=own:Noisy", IN_WORKERS(n), out=f"by{n}") for n in (1, 3)]
+    for run in runs:
+        finished(run)
+    np.testing.assert_equal(*(parameters(run.out) for run in runs))
+
+
 def test_rounds_of_a_device_include_the_turns_of_the_others(hearsay, small):
     run = hearsay(small, "devices=6", "rounds=16", "training.local_steps=30", IN_WORKERS(6))
     finished(run)

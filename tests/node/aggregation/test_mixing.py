@@ -265,3 +265,24 @@ def test_lossy_codec_without_own_payload(kind, least):
     """With x instead of its decoded payload xhat, mixing changes the mean."""
     layout, xs, _, symmetric = four_devices(kind)
     assert drift(xs, mix_all(xs, layout, symmetric, against_own_payload=False)) > least
+
+
+@pytest.mark.parametrize("weights", [[0.5], [0.3], [0.5, 0.5], [0.5, 0.2], [0.2, 0.5]])
+@pytest.mark.parametrize("result", ["mix", "damped", "decoded", "total", "mean"])
+def test_whole_messages_give_the_bits_of_their_packets(weights, result):
+    layout = Layout("float32", 1000, 64, checked=True)
+    x, xhat, *others = torch.randn(4, 1000, generator=torch.Generator().manual_seed(0))
+    whole, in_packets = WeightedSum(layout, x), WeightedSum(layout, x)
+    for xj, weight in zip(others, weights, strict=False):
+        whole.add_whole_(xj, weight)
+        in_packets.add_(xj, weight, np.ones(layout.num_packets, dtype=bool))
+
+    def read(arrived):
+        if result in ("total", "mean"):
+            return getattr(arrived, result)()
+        arrived.mix_(
+            mixed := x.clone(), xhat if result == "decoded" else None, 0.7 if result == "damped" else 1
+        )
+        return mixed
+
+    assert torch.equal(read(whole), read(in_packets))

@@ -2,6 +2,7 @@
 
 import random
 from concurrent.futures import Future
+from contextlib import nullcontext
 from functools import partial
 
 import numpy as np
@@ -9,7 +10,16 @@ import pytest
 import torch
 import zmq
 
-from node.host.turns import Poller, Scheduler, current_turn, has_ended, of_worker, pass_turn, pause
+from node.host.turns import (
+    Poller,
+    Scheduler,
+    current_turn,
+    has_ended,
+    of_worker,
+    pass_turn,
+    pause,
+    without_globals,
+)
 from node.learning.global_state.device_globals import DeviceGlobals, require_own_tensors
 from node.learning.global_state.module_variables import MAX_COPIED_ITEMS, copy_variables
 from node.learning.global_state.seeded import seed_generators
@@ -43,7 +53,8 @@ def test_devices_that_never_wait_alternate():
     assert "".join(order) == "abcabc"
 
 
-def test_each_device_has_its_generators_and_gradient_mode():
+@pytest.mark.parametrize("waiting", [nullcontext, without_globals])
+def test_each_device_has_its_generators_and_gradient_mode(waiting):
     """Numpy draws normal variates in pairs, and keeps the second one apart from its generator."""
 
     def device(seed, drawn):
@@ -53,7 +64,9 @@ def test_each_device_has_its_generators_and_gradient_mode():
                 normals = np.random.randn(step % 3).tolist()  # noqa: NPY002
                 uniforms = random.random(), float(torch.rand(()))  # noqa: S311
                 drawn.append((normals, uniforms, torch.is_grad_enabled()))
-                pass_turn()
+                with waiting() if current_turn() else nullcontext():
+                    for _ in range(1 + seed):
+                        pass_turn()
 
     alone, together = [[], []], [[], []]
     for seed in range(2):

@@ -6,6 +6,7 @@ import resource
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.connection import wait
 from time import process_time
 
@@ -126,3 +127,26 @@ def test_infinite_limit_of_open_files(monkeypatch):
     monkeypatch.setattr(resource, "setrlimit", lambda _, limit: limits.append(limit))
     assert system.raise_descriptor_limit() == 10_240
     assert limits == [(10_240, resource.RLIM_INFINITY)]
+
+
+def scheduling_policies(before):
+    """Return the policy of a thread from `batch_scheduling`, and that of its creator afterwards."""
+
+    def create():
+        os.sched_setscheduler(0, before, os.sched_param(0))
+        with ThreadPoolExecutor(1) as pool, system.batch_scheduling():
+            inside = pool.submit(os.sched_getscheduler, 0).result()
+        return inside, os.sched_getscheduler(0)
+
+    with ThreadPoolExecutor(1) as creator:
+        return creator.submit(create).result()
+
+
+def test_batch_scheduling_is_for_new_threads_under_the_default_policy():
+    assert scheduling_policies(os.SCHED_OTHER) == (os.SCHED_BATCH, os.SCHED_OTHER)
+    assert scheduling_policies(os.SCHED_IDLE) == (os.SCHED_IDLE, os.SCHED_IDLE)
+
+
+def test_batch_scheduling_on_a_system_without_it(monkeypatch):
+    monkeypatch.delattr(os, "SCHED_BATCH")
+    assert scheduling_policies(os.SCHED_OTHER) == (os.SCHED_OTHER, os.SCHED_OTHER)

@@ -1,0 +1,81 @@
+"""The exchange of the ideal radio, against the link layer that it leaves out."""
+
+import weakref
+
+import numpy as np
+import pytest
+
+from node.aggregation.gossip.ideal import needs_link_layer
+from protocol.experiment.sections.radio import Radio
+from tests.support import ROOT
+from tests.support.devices import EPOCH, Device, complete, experiment_of, frame_from
+from tests.support.ether import Script
+from tests.support.rehearsal import rehearse
+from tests.support.server_runs import quadratic
+
+PARTS = ROOT / "tests/support/custom_methods.py"
+PAIRS, IDEAL = {"kind": "random_pairs"}, Radio(kind="ideal")
+
+
+def both_ways(monkeypatch, run):
+    short = run()
+    monkeypatch.setattr("node.aggregation.create.needs_link_layer", lambda _: True)
+    return short, run()
+
+
+def frames(run):
+    return {
+        device: sorted((to, header._replace(run=0), bytes(payload)) for to, header, payload in said)
+        for device, said in run.said.items()
+    }
+
+
+@pytest.mark.parametrize(
+    ("aggregation", "sections"),
+    [
+        ({}, {}),
+        ({}, {"graph": PAIRS}),
+        ({"gossip_steps": 2, "step": 0.7}, {"graph": PAIRS | {"sleep_share": 0.3}}),
+        ({}, {"graph": PAIRS, "codec": {"kind": "int8"}}),
+        ({}, {"graph": {"kind": "exponential"}}),
+        ({"rule": "median"}, {}),
+        ({"method": f"{PARTS}:Sometimes"}, {}),
+        ({"method": f"{PARTS}:Sometimes", "options": {"each": True}}, {"graph": PAIRS}),
+        ({"method": f"{PARTS}:Addressed", "options": {"upwards": True}}, {"graph": PAIRS}),
+    ],
+)
+def test_runs_have_the_bits_frames_and_reports_of_the_link_layer(aggregation, sections, monkeypatch):
+    speeds = {"cpu_hz": [1e9, 2e8, 5e8, 3e9, 1e9]}
+    experiment = quadratic(devices=5, aggregation={"kind": "gossip"} | aggregation, device=speeds, **sections)
+    assert not needs_link_layer(experiment)
+    short, full = both_ways(monkeypatch, lambda: rehearse(experiment))
+    np.testing.assert_equal(short.parameters, full.parameters)
+    assert short.ledgers() == full.ledgers()
+    assert frames(short) == frames(full)
+
+
+def test_diverged_restarted_and_silent_neighbours_count_as_in_the_link_layer(monkeypatch):
+    experiment = experiment_of(IDEAL)
+
+    def run():
+        diverged = frame_from(experiment, 1)
+        diverged.payload[:4].view("<f4")[0] = np.nan
+        restarted = frame_from(experiment, 2, correction_epoch=EPOCH - 1, air_s=2.0)
+        ahead = frame_from(experiment, 3, round_=1)
+        device = Device(experiment, complete(4), 0, Script(restarted, ahead, diverged))
+        return device.live([0]), device.peers.dropped()
+
+    (short, dropped), (full, expected) = both_ways(monkeypatch, run)
+    np.testing.assert_equal(short.x, full.x)
+    assert (short.links, short.cost, dropped) == (full.links, full.cost, expected)
+    assert (short.links[0][1].packets_not_finite, len(dropped), short.links[0][3].missing) == (1, 1, "wall")
+
+
+def test_payload_is_released_before_the_next_local_steps():
+    experiment = experiment_of(IDEAL, devices=2)
+    frame = frame_from(experiment, 1)
+    payload, device = weakref.ref(frame.payload), Device(experiment, complete(2), 0, Script(frame))
+    del frame
+    assert payload() is not None
+    device.live([0])
+    assert payload() is None
