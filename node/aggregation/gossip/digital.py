@@ -134,7 +134,7 @@ class DigitalExchange:
     def begin(self, sent: Encoded, round_: int, gossip_step: int) -> None:
         """Send the neighbours their frames, or silence, and await the neighbours' frames and ACKs."""
         link_layer, grid, row = self._link_layer, self._grid, self._radio.row
-        self._begin_step(gossip_step)
+        self._clear_for(gossip_step)
         link_layer.begin(
             round_, gossip_step, grid, acknowledged=self._acknowledged, waives_acks=self._waives_acks
         )
@@ -181,7 +181,7 @@ class DigitalExchange:
         """Return the modelled time at which the last frame sent or awaited here has ended [s]."""
         return self._link_layer.end_air_s
 
-    def _begin_step(self, gossip_step: int) -> None:
+    def _clear_for(self, gossip_step: int) -> None:
         row = self._radio.row
         self._arrived.clear_()
         self.mixed = {}

@@ -46,7 +46,7 @@ class IdealExchange(DigitalExchange):
     def begin(self, sent: Encoded, round_: int, gossip_step: int) -> None:
         """Send the neighbours their frames, or silence, and await theirs."""
         peers, radio, row = self._peers, self._radio, self._radio.row
-        self._begin_step(gossip_step)
+        self._clear_for(gossip_step)
         self._end_air_s, self._awaited = radio.air_s, list(reversed(row.partners))
         peers.inbox.begin(round_, gossip_step)
         stamp = Stamp(radio.air_s, gossip_step, 0, self._fixed_grid.access.modulations[0])
