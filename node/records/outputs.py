@@ -139,7 +139,9 @@ def consensus_sample(experiment: Experiment, num_values: int) -> torch.Tensor:
 def _reader(x: torch.Tensor, indices: torch.Tensor) -> Callable[[], Float32s]:
     """Return a function that copies some of the current values of x to the host."""
     if x.is_cpu:
-        return partial(x.numpy().take, indices.numpy())  # three times as fast as torch
+        chosen = indices.numpy()
+        # NumPy is faster here. Its view of x is not kept, since `share_memory` would move the storage.
+        return lambda: x.numpy().take(chosen)
     indices = indices.to(x.device)
     return lambda: x.index_select(0, indices).cpu().numpy()
 
