@@ -224,7 +224,7 @@ def test_received_frames_are_released(monkeypatch):
         accumulate_(arrived, inbound, *args)
 
     monkeypatch.setattr("node.aggregation.gossip.digital.accumulate_", note)
-    live_together(Ether(4), experiment_of(IDEAL), ring(4), num_rounds=1)
+    live_together(Ether(4), experiment_of(SYMMETRIC), ring(4), num_rounds=1)
     assert [num_pieces for _, num_pieces in added] == [1] * 8
     assert all(inbound.pieces == [] for inbound, _ in added)
 

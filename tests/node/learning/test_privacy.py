@@ -10,6 +10,7 @@ import numpy as np
 import pytest
 import torch
 from scipy.optimize import brentq
+from scipy.special import ndtri
 from scipy.stats import binom, kstest, norm
 from torch import nn
 from torch.nn.functional import cross_entropy
@@ -119,9 +120,7 @@ def test_plain_loop_of_opacus(monkeypatch):
     steps = steps_of(module, 0.05, noise_multiplier=0.5, clip_norm=2.0)
     draw = steps.draw
     monkeypatch.setattr(steps, "draw", lambda *args: batches.append(draw(*args)) or batches[-1])
-    monkeypatch.setattr(
-        "node.learning.privacy.steps.ndtri", lambda u: noises.append(norm.ppf(u)) or noises[-1]
-    )
+    monkeypatch.setattr("scipy.special.ndtri", lambda u: noises.append(ndtri(u)) or noises[-1])
     training = Training(batch_size=2, learning_rate=0.05, momentum=0.5)
     trained = Trainer(model, share_of(X, Y, X, Y), training, seed=1, device=0, private=steps).local_sgd(20)
     assert PrivateBatch([]) in batches
