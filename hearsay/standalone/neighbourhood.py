@@ -178,7 +178,9 @@ class Neighbourhood:
         needs = presence.needs_parameters and (is_new or not before.needs_parameters)
         if is_new:
             self._admitted[device] = self._describe(device)
-            self.notices.append(f"device {device} has joined")
+            self.notices.append(
+                f"device {device} {'has joined' if self.phase == 'running' else 'is connected'}"
+            )
             if presence.phase == self.phase == "running":  # one that joins does so once it is in step
                 self.reset_corrections()
         if is_new or (needs and device in self._admitted):

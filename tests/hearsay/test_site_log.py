@@ -6,6 +6,7 @@ from itertools import chain, count
 
 import numpy as np
 import pytest
+from rich.console import Console
 from typer.testing import CliRunner
 
 import hearsay
@@ -14,6 +15,7 @@ from coordinator.network.network import lay_out
 from coordinator.results.log.event_log import read_events
 from coordinator.results.sites.log_format import has_sample
 from coordinator.results.sites.merge import merge_sites, merged_run
+from coordinator.results.summary.table import print_summary
 from hearsay.standalone import site_log
 from hearsay.standalone.site_log import SiteLog
 from protocol.errors import BadInput
@@ -169,6 +171,23 @@ def test_loops_of_scripts_may_differ_in_length(tmp_path, end, how):
     run = merged(tmp_path)
     assert (run.summary.how, run.summary.rounds_of_scripts, run.summary.devices_lost) == (how, (4, 5, 6), ())
     assert len(events(run, "finished")) == 3 * (how == "finished")
+
+
+def test_a_merge_says_why_sites_failed(tmp_path, capsys):
+    for device, end in enumerate(("", "no such column", "out of memory")):
+        process(tmp_path, device, range(2), end)
+    print_summary(merged(tmp_path).summary, Console())
+    printed = capsys.readouterr()
+    assert "devices 1, 2 failed, the first with 'no such column'" in printed.err
+    assert "(failed)" in printed.out
+
+
+def test_a_merge_warns_of_a_script_that_trained_alone(tmp_path, capsys):
+    scripts = Experiment(devices=3, graph=RING.graph, training=Training(loop="script"))
+    for device, rounds in enumerate((4, 4, 9)):
+        process(tmp_path, device, range(rounds), experiment=scripts)
+    merged(tmp_path)
+    assert "device 2 trained alone for its last 5 of 9 rounds" in capsys.readouterr().err
 
 
 def test_a_missing_site_is_named_and_can_be_added(tmp_path, capsys):

@@ -239,8 +239,8 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
         axes.scatter(
             snr_db[clean], at_the_edge, s=area, marker="v", color=PALE, clip_on=False, label=label, zorder=3
         )
+    axes.set_ylim(bottom_percent, 150)  # first, or matplotlib warns if no link has a loss
     axes.set_yscale("log")
-    axes.set_ylim(bottom_percent, 150)
     axes.yaxis.set_major_formatter(FuncFormatter(plain))
     axes.legend(frameon=False, fontsize=8, loc="upper right")
 

@@ -17,6 +17,7 @@ from coordinator.results.outcome import read_outcome
 from coordinator.results.sites.log_format import PROCESS_FILES
 from coordinator.results.sites.reader import COPY_AGAIN, SiteRecord, find_sites, read_sites
 from coordinator.results.sites.replay import Replay
+from coordinator.results.summary.validity import late_warnings
 from protocol.data.stored import StoredData, read_data
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
@@ -41,7 +42,7 @@ class MergeRecord(BaseModel, frozen=True):
     written: tuple[str, ...]
     """Files and folders that the merge wrote; others are the user's."""
     warnings: tuple[str, ...] = ()
-    """What is missing in the logs."""
+    """What is missing in the logs, or went wrong in the run."""
 
 
 def merged_run(given: Sequence[Path], out: Path | None = None) -> Path:
@@ -148,7 +149,7 @@ def _write_run(sites: Mapping[int, SiteRecord], path: Path, run_id: str) -> tupl
         replay.record(folder.data)
         if log.is_waiting:
             raise RunError("the disk is full")
-    return tuple(replay.gaps())
+    return (*replay.gaps(), *late_warnings(folder.history, experiment))
 
 
 def _copy_results(site: SiteRecord, device: int, experiment: Experiment, path: Path) -> None:

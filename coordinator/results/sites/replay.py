@@ -132,6 +132,11 @@ class Replay:
             lines.append(
                 f"no end in the log of {_named(unended)}: killed, or copied before the end of the run"
             )
+        if failed := {
+            d: end.reason for d, ps in sorted(sites.items()) if isinstance(end := ps[-1].end, Failed)
+        }:
+            which = ", the first" * (len(failed) > 1)
+            lines.append(f"{_named(list(failed))} failed{which} with {failed[min(failed)]!r}")
         if repeated := [d for d, ps in sites.items() if _repeats_rounds(ps)]:
             lines.append(f"rounds were repeated by {_named(repeated)}; only the last time counts")
         return lines

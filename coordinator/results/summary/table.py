@@ -138,7 +138,7 @@ def _communication_rows(runs: Sequence[SummaryFields]) -> Rows:
     rare: Rows = {
         "frames past the round deadline": lambda s: f"{s.frames_missing_air:,}",
         "frames not delivered by the host": lambda s: f"{s.frames_missing_wall:,}",
-        "frames missing from lost devices": lambda s: f"{s.frames_missing_dead:,}",
+        "frames of lost or ended devices": lambda s: f"{s.frames_missing_dead:,}",
         "packets with non-finite numbers": lambda s: _share(s.packets_not_finite, s.packets_sent),
         "values out of the codec's range": lambda s: f"{s.values_out_of_range:,}",
     }
@@ -179,7 +179,7 @@ def _status_rows(runs: Sequence[SummaryFields]) -> Rows:
 
     rows: Rows = {
         "results": lambda s: "valid" if s.valid else "INVALID",
-        "rounds": lambda s: _rounds(s) + ("" if s.how == "finished" else " (stopped)"),
+        "rounds": lambda s: _rounds(s) + ("" if s.how == "finished" else f" ({s.how})"),
         "devices": lambda s: (
             f"{s.devices}"
             + (f", lost {list(s.devices_lost)}" if s.devices_lost else "")

@@ -350,7 +350,7 @@ def test_table_begins_with_the_score_unless_it_is_invalid():
 def test_table_counts_missing_frames_only_if_there_are_any():
     summary = summary_of(*COST).model_copy(update={"frames_missing_air": 0, "frames_missing_dead": 1200})
     assert [line for line in printed(summary) if line.startswith("frames")] == [
-        "frames missing from lost devices 1,200"
+        "frames of lost or ended devices 1,200"
     ]
 
 
