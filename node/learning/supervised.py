@@ -8,9 +8,9 @@ from torch import nn
 from torch.nn.functional import binary_cross_entropy_with_logits, cross_entropy, mse_loss
 
 from node.learning.inputs import Inputs, forward
+from node.learning.model.passes import note_progress
 from node.learning.task import Samples, Task, in_batches
 from protocol.data.labels import IGNORED
-from protocol.host.progress import advanced
 
 
 class Supervised(Task):
@@ -107,8 +107,7 @@ def reports_progress(task: Task) -> bool:
 
 
 def _forward(model: nn.Module, x: Inputs) -> torch.Tensor:
-    if not torch.compiler.is_compiling():
-        advanced()
+    note_progress()
     return forward(model, x)
 
 

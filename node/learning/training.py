@@ -101,7 +101,7 @@ class Trainer:
         self._steps_done = 0
         self._generator = torch.Generator().manual_seed(sub_seed(seed, Purpose.BATCHES, a=device))
         self._order = np.empty(0, dtype=np.int64)
-        """The rest of this pass over the samples; NumPy slices ten times as fast as torch."""
+        """The rest of this pass over the samples; NumPy slices faster than torch."""
         self._augmentation_seed = sub_seed(seed, Purpose.AUGMENTATION, a=device)
         """Seed of the next batch; apart from the generator, which orders lazy samples as those in memory."""
         self._train, self._test, self._weight = share.train, share.test, share.weight
@@ -180,6 +180,7 @@ class Trainer:
             self._set_learning_rate(round_)
             with lone_sample(module) if size == 1 else nullcontext():
                 loss, num_gradients = self._optimiser.step(partial(self._set_gradients, batch, bias, start))
+            # Unlike `overrides`, this also finds a function that was assigned to the instance.
             if getattr(task.after_step, "__func__", None) is not Task.after_step:
                 with torch.no_grad():
                     task.after_step(module)
