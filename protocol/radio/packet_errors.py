@@ -8,21 +8,22 @@ from itertools import pairwise
 from typing import Annotated, Self, TypeAlias
 
 import numpy as np
-from pydantic import BaseModel, ConfigDict, Field, PositiveInt, model_validator
+from pydantic import ConfigDict, Field, PositiveInt, model_validator
 
 from protocol.arrays import Floats
+from protocol.documented import Documented
 from protocol.experiment.sections.radio import Modulation
 
 Probability: TypeAlias = Annotated[float, Field(ge=0, le=1)]
 
 
-class PacketErrorTable(BaseModel):
+class PacketErrorTable(Documented):
     """Packet loss of one packet size, modulation and code, and the bit-error rate of lost packets.
 
     The tuples have one entry per grid point, with ascending SNR. The loss never rises with the SNR.
     """
 
-    model_config = ConfigDict(frozen=True, extra="forbid", use_attribute_docstrings=True)
+    model_config = ConfigDict(frozen=True, extra="forbid")
 
     modulation: Modulation
     """Gray-mapped constellation."""

@@ -7,10 +7,10 @@ here, and an increment of `radio.counters(neighbour)` where the event happens.
 from dataclasses import make_dataclass
 from typing import TYPE_CHECKING
 
-from pydantic import BaseModel
+from protocol.documented import Documented
 
 
-class LinkCounts(BaseModel, use_attribute_docstrings=True):
+class LinkCounts(Documented):
     """Counts of radio packets and bits; a new one needs the default 0, since stored logs lack it."""
 
     packets_sent: int

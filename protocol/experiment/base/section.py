@@ -4,7 +4,6 @@ from collections.abc import Iterator
 from typing import Annotated, Literal, Self, TypeAlias, TypeVar, get_args
 
 from pydantic import (
-    BaseModel,
     ConfigDict,
     Discriminator,
     Tag,
@@ -14,6 +13,7 @@ from pydantic import (
 )
 from pydantic_core import PydanticCustomError
 
+from protocol.documented import Documented
 from protocol.experiment.base.refusal import Refusal, Refused
 
 NUMBER_OR_WORD = Discriminator(lambda value: "word" if isinstance(value, str) else "number")
@@ -24,12 +24,10 @@ OrAuto: TypeAlias = Annotated[
 ]
 
 
-class Section(BaseModel):
+class Section(Documented):
     """One section of an experiment; the docstrings of its attributes are the help texts of its settings."""
 
-    model_config = ConfigDict(
-        frozen=True, extra="forbid", use_attribute_docstrings=True, ser_json_inf_nan="strings"
-    )
+    model_config = ConfigDict(frozen=True, extra="forbid", ser_json_inf_nan="strings")
 
     @field_validator("*", mode="before")
     @classmethod
