@@ -2,7 +2,7 @@
 
 from node.transport.payloads import SendBuffer, in_host_memory
 from node.transport.shared_folder import SharedFolder
-from node.transport.shared_memory import MIN_BYTES, Loan, SharedBuffer
+from node.transport.shared_memory import MAX_REFERENCES, MIN_BYTES, Loan, SharedBuffer
 from protocol.experiment.base.limits import MAX_DEVICES
 from protocol.host.notes import say
 
@@ -38,12 +38,18 @@ class Lender:
 
         The reference is empty if the buffer is not shared. Loans are limited because the kernel takes
         thousands of headers for a neighbour that hangs, and each would keep a buffer.
+
+        References to other buffers of the pool may follow, so that only one payload has to pass the socket.
         """
         shared, receiver = outgoing.shared, self._receivers.get(device, device)
         if shared is None:
             return b"", False
+        if not shared.is_open(receiver):
+            others = (one.shared for one in outgoing.pool if one is not outgoing)
+            unopened = [shared, *(one for one in others if one and not one.is_open(receiver))]
+            return b"".join(one.reference(receiver) for one in unopened[:MAX_REFERENCES]), False
         self._loans[device] = loans = [loan for loan in self._loans.get(device, ()) if not loan.done]
-        return shared.reference(receiver), shared.is_open(receiver) and len(loans) < self._max_loans
+        return shared.reference(receiver), len(loans) < self._max_loans
 
     def lend(self, device: int, outgoing: SendBuffer) -> None:
         """Register that a neighbour was sent the reference instead of the payload."""

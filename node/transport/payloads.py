@@ -1,7 +1,8 @@
 """Payload buffers: sent without copying, and reused once neither ZeroMQ nor a receiver reads them."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Protocol
+from weakref import WeakSet
 
 import torch
 
@@ -30,6 +31,8 @@ class SendBuffer:
         self.expires = expires
         self.payload = payload
         self.shared = shared
+        self.pool: Iterable[SendBuffer] = ()
+        """The buffers with which it alternates, itself included."""
         self._trackers: list[Tracker] = []
 
     @property
@@ -55,6 +58,7 @@ class BufferPool:
         self._num_bytes = num_bytes
         self._allocate = allocate
         self._buffers: list[SendBuffer] = []
+        self._members: WeakSet[SendBuffer] = WeakSet()  # a cycle would delay freeing their memory
 
     def take(self, number: int) -> list[SendBuffer]:
         """Return so many different buffers that are free; allocates them if necessary."""
@@ -62,9 +66,13 @@ class BufferPool:
         for buffer in self._buffers:
             if len(free) < number and buffer.free:
                 free.append(buffer)
-        fresh = [self._allocate(self._num_bytes) for _ in range(number - len(free))]
-        self._buffers += fresh
-        return free + fresh
+        while len(free) < number:
+            fresh = self._allocate(self._num_bytes)
+            fresh.pool = self._members
+            self._members.add(fresh)
+            self._buffers.append(fresh)
+            free.append(fresh)
+        return free
 
 
 def in_host_memory(num_bytes: int) -> SendBuffer:

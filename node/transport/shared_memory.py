@@ -5,7 +5,8 @@ the size of /dev/shm does not limit it. Containers cannot open such files of eac
 instead (shared_folder.py). Frame headers still go over ZeroMQ:
 
 - The first frame from a buffer has a `Reference` to the buffer and the payload. A receiver that can open the
-  buffer (same host, same user) marks that in the buffer's table.
+  buffer (same host, same user) marks that in the buffer's table. So it does with other buffers of the same
+  pool, to which this frame also refers.
 - Later frames from this buffer to this receiver have the reference only.
 - For each payload that it no longer needs, the receiver adds 1 to its number in the table. The sender
   overwrites the buffer only when none is outstanding.
@@ -38,6 +39,8 @@ TOKEN_BYTES = 16
 TABLE_BYTES = 2**16
 """Size of the table in front of the payload: the buffer's token, then one number for each receiver."""
 MAX_RECEIVERS = (TABLE_BYTES - TOKEN_BYTES) // 8
+MAX_REFERENCES = 5
+"""References in one frame; their total size has to fit into a byte."""
 _NAME = "hearsay"
 _MAX_LOST = 2**16
 """More than a queue holds; a larger count is invalid."""
@@ -164,7 +167,7 @@ class OpenedBuffers:
         payload: the payload that came through the socket. If there is one, it is returned, and the buffer is
         opened for later frames. An invalid reference gives an empty payload, which is refused later.
         """
-        if len(packed) != Reference.FORMAT.size:
+        if not _are_references(packed, MAX_REFERENCES if len(payload) else 1):
             return payload[:0]
         if len(payload):
             self.open(peer, packed)
@@ -182,10 +185,13 @@ class OpenedBuffers:
         return in_place
 
     def open(self, peer: str, packed: bytes) -> None:
-        """Open a buffer and mark that in its table, if it is on this host and this user may open it."""
-        if len(packed) != Reference.FORMAT.size:
-            return
-        reference, opened = Reference(*Reference.FORMAT.unpack(packed)), self._memory.get(peer, {})
+        """Open buffers and mark that in their tables, if they are on this host and this user may."""
+        if _are_references(packed, MAX_REFERENCES):
+            for fields in Reference.FORMAT.iter_unpack(packed):
+                self._open(peer, Reference(*fields))
+
+    def _open(self, peer: str, reference: Reference) -> None:
+        opened = self._memory.get(peer, {})
         if reference.receiver >= MAX_RECEIVERS:
             return
         if reference.token in opened:
@@ -217,6 +223,11 @@ class OpenedBuffers:
     def forget(self, peer: str) -> None:
         """Close the buffers of a sender that died; payloads that are in use stay readable."""
         self._memory.pop(peer, None)
+
+
+def _are_references(packed: bytes, at_most: int) -> bool:
+    number, rest = divmod(len(packed), Reference.FORMAT.size)
+    return 0 < number <= at_most and not rest
 
 
 def _table(memory: mmap.mmap) -> _Table:

@@ -80,6 +80,22 @@ def test_second_frame_is_read_in_place(three):
     assert not is_in_place(deliver(three[0], three[2], 2, outgoing), outgoing)  # another receiver, its first
 
 
+@pytest.mark.parametrize("num_buffers", [2, 5, 8])
+def test_one_frame_opens_up_to_five_buffers_of_its_pool(three, num_buffers):
+    first, *others = BufferPool(LARGE, three[0].allocate).take(num_buffers)
+    [foreign] = BufferPool(LARGE, three[0].allocate).take(1)
+    deliver(three[0], three[1], 1, first)
+    opened = [one for one in others if one.shared.is_open(1)]
+    assert len(opened) == min(num_buffers, 5) - 1
+    assert not foreign.shared.is_open(1)
+    for outgoing in opened:
+        received = deliver(three[0], three[1], 1, outgoing)
+        assert is_in_place(received, outgoing)
+        assert not outgoing.free
+        del received
+        assert outgoing.free
+
+
 def test_buffer_is_reused_only_when_released(three):
     pool = BufferPool(LARGE, three[0].allocate)
     [outgoing] = pool.take(1)
