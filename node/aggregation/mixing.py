@@ -45,7 +45,7 @@ class WeightedSum:
         self.m = np.zeros(layout.num_packets, dtype=np.float32)
         self._empty = True
         self._all = np.ones(layout.num_packets, dtype=np.bool_)
-        self._half = x.new_full((), 0.5)  # torch would convert a number in each call
+        self._one = x.new_ones(1)
         self._partner: torch.Tensor | None = None
         """The only message so far, if it is whole and has the weight 1/2; it is not in s and m yet."""
 
@@ -142,7 +142,8 @@ class WeightedSum:
         xhat: x as the neighbours decode it; None if that is x itself. step: the step size g.
         """
         if self._partner is not None and xhat is None and step == 1:
-            x.add_(self._partner).mul_(self._half)  # the same bits, but for subnormal numbers
+            # One pass, with the same bits but for subnormal numbers; `lerp_` rounds differently.
+            x.unsqueeze(0).addr_(self._one, self._partner, beta=0.5, alpha=0.5)
             return
         self._add_partner_()
         if self._empty:

@@ -46,9 +46,9 @@ class Classification(Supervised):
         for x, y in batches:
             logits, classes = _forward(model, x), y.argmax(1) if y.is_floating_point() else y
             sums.add(
-                (logits.argmax(1) == classes).sum(),
+                (logits.argmax(1) == classes).count_nonzero(),
                 cross_entropy(logits, y, reduction="sum"),
-                (classes != IGNORED).sum(),
+                (classes != IGNORED).count_nonzero(),
             )
         correct, loss, number = sums.read()
         return {"accuracy": correct / max(number, 1), "test_loss": loss / max(number, 1)}
@@ -112,15 +112,17 @@ def _forward(model: nn.Module, x: Inputs) -> torch.Tensor:
 
 
 class _Sums:
-    """Sums over batches, all read at the end: reading waits for a GPU."""
+    """Sums over batches in float64. Those on a GPU are read at the end, since reading waits for it."""
 
     def __init__(self) -> None:
-        self._totals: torch.Tensor | None = None
+        self._totals: list[torch.Tensor | float] = []
 
     def add(self, *terms: torch.Tensor) -> None:
-        row = torch.stack([term.double() for term in terms])
-        self._totals = row if self._totals is None else self._totals.add_(row)
+        totals = self._totals or [0.0] * len(terms)
+        self._totals = [
+            total + (term.item() if term.is_cpu else term.double())
+            for total, term in zip(totals, terms, strict=True)
+        ]
 
     def read(self) -> list[float]:
-        assert self._totals is not None
-        return self._totals.tolist()
+        return [float(total) for total in self._totals]

@@ -91,8 +91,8 @@ def decode_packets(payload: Bytes, layout: Layout, *, like: torch.Tensor) -> tor
 
 
 def is_finite(x: torch.Tensor) -> bool:
-    """Check x cheaply: its squared norm is finite only if every number is. False above 1e19, too."""
-    return isfinite(x.dot(x).item())
+    """Check x cheaply: its sum is finite only if every number is. False if the sum overflows, too."""
+    return isfinite(x.sum().item())
 
 
 def finite(x: torch.Tensor, layout: Layout) -> Mask:

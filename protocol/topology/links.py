@@ -52,6 +52,13 @@ class Links:
     are_mutual: bool = False
     """Whether all links are known to go both ways."""
 
+    @classmethod
+    def of_matching(cls, ends: Ints, awake: Bools) -> "Links":
+        """Return the links of disjoint pairs that each take their mean; ends has the shape (num_pairs, 2)."""
+        devices = ends.ravel()
+        order = devices.argsort()
+        return cls(devices[order], devices[order ^ 1], np.full(len(order), 0.5), awake, are_mutual=True)
+
     def row(self, device: int) -> MixingRow:
         """Return the row of a device."""
         heard, sent = self.receivers == device, self.senders == device

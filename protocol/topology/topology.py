@@ -70,6 +70,8 @@ class Topology:
     def _among(self, round_: int, linkable: Bools, awake: Bools) -> Links:
         ends, given = self.source.edges(round_)
         kept = slice(None) if np.count_nonzero(linkable) == len(linkable) else linkable[ends].all(axis=1)
+        if isinstance(self.source, RandomPairs):  # drawn in each round, and every rule gives the weight 1/2
+            return Links.of_matching(ends[kept], awake)
         senders, receivers = ends[kept].T
         weights = self._weights(senders, receivers) if given is None else given[kept]
         if are_mutual := not self._experiment.graph.is_directed:

@@ -17,6 +17,7 @@ from protocol.errors import BadInput
 from protocol.experiment.files.overrides import parse_toml, with_overrides
 from protocol.experiment.files.toml_file import load
 from protocol.radio.mobility import Walk
+from protocol.topology.sources import Fixed
 from protocol.topology.topology import Topology
 
 MOVING = ("graph.range_m=30", "mobility.round_s=10")
@@ -205,3 +206,13 @@ def test_groups_that_never_meet_get_a_warning():
     [warning] = lay_out(apart).warnings(apart)
     assert "groups of devices" in warning
     assert not list(lay_out(joined).warnings(joined))
+
+
+@pytest.mark.parametrize("devices", [2, 7, 16])
+@pytest.mark.parametrize("sleep_share", [0, 0.4])
+def test_random_pairs_have_the_links_of_any_graph_with_their_edges(devices, sleep_share):
+    pairs = experiment("graph.kind=random_pairs", f"devices={devices}", f"graph.sleep_share={sleep_share}")
+    drawn, general = Topology(pairs), Topology(pairs)
+    for round_ in range(10):
+        general.source = Fixed(devices, drawn.source.edges(round_).ends)
+        np.testing.assert_equal(vars(drawn.at(round_)), vars(general.at(round_)))
