@@ -16,14 +16,13 @@ from itertools import product
 from pathlib import Path
 from statistics import linear_regression, median
 from tempfile import TemporaryDirectory
-from time import perf_counter, sleep
 from typing import NamedTuple
 
 import hearsay
 from benchmarks import runs
 from benchmarks.goals import Goal, judge
 from benchmarks.own_loop import LEARNING_RATE
-from benchmarks.side_by_side import LOOK_WALL_S, WatchedRun, stopped, watched
+from benchmarks.side_by_side import LOOK_WALL_S, WatchedRun, give_turn, stopped, watched
 
 SCRIPT = Path(__file__).with_name("own_loop.py")
 
@@ -108,13 +107,12 @@ def start_up() -> tuple[float, list[str]]:
 
 
 def _wall_s_per_report(started: Sequence[WatchedRun], num_turns: int) -> list[float]:
-    samples = {run: [(run.num_reports(), 0.0)] for run in started}
-    for _ in range(num_turns):
-        for run, so_far in samples.items():
-            with stopped([other.process for other in started if other is not run]):
-                began_s = perf_counter()
-                sleep(LOOK_WALL_S)
-                so_far.append((run.num_reports(), so_far[-1][1] + perf_counter() - began_s))
+    with stopped([run.process for run in started]):  # also between turns, whose time is not counted
+        samples = {run: [(run.num_reports(), 0.0)] for run in started}
+        for _ in range(num_turns):
+            for run, so_far in samples.items():
+                wall_s = so_far[-1][1] + give_turn(run.process, LOOK_WALL_S)
+                so_far.append((run.num_reports(), wall_s))
     # Reports come in batches, so the slope through all samples is steadier than that between the outer two.
     return [linear_regression(*zip(*so_far, strict=True)).slope for so_far in samples.values()]
 

@@ -54,14 +54,25 @@ def stopped(processes: Sequence[psutil.Process]) -> Iterator[None]:
     everyone = [one for process in processes for one in family(process)]
     with _unwinding_on_sigterm():
         try:
-            for one in everyone:
-                with suppress(psutil.NoSuchProcess):
-                    one.suspend()
+            _send(everyone, signal.SIGSTOP)
             yield
         finally:
-            for one in everyone:
-                with suppress(psutil.NoSuchProcess):
-                    one.resume()
+            _send(everyone, signal.SIGCONT)
+
+
+def give_turn(process: psutil.Process, wall_s: float) -> float:
+    """Let a `stopped` process and its descendants run for about so long; return for how long they did."""
+    everyone, began_s = family(process), monotonic()
+    _send(everyone, signal.SIGCONT)
+    sleep(wall_s)
+    _send(everyone, signal.SIGSTOP)
+    return monotonic() - began_s
+
+
+def _send(processes: Sequence[psutil.Process], number: signal.Signals) -> None:
+    for one in processes:
+        with suppress(psutil.NoSuchProcess):
+            one.send_signal(number)
 
 
 class WatchedRun:
