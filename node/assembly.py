@@ -48,6 +48,7 @@ from protocol.experiment.evaluation import evaluates_mean, is_evaluated_througho
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import device_parts
 from protocol.experiment.sized import method_of, with_sizes
+from protocol.host.notes import say
 from protocol.host.own_code import code_hash
 from protocol.host.progress import on_progress
 from protocol.host.system import return_free_memory
@@ -178,11 +179,15 @@ def _run_device(
         if start.resume is not None:
             agent.checkpoints.restore(start.resume)
             agent.rounds_done = averager.resume(start.resume)
+            if place.folder and agent.rounds_done:
+                say(f"device {device} continues after round {agent.rounds_done}/{experiment.rounds}")
         try:
             find_routes(averager, transport, start, agent.rounds_done)
             agent.run()
-        except Leave:
+        except Leave as reason:
             transport.break_off()
+            if place.folder:  # a site, whose user does not see the output of a coordinator
+                say(f"device {device} ends after round {agent.rounds_done}/{experiment.rounds}: {reason}")
         parameters = save_parameters(model, welcome, files)
         if device == 0 and model.is_finite:
             save_sample(trainer, files)

@@ -187,3 +187,22 @@ def test_sites_agree_on_the_decisions_of_a_policy(commands, tmp_path):
         assert all(len({round(report["cost"]["air_s"], 9) for report in one}) == 1 for one in by_round)
         assert len({report["choice"][4] for report in by_round[0]}) == 1
         assert not all(report["choice"][1] for report in by_round[1])
+
+
+def test_a_site_says_where_it_stops_and_where_it_continues(commands, tmp_path):
+    with Peers.on_loopback(commands, tmp_path, 2) as peers:
+        (peers.coordinator.folder / "experiment.toml").write_text(SMALL)
+        peers.invite(*settings("devices=2", "rounds=60", "graph.kind=complete", "radio.kind=ideal"))
+        for device in range(2):
+            peers.join(device)
+        peers.run_until_all_exchange()
+        steady, site = peers.sites
+        site.process.terminate()
+        site.finish()
+        before = len(site.reports())
+        assert f"device 1 ends after round {before}/60: terminated" in site.output()
+        peers.join(1)
+        peers.run_until_all_exchange()
+        finish(peers)
+        assert f"device 1 continues after round {site.reports()[before]['round']}/60" in site.output()
+        assert "after round" not in steady.output()
