@@ -56,8 +56,8 @@ def stopped(processes: Sequence[psutil.Process]) -> Iterator[None]:
         try:
             _send(everyone, signal.SIGSTOP)
             yield
-        finally:
-            _send(everyone, signal.SIGCONT)
+        finally:  # a turn may have started further ones
+            _send(everyone + [one for process in processes for one in family(process)], signal.SIGCONT)
 
 
 def give_turn(process: psutil.Process, wall_s: float) -> float:

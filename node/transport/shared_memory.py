@@ -4,10 +4,9 @@ A large payload buffer is an anonymous memory file. It has no name, so nothing r
 the size of /dev/shm does not limit it. Containers cannot open such files of each other, and use a folder
 instead (shared_folder.py). Frame headers still go over ZeroMQ:
 
-- The first frame from a buffer has a `Reference` to the buffer and the payload. A receiver that can open the
-  buffer (same host, same user) marks that in the buffer's table. So it does with other buffers of the same
-  pool, to which this frame also refers.
-- Later frames from this buffer to this receiver have the reference only.
+- A frame from an unopened buffer has the payload, a `Reference` to the buffer, and some to others of its
+  pool. A receiver that can open them (same host, same user) marks that in their tables.
+- Later frames from these buffers to this receiver have the reference only.
 - For each payload that it no longer needs, the receiver adds 1 to its number in the table. The sender
   overwrites the buffer only when none is outstanding.
 - A reference counts the payloads lent so far. The receiver thus notices those whose frames were lost with a
@@ -40,7 +39,7 @@ TABLE_BYTES = 2**16
 """Size of the table in front of the payload: the buffer's token, then one number for each receiver."""
 MAX_RECEIVERS = (TABLE_BYTES - TOKEN_BYTES) // 8
 MAX_REFERENCES = 5
-"""References in one frame; their total size has to fit into a byte."""
+"""References in one frame; their total length is sent as a uint8."""
 _NAME = "hearsay"
 _MAX_LOST = 2**16
 """More than a queue holds; a larger count is invalid."""

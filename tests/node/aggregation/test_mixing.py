@@ -286,3 +286,11 @@ def test_whole_messages_give_the_bits_of_their_packets(weights, result):
         return mixed
 
     assert torch.equal(read(whole), read(in_packets))
+
+
+def test_the_mean_of_a_pair_does_not_overflow():
+    x = torch.tensor([3e38, -3e38])
+    arrived = WeightedSum(Layout("float32", 2, 64, checked=True), x)
+    arrived.add_whole_(partner := x.clone(), 0.5)
+    arrived.mix_(x, None)
+    assert torch.equal(x, partner)
