@@ -128,7 +128,7 @@ def _run(args: argparse.Namespace) -> int:
     check_device_options(args)
     if args.worker is not None and (args.worker < 0 or args.device is not None):
         raise BadInput(f"--worker {args.worker}: use a number from 0 on, and leave out --device")
-    terminated = until_terminated()
+    terminated = Termination()
     loads_first = args.key is not None  # torch can load while the key file does not exist yet
     key = None if loads_first else find_key(args, terminated)
     gc.disable()  # collections would take a third of the time that torch needs to load
@@ -136,7 +136,7 @@ def _run(args: argparse.Namespace) -> int:
 
     gc.freeze()
     gc.enable()
-    return serve(
+    code = serve(
         args.coordinator,
         args.connect_wall_s,
         terminated,
@@ -149,6 +149,8 @@ def _run(args: argparse.Namespace) -> int:
         shows_progress=args.invitation is not None,
         folder=args.folder and args.folder.absolute(),
     )
+    # A launcher would take the code of a signal for a failure, but a user's next command must not run.
+    return code or (terminated.exit_code if args.invitation else 0)
 
 
 def exit_code_of(run: Callable[[], int], program: str) -> int:
@@ -248,12 +250,19 @@ def _print(answer: str) -> int:
     return 0
 
 
-def until_terminated() -> threading.Event:
-    """Return an event set by SIGTERM, SIGINT and SIGHUP; the device then writes its parameters and leaves."""
-    terminated = threading.Event()
-    for number in _ends(signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-        signal.signal(number, lambda *_: terminated.set())
-    return terminated
+class Termination(threading.Event):
+    """An event set by SIGTERM, SIGINT and SIGHUP; the device then writes its parameters and leaves."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.exit_code = 0
+        """The code by which a shell recognises the signal; 0 without one."""
+        for number in _ends(signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+            signal.signal(number, self._receive)
+
+    def _receive(self, number: int, _: object) -> None:
+        self.exit_code = EXIT_SIGNAL + number
+        self.set()
 
 
 def _ends(*numbers: signal.Signals) -> list[signal.Signals]:

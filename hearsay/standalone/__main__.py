@@ -7,7 +7,7 @@ import sys
 from dataclasses import replace
 from pathlib import Path
 
-from node.__main__ import exit_code_of, until_terminated
+from node.__main__ import Termination, exit_code_of
 from node.host.site_progress import SiteProgress
 from protocol.errors import BadInput
 from protocol.host.output import tolerate_lost_output
@@ -21,7 +21,7 @@ def run_site(arguments: list[str] | None = None) -> int:
     parser.add_argument("--folder", type=Path)
     parser.add_argument("--port", type=int, default=0)
     parser.add_argument("--wait-wall-s", type=float)
-    args, terminated = parser.parse_args(arguments), until_terminated()
+    args, terminated = parser.parse_args(arguments), Termination()
     gc.disable()  # collections would take a third of the time that torch needs to load
     from hearsay.standalone.invited import read_setup
     from hearsay.standalone.session import open_session
@@ -44,7 +44,7 @@ def run_site(arguments: list[str] | None = None) -> int:
         progress = SiteProgress(welcome)
         progress.joined()
         supervisor.on_report = progress.report
-        return run_and_report(*session)
+        return run_and_report(*session) or terminated.exit_code
 
 
 if __name__ == "__main__":

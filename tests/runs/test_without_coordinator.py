@@ -8,7 +8,7 @@ import torch
 from safetensors.torch import load_file
 
 from tests.support.peers import Peers
-from tests.support.runs import SMALL, wait_until
+from tests.support.runs import RUN_WALL_S, SMALL, wait_until
 from tests.support.sites import EXPERIMENT, SIZES, write_sites, write_table
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
@@ -48,6 +48,7 @@ def test_eight_devices_survive_the_death_and_return_of_each_in_turn(commands, tm
             last = site.reports()[-1]
             assert (last["round"], peers.cut_off(197)) == (199, [])
             assert last["metrics"]["accuracy"] > 0.55
+            assert "unknown key" not in site.output()
             neighbours = {(device - 1) % 8, (device + 1) % 8}
             assert {one["device"] for one in peers.logged(device, "device_died")} == neighbours
             returned = peers.logged(device, "device_returned")
@@ -198,7 +199,7 @@ def test_a_site_says_where_it_stops_and_where_it_continues(commands, tmp_path):
         peers.run_until_all_exchange()
         steady, site = peers.sites
         site.process.terminate()
-        site.finish()
+        assert site.process.wait(RUN_WALL_S) == 143
         before = len(site.reports())
         assert f"device 1 ends after round {before}/60: terminated" in site.output()
         peers.join(1)
