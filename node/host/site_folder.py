@@ -62,7 +62,8 @@ class SiteFolder:
         if found and found.run_id == site.run_id and found != site:
             raise BadInput(
                 f"--folder {path}: has the files of device {found.device} of this run, not of device "
-                f"{site.device}; add --device {found.device}, or name another folder"
+                f"{site.device}; name another folder, or use that device's invitation "
+                f"(without invitations, add --device {found.device})"
             )
         return cls(path, site)
 
