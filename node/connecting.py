@@ -93,7 +93,7 @@ def open_transport(
         num_pieces=num_pieces(experiment),
         shares_memory=shares_memory,
         folder=SharedFolder.named_in(os.environ) if shares_memory else None,
-        keys=Keys() if control.has_key and not is_alone else None,
+        keys=Keys(expected=control.expected_keys) if control.has_key and not is_alone else None,
         relay=control.resolve(welcome.relay),
         skips_congested=isfinite(experiment.runtime.round_deadline_wall_s),
     ) as transport:

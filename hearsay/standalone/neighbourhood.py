@@ -70,6 +70,8 @@ class Neighbourhood:
     graph: "nx.Graph[int]"
     links: dict[int, Neighbour]
     """The neighbours as planned, with their relay tickets."""
+    public_keys: dict[int, str | None] = field(default_factory=dict)
+    """The key for frames of each living neighbour; it is here before that neighbour can dial."""
     phase: Phase = "waiting"
     epoch: int = 0
     beginning: Beginning | None = None
@@ -139,6 +141,7 @@ class Neighbourhood:
                 return
             self._differences.pop(device, None)
             known = self._living[device] = _Process(presence.introduction, presence, now_s)
+            self.public_keys[device] = presence.introduction.ready.public_key
             self.num_changes += 1
         before, known.presence, known.heard_s = known.presence, presence, now_s
         if presence.epoch > self.epoch:
@@ -202,6 +205,7 @@ class Neighbourhood:
             self._differences.pop(device, None)
         if (known := self._living.pop(device, None)) is None:
             return
+        del self.public_keys[device]
         starter = self._starters.get(device)
         if self.phase == "waiting" and starter and not starter.is_lost:
             self._starters[device] = (

@@ -49,6 +49,7 @@ class Standalone:
     on_ready: Callable[[Introduction], None] = lambda _: None
     on_report: Callable[[Report], None] = lambda _: None
     has_reported: bool = False
+    expected_keys: dict[int, str | None] = field(default_factory=dict)
     _summary: DataSummary | None = None
     """Of data that only this device has."""
     _ready: Ready | None = None
@@ -142,6 +143,7 @@ class Standalone:
             ),
             graph=self.planner.network.graph,
             links=self.links,
+            public_keys=self.expected_keys,
         )
 
     def wait_for_start(self, wait_wall_s: float) -> Start:

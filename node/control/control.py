@@ -115,6 +115,8 @@ class Control:
         self.socket = dealer
         self.has_key = key is not None
         """Whether connections are encrypted and authenticated."""
+        self.expected_keys: dict[int, str | None] = {}
+        """Empty: a device that returns learns all keys at its start, and lets its neighbours dial first."""
         self._key = key
         self._id = bytes(dealer.get(zmq.ROUTING_ID))
         self._monitor = monitor

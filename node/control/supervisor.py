@@ -29,6 +29,10 @@ class Supervisor(Protocol):
         """Whether connections are encrypted and authenticated."""
 
     @property
+    def expected_keys(self) -> dict[int, str | None]:
+        """The keys of neighbours that may dial before their news are read; updated in place."""
+
+    @property
     def absent(self) -> bool:
         """Whether no news can arrive at present."""
 

@@ -257,8 +257,7 @@ class ZmqTransport:
     def admit(self, public_keys: Mapping[int, str]) -> None:
         """Admit connections of these devices only, if this one has keys."""
         if self._keys:
-            self._keys.admitted.update({str(device): key for device, key in public_keys.items()})
-            self._keys.are_listed.set()
+            self._keys.admit({str(device): key for device, key in public_keys.items()})
 
     def _connect_to(self, neighbour: Neighbour, *, delay_s: float = 0.0) -> None:
         self.connect(

@@ -11,14 +11,14 @@ import socket
 import struct
 import sys
 from collections import Counter, deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from fcntl import ioctl
 from hashlib import blake2b
 from selectors import EVENT_READ, DefaultSelector
 from termios import FIONREAD
-from threading import Event, Lock
+from threading import Condition, Event, Lock
 from time import monotonic, thread_time
 from typing import TypeAlias
 from uuid import uuid4
@@ -37,6 +37,8 @@ HANDSHAKE_WALL_S = 2.0
 """A longer handshake ends the connection, so that idle connections do not add up."""
 REMOTE_HANDSHAKE_WALL_S = 6.0
 """The same at an address that other hosts reach: a handshake takes four round trips or more."""
+EXPECTED_WALL_S = 0.5
+"""How long the handshake of an expected peer waits for its admission; other handshakes wait meanwhile."""
 CONNECT_TIMEOUT_MS = 3000
 """After this, a client looks up the host's address again. Linux would try the old one for two minutes."""
 PEER_HANDSHAKE_WALL_S = 0.005
@@ -86,6 +88,25 @@ class Keys:
     """Set once all peers are listed; new connections wait for that."""
     refuses_for_good: bool = False
     """Whether a peer with an unknown key is told so, after which ZeroMQ does not dial again."""
+    expected: dict[int, str | None] = field(default_factory=dict)
+    """Keys of devices that may dial just before they are admitted; a refusal would cost them seconds."""
+    _changed: Condition = field(default_factory=Condition)
+
+    def admit(self, peers: Mapping[str, str]) -> None:
+        """Add peers, and let waiting connections go on."""
+        with self._changed:
+            self.admitted.update(peers)
+            self._changed.notify_all()
+        self.are_listed.set()
+
+    def wait_for(self, key: str) -> bool:
+        """Wait a moment if a key may be about to be admitted; return False if it still may be afterwards."""
+        if not self.are_listed.wait(HANDSHAKE_WALL_S):
+            return False
+        if key not in self.expected.copy().values():
+            return True
+        with self._changed:
+            return self._changed.wait_for(lambda: key in self.admitted.copy().values(), EXPECTED_WALL_S)
 
 
 def use_key(client: Socket, own: KeyPair, server: str) -> None:
@@ -223,7 +244,7 @@ class _Guard:
     def judge(self, key: bytes, address: bytes) -> tuple[bytes, str]:
         """Return the ZAP status for a peer that wants to connect, and its name."""
         assert self.keys is not None
-        is_complete = self.keys.are_listed.wait(HANDSHAKE_WALL_S)
+        is_complete = self.keys.wait_for(key.hex())
         names = {key: name for name, key in self.keys.admitted.copy().items()}
         name = names.get(key.hex(), "")
         if is_complete and not name:
