@@ -1,4 +1,4 @@
-"""Whole runs of `hearsay launch`, and sweeps of a command; the scripts are stand-ins without torch."""
+"""Whole runs of `hearsay launch`, and sweeps of a command; most scripts are stand-ins without torch."""
 
 import json
 import shutil
@@ -89,3 +89,15 @@ def test_a_sweep_repeats_a_point_only_if_its_script_has_changed(start, tmp_path)
     with (tmp_path / "train.py").open("a") as script:
         script.write("# changed\n")
     assert run_id() != first
+
+
+def test_different_models_are_named_once(start, tmp_path):
+    (tmp_path / "train.py").write_text(
+        "import os, torch, hearsay\n"
+        "try:\n"
+        "    hearsay.join(torch.nn.Linear(4, 2 + int(os.environ['HEARSAY_DEVICE'])))\n"
+        "except SystemExit as stopped:\n"
+        "    os._exit(stopped.code)\n"  # unloading torch could outlast the launcher's patience
+    )
+    code, stdout, stderr = finish(start("launch", "net.toml", "--out", "run", *SCRIPT))
+    assert (code, (stdout + stderr).count("weight of shape [3, 4]")) == (1, 1), stdout + stderr

@@ -1,6 +1,7 @@
 """Reads the log files of scripts for the terminal: the lines of device 0, and the last ones of a failure."""
 
 import re
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import TextIO
@@ -17,8 +18,8 @@ NUM_LAST_LINES = 12
 class Echo:
     """Copies the lines of a growing file to a stream, without waiting for the stream's reader."""
 
-    def __init__(self, file: Path) -> None:
-        self._file = file
+    def __init__(self, file: Path, skips: Callable[[str], bool] = lambda _: False) -> None:
+        self._file, self._skips = file, skips
         self._position = 0
         self._begun = b""
         """A line that has no end yet."""
@@ -45,8 +46,9 @@ class Echo:
     def _write(self, stream: TextIO) -> bool:
         """Write the lines that were read; return whether the stream has taken all."""
         while self._lines and not is_blocked(stream):
-            stream.write(f"{_as_shown(self._lines.pop(0))}\n")
-            stream.flush()
+            if not self._skips(line := _as_shown(self._lines.pop(0))):
+                stream.write(f"{line}\n")
+                stream.flush()
         return not self._lines
 
 

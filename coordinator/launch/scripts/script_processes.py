@@ -21,7 +21,7 @@ from coordinator.control.interrupt import Interrupt
 from coordinator.launch.local import END_WALL_S
 from coordinator.launch.scripts.script_output import Echo, last_lines
 from coordinator.launch.scripts.user_script import UserScript
-from protocol.errors import BadInput
+from protocol.errors import BadInput, HearsayError
 from protocol.host.loss import Loss, how_it_ended
 from protocol.host.running_clock import RunningClock
 from protocol.host.storage.run_files import remove_drafts
@@ -73,13 +73,15 @@ class ScriptProcesses:
         self._script = script
         self._environment = environment
         self._terminal = terminal
-        self._echo = Echo(self._log(0))
+        self._echo = Echo(self._log(0), self._repeats_error)
         self._clock = RunningClock(monotonic)
         self._copies: dict[int, _Copy] = {}
         self._complete = set[int]()
         """Devices whose script has ended without an error; a new copy would repeat its work."""
         self._shown = set[str]()
         """Last lines of the failures that were shown."""
+        self._error = ""
+        """Why the run has failed."""
 
     @contextmanager
     def started(self, num_devices: int, interrupt: Interrupt) -> Iterator["ScriptProcesses"]:
@@ -91,6 +93,9 @@ class ScriptProcesses:
                 raise BadInput(f"{self._script.words[0]}: cannot be started ({error.strerror})") from error
             yield self
             self._await_scripts(interrupt)
+        except HearsayError as error:
+            self._error = str(error)
+            raise
         finally:
             self._end(interrupt)
             remove_drafts(Path(self.logs).parent)
@@ -161,10 +166,14 @@ class ScriptProcesses:
             self._echo.copy(self._terminal(), is_over=0 in ended)
         return ended
 
+    def _repeats_error(self, line: str) -> bool:
+        """Say whether a script's line only passes on the error of the run, which the command prints last."""
+        return bool(self._error) and line.startswith("hearsay: ") and line.endswith(self._error)
+
     def _show_failure(self, device: int, copy: _Copy, code: int) -> None:
         """Print the last lines of a copy that has failed, unless another one has failed likewise."""
         lines = last_lines(self._log(device), copy.log_start)
-        if code < 0 or not lines or lines[-1] in self._shown:
+        if code < 0 or not lines or lines[-1] in self._shown or self._repeats_error(lines[-1]):
             return
         self._shown.add(lines[-1])
         if device or not self._terminal:
