@@ -91,11 +91,14 @@ class Keys:
     expected: dict[int, str | None] = field(default_factory=dict)
     """Keys of devices that may dial just before they are admitted; a refusal would cost them seconds."""
     _changed: Condition = field(default_factory=Condition)
+    _is_busy: Event = field(default_factory=Event)
+    """Set from a wait in vain until the next admission, so that the waits of many peers do not add up."""
 
     def admit(self, peers: Mapping[str, str]) -> None:
         """Add peers, and let waiting connections go on."""
         with self._changed:
             self.admitted.update(peers)
+            self._is_busy.clear()
             self._changed.notify_all()
         self.are_listed.set()
 
@@ -106,7 +109,11 @@ class Keys:
         if key not in self.expected.copy().values():
             return True
         with self._changed:
-            return self._changed.wait_for(lambda: key in self.admitted.copy().values(), EXPECTED_WALL_S)
+            wall_s = 0.0 if self._is_busy.is_set() else EXPECTED_WALL_S
+            is_admitted = self._changed.wait_for(lambda: key in self.admitted.copy().values(), wall_s)
+            if not is_admitted:
+                self._is_busy.set()
+            return is_admitted
 
 
 def use_key(client: Socket, own: KeyPair, server: str) -> None:

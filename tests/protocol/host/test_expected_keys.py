@@ -35,3 +35,14 @@ def test_without_admission_it_is_refused_but_only_strangers_are_reported(guard, 
     assert guard.judge(bytes.fromhex(KEY), b"neighbour") == (b"300", "")
     assert guard.judge(bytes(32), b"stranger") == (b"300", "")
     assert guard.refused == {"with an unknown key from stranger": 1}
+
+
+def test_after_a_wait_in_vain_no_handshake_waits_until_the_next_admission(guard, monkeypatch):
+    keys, waits = guard.keys, []
+    keys.expected[2] = other = new_key_pair().public
+    monkeypatch.setattr(keys._changed, "wait_for", lambda holds, wall_s: waits.append(wall_s > 0) or holds())
+    for key in (KEY, other, KEY):
+        guard.judge(bytes.fromhex(key), b"host")
+    keys.admit({"1": KEY})
+    guard.judge(bytes.fromhex(other), b"host")
+    assert waits == [True, False, False, True]
