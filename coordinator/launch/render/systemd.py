@@ -37,7 +37,7 @@ def render_systemd(
         f"ExecStart={' '.join(words)}",
         *(["Restart=on-failure"] if has_one_run else [_WAITS, "Restart=always"]),
         "RestartSec=10",
-        "SuccessExitStatus=143",  # SIGTERM, as from `systemctl stop`
+        "SuccessExitStatus=129 130 143",  # an orderly end after a signal, as from `systemctl stop`
         "# Bad input, such as a revoked invitation, would fail again.",
         f"RestartPreventExitStatus={EXIT_BAD_INPUT}",
         "NoNewPrivileges=yes",
