@@ -18,7 +18,7 @@ NUM_LAST_LINES = 12
 class Echo:
     """Copies the lines of a growing file to a stream, without waiting for the stream's reader."""
 
-    def __init__(self, file: Path, skips: Callable[[str], bool] = lambda _: False) -> None:
+    def __init__(self, file: Path, skips: Callable[[str], bool]) -> None:
         self._file, self._skips = file, skips
         self._position = 0
         self._begun = b""

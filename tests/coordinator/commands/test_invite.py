@@ -113,6 +113,12 @@ def test_bad_input(line, said, port):
     assert OWN.read_bytes() == before
 
 
+def test_unit_takes_an_end_by_a_signal_for_a_success(tmp_path):
+    unit = tmp_path / "site.service"
+    assert hearsay("render systemd", shutil.copy(FIRST, tmp_path / "i"), "--out", unit).exit_code == 0
+    assert "SuccessExitStatus=129 130 143" in unit.read_text().splitlines()
+
+
 def test_unit_keeps_paths_as_text(tmp_path, monkeypatch):
     site = tmp_path / 'a "b" %h $HOME\\'
     site.mkdir()
