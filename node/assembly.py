@@ -48,7 +48,7 @@ from protocol.experiment.evaluation import evaluates_mean, is_evaluated_througho
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import device_parts
 from protocol.experiment.sized import method_of, with_sizes
-from protocol.host.notes import say
+from protocol.host.notes import say, take_warnings, warn
 from protocol.host.own_code import code_hash
 from protocol.host.progress import on_progress
 from protocol.host.system import return_free_memory
@@ -191,6 +191,8 @@ def _run_device(
         parameters = save_parameters(model, welcome, files)
         if device == 0 and model.is_finite:
             save_sample(trainer, files)
+        if device == 0 and (name := model.thawed()):
+            warn(f"{name!r} was frozen at the start but has changed since; to average it, set model.shared")
         files.finish()
         done = Done(
             run_id=welcome.run_id,
@@ -198,7 +200,7 @@ def _run_device(
             rounds=agent.rounds_done,
             parameters=parameters,
             why_early=averager.planner.leave_reason,
-            thawed=model.thawed() if device == 0 else "",
+            warnings=take_warnings(),
             large_payload_bytes=ways_of(transport, experiment),
         )
         has_finished = bool(done.why_early) or done.rounds == experiment.rounds

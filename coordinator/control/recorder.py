@@ -20,6 +20,7 @@ from coordinator.results.log.events import (
     Joined,
     Left,
     Returned,
+    Warned,
     sum_by_way,
 )
 from coordinator.results.summary.evaluation_cost import evaluation_warnings
@@ -54,6 +55,7 @@ class Recorder:
         self._started_s = launched_s
         self._rounds: RoundLog | None = None
         """None before the start."""
+        self._num_printed = 0
 
     @property
     def has_started(self) -> bool:
@@ -63,7 +65,20 @@ class Recorder:
     def note(self, event: Event, line: bytes | None = None) -> None:
         """Add an event to the log; line: the JSON of a report, as its device sent it."""
         self._folder.record(event, line)
+        if (event.kind == "report" or event.kind == "warned") and event.warnings:
+            self._print_new_warnings()
         self._view.show(event)
+
+    def warned(self, member: Member, warnings: tuple[str, ...]) -> None:
+        """Record the warnings with which a device has ended."""
+        if warnings and self.has_started:
+            self.note(Warned(device=member.device, warnings=warnings))
+
+    def _print_new_warnings(self) -> None:
+        if len(warnings := self._folder.history.device_warnings) > self._num_printed:
+            for line in warnings.lines()[self._num_printed :]:
+                sys.stderr.write(f"hearsay: warning: {line}\n")
+            self._num_printed = len(warnings)
 
     def started(self) -> None:
         """Record the start of the rounds, or that an interrupted run continues."""

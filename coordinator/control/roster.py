@@ -217,11 +217,6 @@ class Roster:
                 return self._scheduler.answer(self.members)
             case Done():
                 member.rounds, member.large_payload_bytes = message.rounds, message.large_payload_bytes
-                if message.thawed:
-                    self.notices.append(
-                        f"{message.thawed!r} was frozen at the start but has changed since; to average it, "
-                        "set model.shared"
-                    )
                 if self.experiment.has_script:
                     self._ended_loops.add(message.rounds)
                     self._balance.lose(member.device)

@@ -1,7 +1,6 @@
 """The log of a device without a coordinator; `hearsay report` merges the logs of all sites into one run."""
 
 import os
-import sys
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -18,6 +17,7 @@ from coordinator.results.log.events import Scheduled
 from coordinator.results.sites.log_format import PROCESS_FILES, SETUP, Header, has_sample, process_file
 from node.host.site_folder import SiteFolder
 from protocol.errors import RunError
+from protocol.host.notes import warn
 from protocol.host.storage.files import flush
 from protocol.stored.site import SITE_LOG
 from protocol.wire.messages.base import Message, pack
@@ -140,7 +140,7 @@ class SiteLog:
             self._write(b'{"wall_s":%.6f,"message":%b%b}\n' % (monotonic() - self._began_s, packed, rest))
         except OSError as error:
             if not self._has_warned:
-                sys.stderr.write(f"hearsay: {self.folder / SITE_LOG}: {error.strerror}; the log has gaps\n")
+                warn(f"{self.folder / SITE_LOG}: {error.strerror}; the log has gaps")
             self._has_warned = True
 
     def _write(self, line: bytes) -> None:

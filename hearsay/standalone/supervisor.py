@@ -23,6 +23,7 @@ from protocol.data.schema import DataSummary, Schema
 from protocol.data.schema_fit import check_fit
 from protocol.errors import BadInput, RunError
 from protocol.experiment.base.site_files import of_device
+from protocol.host.notes import warn
 from protocol.wire.messages.base import PROTOCOL_VERSION, Message, Working
 from protocol.wire.messages.from_coordinator import DeviceDied, Neighbour, News, Schedule, Start, Welcome
 from protocol.wire.messages.from_device import Done, Failed, Gains, Ready, Report
@@ -104,7 +105,7 @@ class Standalone:
         except BadInput as error:
             raise BadInput(f"{where}: {error}") from error
         for line in (*self._summary.warnings, *warnings):
-            sys.stderr.write(f"hearsay: {where}: {line}\n")
+            warn(f"{where}: {line}")
         return self.schema
 
     def send(self, message: Message) -> bool:

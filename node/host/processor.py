@@ -15,7 +15,7 @@ from node.host.process_info import TorchrunEnv
 from node.host.turns import current_turn
 from protocol.errors import BadInput
 from protocol.experiment.workers import worker_size
-from protocol.host.notes import note
+from protocol.host.notes import warn
 from protocol.wire.messages.from_coordinator import Welcome
 
 CPU = torch.device("cpu")
@@ -45,13 +45,13 @@ def select_processor(welcome: Welcome, among: TorchrunEnv | None) -> torch.devic
     gpu = choose_gpu(welcome, among, torch.cuda.device_count())
     if gpu is None:
         if experiment.resources.gpus == "all":
-            note(f"device {welcome.device} sees no GPU: it computes on the CPU")
+            warn("no GPU is visible, so the device computes on the CPU")
         return CPU
     if welcome.gpu == "seen" and (fault := gpu_trial.fault_of(gpu)):
         problem = f"device {welcome.device} cannot compute on GPU {gpu} ({fault})"
         if experiment.resources.gpus != "auto" or experiment.transport.kind == "nccl":
             raise BadInput(f"{problem}; fix that, or set resources.gpus to none")
-        note(f"{problem}: it computes on the CPU")
+        warn(f"{problem}: it computes on the CPU")
         os.environ["CUDA_VISIBLE_DEVICES"] = ""  # or torch and own parts would still turn to it
         return CPU
     _compute_as_on_a_cpu()

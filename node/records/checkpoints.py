@@ -11,7 +11,7 @@ from node.host.checkpoint import State, Stateful, read_checkpoint, write_checkpo
 from node.host.stopwatch import Stopwatch
 from protocol.errors import BadInput
 from protocol.experiment.horizon import keeps_last_checkpoint
-from protocol.host.notes import say
+from protocol.host.notes import warn
 from protocol.host.own_code import locate_error
 from protocol.host.storage.run_files import checkpoint_file
 from protocol.wire.messages.from_coordinator import Resume, Welcome
@@ -61,7 +61,7 @@ class Checkpoints:
             try:
                 self._write(rounds_done, spare=self.welcome.experiment.devices)
             except Exception as error:  # noqa: BLE001  # the state of an own part must not cost the results
-                say(f"no checkpoint of the last round: {locate_error(error)}")
+                warn(f"no checkpoint of the last round: {locate_error(error)}")
             self.watch.skip()
 
     def _write(self, rounds_done: int, *, spare: int = 0) -> bool:
@@ -73,7 +73,7 @@ class Checkpoints:
                 if spare and (disk := disk_usage(draft)).total and disk.free < spare * draft.stat().st_size:
                     raise OSError("the space is left for the parameters")
         except OSError as error:
-            say(f"{file}: cannot be written ({error})")
+            warn(f"a checkpoint cannot be written ({error.strerror or error})")
             return False
         return True
 
@@ -87,7 +87,7 @@ class Checkpoints:
                     f"{error}: is missing, and with runtime.site_files = local the coordinator has no copy; "
                     f"start device {self.welcome.device} on the host and with the --folder that it had"
                 ) from error
-            say(f"{error}: is missing; the device continues without its earlier state")
+            warn(f"{error}: is missing; the device continues without its earlier state")
             state = {}
         for name, part in self.parts.items():
             if name in state and not (start.anew and name in ("aggregator", "corrector")):

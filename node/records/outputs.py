@@ -1,7 +1,6 @@
 """What a device gives out: a report after each round, and files at the end of the run."""
 
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
@@ -22,7 +21,7 @@ from node.peers.neighbours import Peers
 from node.radio.radio import RadioState
 from protocol.arrays import Float32s
 from protocol.experiment.experiment import Experiment
-from protocol.host.notes import say
+from protocol.host.notes import say, take_warnings, warn
 from protocol.host.own_code import locate_error
 from protocol.host.storage.run_files import SAMPLE, parameters_file
 from protocol.random_streams import Purpose, stream
@@ -119,9 +118,13 @@ class Reporter:
 
     def send(self, pending: PendingReport, metrics: dict[str, float]) -> None:
         """Send the report of a round, with the metrics that were measured after it."""
-        self._control.report(
-            partial(pending.build, metrics), pending.sample, is_urgent=pending.has_checkpoint
-        )
+        warnings = take_warnings()
+
+        def build() -> Report:
+            report = pending.build(metrics)
+            return report.model_copy(update={"warnings": warnings}) if warnings else report
+
+        self._control.report(build, pending.sample, is_urgent=pending.has_checkpoint or bool(warnings))
 
 
 def consensus_sample(experiment: Experiment, num_values: int) -> torch.Tensor:
@@ -178,4 +181,4 @@ def save_sample(trainer: Trainer, files: RunFiles) -> None:
             with files.writing(SAMPLE) as draft:
                 draft.write_text(text, encoding="utf-8")
     except OSError as error:
-        say(f"{SAMPLE}: cannot be written ({error})")
+        warn(f"{SAMPLE}: cannot be written ({error})")

@@ -29,6 +29,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import device_parts
 from protocol.experiment.script_optimiser import ScriptOptimiser, with_optimiser
 from protocol.experiment.sized import method_of
+from protocol.host.notes import take_warnings
 from protocol.host.own_code import code_hash
 from protocol.link.channel import frame_layout
 from protocol.wire.messages.from_coordinator import FirstModel, Start, Welcome
@@ -145,7 +146,7 @@ def _run_script(
             device=welcome.device,
             rounds=rounds.rounds_done,
             parameters=parameters,
-            thawed=model.unfrozen() if welcome.device == 0 else "",
+            warnings=take_warnings(),
             large_payload_bytes=ways_of(transport, experiment),
         )
         take_leave(control, transport, done, has_finished=not is_stopped)

@@ -19,7 +19,7 @@ from node.script.model import ScriptModel
 from node.script.optimisers import BiasHook
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.host.notes import note
+from protocol.host.notes import warn
 from protocol.host.progress import on_progress
 from protocol.stored.version import refuse_newer
 
@@ -225,7 +225,7 @@ class ScriptRounds:
         self.rounds_done += 1
         if not self._has_warned and (name := model.unfrozen()):
             self._has_warned = True
-            note(f"warning: {name} was frozen at the start and is not averaged; name it in model.shared")
+            warn(f"{name} was frozen at the start and is not averaged; name it in model.shared")
         self._begin_round()
 
     def _send_report(self) -> None:

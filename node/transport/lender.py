@@ -4,7 +4,7 @@ from node.transport.payloads import SendBuffer, in_host_memory
 from node.transport.shared_folder import SharedFolder
 from node.transport.shared_memory import MAX_REFERENCES, MIN_BYTES, Loan, SharedBuffer
 from protocol.experiment.base.limits import MAX_DEVICES
-from protocol.host.notes import say
+from protocol.host.notes import warn
 
 
 class Lender:
@@ -30,7 +30,7 @@ class Lender:
                 return SendBuffer(shared.payload, shared)
             except OSError as error:
                 self._shares_memory = False
-                say(f"no shared memory ({error.strerror}): payloads go through the sockets")
+                warn(f"no shared memory ({error.strerror}): payloads go through the sockets")
         return in_host_memory(num_bytes)
 
     def refer(self, device: int, outgoing: SendBuffer) -> tuple[bytes, bool]:

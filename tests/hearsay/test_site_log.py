@@ -105,6 +105,14 @@ def test_sites_give_the_results_that_a_coordinator_recorded(whole_run, tmp_path)
     assert run.model().state_dict().keys() == recorded.model().state_dict().keys()
 
 
+def test_warnings_of_sites_reach_the_merged_summary(tmp_path):
+    for device in range(3):
+        report = make_report(device, 19, run_id="run-1", warnings=("early",))
+        done = Done(run_id="run-1", device=device, rounds=20, parameters="", warnings=("late",) * device)
+        process(tmp_path, device, range(19), end="", news=(report, done))
+    assert {"devices 0, 1, 2: early", "devices 1, 2: late"} <= set(hearsay.load(tmp_path).summary.warnings)
+
+
 def test_deaths_returns_and_late_joins_are_ordered_by_round_whatever_the_clocks(tmp_path, monkeypatch):
     def on_host(clock_s, *arguments, **options):
         # After the start, each process waits for its neighbours; then a line takes a second.

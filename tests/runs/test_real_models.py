@@ -123,6 +123,7 @@ def test_statistics_frozen_weights_and_names_survive(run, shell, tmp_path):
     assert model[5].weight.max() > 0
     assert torch.equal(model[0].weight, parts.model()[0].weight)
     assert stderr.count("'0.bias' was frozen at the start") == 1
+    assert any("device 0: '0.bias' was frozen" in line for line in hearsay.load(out).summary.warnings)
     assert parts.Named.score in stdout
     for command in (["export"], ["report"], ["plot", "--out", out / "curves.png"]):
         assert shell(*command, out)[0] == 0

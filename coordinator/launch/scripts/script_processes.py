@@ -73,7 +73,10 @@ class ScriptProcesses:
         self._script = script
         self._environment = environment
         self._terminal = terminal
-        self._echo = Echo(self._log(0), self._repeats_error)
+        # The coordinator prints the warnings of all devices, each once.
+        self._echo = Echo(
+            self._log(0), lambda line: "hearsay: warning: " in line or self._repeats_error(line)
+        )
         self._clock = RunningClock(monotonic)
         self._copies: dict[int, _Copy] = {}
         self._complete = set[int]()

@@ -4,7 +4,7 @@ from pathlib import Path
 
 from coordinator.results.folder.round_log import RoundLog
 from coordinator.results.folder.run_folder import RunFolder, has_living_devices
-from coordinator.results.log.events import Ended, Finished, Left, sum_by_way
+from coordinator.results.log.events import Ended, Finished, Left, Warned, sum_by_way
 from protocol.errors import FrameError
 from protocol.host.storage.unsent import UNSENT, take_unsent
 from protocol.wire.messages.from_device import Done, Report, from_device
@@ -28,6 +28,8 @@ def add_late_reports(path: Path) -> None:
                 continue
             if isinstance(message, Done):
                 ways[device] = message.large_payload_bytes
+                if message.warnings:
+                    folder.record(Warned(device=device, warnings=message.warnings))
             match message:
                 case Report():
                     rounds.add(message, line, sample)

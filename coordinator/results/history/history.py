@@ -4,6 +4,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from functools import partial
 
+from coordinator.results.history.device_warnings import DeviceWarnings
 from coordinator.results.history.script_score import score_among
 from coordinator.results.history.thinning import Sample, ThinnedSeries
 from coordinator.results.log.events import (
@@ -22,6 +23,7 @@ from coordinator.results.log.events import (
     Started,
     Thinned,
     Transferred,
+    Warned,
 )
 from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals, LinkTotals
@@ -50,6 +52,7 @@ class History:
         """Devices that have not joined since the start, or since the last resume."""
         self.data_warnings: list[str] = []
         """Warnings about data that came after the start."""
+        self.device_warnings = DeviceWarnings()
         self.incarnations = Counter[int]()
         """Incarnation of each device, 0 for the first."""
         self.left: list[Left] = []
@@ -135,6 +138,8 @@ class History:
                 self.left.append(event)
             case Finished():
                 self.finished[event.device] = event.rounds
+            case Warned():
+                self.device_warnings.add(event.device, event.warnings)
             case Ended():
                 self._ended = event
 
@@ -154,6 +159,8 @@ class History:
 
     def _add_report(self, report: Report) -> None:
         self.devices[report.device].add(report)
+        if report.warnings:
+            self.device_warnings.add(report.device, report.warnings)
         self.round_wall_s.add(report.wall_s)
         for name, value in (report.metrics | {LOSS: report.loss}).items():
             if value is not None:

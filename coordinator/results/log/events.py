@@ -240,6 +240,14 @@ class Finished(Message):
     """Rounds that it completed."""
 
 
+class Warned(Message):
+    """The warnings of a device after its last report."""
+
+    kind: Literal["warned"] = "warned"
+    device: NonNegativeInt
+    warnings: tuple[str, ...]
+
+
 class Ended(Message):
     """The run is over."""
 
@@ -274,6 +282,7 @@ Event: TypeAlias = Annotated[
     | DataChanged
     | Left
     | Finished
+    | Warned
     | Ended,
     Field(discriminator="kind"),
 ]

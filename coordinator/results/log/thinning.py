@@ -36,7 +36,9 @@ def thin(read: Callable[[], Iterable[bytes]], keep_every: int, settled_rounds: i
         match event := parse_event(line):
             case Consensus() if not is_kept(event.round):
                 continue
-            case Report() if not (is_kept(event.round) or event.is_out_of_step or event.calibration):
+            case Report() if not (
+                is_kept(event.round) or event.is_out_of_step or event.calibration or event.warnings
+            ):
                 removed[event.device].add(event)
                 continue
             case Report() if event.device in removed:

@@ -149,7 +149,11 @@ def _write_run(sites: Mapping[int, SiteRecord], path: Path, run_id: str) -> tupl
         replay.record(folder.data)
         if log.is_waiting:
             raise RunError("the disk is full")
-    return (*replay.gaps(), *late_warnings(folder.history, experiment))
+    return (
+        *replay.gaps(),
+        *folder.history.device_warnings.lines(),
+        *late_warnings(folder.history, experiment),
+    )
 
 
 def _copy_results(site: SiteRecord, device: int, experiment: Experiment, path: Path) -> None:

@@ -14,6 +14,7 @@ from coordinator.results.folder.resume_point import find_planned_kill
 from coordinator.results.folder.round_log import RoundLog
 from coordinator.results.folder.run_folder import RunFolder
 from coordinator.results.folder.start_event import as_weights, with_notes
+from coordinator.results.history.device_warnings import name_devices
 from coordinator.results.log.events import (
     DataChanged,
     Died,
@@ -23,6 +24,7 @@ from coordinator.results.log.events import (
     Left,
     Returned,
     Started,
+    Warned,
     sum_by_way,
 )
 from coordinator.results.sites.reader import Process, SiteRecord
@@ -34,8 +36,6 @@ from protocol.wire.messages.from_device import Done, Failed, Report
 
 KILLED = Loss("its process was killed", "killed")
 NO_END = Loss("its log has no end: it was killed, or its folder was copied before the end")
-MAX_NAMED = 8
-"""Devices that a warning names."""
 
 
 @dataclass(frozen=True)
@@ -127,18 +127,20 @@ class Replay:
         sites, lines = self._processes, []
         if missing := [d for d in range(self._experiment.devices) if d not in sites]:
             what = "results and epsilon leave" if self._experiment.privacy.is_on else "results leave"
-            lines.append(f"no log of {_named(missing)}, which the {what} out; merge again with all folders")
+            lines.append(
+                f"no log of {name_devices(missing)}, which the {what} out; merge again with all folders"
+            )
         if unended := [d for d, ps in sites.items() if ps[-1].end is None and self._is_lost(ps[-1])]:
             lines.append(
-                f"no end in the log of {_named(unended)}: killed, or copied before the end of the run"
+                f"no end in the log of {name_devices(unended)}: killed, or copied before the end of the run"
             )
         if failed := {
             d: end.reason for d, ps in sorted(sites.items()) if isinstance(end := ps[-1].end, Failed)
         }:
             which = ", the first" * (len(failed) > 1)
-            lines.append(f"{_named(list(failed))} failed{which} with {failed[min(failed)]!r}")
+            lines.append(f"{name_devices(list(failed))} failed{which} with {failed[min(failed)]!r}")
         if repeated := [d for d, ps in sites.items() if _repeats_rounds(ps)]:
-            lines.append(f"rounds were repeated by {_named(repeated)}; only the last time counts")
+            lines.append(f"rounds were repeated by {name_devices(repeated)}; only the last time counts")
         return lines
 
     def _begin(self, step: _Step) -> None:
@@ -186,6 +188,8 @@ class Replay:
 
     def _end(self, step: _Step) -> None:
         process, end, device = step.process, step.process.end, step.process.header.device
+        if isinstance(end, Done) and end.warnings:
+            self._folder.record(Warned(device=device, warnings=end.warnings))
         if self._is_lost(process):
             is_last = process is self._processes[device][-1]
             kill = find_planned_kill(self._experiment, device, step.round) if end is None else None
@@ -253,8 +257,3 @@ def _that_count(processes: tuple[Process, ...], experiment: Experiment) -> tuple
 def _repeats_rounds(processes: tuple[Process, ...]) -> bool:
     rounds = [process.rounds for process in processes if process.rounds]
     return any(later.start < earlier.stop for earlier, later in pairwise(rounds))
-
-
-def _named(devices: list[int]) -> str:
-    more = f" and {len(devices) - MAX_NAMED} more" * (len(devices) > MAX_NAMED)
-    return f"device{'s' * (len(devices) > 1)} {', '.join(map(str, devices[:MAX_NAMED]))}{more}"

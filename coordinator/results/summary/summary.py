@@ -78,6 +78,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         warnings=(
             *run.started.warnings,
             *run.data_warnings,
+            *run.device_warnings.lines(),
             *late_warnings(run, experiment),
             *spent_budgets(spent, experiment),
         ),

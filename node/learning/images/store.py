@@ -12,7 +12,7 @@ from node.learning.images.arrays import Images, assemble
 from node.learning.images.catalogue import ImageSet
 from node.learning.images.files import data_folder, find, missing, read
 from protocol.errors import BadInput
-from protocol.host.notes import say
+from protocol.host.notes import warn
 from protocol.host.storage.files import atomic_file
 
 FORMAT = 1
@@ -42,7 +42,7 @@ def unpack(image_set: ImageSet, files: Mapping[str, Path]) -> Images:
         _write(kept, images)
     except (OSError, SafetensorError) as error:  # the arrays can be used without a cache
         reason = getattr(error, "strerror", None) or error
-        say(f"{kept}: not written, so every device keeps its own copy ({reason})")
+        warn(f"{kept}: not written, so every device keeps its own copy ({reason})")
     return images
 
 

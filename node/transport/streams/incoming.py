@@ -19,7 +19,7 @@ from node.transport.streams.cipher import OFFER, PLACE, Decryptor, ticket_of
 from node.transport.transport import Delivery
 from protocol.arrays import Bytes
 from protocol.host.network.connections import CONNECT_TIMEOUT_MS
-from protocol.host.notes import say
+from protocol.host.notes import warn
 from protocol.host.system import leaves_enough_descriptors
 from protocol.host.threads import start_thread
 
@@ -170,7 +170,7 @@ class IncomingStreams:
             old.close()  # its sender has given it up, or it has never worked
             if old.fault and peer not in self._told:
                 self._told.add(peer)
-                say(f"stream of device {peer}: {old.fault}; CurveZMQ carries its payloads")
+                warn(f"stream of device {peer}: {old.fault}; CurveZMQ carries its payloads")
         with suppress(OSError, RuntimeError):  # no descriptor or thread is left: payloads stay in frames
             self._streams[peer] = IncomingStream((host, port), secret, self._limits, self._waker())
 

@@ -11,6 +11,7 @@ from protocol.errors import FrameError
 from protocol.experiment.base.method_specs import DeclaredMethod
 from protocol.experiment.script_optimiser import ScriptOptimiser
 from protocol.host.network.keys import Key
+from protocol.host.notes import MAX_WARNING_CHARACTERS, MAX_WARNINGS
 from protocol.wire.choice import Choice
 from protocol.wire.link_counts import LinkCounts
 from protocol.wire.messages.base import PROTOCOL_VERSION, Flops, Message, Working, describe_error
@@ -32,6 +33,10 @@ CONSENSUS_SAMPLES = 2**22
 """Most parameters of all devices together: above 1,024 devices, each sends fewer."""
 Way: TypeAlias = Literal["shared_memory", "tcp_aes_gcm", "tcp_curve", "tcp_clear"]
 """How a large payload reached a neighbour: in place, in a stream, or in its frame with or without keys."""
+Warnings: TypeAlias = Annotated[
+    tuple[Annotated[str, Field(max_length=MAX_WARNING_CHARACTERS)], ...], Field(max_length=MAX_WARNINGS)
+]
+"""The warnings of a device since its previous report."""
 
 
 class Hello(Message):
@@ -229,6 +234,7 @@ class Report(Message):
     """Planned faults that this device carried out in this round, by their index in the experiment."""
     choice: Choice | None = None
     """What the policy decided for this device; None without a policy."""
+    warnings: Warnings = ()
 
     @property
     def is_out_of_step(self) -> bool:
@@ -294,8 +300,9 @@ class Done(Message):
     parameters: str
     why_early: str = ""
     """Reason for leaving before the last round: its budgets do not pay for another exchange."""
+    warnings: Warnings = ()
     thawed: str = ""
-    """From device 0: a frozen parameter that a user's code has changed, if there is one."""
+    """Only in site logs of earlier releases; it is a warning now."""
     large_payload_bytes: dict[Way, NonNegativeInt] | None = None
     """Bytes of the large payloads that this process has sent, by their way; None unless it uses `zmq`."""
 

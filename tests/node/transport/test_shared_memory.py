@@ -208,7 +208,7 @@ def test_no_shared_memory_left(three, capsys):
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
     assert [buffer.shared for buffer in buffers] == [None, None]
     assert capsys.readouterr().err == (
-        "node: no shared memory (Too many open files): payloads go through the sockets\n"
+        "node: warning: no shared memory (Too many open files): payloads go through the sockets\n"
     )
     for _ in range(2):
         assert not is_in_place(deliver(three[0], three[1], 1, buffers[0]), buffers[0])

@@ -1,0 +1,35 @@
+"""The warnings that devices have reported, with equal ones merged."""
+
+from collections.abc import Iterable
+
+MAX_LINES = 100
+MAX_NAMED = 8
+
+
+class DeviceWarnings:
+    """The devices that have reported each warning."""
+
+    def __init__(self) -> None:
+        self._devices: dict[str, set[int]] = {}
+
+    def __len__(self) -> int:
+        """Return the number of different warnings."""
+        return len(self._devices)
+
+    def add(self, device: int, warnings: Iterable[str]) -> None:
+        """Add warnings of a device; control characters, which a terminal would obey, become spaces."""
+        for warning in warnings:
+            line = "".join(one if one.isprintable() else " " for one in warning)
+            if line not in self._devices and len(self) >= MAX_LINES:
+                line = "further warnings are in events.jsonl"
+            self._devices.setdefault(line, set()).add(device)
+
+    def lines(self) -> list[str]:
+        """Return each warning with its devices, in the order of their first arrival."""
+        return [f"{name_devices(sorted(devices))}: {line}" for line, devices in self._devices.items()]
+
+
+def name_devices(devices: list[int]) -> str:
+    """Return "device 1" or "devices 1, 2"; a long list is shortened."""
+    more = f" and {len(devices) - MAX_NAMED} more" * (len(devices) > MAX_NAMED)
+    return f"device{'s' * (len(devices) > 1)} {', '.join(map(str, devices[:MAX_NAMED]))}{more}"
