@@ -19,7 +19,7 @@ from typing import Protocol, TypeAlias
 
 from coordinator.results.history.energy_totals import joules_of
 from coordinator.results.history.history import MEAN_MODEL
-from coordinator.results.history.means import mean_over_devices
+from coordinator.results.history.means import mean_over_devices, with_pooled
 from coordinator.results.log.event_log import read_lines
 from coordinator.results.log.events import Consensus, Event, MeanEvaluated, Started, Thinned
 from coordinator.results.log.former_events import parse_event
@@ -87,16 +87,17 @@ def metrics_by_round(events: Iterable[Event]) -> Iterator[Metrics]:
         honest = [report for report in done if report.device not in attackers]
         losses = [report.loss for report in honest if report.loss is not None]
         names = sorted({name for report in honest for name in report.metrics})
+        means = {
+            f"test_{name}" if name in OF_RUN else name: mean_over_devices(
+                {r.device: r.metrics[name] for r in honest if name in r.metrics}, num_test
+            )
+            for name in names
+        }
         sent = sum(link.packets_sent for link in links)
         yield (
             {"round": event.round}
             | ({"loss": fmean(losses)} if losses else {})
-            | {
-                f"test_{name}" if name in OF_RUN else name: mean_over_devices(
-                    {r.device: r.metrics[name] for r in honest if name in r.metrics}, num_test
-                )
-                for name in names
-            }
+            | with_pooled(means, [report.classes for report in honest if report.classes])
             | ({} if event.distance is None else {"consensus_distance": event.distance})
             | ({"packet_loss": sum(link.packets_lost for link in links) / sent} if sent else {})
             | {"joules": joules, "air_s": max(report.cost.air_s for report in done)}

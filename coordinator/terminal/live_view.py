@@ -23,6 +23,7 @@ from coordinator.terminal.console import nonblocking_console
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.host.output import is_blocked
+from protocol.wire.class_counts import CLASS_METRICS
 from protocol.wire.messages.from_device import Report
 
 if TYPE_CHECKING:
@@ -141,9 +142,11 @@ class LiveView:
         return f", frames missing {self._num_missing:,} of {self._num_frames:,}" if self._num_missing else ""
 
     def _means(self) -> str:
-        """Return the means over honest devices of the score and the task's other metrics, except its loss."""
+        """Return the means over honest devices of the score and the task's main other metrics."""
         score, means = self._state.score.name, self._state.means()
-        shown = [name for name in means if name == score or name != "test_loss"]
+        classifies = self._experiment.task.kind == "classification" and not self._experiment.has_script
+        hidden = ("test_loss", *(CLASS_METRICS if classifies else ()))
+        shown = [name for name in means if name == score or name not in hidden]
         shown = shown[:MAX_LOGGED] if self._experiment.has_script else shown
         of_mean = self._state.mean_model
         averaged = f", {score} of the averaged model {of_mean[score]:.3f}" if score in of_mean else ""

@@ -7,10 +7,10 @@ import torch
 from torch import nn
 from torch.nn.functional import binary_cross_entropy_with_logits, cross_entropy, mse_loss
 
+from node.learning.class_metrics import ClassTally
 from node.learning.inputs import Inputs, forward
 from node.learning.model.passes import note_progress
 from node.learning.task import Samples, Task, in_batches
-from protocol.data.labels import IGNORED
 
 
 class Supervised(Task):
@@ -41,17 +41,13 @@ class Classification(Supervised):
         return cross_entropy(_forward(model, batch.x), batch.y)
 
     def evaluate_batches(self, model: nn.Module, batches: Iterable[Samples]) -> Mapping[str, float]:
-        """Return the share of labels that are predicted, and the mean cross-entropy."""
-        sums = _Sums()
+        """Return accuracy, unweighted cross-entropy, balanced accuracy, macro F1 and any ROC AUC."""
+        loss, tally = _Sums(), ClassTally()
         for x, y in batches:
-            logits, classes = _forward(model, x), y.argmax(1) if y.is_floating_point() else y
-            sums.add(
-                (logits.argmax(1) == classes).count_nonzero(),
-                cross_entropy(logits, y, reduction="sum"),
-                (classes != IGNORED).count_nonzero(),
-            )
-        correct, loss, number = sums.read()
-        return {"accuracy": correct / max(number, 1), "test_loss": loss / max(number, 1)}
+            logits = _forward(model, x)
+            loss.add(cross_entropy(logits, y, reduction="sum"))
+            tally.add(logits, y.argmax(1) if y.is_floating_point() else y)
+        return tally.metrics(*loss.read())
 
 
 class MultiLabel(Supervised):

@@ -15,6 +15,7 @@ import numpy.typing as npt
 import torch
 from torch.nn.utils import clip_grad_norm_
 
+from node.learning.class_metrics import ClassMetrics
 from node.learning.data.source import InMemory, Share
 from node.learning.global_state.seeded import generator_states, seeded, set_generator_states
 from node.learning.gradients import add_bias_, add_proximal_, dense_gradient, replace_by_sam_
@@ -280,7 +281,8 @@ class Trainer:
             if metrics is None:
                 self._test = InMemory(*self._test.whole())
                 metrics = self._task.evaluate(module, self._test.whole())
-        return as_numbers(metrics, self._task.score)
+        numbers = as_numbers(metrics, self._task.score)
+        return ClassMetrics(numbers, metrics.counts) if isinstance(metrics, ClassMetrics) else numbers
 
     def evaluate_aside(self, round_: int, x: torch.Tensor) -> dict[str, float]:
         """Return the metrics of other parameters, shape (num_values,); the round seeds any random draws.

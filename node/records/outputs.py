@@ -13,6 +13,7 @@ from node.control.run_files import RunFiles
 from node.control.site_files import SiteFiles
 from node.control.supervisor import Supervisor
 from node.host.stopwatch import Stopwatch
+from node.learning.class_metrics import ClassMetrics
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.model_file import save_model
 from node.learning.training import Trained, Trainer
@@ -60,6 +61,8 @@ class Reporter:
         peers: Peers[Inbox],
         radio: RadioState,
         watch: Stopwatch,
+        *,
+        has_own_test: bool = False,
     ) -> None:
         self._welcome = welcome
         self._control = control
@@ -67,6 +70,7 @@ class Reporter:
         self._peers = peers
         self._radio = radio
         self._watch = watch
+        self._has_own_test = has_own_test
         self._read_sample = _reader(model.x, consensus_sample(welcome.experiment, model.x.numel()))
 
     def prepare(
@@ -95,6 +99,9 @@ class Reporter:
                 loss=trained.loss if trained else None,
                 local_steps=trained.local_steps if trained else 0,
                 metrics=metrics,
+                classes=metrics.report(has_own_test=self._has_own_test, is_last=is_last)
+                if isinstance(metrics, ClassMetrics)
+                else None,
                 bytes_sent=bytes_sent,
                 links={n: one for n, one in tally.link_reports().items() if n not in absent},
                 traffic=traffic,

@@ -64,9 +64,8 @@ def test_run_starts_from_it(shell, stored, tmp_path, release):
         "run", old / "experiment.toml", *(f"--set={one}" for one in settings), "--no-figure", "--out", out
     )
     assert code == 0, stderr
-    assert hearsay.load(out).summary.metrics_mean == pytest.approx(
-        hearsay.load(old).summary.metrics_mean, rel=1e-5
-    )
+    before, after = (hearsay.load(run).summary.metrics_mean for run in (old, out))
+    assert {name: after[name] for name in before} == pytest.approx(before, rel=1e-5)
 
 
 def test_local_steps_of_format_1(stored):

@@ -14,6 +14,7 @@ from coordinator.results.sink import metrics_with_mean_model
 from coordinator.sweep.analysis.curves import read_curves
 from coordinator.sweep.analysis.target import costs_to
 from node.learning.data.datasets import open_all
+from tests.support.class_scores import scikit_scores
 from tests.support.runs import events, parameters
 
 pytestmark = pytest.mark.processes
@@ -39,7 +40,7 @@ def assert_is_saved_mean(folder):
     x, y = opened[0].share(schema).test.whole()
     with torch.no_grad():
         outputs = run.model("mean")(x)
-    expected = {"accuracy": (outputs.argmax(1) == y).double().mean(), "test_loss": cross_entropy(outputs, y)}
+    expected = {**scikit_scores(y, outputs.argmax(1)), "test_loss": cross_entropy(outputs, y)}
     assert run.summary.mean_model_metrics == pytest.approx(
         {k: float(v) for k, v in expected.items()}, rel=1e-5
     )

@@ -1,8 +1,9 @@
 """What happened in a run: the input of summaries, tables and figures."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from typing import TypeVar
 
 from coordinator.results.history.device_warnings import DeviceWarnings
 from coordinator.results.history.script_score import score_among
@@ -28,7 +29,10 @@ from coordinator.results.log.events import (
 from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals, LinkTotals
 from protocol.errors import RunError
+from protocol.wire.class_counts import ClassReport
 from protocol.wire.messages.from_device import Report, Score
+
+T = TypeVar("T")
 
 LOSS = "loss"
 """Name of the training loss among the metrics of the task."""
@@ -77,6 +81,7 @@ class History:
         self.round_wall_s = Sample()
         self._last_rounds: dict[str, dict[int, dict[int, float]]] = {}
         """Loss or metric -> round -> device -> value, since the last round that all devices have reported."""
+        self._last_classes: dict[int, dict[int, ClassReport]] = {}
         self._started: Started | None = None
         self._first_score = Score()
         self._ended: Ended | None = None
@@ -99,7 +104,7 @@ class History:
                 if event.distance is not None:
                     self.consensus.add(0, event.round, event.distance)
                 self.num_measured = event.round + 1
-                for rounds in self._last_rounds.values():
+                for rounds in (*self._last_rounds.values(), self._last_classes):
                     if event.round in rounds:
                         for earlier in [round_ for round_ in rounds if round_ < event.round]:
                             del rounds[earlier]
@@ -162,6 +167,8 @@ class History:
         if report.warnings:
             self.device_warnings.add(report.device, report.warnings)
         self.round_wall_s.add(report.wall_s)
+        if report.classes:
+            self._last_classes.setdefault(report.round, {})[report.device] = report.classes
         for name, value in (report.metrics | {LOSS: report.loss}).items():
             if value is not None:
                 if name not in self.curves:
@@ -272,16 +279,23 @@ class History:
         for the choice of the round; its own last value is added. So is that of each script, which logs in
         rounds of its own.
         """
+        by_round = self._last_rounds.get(name, {})
+        return self._last(by_round, lambda its: its.loss if name == LOSS else its.metrics.get(name))
+
+    def last_classes(self) -> dict[int, ClassReport]:
+        """Return the classes in the evaluations that `last_values` chooses."""
+        return self._last(self._last_classes, lambda its: its.classes)
+
+    def _last(
+        self, by_round: dict[int, dict[int, T]], last_of: Callable[[DeviceTotals], T | None]
+    ) -> dict[int, T]:
         survivors = self.honest(self.survivors)
         gone = set(survivors) if self.started.has_script else {event.device for event in self.left}
         stayed = [device for device in survivors if device not in gone]
-        left = {device: self.devices[device] for device in survivors if device in gone}
-        of_left = {
-            device: its.loss if name == LOSS else its.metrics.get(name) for device, its in left.items()
-        }
+        of_left = {device: last_of(self.devices[device]) for device in survivors if device in gone}
         rounds = [
             {device: values[device] for device in stayed if device in values}
-            for _, values in sorted(self._last_rounds.get(name, {}).items())
+            for _, values in sorted(by_round.items())
         ]
         complete = [values for values in rounds if len(values) == len(stayed)]
         of_stayed = (complete or [values for values in rounds if values] or [{}])[-1]

@@ -9,6 +9,7 @@ from operator import add, attrgetter
 
 from coordinator.results.log.choice_totals import ChoiceTotals
 from coordinator.results.log.real_totals import RealLinkTotals, RealTotals
+from protocol.wire.class_counts import ClassReport
 from protocol.wire.link_counts import LINK_COUNTS, RunningCounts
 from protocol.wire.messages.from_device import LinkReport, Report, RoundCost, Stages
 
@@ -76,6 +77,8 @@ class DeviceTotals:
     """Last training loss."""
     metrics: dict[str, float] = field(default_factory=dict)
     """Last value of each metric of the task."""
+    classes: ClassReport | None = None
+    """The classes in its last evaluation."""
     air_s: float = 0.0
     """Its modelled clock."""
     compute_air_s: float = 0.0
@@ -141,6 +144,7 @@ class DeviceTotals:
         self.loss = self.loss if rounds.loss is None else rounds.loss
         self.faults.update(rounds.faults)
         self.metrics |= rounds.metrics
+        self.classes = rounds.classes or self.classes
         self.wall_s += rounds.wall_s
         self.air_s = max(self.air_s, cost.air_s)
         self.compute_air_s += cost.compute_air_s

@@ -92,7 +92,14 @@ class SummaryFields(LinkCounts, Modelled):
     score_worst: float | None
     """Score of the worst surviving device."""
     metrics_mean: dict[str, float] = {}
-    """All metrics of the task, mean over the surviving devices, at the last evaluation."""
+    """All metrics of the task, mean over the surviving devices, at the last evaluation. With a test set on
+    each device, `balanced_accuracy` and `macro_f1` are those of the pooled predictions."""
+    majority_accuracy: float | None = None
+    """Of a classification: accuracy of always predicting the most frequent class of the test samples."""
+    roc_auc_mean: float | None = None
+    """With two classes: ROC AUC, mean over the surviving devices whose test set has both."""
+    roc_auc_per_device: tuple[float | None, ...] = ()
+    """ROC AUC of each device on its test set, or None where it is undefined; empty if no device has one."""
     mean_model_score: float | None = None
     """With `training.evaluate = "mean"`: score of the averaged model at the last evaluation."""
     mean_model_metrics: dict[str, float] = {}

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterable
-from math import fsum
+from math import fsum, isfinite
 from pathlib import Path
 
 import numpy as np
@@ -10,10 +10,11 @@ import numpy as np
 from coordinator.results.history.consensus import exact_distance
 from coordinator.results.history.energy_totals import by_device, by_link
 from coordinator.results.history.history import LOSS, History
-from coordinator.results.history.means import mean_over_devices
+from coordinator.results.history.means import mean_over_devices, with_pooled
 from coordinator.results.history.real_traffic import real_traffic
 from coordinator.results.summary.choices import run_choices
 from coordinator.results.summary.fields import Modelled, SummaryFields
+from coordinator.results.summary.majority import majority_baseline
 from coordinator.results.summary.notebook import as_html
 from coordinator.results.summary.policy import policy_summary
 from coordinator.results.summary.table import summary_parts
@@ -26,6 +27,7 @@ from coordinator.results.summary.validity import (
     spent_budgets,
 )
 from protocol.experiment.experiment import Experiment
+from protocol.wire.class_counts import ROC_AUC
 from protocol.wire.link_counts import LINK_COUNTS
 
 
@@ -58,6 +60,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
     means = {name: mean_over_devices(values, run.started.num_test) for name, values in metrics.items()}
     scores = list(metrics.get(score.name, {}).values())
     mean, worst = (means[score.name], score.worst(scores)) if scores else (None, None)
+    aucs = {device: auc for device, auc in metrics.get(ROC_AUC, {}).items() if isfinite(auc)}
     round_wall_s = run.round_wall_s.values
     links = run.links.values()
     missing = sum((link.missing for link in links), Counter[str]())
@@ -97,7 +100,10 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         score=score,
         score_mean=mean,
         score_worst=worst,
-        metrics_mean=means,
+        metrics_mean=with_pooled(means, run.last_classes().values()),
+        majority_accuracy=majority_baseline(run),
+        roc_auc_mean=mean_over_devices(aucs, run.started.num_test) if aucs else None,
+        roc_auc_per_device=tuple(map(aucs.get, range(run.num_devices))) if aucs else (),
         mean_model_score=of_mean.get(score.name),
         mean_model_metrics=of_mean,
         accuracy_mean=mean if score.name == "accuracy" else None,

@@ -15,6 +15,7 @@ from coordinator.results.summary.table_parts import add_groups_, left_table, or_
 from coordinator.results.summary.traffic_tables import traffic_tables
 from protocol.data.epsilon_caveats import MARK
 from protocol.host.storage.run_files import SAMPLE
+from protocol.wire.class_counts import CLASS_METRICS
 from protocol.wire.messages.from_device import Way
 
 MAX_METRICS = 8
@@ -210,8 +211,21 @@ def _task_rows(summary: SummaryFields) -> Rows:
             if summary.mean_model_metrics
             else {}
         ),
+        **(_class_rows(summary) if summary.majority_accuracy else {}),
         "training loss, mean": lambda s: or_dash(s.loss_mean, ".4f"),
     }
+
+
+def _class_rows(summary: SummaryFields) -> Rows:
+    def metric(field: str, name: str) -> Callable[[SummaryFields], str]:
+        return lambda s: or_dash(getattr(s, field).get(name), ".4f")
+
+    rows: Rows = {"share of most frequent class": lambda s: or_dash(s.majority_accuracy, ".4f")}
+    for name, title in CLASS_METRICS.items():
+        for field, whose in ("metrics_mean", "devices"), ("mean_model_metrics", "averaged model"):
+            if name in getattr(summary, field):
+                rows[f"{title}, {whose}"] = metric(field, name)
+    return rows
 
 
 def _logged_rows(summary: SummaryFields) -> Rows:

@@ -9,6 +9,7 @@ from math import isfinite
 from pathlib import Path
 
 from coordinator.results.history.history import History
+from coordinator.results.summary.majority import majority_warnings
 from coordinator.results.summary.outages import ended_exchange, is_only_slow, network_warnings
 from coordinator.results.summary.unused_updates import num_used_updates, unused_update_warnings
 from protocol.data.epsilon_caveats import epsilon_caveats
@@ -52,6 +53,7 @@ def late_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
         *_unused_updates(run, experiment),
         *(_rounds_without_server(run, experiment) or _rounds_alone(run, experiment)),
         *(_values_out_of_range(run, experiment) or _unmixed_packets(run)),
+        *majority_warnings(run, experiment),
     )
 
 

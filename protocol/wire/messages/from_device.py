@@ -13,6 +13,7 @@ from protocol.experiment.script_optimiser import ScriptOptimiser
 from protocol.host.network.keys import Key
 from protocol.host.notes import MAX_WARNING_CHARACTERS, MAX_WARNINGS
 from protocol.wire.choice import Choice
+from protocol.wire.class_counts import ClassReport
 from protocol.wire.link_counts import LinkCounts
 from protocol.wire.messages.base import PROTOCOL_VERSION, Flops, Message, Working, describe_error
 from protocol.wire.messages.mean_model import MeanMetrics, ModelPiece
@@ -208,6 +209,8 @@ class Report(Message):
     """Local steps that the device took; None only in logs of format 1 that do not tell."""
     metrics: dict[str, float] = Field(default_factory=dict)
     """Metrics of the task on the test set; empty if the round was not evaluated."""
+    classes: ClassReport | None = None
+    """None unless a classification was evaluated."""
     bytes_sent: int
     links: dict[int, LinkReport]
     dropped: dict[str, int]

@@ -3,11 +3,12 @@
 import numpy as np
 import pytest
 import torch
-from sklearn.metrics import accuracy_score, f1_score, hamming_loss, log_loss
+from sklearn.metrics import f1_score, hamming_loss, log_loss
 
 from hearsay import BadInput, Dataset, Samples
 from node.learning.supervised import Classification, MultiLabel
 from protocol.experiment.sections.learning import Data
+from tests.support.class_scores import scikit_scores
 from tests.support.data import load, opened, parts
 
 TAGS = [[1, 1, 0], [0, 0, 0]]
@@ -96,7 +97,7 @@ def test_metrics_agree_with_scikit_learn():
     y[::2, 3:] = -100
     p, counted = logits.double().softmax(1).movedim(1, 2)[y >= 0], y[y >= 0]
     assert Classification().evaluate(torch.nn.Identity(), Samples(logits, y)) == pytest.approx(
-        {"accuracy": accuracy_score(counted, p.argmax(1)), "test_loss": log_loss(counted.numpy(), p.numpy())}
+        {**scikit_scores(counted, p.argmax(1)), "test_loss": log_loss(counted.numpy(), p.numpy())}
     )
     logits, tags = logits[:, 0], (y > 0).float()
     found = MultiLabel().evaluate(torch.nn.Identity(), Samples(logits, tags))

@@ -1,0 +1,42 @@
+"""Compares a classifier with the baseline that always predicts the most frequent class."""
+
+from collections.abc import Iterator
+
+from coordinator.results.history.history import History
+from coordinator.results.history.means import mean_over_devices, pooled_counts
+from protocol.experiment.experiment import Experiment
+from protocol.wire.class_counts import majority_accuracy
+
+ROUNDING = 1e-12
+"""A mean of equal accuracies may exceed them by rounding."""
+
+
+def majority_baseline(run: History) -> float | None:
+    """Return the baseline's accuracy on the common or pooled test set; None if it is unknown."""
+    reports = run.last_classes().values()
+    if (counts := pooled_counts(reports)) is None:
+        return next((report.majority_accuracy for report in reports), None)
+    return majority_accuracy(counts) if counts else None
+
+
+def majority_warnings(run: History, experiment: Experiment) -> Iterator[str]:
+    """Warn if the devices or their averaged model do not beat the baseline, unless training diverged."""
+    baseline, values = majority_baseline(run), run.last_values("accuracy")
+    if not baseline or not values or run.honest(run.diverged):
+        return
+    scores = {"the devices": mean_over_devices(values, run.started.num_test)}
+    if counts := pooled_counts(run.last_classes().values()):  # weights tokens as the baseline does
+        scores["the devices"] = sum(row[3] for row in counts) / sum(row[1] for row in counts)
+    if run.mean_model and run.mean_model.round + 1 >= run.num_rounds:
+        scores["the averaged model"] = run.mean_model.metrics["accuracy"]
+    if poor := [f"{name} ({score:.4f})" for name, score in scores.items() if score <= baseline + ROUNDING]:
+        yield (
+            f"the accuracy of {' and of '.join(poor)} is no better than always predicting the most frequent "
+            f"class ({baseline:.4f}); {_remedy(baseline, experiment)}"
+        )
+
+
+def _remedy(baseline: float, experiment: Experiment) -> str:
+    if baseline == 1:
+        return "the test set has only this class, so add samples of the others"
+    return "train longer, check the learning rate, or set task.class_weights if some classes are rare"
