@@ -13,6 +13,7 @@ from node.learning.privacy.accountant import Accountant, sampling_rate
 from node.learning.tasks import create_task, introduce, score_of
 from node.learning.trained import build_model
 from node.learning.trial import try_step
+from protocol.data.class_weights import with_balanced_weights
 from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.schema import Schema, agree
 from protocol.errors import BadInput
@@ -112,6 +113,7 @@ def schema_of_sites(experiment: Experiment) -> Schema | None:
             "file; put one there, or a sample of it, or set data.schema_from"
         )
     schema = agree(summaries, data, is_private=experiment.privacy.is_on)
+    schema = with_balanced_weights(schema, summaries, experiment)
     if len(summaries) < experiment.devices:
         say(
             f"the schema comes from the files of {len(summaries)} of {experiment.devices} sites; if the "

@@ -11,6 +11,7 @@ from node.learning.class_metrics import ClassTally
 from node.learning.inputs import Inputs, forward
 from node.learning.model.passes import note_progress
 from node.learning.task import Samples, Task, in_batches
+from protocol.data.labels import IGNORED
 
 
 class Supervised(Task):
@@ -35,10 +36,16 @@ class Classification(Supervised):
     score = "accuracy"
     higher_is_better = True
     label_kind = "classes"
+    class_weights: torch.Tensor | None = None
 
     def loss(self, model: nn.Module, batch: Samples) -> torch.Tensor:
         """Return the mean cross-entropy [nat]."""
-        return cross_entropy(_forward(model, batch.x), batch.y)
+        logits, y = _forward(model, batch.x), batch.y
+        if self.class_weights is None:
+            return cross_entropy(logits, y)
+        # torch's `weight` divides by the weights in the batch, so it cancels on a device with one class.
+        losses = cross_entropy(logits, y, reduction="none") * label_weights(y, self.class_weights)
+        return losses.mean() if y.is_floating_point() else losses.sum() / (y != IGNORED).count_nonzero()
 
     def evaluate_batches(self, model: nn.Module, batches: Iterable[Samples]) -> Mapping[str, float]:
         """Return accuracy, unweighted cross-entropy, balanced accuracy, macro F1 and any ROC AUC."""
@@ -95,6 +102,11 @@ class Regression(Supervised):
         """Return the root of the mean squared error, and the mean absolute error."""
         error = torch.cat([(_forward(model, x).view_as(y) - y).flatten() for x, y in batches])
         return {"rmse": error.square().mean().sqrt().item(), "mae": error.abs().mean().item()}
+
+
+def label_weights(y: torch.Tensor, class_weights: torch.Tensor) -> torch.Tensor:
+    """Return the weight of each label: that of its class, or the expected one for probabilities."""
+    return y.movedim(1, -1) @ class_weights if y.is_floating_point() else class_weights[y.clamp(min=0)]
 
 
 def reports_progress(task: Task) -> bool:

@@ -72,9 +72,11 @@ def create_task(task: TaskSection, load_teacher: LoadTeacher | None = None) -> T
 
 
 def introduce(task: Task, model: nn.Module, share: Share) -> None:
-    """Show model and samples to a task whose checks or score depend on them; raises BadInput."""
+    """Show model and samples to a task whose checks, loss or score depend on them; raises BadInput."""
     if isinstance(task, LanguageTask):
         task.meet(model, share)
+    if isinstance(task, Classification) and share.class_weights:
+        task.class_weights = torch.tensor(share.class_weights).to(next(model.parameters()).device)
 
 
 def score_of(task: Task) -> Score:

@@ -34,6 +34,8 @@ def _reasons(experiment: Experiment, schema: Schema | None, num_samples: int) ->
             "the guarantee allows leaking some samples; set privacy.delta = "
             f"1e-{ceil(log10(num_samples)) + 1} or less"
         )
+    if experiment.task.balances_classes:
+        yield "exact counts of the classes determine their weights; list public ones in task.class_weights"
     if schema is not None:
         yield from _of_columns(schema, data)
         if schema.has_single_sample_class:

@@ -7,7 +7,7 @@ from math import prod
 from typing import Annotated, Literal, TypeAlias
 from unicodedata import normalize
 
-from pydantic import FailFast, FiniteFloat
+from pydantic import FailFast, FiniteFloat, PositiveInt
 
 from protocol.data.record import Record
 from protocol.data.spelling import listed, name_key, shown, usual_spellings, value_key
@@ -16,6 +16,8 @@ from protocol.errors import BadInput
 LabelKind: TypeAlias = Literal["classes", "multilabel", "numbers", "auto"]
 """What a task takes labels for; with `auto`, it has not said."""
 Class: TypeAlias = bool | int | str
+ClassSizes: TypeAlias = Annotated[tuple[tuple[Class, PositiveInt], ...], FailFast()]
+"""Labels as the user wrote them, each with its count."""
 
 IGNORED = -100
 """The label that torch's cross-entropy leaves out."""
@@ -95,6 +97,27 @@ def speller(classes: Iterable[Class]) -> Callable[[Class], str]:
         )
 
     return spell
+
+
+def class_indexer(code: LabelCode) -> Callable[[Class | float], int]:
+    """Return a function that gives the index of a user's label; it raises BadInput for an unknown one."""
+    spell, is_text = speller(code.classes), bool(code.classes) and isinstance(code.classes[0], str)
+
+    def key(label: Class | float) -> Class:
+        label = int(label) if isinstance(label, float) else label
+        return name_key(spell(label), match_case=code.match_case) if is_text else label
+
+    indices = {key(label): k for k, label in enumerate(code.classes or range(code.num_outputs))}
+
+    def index(label: Class | float) -> int:
+        try:
+            return indices[key(label)]
+        except KeyError as error:
+            raise BadInput(
+                f"data: the label {error} was not there at the start; keep labels fixed"
+            ) from error
+
+    return index
 
 
 def add_counts(counts: Sequence[LabelCounts]) -> LabelCounts:

@@ -3,11 +3,12 @@
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Literal
 
-from pydantic import FailFast
+from pydantic import FailFast, Field
 
 from protocol.data.columns import Column, ColumnCounts, agree_on_columns
 from protocol.data.head import PretrainedUse, SavedHead, match_head
 from protocol.data.labels import (
+    ClassSizes,
     LabelCode,
     LabelCounts,
     LabelKind,
@@ -55,6 +56,8 @@ class DataSummary(Record):
     form: SampleForm
     label_kind: LabelKind
     labels: LabelCounts
+    train_classes: ClassSizes = ()
+    """Only for local data with balanced class weights: `labels.values` without the test set."""
     columns: Annotated[tuple[ColumnCounts, ...], FailFast()] = ()
     input_names: Annotated[tuple[str, ...], FailFast()] = ()
     """Columns of a DataFrame that a function returns."""
@@ -78,6 +81,8 @@ class Schema(Record):
     labels: LabelCode
     num_train: int
     """Training samples of all devices together."""
+    class_weights: tuple[Annotated[float, Field(gt=0, allow_inf_nan=False)], ...] = ()
+    """Only for local data with balanced class weights: the weight of each class."""
     columns: tuple[Column, ...] = ()
     """How the columns of a table become features."""
     input_names: tuple[str, ...] = ()

@@ -19,6 +19,7 @@ from coordinator.launch.invited import COORDINATOR_KEY
 from coordinator.launch.launcher import require_zmq
 from coordinator.network.network import links_of
 from coordinator.network.own_parts import own_parts_of
+from protocol.data.class_weights import class_weights
 from protocol.data.given_schema import read_given_schema
 from protocol.data.schema import Schema
 from protocol.errors import BadInput
@@ -178,7 +179,9 @@ def _check_addresses(experiment: Experiment, addresses: Mapping[int, str], relay
 
 def _find_schema(experiment: Experiment) -> Schema | None:
     data = experiment.data
-    if data.schema_from:
-        return read_given_schema(data.schema_from)
     may_be_local = not experiment.has_script and (is_per_device(data.file) or is_own(data.kind))
-    return schema_of_sites(experiment) if may_be_local else None
+    if not (data.schema_from or may_be_local):
+        return None
+    if schema := read_given_schema(data.schema_from) if data.schema_from else schema_of_sites(experiment):
+        class_weights(experiment, schema)  # refuses here what each site would refuse
+    return schema

@@ -23,6 +23,10 @@ from protocol.experiment.files.own_options import Table, spread_options
 from protocol.wire.node_calls import Description
 
 MAX_DEVICES = 4
+IMBALANCE = 3
+"""Ratio of the largest class to the smallest from which classes are weighted."""
+MIN_CLASS_SIZE = 3
+"""A class with fewer training samples cannot be learned, and is often a misspelt label."""
 
 
 def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: Path) -> tuple[str, str]:
@@ -74,6 +78,7 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     if not is_per_device(path):
         least = _experiment(table, overrides).data.min_samples_per_device
         table["devices"] = max(1, min(MAX_DEVICES, described.num_train // least))
+    notes += _weight_classes_(table, _experiment(table, overrides), described)
     experiment = with_overrides(table, overrides, source="--set")
     _drop_inactive_(table, experiment)
     # The few numbers of a linear regression gain nothing by compression.
@@ -90,6 +95,21 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     if isinstance(data, dict) and data.get("file") == str(path) and path.is_relative_to(base.parent):
         data["file"] = os.path.relpath(path, base)  # so that both can be moved together
     return tomli_w.dumps(table), "\n".join([f"{file}: {_found(experiment, described)}", *notes])
+
+
+def _weight_classes_(table: Table, experiment: Experiment, described: Description) -> list[str]:
+    """Choose class weights for imbalanced data, unless they would void a privacy guarantee; return a note."""
+    totals = map(sum, zip(*described.samples_per_class, strict=False))
+    sizes = [size for size in totals if size >= MIN_CLASS_SIZE] or [1]
+    if experiment.task.kind != "classification" or max(sizes) < IMBALANCE * min(sizes):
+        return []
+    note = f"note: the classes are imbalanced ({max(sizes):,} training samples against {min(sizes):,})"
+    if "class_weights" in experiment.task.model_fields_set:
+        return [note]
+    if experiment.privacy.is_on:
+        return [f"{note}; consider a list of public weights in task.class_weights"]
+    table["task"] = {"kind": "classification", "class_weights": "balanced"}
+    return [f'{note}, so task.class_weights = "balanced"']
 
 
 def _num_sites(path: Path) -> int:

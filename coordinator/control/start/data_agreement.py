@@ -3,6 +3,7 @@
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from protocol.data.class_weights import with_balanced_weights
 from protocol.data.columns import ColumnCounts
 from protocol.data.given_schema import read_given_schema
 from protocol.data.schema import DataSummary, Schema, agree
@@ -136,6 +137,7 @@ class DataAgreement:
         else:
             schema = self._given
             warnings = [line for device in devices for line in self._fit(device, summaries[device], schema)]
+        schema = with_balanced_weights(schema, ones, experiment)
         num_train = sum(one.num_train for one in ones)
         if ones[0].is_local:
             num_train = num_train * experiment.devices // len(ones)

@@ -39,4 +39,6 @@ def majority_warnings(run: History, experiment: Experiment) -> Iterator[str]:
 def _remedy(baseline: float, experiment: Experiment) -> str:
     if baseline == 1:
         return "the test set has only this class, so add samples of the others"
+    if experiment.task.class_weights != "none":
+        return "class weights trade accuracy for the recall of rare classes, so judge by balanced accuracy"
     return "train longer, check the learning rate, or set task.class_weights if some classes are rare"

@@ -20,7 +20,7 @@ from node.learning.data.kinds.leaf import find_leaf
 from node.learning.data.kinds.own import find_own, takes_device
 from node.learning.data.kinds.problems import find_problems
 from node.learning.data.kinds.table import find_table
-from node.learning.data.labels import label_encoder
+from node.learning.data.labels import class_sizes, label_encoder
 from node.learning.data.reader import Array, Found, Reader, fingerprint
 from node.learning.data.shared_source import SharedSamples, SharedSource
 from node.learning.data.source import InMemory, OnDemand, SampleSource, Share
@@ -33,6 +33,7 @@ from node.learning.pretrained.hub import revision_of
 from node.learning.pretrained.images import image_format, takes_images
 from node.learning.pretrained.texts import truncated_texts
 from node.learning.task import EVALUATION_BATCH, Samples, evaluation_batch
+from protocol.data.class_weights import balanced_weights, class_weights, with_balanced_weights
 from protocol.data.given_schema import read_given_schema
 from protocol.data.labels import LabelKind, add_counts
 from protocol.data.schema import DataSummary, Schema, agree, common_form
@@ -75,7 +76,16 @@ class DeviceData:
             self._source(samples, mine, schema),
             test(),
             weight=len(mine) * experiment.devices / schema.num_train if weighted else 1.0,
+            class_weights=once(DeviceData._balanced_weights, self, schema)
+            if experiment.task.balances_classes and not self.summary.is_local
+            else class_weights(experiment, schema),
         )
+
+    def _balanced_weights(self, schema: Schema) -> tuple[float, ...]:
+        """Return the weights for common data, whose partition every device knows."""
+        samples, train = self.found.samples, self.rows.train
+        sizes = (class_sizes(samples, train[part], self.summary.labels) for part in self.parts(schema))
+        return balanced_weights(sizes, schema.labels, self.experiment)
 
     def _prepare(self, schema: Schema) -> _Prepared:
         """Do the part of `share` that is the same for all devices with these data."""
@@ -176,6 +186,9 @@ def open_data(
     with _opening:
         found, rows, summary = _open(request)
     summary = summary.model_copy(update={"model_revision": revision_of(experiment.model)})
+    if summary.is_local and experiment.task.balances_classes:
+        sizes = class_sizes(found.samples, rows.train, summary.labels)
+        summary = summary.model_copy(update={"train_classes": sizes})
     return DeviceData(experiment, device, found, rows, summary)
 
 
@@ -183,12 +196,13 @@ def open_all(experiment: Experiment, label_kind: LabelKind) -> tuple[list[Device
     """Open the common data, or those of each device if all are on this host; return them and their schema."""
     devices = range(experiment.devices if is_local(experiment) else 1)
     opened = [open_data(experiment, label_kind, device) for device in devices]
+    summaries = [one.summary for one in opened]
     if file := experiment.data.schema_from:
-        num_train = sum(one.summary.num_train for one in opened)
-        return opened, read_given_schema(file).model_copy(update={"num_train": num_train})
-    return opened, agree(
-        [one.summary for one in opened], experiment.data, is_private=experiment.privacy.is_on
-    )
+        num_train = sum(one.num_train for one in summaries)
+        schema = read_given_schema(file).model_copy(update={"num_train": num_train})
+    else:
+        schema = agree(summaries, experiment.data, is_private=experiment.privacy.is_on)
+    return opened, with_balanced_weights(schema, summaries, experiment)
 
 
 def forget_data() -> None:

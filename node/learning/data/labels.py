@@ -1,19 +1,31 @@
 """Arrays of labels: counted for the agreement of devices, and encoded as agreed."""
 
+from collections import Counter
 from collections.abc import Callable
 from math import floor, log10
 
 import numpy as np
 import numpy.typing as npt
 
-from node.learning.data.reader import Array, as_numpy
+from node.learning.data.reader import Array, Reader, as_numpy
 from node.learning.tables.collapse import merged_by_float32
 from node.learning.tables.values import moments_of
-from protocol.data.labels import IGNORED, MAX_CLASSES, LabelCode, LabelCounts, LabelKind, speller
+from protocol.data.labels import (
+    IGNORED,
+    MAX_CLASSES,
+    Class,
+    ClassSizes,
+    LabelCode,
+    LabelCounts,
+    LabelKind,
+    class_indexer,
+)
 from protocol.data.precision import is_narrow, pooled
-from protocol.data.spelling import name_key
 from protocol.errors import BadInput
-from protocol.partition import Labels
+from protocol.partition import Indices, Labels
+
+ROWS_AT_ONCE = 256
+"""The labels of all pixels of a lazy data set may not fit into memory."""
 
 
 def as_labels(labels: npt.ArrayLike, where: str) -> Array:
@@ -65,6 +77,16 @@ def count_labels(y: Array, wanted: LabelKind, where: str) -> LabelCounts:
     )
 
 
+def class_sizes(reader: Reader, rows: Indices, counts: LabelCounts) -> ClassSizes:
+    """Count the classes of some rows; probabilities count for the most likely class. counts: of all rows."""
+    sizes = Counter[Class]()
+    for start in range(0, len(rows), ROWS_AT_ONCE):
+        y = reader.labels(rows[start : start + ROWS_AT_ONCE])
+        y = y.argmax(1) if counts.is_distribution else y.ravel()
+        sizes.update(dict(count_labels(y, "classes", "data").values))
+    return tuple((label, size) for label, size in sizes.items() if label != IGNORED)
+
+
 def label_offsets(y: Array) -> tuple[float, ...]:
     """Return a round number near the mean of each output that float32 would blur, and 0 for the others.
 
@@ -92,14 +114,7 @@ def merged_labels(y: Array, wanted: LabelKind, where: str) -> tuple[str, ...]:
 
 def label_encoder(code: LabelCode) -> Callable[[Array], Labels]:
     """Return the function that turns the user's labels into those of the task."""
-    spell = speller(code.classes)
-
-    def key(label: str | float) -> str | int:
-        label = int(label) if isinstance(label, float) else label
-        is_text = isinstance(code.classes[0], str)
-        return name_key(spell(label), match_case=code.match_case) if is_text else label
-
-    index = {key(label): k for k, label in enumerate(code.classes)}
+    index = class_indexer(code) if code.classes else None
 
     def encode(y: Array) -> Labels:
         y = y.reshape(len(y)) if code.kind == "classes" else y
@@ -108,11 +123,6 @@ def label_encoder(code: LabelCode) -> Callable[[Array], Labels]:
         if not index:
             return y.astype(np.float32 if code.is_float else np.int64)
         values, inverse = np.unique(y, return_inverse=True)
-        try:
-            return np.array([index[key(value)] for value in values.tolist()], np.int64)[inverse]
-        except KeyError as error:
-            raise BadInput(
-                f"data: the label {error} was not there at the start; keep labels fixed"
-            ) from error
+        return np.array([index(value) for value in values.tolist()], np.int64)[inverse]
 
     return encode

@@ -115,7 +115,9 @@ class Share:
     test: SampleSource
     weight: float = 1.0
     """Weight of this device's updates; 1 on average over devices."""
+    class_weights: tuple[float, ...] = ()
+    """Weight of each class in the loss; empty if they are not weighted."""
 
     def on(self, processor: torch.device) -> "Share":
         """Return the share with its batches on a processor."""
-        return Share(self.train.on(processor), self.test.on(processor), self.weight)
+        return replace(self, train=self.train.on(processor), test=self.test.on(processor))

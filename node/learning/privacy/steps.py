@@ -21,7 +21,7 @@ from node.learning.global_state.seeded import seed_generators, seeded
 from node.learning.inputs import map_tensors
 from node.learning.privacy.accountant import sampling_rate
 from node.learning.privacy.library import opacus
-from node.learning.supervised import Classification
+from node.learning.supervised import Classification, label_weights
 from node.learning.task import Samples, Task
 from protocol.data.labels import IGNORED
 from protocol.errors import BadInput
@@ -34,7 +34,7 @@ class SampleGradients:
     """Opacus's hooks in a module, which find the gradient of each sample in one backward pass."""
 
     def __init__(self, module: nn.Module, clip_norm: float) -> None:
-        self._module = module
+        self._module, self._clip_norm = module, clip_norm
         self.parameters = [p for p in module.parameters() if p.requires_grad]
         opacus("grad_sample").GradSampleModule(module)
         self._clipper = opacus("optimizers").DPOptimizer(
@@ -66,10 +66,20 @@ class SampleGradients:
                 )
             # Clipping does not bound NaN and infinity: one sample could destroy the sum, and show in it.
             vars(p)["grad_sample"] = each.nan_to_num(0.0, 0.0, 0.0)
+        if isinstance(task, Classification) and (weights := task.class_weights) is not None:
+            self._clip_by_class_(label_weights(batch.y, weights), weights.max())
         self._clipper.clip_and_accumulate()
         sums = [vars(p)["summed_grad"] for p in self.parameters]
         self._clipper.zero_grad(set_to_none=True)
         return loss, sums
+
+    def _clip_by_class_(self, weights: torch.Tensor, largest: torch.Tensor) -> None:
+        """Turn each weighted gradient w g into clip(g) w / largest; clipping w g would undo the weights."""
+        gradients = [vars(p)["grad_sample"] for p in self.parameters]
+        norms = torch.stack([each.reshape(len(each), -1).norm(dim=1) for each in gradients]).norm(dim=0)
+        factors = (weights * self._clip_norm / norms).nan_to_num(0.0).clamp(max=1) / largest
+        for each in gradients:
+            each.mul_(factors.view(-1, *[1] * (each.ndim - 1)))
 
 
 @dataclass(frozen=True)

@@ -109,6 +109,7 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "model.balance_step": _DEEPSEEK,
     "model.balance_loss": (_DEEPSEEK, {"model.size": ("tiny", "small", "50m")}),
     "model.query_latent": _DEEPSEEK,
+    "task.class_weights": {"task.kind": ("classification",)},
     "task.teacher": {"task.kind": ("distillation",)},
     "task.reward": _PROBLEMS,
     "task.max_tokens": _PROBLEMS,

@@ -17,9 +17,9 @@ IN_FILES = ("table", "image_folder", "leaf", "problems")
 EQUAL_REWARDS = "equal_rewards"
 """Metric of GRPO: share of the groups so far in which all completions had the same reward."""
 
+_LIST_OR_WORD = Discriminator(lambda value: "list" if isinstance(value, list | tuple) else "word")
 Names: TypeAlias = Annotated[
-    Annotated[str, Tag("word")] | Annotated[tuple[str, ...], Tag("list")],
-    Discriminator(lambda value: "list" if isinstance(value, list | tuple) else "word"),
+    Annotated[str, Tag("word")] | Annotated[tuple[str, ...], Tag("list")], _LIST_OR_WORD
 ]
 
 
@@ -299,6 +299,14 @@ class TaskSection(Section):
     `regression`: squared error. `quadratic`: a loss with a known minimum. `language`: bits per byte.
     `solutions`: supervised training on solved problems. `grpo`: reinforcement learning from rewards.
     `distillation`: training on the correct solutions of a teacher."""
+    class_weights: Annotated[
+        Annotated[Literal["none", "balanced"], Tag("word")]
+        | Annotated[tuple[Annotated[float, Field(ge=1e-6, le=1e6)], ...], Tag("list")],
+        _LIST_OR_WORD,
+    ] = "none"
+    """With `kind = "classification"`: factors on the training loss of each class, for imbalanced data.
+    `balanced`: inversely proportional to the frequency of the class over all devices. A list has a weight for
+    each class, in sorted order."""
     teacher: str = ""
     """With `kind = "distillation"`: the teacher's run folder, or the name of an earlier stage. Each device
     learns from the device with the same number."""
@@ -323,6 +331,11 @@ class TaskSection(Section):
     """With `kind = "grpo"`: weight of the KL divergence from the initial model. DeepSeekMath uses 0.04."""
     options: Options = ()
     """Options of custom components; a file has them beside the components' names."""
+
+    @property
+    def balances_classes(self) -> bool:
+        """Whether class weights are derived from the training data."""
+        return self.kind == "classification" and self.class_weights == "balanced"
 
     @property
     def has_problems(self) -> bool:

@@ -1,0 +1,51 @@
+"""The weights of classes in the loss (`task.class_weights`), which are the same on all devices."""
+
+from collections.abc import Iterable, Sequence
+from math import fsum
+
+from protocol.data.labels import ClassSizes, LabelCode, class_indexer
+from protocol.data.schema import DataSummary, Schema
+from protocol.data.spelling import listed
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+
+
+def balanced_weights(
+    of_devices: Iterable[ClassSizes], labels: LabelCode, experiment: Experiment
+) -> tuple[float, ...]:
+    """Return weights with which all classes count equally in the objective; 1 for a class without samples.
+
+    Devices count as they do in the objective. With equal device weights, a small device with only a rare
+    class already amplifies that class, and weights from pooled counts would amplify it again.
+    """
+    training, index, shares = experiment.training, class_indexer(labels), [0.0] * labels.num_outputs
+    by_samples = training.device_weights == "samples" or training.local_epochs > 0
+    for sizes in of_devices:
+        total = 1 if by_samples else sum(size for _, size in sizes)
+        for label, size in sizes:
+            shares[index(label)] += size / total
+    mean = fsum(shares) / max(1, sum(map(bool, shares)))
+    return tuple(mean / share if share else 1.0 for share in shares)
+
+
+def with_balanced_weights(schema: Schema, summaries: Sequence[DataSummary], experiment: Experiment) -> Schema:
+    """Return the schema with the weights for the local data of these devices, if they have sent counts."""
+    sizes = [one.train_classes for one in summaries]
+    weights = balanced_weights(sizes, schema.labels, experiment) if any(sizes) else ()
+    return schema.model_copy(update={"class_weights": weights})
+
+
+def class_weights(experiment: Experiment, schema: Schema) -> tuple[float, ...]:
+    """Return the weights that the experiment or the schema lists; empty for none. Raises BadInput."""
+    setting, labels = experiment.task.class_weights, schema.labels
+    if setting == "none" or experiment.task.kind != "classification":
+        return ()
+    weights = schema.class_weights if setting == "balanced" else setting
+    if len(weights) != labels.num_outputs:
+        source = "the schema" if setting == "balanced" else "the list"
+        names = listed(map(str, labels.classes or schema.output_names or range(labels.num_outputs)))
+        raise BadInput(
+            f"task.class_weights: {source} has {len(weights)} weights for {labels.num_outputs} classes; "
+            f"list one for each, in this order: {names}"
+        )
+    return weights
