@@ -78,7 +78,7 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     if not is_per_device(path):
         least = _experiment(table, overrides).data.min_samples_per_device
         table["devices"] = max(1, min(MAX_DEVICES, described.num_train // least))
-    notes += _weight_classes_(table, _experiment(table, overrides), described)
+    notes += _weight_classes_(table, overrides, described)
     experiment = with_overrides(table, overrides, source="--set")
     _drop_inactive_(table, experiment)
     # The few numbers of a linear regression gain nothing by compression.
@@ -97,18 +97,20 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     return tomli_w.dumps(table), "\n".join([f"{file}: {_found(experiment, described)}", *notes])
 
 
-def _weight_classes_(table: Table, experiment: Experiment, described: Description) -> list[str]:
+def _weight_classes_(table: Table, overrides: Sequence[str], described: Description) -> list[str]:
     """Choose class weights for imbalanced data, unless they would void a privacy guarantee; return a note."""
+    task: Table = {"kind": "classification", "class_weights": "balanced"}
+    experiment = _experiment(table, overrides)
     totals = map(sum, zip(*described.samples_per_class, strict=False))
     sizes = [size for size in totals if size >= MIN_CLASS_SIZE] or [1]
     if experiment.task.kind != "classification" or max(sizes) < IMBALANCE * min(sizes):
         return []
     note = f"note: the classes are imbalanced ({max(sizes):,} training samples against {min(sizes):,})"
-    if "class_weights" in experiment.task.model_fields_set:
+    if not _experiment(table | {"task": task}, overrides).task.balances_classes:
         return [note]
     if experiment.privacy.is_on:
         return [f"{note}; consider a list of public weights in task.class_weights"]
-    table["task"] = {"kind": "classification", "class_weights": "balanced"}
+    table["task"] = task
     return [f'{note}, so task.class_weights = "balanced"']
 
 

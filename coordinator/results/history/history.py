@@ -29,7 +29,7 @@ from coordinator.results.log.events import (
 from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals, LinkTotals
 from protocol.errors import RunError
-from protocol.wire.class_counts import ClassReport
+from protocol.wire.class_counts import ROC_AUC, ClassReport
 from protocol.wire.messages.from_device import Report, Score
 
 T = TypeVar("T")
@@ -280,14 +280,22 @@ class History:
         rounds of its own.
         """
         by_round = self._last_rounds.get(name, {})
-        return self._last(by_round, lambda its: its.loss if name == LOSS else its.metrics.get(name))
+        return self._last(
+            by_round,
+            lambda its: its.loss if name == LOSS else its.metrics.get(name),
+            is_optional=name == ROC_AUC,
+        )
 
     def last_classes(self) -> dict[int, ClassReport]:
         """Return the classes in the evaluations that `last_values` chooses."""
         return self._last(self._last_classes, lambda its: its.classes)
 
     def _last(
-        self, by_round: dict[int, dict[int, T]], last_of: Callable[[DeviceTotals], T | None]
+        self,
+        by_round: dict[int, dict[int, T]],
+        last_of: Callable[[DeviceTotals], T | None],
+        *,
+        is_optional: bool = False,
     ) -> dict[int, T]:
         survivors = self.honest(self.survivors)
         gone = set(survivors) if self.started.has_script else {event.device for event in self.left}
@@ -297,7 +305,9 @@ class History:
             {device: values[device] for device in stayed if device in values}
             for _, values in sorted(by_round.items())
         ]
-        complete = [values for values in rounds if len(values) == len(stayed)]
+        # A site whose test set has one class never reports a ROC AUC.
+        awaited = set[int]().union(*rounds) if is_optional else stayed
+        complete = [values for values in rounds if len(values) == len(awaited)]
         of_stayed = (complete or [values for values in rounds if values] or [{}])[-1]
         return of_stayed | {device: value for device, value in of_left.items() if value is not None}
 
