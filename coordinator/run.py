@@ -40,6 +40,7 @@ from coordinator.results.folder.run_folder import (
     has_finished,
     has_run,
     is_unfinished,
+    owes_models,
     refuse_another,
 )
 from coordinator.results.folder.trace_record import keep_trace_record, with_stored_trace
@@ -175,7 +176,7 @@ def run(
             joined = RunFolder.join(out)
             return _run(experiment, joined, watch, interrupt, launcher, draws=draws, takeover=takeover)
         add_late_reports(out)
-    if has_finished(out):
+    if has_finished(out) and not owes_models(out):
         remove_fork_socket(find_run_id(out))
         state_file(find_run_id(out)).unlink(missing_ok=True)  # of a coordinator that was killed
         if not experiment.has_script:

@@ -14,7 +14,15 @@ from threading import Event
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self
 
-from protocol.errors import EXIT_BAD_INPUT, EXIT_FAILED, EXIT_LEFT, BadInput, HearsayError
+from protocol.errors import (
+    EXIT_ALONE,
+    EXIT_BAD_INPUT,
+    EXIT_FAILED,
+    EXIT_LEFT,
+    BadInput,
+    EndedAlone,
+    HearsayError,
+)
 from protocol.host.notes import name_program, note
 
 if TYPE_CHECKING:  # a script that runs alone loads none of these
@@ -46,7 +54,8 @@ class Peer:
         """Number of devices in the run."""
         self._rounds: ScriptRounds | None = None
         self._stack = ExitStack()
-        self._is_closed = False
+        self._exit_code = 0
+        self._is_closed = self._is_site = False
 
     @property
     def round(self) -> int:
@@ -132,7 +141,11 @@ class Peer:
         self._is_closed = True
         atexit.unregister(self._close_at_exit)
         with _explained():
-            self._stack.__exit__(kind, error, traceback)
+            try:
+                self._stack.__exit__(kind, error, traceback)
+            except EndedAlone as alone:  # the rest of the script still runs, and may save its results
+                note(str(alone))
+                self._exit_code = EXIT_ALONE
 
     def _open(self) -> ScriptRounds:
         if self._is_closed or self._rounds is None:
@@ -147,7 +160,20 @@ class Peer:
 
     def _close_at_exit(self) -> None:
         error = getattr(sys, "last_value", None) if not hasattr(sys, "ps1") else None
-        self.__exit__(type(error) if error else None, error, None)
+        try:
+            self.__exit__(type(error) if error else None, error, None)
+        except (HearsayError, SystemExit) as failure:
+            if not self._is_site:
+                raise
+            if isinstance(failure, HearsayError):
+                note(str(failure))
+            self._exit_code = EXIT_LEFT if isinstance(failure, SystemExit) else EXIT_FAILED
+
+    def _set_exit_code(self) -> None:
+        if self._exit_code and not hasattr(sys, "last_value"):  # an uncaught error has its own code
+            from protocol.host.system import set_exit_code
+
+            set_exit_code(self._exit_code)
 
 
 def join(
@@ -201,6 +227,9 @@ def join(
             peer._rounds = stack.enter_context(run_script(session, model, optimiser, shown, terminated))
             peer._stack = stack.pop_all()
     peer.device, peer.num_devices = session[1].device, session[1].experiment.devices
+    peer._is_site = session[3].is_site
+    if peer._is_site:
+        atexit.register(peer._set_exit_code)  # handlers run in reverse order
     atexit.register(peer._close_at_exit)
     return peer
 

@@ -16,7 +16,16 @@ from pydantic_core import to_json
 
 from node.control.control import Leave
 from node.device_options import add_device_options, check_device_options, find_key
-from protocol.errors import EXIT_BAD_INPUT, EXIT_FAILED, EXIT_LEFT, BadInput, HearsayError, RunError
+from protocol.errors import (
+    EXIT_ALONE,
+    EXIT_BAD_INPUT,
+    EXIT_FAILED,
+    EXIT_LEFT,
+    BadInput,
+    EndedAlone,
+    HearsayError,
+    RunError,
+)
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
 from protocol.host.extras import explain_missing
@@ -162,6 +171,8 @@ def exit_code_of(run: Callable[[], int], program: str) -> int:
         say(explain_out_of_memory(error) or str(error))
         if isinstance(error, BadInput):
             return EXIT_BAD_INPUT
+        if isinstance(error, EndedAlone):
+            return EXIT_ALONE
         return EXIT_LEFT if isinstance(error, Leave) else EXIT_FAILED
     except Exception as error:  # any that has no explanation is raised again
         if not (own := explain_out_of_memory(error) or explain_missing(error) or explain_own_error(error)):

@@ -11,7 +11,7 @@ from node.aggregation.exchanged_part import exchanged_part, needs_statistics_apa
 from node.aggregation.methods.custom import with_declared_method
 from node.averager import create_averager
 from node.connecting import find_routes, get_ready, take_leave, ways_of
-from node.control.control import Control, Leave
+from node.control.control import Control, Leave, Terminated
 from node.control.life_signs import LifeSigns
 from node.control.site_files import open_run_files, open_start_files
 from node.control.supervisor import Supervisor
@@ -38,6 +38,7 @@ from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
 from node.records.outputs import Reporter, save_parameters, save_sample
 from node.records.privacy_ledger import PrivacyLedger
+from node.records.site_end import keep_saving, lacks_model, limit_upload, require_exchange
 from node.transport.zmq import Context
 from protocol.data.schema import DataSummary, Schema, agree
 from protocol.data.stored import StoredData, as_decoded
@@ -152,6 +153,7 @@ def _run_device(
             signs=signs,
             num_samples=len(mine.train),
             weight=mine.weight,
+            is_site=place.is_site,
         )
         saved: dict[str, Stateful] = {"model": model, "trainer": trainer, **averager.stateful_parts}
         mean_model = None
@@ -181,6 +183,8 @@ def _run_device(
             if place.worker and not has_custom_exchange(experiment)
             else nullcontext,
         )
+        if averager.outages and not isinstance(control, Control):
+            agent.checkpoints.outage = averager.outages.outage
         own_seed = sub_seed(experiment.seed, Purpose.BATCHES, a=device)  # for dropout and draws of own parts
         seed_generators(own_seed)
         torch.cuda.manual_seed_all(own_seed)
@@ -189,13 +193,17 @@ def _run_device(
             agent.rounds_done = averager.resume(start.resume)
             if place.folder and agent.rounds_done:
                 say(f"device {device} continues after round {agent.rounds_done}/{experiment.rounds}")
+        is_terminated = is_orphaned = False
         try:
             find_routes(averager, transport, start, agent.rounds_done)
             agent.run()
         except Leave as reason:
+            is_terminated, is_orphaned = isinstance(reason, Terminated), control.absent
             transport.break_off()
             if place.folder:  # a site, whose user does not see the output of a coordinator
                 say(f"device {device} ends after round {agent.rounds_done}/{experiment.rounds}: {reason}")
+        if (alone_after := averager.alone_after(agent.rounds_done)) is not None:
+            limit_upload(control, welcome)
         parameters = save_parameters(model, welcome, files)
         if device == 0 and model.is_finite:
             save_sample(trainer, files)
@@ -207,6 +215,8 @@ def _run_device(
             device=device,
             rounds=agent.rounds_done,
             parameters=parameters,
+            lacks_model=lacks_model(files),
+            alone_after=alone_after,
             why_early=averager.planner.leave_reason,
             warnings=take_warnings(),
             large_payload_bytes=ways_of(transport, experiment),
@@ -214,6 +224,12 @@ def _run_device(
         has_finished = bool(done.why_early) or done.rounds == experiment.rounds
         attend = mean_model.evaluate_after_run if mean_model and has_finished else tuple
         take_leave(control, transport, done, has_finished=has_finished, attend=attend)
+        if place.is_site and has_finished and done.lacks_model:
+            keep_saving(model, welcome, files, control, done)
+    if place.is_site and not is_terminated:
+        if is_orphaned:
+            raise Leave(f"device {device} has not finished the run (runtime.coordinator_grace_s)")
+        require_exchange(done, place.folder)
 
 
 def agree_on_data(control: Supervisor, welcome: Welcome, summary: DataSummary) -> Schema:

@@ -5,6 +5,7 @@ Then `aggregator.average` sends x to the neighbours, receives theirs over the ra
 """
 
 from dataclasses import dataclass
+from functools import partial
 from math import nan
 
 import torch
@@ -28,6 +29,8 @@ from node.learning.model.flat_model import FlatModel
 from node.peers.inbox import Inbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
+from node.peers.outage import Outage
+from node.peers.outage_watch import OutageWatch
 from node.planner import Planner
 from node.radio.radio import RadioState
 from node.records.outputs import LocalUpdate
@@ -55,6 +58,8 @@ class Averager:
     faults: PlannedFaults
     watch: Stopwatch
     signs: LifeSigns
+    outages: OutageWatch | None = None
+    """Only a site has one."""
     faults_met: tuple[int, ...] = ()
     """Planned faults of the current round, by their index in the experiment."""
     _before: torch.Tensor | None = None
@@ -67,6 +72,9 @@ class Averager:
 
         Raises Leave when the coordinator ends the run.
         """
+        if self.outages:
+            donate = partial(self.membership.send_parameters, self.model.whole, round_, self.radio.air_s)
+            self.outages.begin_round(round_, self.radio.air_s, donate)
         self.watch.restart()
         self.control.check()
         if (
@@ -123,7 +131,13 @@ class Averager:
         self.signs.begin(round_ + 1)
         planner.record_exchange(outcome.mean_stats)
         planner.end_server_round(round_, aggregator.max_energy_j, server_has_left=outcome.server_has_left)
+        if self.outages:
+            self.outages.end_round(round_, {n: one.missing for n, one in self.radio.tally().counters.items()})
         return outcome
+
+    def alone_after(self, rounds_done: int) -> int | None:
+        """Return `Done.alone_after`."""
+        return self.outages.outage.alone_after(rounds_done) if self.outages else None
 
     @property
     def _measures_update(self) -> bool:
@@ -180,6 +194,7 @@ def create_averager(
     signs: LifeSigns,
     num_samples: int = 1,
     weight: float = 1.0,
+    is_site: bool = False,
     on_connected: OnConnected = lambda _: None,
 ) -> Averager:
     """Return the averager of a device with so many samples and this weight, connected to its neighbours.
@@ -226,4 +241,5 @@ def create_averager(
         faults=PlannedFaults(experiment.fault, device, membership.wait),
         watch=watch,
         signs=signs,
+        outages=OutageWatch(Outage(experiment, device), peers, membership, control) if is_site else None,
     )

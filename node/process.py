@@ -20,7 +20,7 @@ from node.host.site_progress import SiteProgress
 from node.host.turns import Scheduler
 from node.learning.global_state.device_globals import DeviceGlobals
 from node.transport.zmq import Context, create_context
-from protocol.errors import EXIT_FAILED, BadInput, HearsayError
+from protocol.errors import EXIT_FAILED, BadInput, EndedAlone, HearsayError
 from protocol.experiment.workers import num_workers, worker_of, worker_size
 from protocol.host.extras import explain_missing
 from protocol.host.network.keys import JoinKey
@@ -141,7 +141,7 @@ def run_and_report(control: Supervisor, welcome: Welcome, context: Context, plac
             )
         with explaining_out_of_memory():
             run_device(control, welcome, context, place)
-    except Leave:
+    except (Leave, EndedAlone):
         raise
     except OutOfMemory as error:
         # Once a round has fitted, memory may be short only for now, and the device is started again.

@@ -5,6 +5,7 @@ HearsayError
  +-- FrameError    received bytes that are not a frame of this run: counted and dropped
  +-- RunError      a run could not start or failed: one line, exit code 1
  |    +-- DevicesLost   no device can continue alone, but all may from their checkpoints
+ +-- EndedAlone    a site has had no exchange near the end: one line, exit code 4
  +-- Interrupted   the user stopped a run before it began: nothing is kept
  +-- Leave         (node/control/control.py) a device abandons its round and leaves the run
 """
@@ -16,6 +17,7 @@ EXIT_FAILED = 1
 EXIT_BAD_INPUT = 2
 EXIT_LEFT = 3
 """A device left before its start, or a script amid its loop: stopped, or too long without a coordinator."""
+EXIT_ALONE = 4
 
 
 class HearsayError(Exception):
@@ -36,6 +38,10 @@ class RunError(HearsayError):
 
 class DevicesLost(RunError):
     """A run has lost devices without which no other can continue."""
+
+
+class EndedAlone(HearsayError):
+    """A site has stored its model, but exchanged with no neighbour near the end of the run."""
 
 
 class Interrupted(HearsayError):

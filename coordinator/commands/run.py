@@ -273,13 +273,13 @@ def resume(
     Example: hearsay resume runs/first --rounds 60
     """
     from coordinator.control.interrupt import Interrupt
-    from coordinator.results.folder.run_folder import has_run, is_unfinished
+    from coordinator.results.folder.run_folder import has_run, is_unfinished, owes_models
     from coordinator.terminal.console import open_console
     from protocol.stored.reading import stored_experiment
 
     console = open_console(stderr=as_json)
     with report_errors(result_on_stdout=as_json), Interrupt.caught() as interrupt:
-        is_finished = has_run(folder) and not is_unfinished(folder)
+        is_finished = has_run(folder) and not (is_unfinished(folder) or owes_models(folder))
         if rounds is None and is_finished and not stored_experiment(folder).has_script:
             raise BadInput(f"{folder}: this run is finished; give it more rounds with --rounds N")
         with serving_page(folder, console, live=live, port=port):

@@ -38,6 +38,8 @@ class Member:
     scheduled_until: int = 0
     """First round for which a device that rejoined may still ask for a schedule."""
     done: bool = False
+    lacks_model: bool = False
+    """Whether it is done, and could not write its parameters to its site folder."""
     large_payload_bytes: dict[Way, int] | None = None
     """As the device has told at its end."""
     lost: Loss | None = None

@@ -24,7 +24,7 @@ from coordinator.results.log.events import (
     sum_by_way,
 )
 from coordinator.results.summary.evaluation_cost import evaluation_warnings
-from coordinator.results.summary.validity import late_warnings, privacy_spent, spent_budgets
+from coordinator.results.summary.validity import late_warnings, missing_models, privacy_spent, spent_budgets
 from protocol.errors import BadInput
 from protocol.host.loss import Cause, Loss
 from protocol.wire.frame import PARAMETER_BYTES
@@ -214,7 +214,8 @@ class Recorder:
     def ended(self, *, has_failed: bool) -> None:
         """Record the end of the run."""
         experiment = self._roster.experiment
-        warnings = late_warnings(self._folder.history, experiment)
+        without_model = tuple(m.device for m in self._roster.members if m.lacks_model)
+        warnings = late_warnings(self._folder.history, experiment) + missing_models(without_model, experiment)
         with suppress(BadInput):  # the summary names a damaged record, once the end is in the log
             warnings += spent_budgets(privacy_spent(self._folder.path, experiment), experiment)
         for warning in warnings:
@@ -224,6 +225,7 @@ class Recorder:
                 how="failed" if has_failed else "stopped" if self._roster.stopped else "finished",
                 rounds=tuple(m.rounds for m in self._roster.members),
                 wall_s=self._wall_s,
+                without_model=without_model,
                 large_payload_bytes=sum_by_way(m.large_payload_bytes for m in self._roster.members),
             )
         )

@@ -50,6 +50,7 @@ from protocol.wire.messages.from_coordinator import (
     DataAgreed,
     DeviceDied,
     GpuAssignment,
+    NeighboursFinished,
     Refuse,
     ResetCorrections,
     Stop,
@@ -184,6 +185,10 @@ class Roster:
             return []
         if isinstance(message, DataRead | Ready):
             return self._prepare(member, message, now_s)
+        if isinstance(message, Waiting) and message.is_cut_off and self.phase is Phase.RUNNING:
+            member.last_heard_s = now_s
+            done = tuple(m.device for m in self._starts.neighbours_of(member) if m.done)
+            return [*self.hear_again(member), OutgoingMessage(peer, NeighboursFinished(devices=done))]
         if member.lost:
             if isinstance(message, Working):
                 member.loads_since_s = now_s  # no other process takes its place meanwhile
@@ -226,6 +231,7 @@ class Roster:
                     member.was_terminated = True
                     bye = OutgoingMessage(peer, Bye())
                     return [bye, *self.lose(member.device, left_after(message.rounds))]
+                member.lacks_model = message.lacks_model
                 member.done = True  # if it left early, it informed its neighbours after its last frame
                 if self._liveness.search is not None and not self.stopped:
                     return self._search_on(self._liveness.search, (), now_s)

@@ -37,8 +37,11 @@ def run_site(arguments: list[str] | None = None) -> int:
         )
     with open_session(replace(setup, wait_wall_s=args.wait_wall_s)) as session:
         supervisor, welcome, _, place = session
-        done = supervisor.past.done
-        if done and done.parameters and (done.why_early or done.rounds == setup.experiment.rounds):
+        past, done = supervisor.past, supervisor.past.done
+        if past.ended_alone:
+            if past.saved_rounds == setup.experiment.rounds:
+                raise supervisor.no_run_left(f"device {setup.device} has done all rounds")
+        elif done and done.parameters and (done.why_early or done.rounds == setup.experiment.rounds):
             sys.stderr.write(f"hearsay: {setup.run_id} is finished; the model is in {place.folder}\n")
             return 0
         progress = SiteProgress(welcome)

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import networkx as nx
 
 from hearsay.standalone.differences import find_difference
-from protocol.errors import BadInput, HearsayError, RunError
+from protocol.errors import BadInput, HearsayError
 from protocol.experiment.experiment import Experiment
 from protocol.wire.messages.base import Working
 from protocol.wire.messages.from_coordinator import (
@@ -72,6 +72,8 @@ class Neighbourhood:
     """The neighbours as planned, with their relay tickets."""
     public_keys: dict[int, str | None] = field(default_factory=dict)
     """The key for frames of each living neighbour; it is here before that neighbour can dial."""
+    needs_company: bool = False
+    """Whether the device must not begin alone, even if `runtime.start_devices` allows it."""
     phase: Phase = "waiting"
     epoch: int = 0
     beginning: Beginning | None = None
@@ -87,6 +89,7 @@ class Neighbourhood:
     """Neighbours with which the device exchanges frames."""
     _began_with: set[int] = field(default_factory=set)
     _starters: dict[int, Starter] = field(default_factory=dict)
+    _done: set[int] = field(default_factory=set)
     _revoked: set[int] = field(default_factory=set)
     _differences: dict[int, tuple[str, float, bool]] = field(default_factory=dict)
     """For each neighbour that differs: how, since when, and whether it has begun its rounds."""
@@ -144,6 +147,7 @@ class Neighbourhood:
             self.public_keys[device] = presence.introduction.ready.public_key
             self.num_changes += 1
         before, known.presence, known.heard_s = known.presence, presence, now_s
+        (self._done.add if presence.phase == "done" else self._done.discard)(device)
         if presence.epoch > self.epoch:
             self._enter_epoch(presence.epoch)
         for origin, (clock_ns, round_) in presence.working.items():
@@ -258,7 +262,7 @@ class Neighbourhood:
         if self._living and all(one.presence.seen > self.own.process for one in self._living.values()):
             self.failure = BadInput(f"a newer process runs as device {self.device}, and replaces this one")
         if self.phase == "waiting" and not self.failure:
-            self._begin_if_possible()
+            self._begin_if_possible(now_s)
         if self.phase == "waiting":
             for line, since_s, has_begun in self._differences.values():
                 if now_s > since_s + DIFFERENCE_WALL_S and (has_begun or not self._living):
@@ -280,7 +284,7 @@ class Neighbourhood:
             d for d, one in self._living.items() if one.presence.phase in phases and self._has_seen_me(one)
         ]
 
-    def _begin_if_possible(self) -> None:
+    def _begin_if_possible(self, now_s: float) -> None:
         # Frames of the first round are lost on a link that comes up later, and the run would not repeat.
         is_linked = self.experiment.has_late_devices or not self._unlinked
         if is_linked and self.device not in self._starters:
@@ -291,8 +295,10 @@ class Neighbourhood:
             self._begin(self._living[inviting[0]].presence.starters, joins=False)
         elif informed := [d for d in running if self._living[d].presence.starters]:
             self._begin(self._living[informed[0]].presence.starters, joins=True)
-        elif self._in_phase("done") and not running:
-            self.failure = RunError(f"the run has ended at device {self._in_phase('done')[0]}")
+        elif self._done and not running:
+            # This error stops a site's restarts, so neighbours that still run get time to connect.
+            if self.links.keys() <= self.finished or now_s > MIN_SILENCE_WALL_S:
+                self.failure = BadInput(f"no run is left to join: it has ended at {_devices(self._done)}")
         elif not (running or self._in_phase("joining") or self._num_lacking) and is_linked:
             newest = max(one.saved_rounds for one in self._ready.values())
             if self.own.saved_rounds == newest:  # else it joins those with the newest checkpoint
@@ -308,7 +314,8 @@ class Neighbourhood:
 
     @property
     def _num_lacking(self) -> int:
-        return max(0, min(self.experiment.start_devices, len(self._reachable)) - len(self._ready))
+        needed = max(min(self.experiment.start_devices, len(self._reachable)), 2 * self.needs_company)
+        return max(0, needed - len(self._ready))
 
     def _begin(self, starters: Mapping[int, Starter], *, joins: bool) -> None:
         self._starters = {d: one for d, one in starters.items() if d < self.experiment.devices} or {
@@ -336,6 +343,16 @@ class Neighbourhood:
         self._may_lack_model = self.experiment.has_script and not joins
 
     @property
+    def finished(self) -> set[int]:
+        """The devices that are known to be done, or are revoked."""
+        return self._done | self._revoked
+
+    @property
+    def has_company(self) -> bool:
+        """Whether the process of any neighbour is connected."""
+        return bool(self._living)
+
+    @property
     def is_needed(self) -> bool:
         """Whether a neighbour may still wait for frames of this device."""
         return any(self._living[device].presence.phase != "done" for device in self._admitted)
@@ -350,7 +367,7 @@ class Neighbourhood:
             return "the model of a neighbour that has done more rounds"
         others = self._reachable - self._ready.keys()
         some = f"{self._num_lacking} of " if self._num_lacking < len(others) else ""
-        return f"{some}{_devices(others)} to be ready"
+        return f"{some}{_devices(others)} to be ready" if others else "a neighbour"
 
 
 def _devices(devices: Collection[int]) -> str:

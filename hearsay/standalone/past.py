@@ -29,6 +29,11 @@ class Past:
     done: Done | None = None
     """The end of the last process; None if it failed or was killed."""
 
+    @property
+    def ended_alone(self) -> bool:
+        """Whether the last process had no exchange near the end of the run."""
+        return self.done is not None and self.done.alone_after is not None
+
     @classmethod
     def read(cls, folder: SiteFolder) -> "Past":
         """Read the site's log; a damaged line does not keep the device from its run. Raises BadInput."""

@@ -82,7 +82,7 @@ def open_session(setup: Setup) -> Iterator[Session]:
     )
     site = SiteFolder.create(welcome, setup.place.folder)
     folder = site.path.absolute()
-    past = Past.read(site)
+    past, place = Past.read(site), replace(setup.place, folder=folder)
     welcome = welcome.model_copy(update={"incarnation": past.num_processes, "run_dir": str(folder)})
     with ExitStack() as stack:
         log = stack.enter_context(SiteLog.open(folder, welcome, setup.terminated.is_set))
@@ -98,8 +98,9 @@ def open_session(setup: Setup) -> Iterator[Session]:
             has_key=setup.key is not None,
             schema=setup.schema,
             past=past,
+            is_site=place.is_site,
             wait_wall_s=setup.wait_wall_s,
             terminated=setup.terminated,
             on_ready=setup.on_ready,
         )
-        yield Session(supervisor, welcome, context, replace(setup.place, folder=folder))
+        yield Session(supervisor, welcome, context, place)

@@ -45,6 +45,7 @@ class Standalone:
     has_key: bool
     schema: Schema | None
     past: Past
+    is_site: bool
     wait_wall_s: float | None
     terminated: threading.Event
     on_ready: Callable[[Introduction], None] = lambda _: None
@@ -81,6 +82,20 @@ class Standalone:
         if every != "auto":
             return every
         return self._checkpoints.every and 1 << (self._checkpoints.every - 1).bit_length()
+
+    @property
+    def finished(self) -> set[int]:
+        """The neighbours that are done or revoked."""
+        with self.thread.locked() as state:
+            return state.finished
+
+    def say_cut_off(self) -> None:
+        """Do nothing: presences are heartbeats, and show who has finished."""
+
+    def no_run_left(self, why: str) -> BadInput:
+        """Return the error that ends the restarts of a site; its exit code stops units of all releases."""
+        alone = f"; its model in {self.log.folder} had no exchange near the end" * self.past.ended_alone
+        return BadInput(f"no run is left to join: {why}{alone}; for another run, invite all sites again")
 
     def resolve(self, url: str) -> str:
         """Return the URL: that of a separate relay has a host."""
@@ -145,11 +160,16 @@ class Standalone:
             graph=self.planner.network.graph,
             links=self.links,
             public_keys=self.expected_keys,
+            needs_company=self.past.ended_alone,
         )
 
     def wait_for_start(self, wait_wall_s: float) -> Start:
         """Wait until enough devices are ready, or a neighbour runs; raises RunError after the deadline."""
         assert self._ready is not None
+        runtime = self.welcome.experiment.runtime
+        if self._returns:  # its neighbours may only be out of reach
+            least_s = runtime.liveness_wall_s if self.past.ended_alone else wait_wall_s
+            wait_wall_s = max(least_s, runtime.outage_wall_s)
         beginning = self._wait_for_beginning(wait_wall_s if self.wait_wall_s is None else self.wait_wall_s)
         start, scheduler = self.planner.plan(beginning, self._ready, self.past)
         self.log.start(start, self.planner.network, scheduler.warnings)
@@ -160,6 +180,10 @@ class Standalone:
         self._start, self._started_s, self._absent = start, monotonic(), set(beginning.absent)
         return start
 
+    @property
+    def _returns(self) -> bool:
+        return self.is_site and self.past.num_processes > 0
+
     def _wait_for_beginning(self, wait_wall_s: float) -> Beginning:
         thread, said, said_s = self.thread, "", 0.0
         while True:
@@ -168,8 +192,12 @@ class Standalone:
             with thread.locked() as state:
                 if state.beginning:
                     return state.beginning
-                awaited = state.describe_wait()
+                awaited, has_company = state.describe_wait(), state.has_company
             if thread.now_s > wait_wall_s:
+                if self._returns and (self.past.ended_alone or not has_company):
+                    raise self.no_run_left(
+                        f"device {self.welcome.device} has waited {wait_wall_s:g} s for {awaited}"
+                    )
                 raise RunError(
                     f"device {self.welcome.device} has waited {wait_wall_s:g} s for {awaited}; start the "
                     f"missing devices, check that their ports are open, or raise runtime.join_wall_s"

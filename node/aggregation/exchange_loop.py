@@ -94,9 +94,10 @@ class ExchangeLoop:
         membership.handle_news()
         watch.lap("send")
         clock = RunningClock(monotonic)
-        next_look, deadline = SLICE_WALL_S, min(self._liveness_wall_s, self._limit_wall_s)
         # A neighbour that was silent may be back: its frames count although they are not awaited.
         peers.drain()
+        limit_s = 0.0 if peers.is_alone else self._limit_wall_s
+        next_look, deadline = SLICE_WALL_S, min(self._liveness_wall_s, limit_s)
         while not exchange.advance(watch):
             received = peers.receive(min(deadline - clock(), SLICE_WALL_S))
             watch.lap("wait")
@@ -108,7 +109,7 @@ class ExchangeLoop:
                 if outlook is Outlook.CLOSED and not received:
                     give_up()
                 elif is_slow or outlook in (Outlook.ARRIVING, Outlook.WORKING):
-                    deadline = min(now + self._liveness_wall_s, self._limit_wall_s)
+                    deadline = min(now + self._liveness_wall_s, limit_s)
                 next_look = now + SLICE_WALL_S
             if now >= deadline:
                 give_up()

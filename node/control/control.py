@@ -46,6 +46,7 @@ from protocol.wire.messages.from_coordinator import (
     DataAgreed,
     FromCoordinator,
     Logged,
+    NeighboursFinished,
     News,
     Refuse,
     ResetCorrections,
@@ -146,6 +147,7 @@ class Control:
         self.on_absence: Callable[[bool], None] = lambda _: None
         """Called amid the rounds when the coordinator has gone (True) or is back (False)."""
         self._is_amid_rounds = False
+        self.finished: tuple[int, ...] = ()
         self.grace_s = float("inf")
         self.checkpoint_every = 0
         """Number of rounds between two checkpoints; 0: none."""
@@ -360,6 +362,11 @@ class Control:
         if self._rejoin is not None:
             self._news = self.news()
 
+    def say_cut_off(self) -> None:
+        """Send a heartbeat, which the coordinator answers with the neighbours that have finished."""
+        if self._ensure_joined():
+            self.send(Waiting(is_cut_off=True))
+
     def others_work(self) -> bool:
         """Say whether a sign of life has come, and answer it; other messages wait for their usual reader."""
         arrived: list[FromCoordinator] = []
@@ -394,6 +401,8 @@ class Control:
                 self._outbox.forget(message.rounds)
         elif isinstance(message, Refuse):  # by a new coordinator
             self._was_away = True
+        elif isinstance(message, NeighboursFinished):
+            self.finished = message.devices
         elif isinstance(message, CheckpointEvery):
             self.checkpoint_every = message.rounds
         elif isinstance(message, Stop) and message.failure:

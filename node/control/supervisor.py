@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Protocol
 
 from protocol.data.schema import DataSummary, Schema
@@ -43,6 +43,13 @@ class Supervisor(Protocol):
     @property
     def checkpoint_every(self) -> int:
         """Number of rounds between two checkpoints; 0: none."""
+
+    @property
+    def finished(self) -> Collection[int]:
+        """Devices that are known not to return; `say_cut_off` keeps this up to date."""
+
+    def say_cut_off(self) -> None:
+        """Send a heartbeat while this device waits for lost neighbours; no other device waits for it."""
 
     def resolve(self, url: str) -> str:
         """Return the relay's URL as this device dials it."""

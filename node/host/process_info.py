@@ -45,6 +45,11 @@ class ProcessInfo:
     """The devices that take turns in this process; None if it has a single one."""
 
     @property
+    def is_site(self) -> bool:
+        """Whether a user has started this single device with an invitation or --folder."""
+        return self.folder is not None and not (self.has_read_experiment or self.worker)
+
+    @property
     def listens_at(self) -> str:
         """Address to listen on: all interfaces if a host is advertised, which may not be a local address."""
         if not self.advertised:

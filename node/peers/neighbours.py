@@ -47,6 +47,7 @@ MAX_REASONS = 64
 MAX_BATCH_FRAMES = 256
 """Frames after which a device looks at its deadlines again."""
 _ACCEPTED = (FrameStatus.TAKEN, FrameStatus.EARLY)
+_GENUINE = (*_ACCEPTED, FrameStatus.STALE, FrameStatus.TOO_EARLY)
 NOTHING = SendBuffer(np.empty(0, dtype=np.uint8))
 
 
@@ -99,6 +100,14 @@ class Peers(Generic[InboxT_co]):
         self._kept: list[KeptFrame] = []
         self.neighbours = {n.device: n for n in sorted(neighbours, key=lambda n: n.device)}
         self.inbox = inbox
+        self.newest_round = -1
+        """The latest round that a neighbour is known to have reached."""
+        self.left: set[int] = set()
+        """Neighbours that have announced their last round."""
+        self.has_stale_notice = False
+        """Whether a neighbour has announced a round that this device has passed."""
+        self.is_alone = False
+        """Whether a site has given up its neighbours; no exchange waits until one of them is heard."""
 
     @property
     def device(self) -> int:
@@ -265,12 +274,30 @@ class Peers(Generic[InboxT_co]):
             else:
                 # The first model of scripts comes from several neighbours, which is no fault.
                 is_surplus = frame.header.kind is Kind.MODEL and self._me.experiment.has_script
-                is_accepted = not is_surplus and self.inbox.feed(frame) in _ACCEPTED
+                status = None if is_surplus else self.inbox.feed(frame)
+                if status in _GENUINE:
+                    self._note_contact(frame.header)
+                is_accepted = status in _ACCEPTED
                 if is_accepted:
                     self.epoch.hear(frame.header.correction_epoch)
                 yield is_accepted
             if monotonic() > end_s:
                 return
+
+    def _note_contact(self, header: Header) -> None:
+        self.newest_round, self.is_alone = max(self.newest_round, header.round), False
+        if header.flags & FLAG_LEAVES:
+            self.left.add(header.sender)
+        elif header.kind is Kind.ROUND_PASSED and header.round < self.inbox.round:
+            self.has_stale_notice = True
+
+    def reachable(self) -> dict[int, bool]:
+        """Return for each neighbour, absent ones apart, whether it counts as alive and has a route."""
+        return {
+            device: not (self.inbox.is_dead(device) or self._transport.lacks_route(device))
+            for device, neighbour in self.neighbours.items()
+            if neighbour.address or not self._me.experiment.has_late_devices
+        }
 
     def _count_misnamed(self, peer: str, error: FrameError) -> None:
         reason = f"device {peer}: {error}"

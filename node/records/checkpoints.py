@@ -9,6 +9,7 @@ from node.control.run_files import RunFiles
 from node.control.supervisor import Supervisor
 from node.host.checkpoint import State, Stateful, read_checkpoint, write_checkpoint
 from node.host.stopwatch import Stopwatch
+from node.peers.outage import Outage
 from protocol.errors import BadInput
 from protocol.experiment.horizon import keeps_last_checkpoint
 from protocol.host.notes import warn
@@ -33,9 +34,13 @@ class Checkpoints:
     """The components of the device, by their names in a checkpoint."""
     saved_alone: list[int] = field(default_factory=list)
     """Checkpoints that no coordinator knows, by their number of rounds."""
+    outage: Outage | None = None
+    """Of a site without a coordinator: it keeps the checkpoints from which it can join the others again."""
 
     def save_if_due(self, rounds_done: int) -> None:
         """Write a checkpoint where one is due; without a coordinator, remove old ones."""
+        if self.outage and self.outage.has_given_up:
+            return
         if rounds_done == self.welcome.experiment.rounds:
             self._save_last(rounds_done)
             return

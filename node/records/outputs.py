@@ -161,16 +161,20 @@ def save_parameters(model: FlatModel, welcome: Welcome, files: RunFiles) -> str:
 
     Returns an empty string if the file cannot be written: the other results of the run remain valid.
     """
-    name = parameters_file(welcome.device)
-    metadata = {"run_id": welcome.run_id, "device": str(welcome.device)}
     try:
-        with files.writing(name) as draft:
-            save_model(model, draft, metadata)
+        return write_parameters(model, welcome, files)
     except (OSError, SafetensorError) as error:
-        say(f"{name}: cannot be written ({error})")
+        say(f"{parameters_file(welcome.device)}: cannot be written ({error})")
         if isinstance(files, SiteFiles) and files.uploads:  # the coordinator's disk may still have room
             return save_parameters(model, welcome, files.remote)
         return ""
+
+
+def write_parameters(model: FlatModel, welcome: Welcome, files: RunFiles) -> str:
+    """Make one attempt of `save_parameters`; raises OSError or SafetensorError."""
+    name = parameters_file(welcome.device)
+    with files.writing(name) as draft:
+        save_model(model, draft, {"run_id": welcome.run_id, "device": str(welcome.device)})
     return str(Path(welcome.run_dir) / name)
 
 

@@ -19,12 +19,13 @@ from node.host.process_info import ProcessInfo
 from node.own_parts import try_averaging_parts, with_own_parts_from_disk
 from node.peers.membership import Membership
 from node.records.outputs import Reporter, save_parameters
+from node.records.site_end import keep_saving, lacks_model, limit_upload, require_exchange
 from node.script.model import ScriptModel, adopt
 from node.script.optimisers import describe, unwrap
 from node.script.rounds import ScriptRounds, plain_torch
 from node.transport.torchdist import TorchTransport
 from node.transport.zmq import Context
-from protocol.errors import BadInput, HearsayError
+from protocol.errors import BadInput, EndedAlone, HearsayError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import device_parts
 from protocol.experiment.script_optimiser import ScriptOptimiser, with_optimiser
@@ -51,7 +52,7 @@ def run_script(
     try:
         with _run_script(session, module, optimiser, score, terminated) as rounds:
             yield rounds
-    except Leave:
+    except (Leave, EndedAlone):
         raise
     except HearsayError as error:
         control.send_last(as_failed(error))
@@ -118,7 +119,7 @@ def _run_script(
                 part.read_(model.x, 0)
 
         with plain_torch():
-            create = partial(create_averager, model=model, part=part, signs=signs)
+            create = partial(create_averager, model=model, part=part, signs=signs, is_site=place.is_site)
             averager = create(control, welcome, start, transport, on_connected=take_first_model)
             first_round = averager.resume(start.resume) if start.resume else 0
         find_routes(averager, transport, start, first_round)
@@ -139,6 +140,8 @@ def _run_script(
             transport.break_off()
         if isinstance(ending, KeyboardInterrupt):
             terminated.set()  # the user does not want to wait for the others
+        if (alone_after := averager.alone_after(rounds.rounds_done)) is not None:
+            limit_upload(control, welcome)
         parameters = save_parameters(model, welcome, files)
         files.finish()
         done = Done(
@@ -146,10 +149,16 @@ def _run_script(
             device=welcome.device,
             rounds=rounds.rounds_done,
             parameters=parameters,
+            lacks_model=lacks_model(files),
+            alone_after=alone_after,
             warnings=take_warnings(),
             large_payload_bytes=ways_of(transport, experiment),
         )
         take_leave(control, transport, done, has_finished=not is_stopped)
+        if place.is_site and not is_stopped and done.lacks_model:
+            keep_saving(model, welcome, files, control, done)
+    if not is_stopped:
+        require_exchange(done, place.folder)
     if ending is not None:
         raise ending
 

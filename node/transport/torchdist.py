@@ -240,6 +240,10 @@ class TorchTransport:
         """Report nothing: torch does not show its connections."""
         return Outlook.QUIET
 
+    def lacks_route(self, device: int) -> bool:
+        """Return False: a lost connection ends the run."""
+        return False
+
     def traffic(self) -> dict[int, LinkTraffic]:
         """Return nothing, likewise."""
         return {}

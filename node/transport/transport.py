@@ -82,6 +82,9 @@ class Transport(Protocol):
     def look(self, round_: int) -> Outlook:
         """Say what has happened on the connections since the last call, for a wait in a round."""
 
+    def lacks_route(self, device: int) -> bool:
+        """Say whether the link to a neighbour on another host is down."""
+
     def traffic(self) -> dict[int, LinkTraffic]:
         """Return the real traffic with each neighbour on another host since the last call."""
 

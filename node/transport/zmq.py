@@ -393,6 +393,10 @@ class ZmqTransport:
         """Tell the devices on other hosts that this one makes progress towards the exchange of a round."""
         self._remote.send_heartbeat(round_)
 
+    def lacks_route(self, device: int) -> bool:
+        """Say whether the link to a neighbour on another host is down."""
+        return device in self._remote and not self._remote.routes[device]
+
     def traffic(self) -> dict[int, LinkTraffic]:
         """Return the real traffic with each neighbour on another host since the last call."""
         return self._remote.traffic() if self._remote else {}

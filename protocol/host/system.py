@@ -277,6 +277,16 @@ def process_memory_bytes(pid: int) -> int:
         raise _os_error(errno.ESRCH) from error
 
 
+def set_exit_code(code: int) -> None:
+    """From an `atexit` handler, where SystemExit has no effect, choose the exit code of the process."""
+    library = ctypes.CDLL(None)
+    if register := getattr(library, "__cxa_atexit", None):  # it runs once Python has closed all files
+        register(library._exit, ctypes.c_void_p(code), None)
+    else:
+        sys.stdout.flush()
+        os._exit(code)
+
+
 def return_free_memory() -> None:
     """Give freed memory back to the system: glibc keeps all that lies below a block in use."""
     if trim := getattr(ctypes.CDLL(None), "malloc_trim", None):

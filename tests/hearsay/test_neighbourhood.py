@@ -6,7 +6,7 @@ import networkx as nx
 import pytest
 
 from hearsay.standalone.neighbourhood import DIFFERENCE_WALL_S, Neighbourhood
-from protocol.errors import BadInput, FrameError, RunError
+from protocol.errors import BadInput, FrameError
 from protocol.experiment.experiment import Experiment
 from protocol.wire.messages.base import Working, pack
 from protocol.wire.messages.from_coordinator import DeviceDied, DeviceReturned, Neighbour, ResetCorrections
@@ -278,7 +278,8 @@ def test_a_device_stays_until_its_neighbours_are_done_and_their_end_is_no_fault(
     assert [line.states[device].is_needed for device in (0, 1)] == [False, True]
     line.kill(0)
     assert line.states[2].epoch == 0
-    assert isinstance(line.start(0).failure, RunError)
+    assert line.states[1].finished == {0}
+    assert isinstance(line.start(0).failure, BadInput)
 
 
 @pytest.mark.parametrize("data", [b"", b"{}", b'{"version": "1"}', b'{"version": "\\u001b"}'])

@@ -182,6 +182,8 @@ class RunFolder:
         if check_format(self.path) != FORMAT:
             write_format(self.path)
         self._old_log.close()
+        if not is_unfinished(self.path):  # a finished run is resumed for a site without a model
+            (self.path / SUMMARY).unlink()
         for device, saved in find_checkpoints(self.path).items():
             for rounds in saved:
                 if rounds > self.resumes_at.rounds:
@@ -215,6 +217,8 @@ class RunFolder:
 
     def keep_last_checkpoints(self) -> None:
         """Remove the checkpoints of a finished run, except those from which it can get more rounds."""
+        if self.history.ended.without_model:  # a resume repeats the rounds since their last checkpoints
+            return
         with suppress(OSError):
             for file in (self.path / CHECKPOINTS).iterdir():
                 if not file.match(f"device-*-{self.experiment.rounds}.safetensors"):
@@ -371,6 +375,12 @@ def has_finished(path: Path) -> bool:
     """Say whether the log of a run has its end, even if its coordinator died before the summary."""
     ends = [event.how for event in read_events(path) if isinstance(event, Ended)]
     return ends[-1:] == ["finished"]
+
+
+def owes_models(path: Path) -> bool:
+    """Say whether a run has ended with a site that could not store its model, which a resume gives it."""
+    is_owing = any(isinstance(event, Ended) and event.without_model for event in read_events(path))
+    return is_owing and not stored_experiment(path).has_script
 
 
 def _names_of_copies(files: Mapping[str, Path]) -> dict[str, str]:

@@ -259,6 +259,8 @@ class Ended(Message):
     """Host seconds since the start."""
     large_payload_bytes: dict[Way, int] | None = None
     """Bytes of large payloads by their way, of the processes that reached their end; None if none told."""
+    without_model: tuple[int, ...] = ()
+    """Devices that could not write their final parameters to their site folders."""
 
 
 def sum_by_way(of_devices: Iterable[Mapping[Way, int] | None]) -> dict[Way, int] | None:

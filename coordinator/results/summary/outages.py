@@ -4,19 +4,15 @@ Rounds in messages count from 1.
 """
 
 from collections.abc import Iterator, Sequence
-from math import ceil, isfinite
+from math import isfinite
 
 from coordinator.results.history.history import History
 from coordinator.results.log.events import Died
 from coordinator.results.log.real_totals import Outage, RealLinkTotals
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.outages import is_planned, long_outage_rounds
 from protocol.host.loss import Cause
 
-LONG_SHARE = 0.1
-"""Share of a run's rounds from which an outage is long, within the following bounds."""
-MIN_LONG_ROUNDS, MAX_LONG_ROUNDS = 3, 20
-SLACK_ROUNDS = 2
-"""By how much the rounds of neighbours may differ when a planned fault begins or ends."""
 MAX_NAMED = 4
 """Devices or links that a message names."""
 CONNECTION_LOST: tuple[Cause, ...] = ("silent", "disconnected", "restarted")
@@ -128,22 +124,8 @@ def _unreachable(run: History, experiment: Experiment, device: int, outage: Outa
         for neighbour, num_silent in outage.silent.items()
         if num_silent + outage.dead[neighbour] * (neighbour in vanished) >= long_rounds
         and _real_link(run, device, neighbour)
-        and not _is_planned(experiment, device, neighbour, outage.first_round)
+        and not is_planned(experiment, device, neighbour, outage.first_round)
     ]
-
-
-def _is_planned(experiment: Experiment, device: int, neighbour: int, round_: int) -> bool:
-    """Say whether a planned fault explains an outage from a round on; it may leave devices out of step."""
-    slack = SLACK_ROUNDS + experiment.aggregation.staleness_rounds
-    return any(
-        fault.round - slack <= round_ < fault.round + fault.rounds + slack
-        and (
-            fault.hits(device, neighbour)
-            or fault.hits(neighbour, device)
-            or (fault.kind in ("kill", "pause", "slow") and bool({device, neighbour} & set(fault.devices)))
-        )
-        for fault in experiment.fault
-    )
 
 
 def _is_broken(run: History, experiment: Experiment, device: int, neighbour: int) -> bool:
@@ -180,7 +162,7 @@ def _real_link(run: History, device: int, neighbour: int) -> RealLinkTotals | No
 
 
 def _long_rounds(run: History) -> int:
-    return min(max(ceil(LONG_SHARE * run.num_rounds), MIN_LONG_ROUNDS), MAX_LONG_ROUNDS)
+    return long_outage_rounds(run.num_rounds)
 
 
 def _some(names: Sequence[str]) -> str:

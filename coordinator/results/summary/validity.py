@@ -47,6 +47,7 @@ def late_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
     """Return what only the rounds have shown to be wrong with a run that is valid."""
     return (
         *network_warnings(run, experiment),
+        *missing_models(run.ended.without_model, experiment),
         *_equal_rewards(run, experiment),
         *_no_rounds(run, experiment),
         *_spent_server(run, experiment),
@@ -54,6 +55,16 @@ def late_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
         *(_rounds_without_server(run, experiment) or _rounds_alone(run, experiment)),
         *(_values_out_of_range(run, experiment) or _unmixed_packets(run)),
         *majority_warnings(run, experiment),
+    )
+
+
+def missing_models(devices: Sequence[int], experiment: Experiment) -> tuple[str, ...]:
+    """Warn of each site that had not stored its model when the run ended."""
+    resume = "" if experiment.has_script else ", or else after hearsay resume"
+    return tuple(
+        f"device {device} could not store its model in its site folder; free disk space there: the site "
+        f"then stores the model if it still runs{resume}"
+        for device in devices
     )
 
 

@@ -37,6 +37,9 @@ class Runtime(Section):
     liveness_wall_s: Annotated[float, Field(gt=0, le=86_400)] = 30.0
     """Wall-clock seconds of silence after which a device stops waiting for a neighbour. After twice this
     time, the neighbour counts as lost."""
+    outage_wall_s: Annotated[float, Field(ge=0)] = 600.0
+    """Wall-clock seconds for which a site that has lost all neighbours waits for them, once per outage,
+    before it continues alone. Only devices with an invitation or `--folder` wait."""
     round_deadline_wall_s: Annotated[float, Field(gt=0)] = inf
     """With `transport.kind = "zmq"` or `"memory"`: wall-clock seconds after which a gossip step continues
     without stragglers, even if their bytes are still arriving."""

@@ -255,6 +255,13 @@ class DeviceDied(Message):
     incarnation: NonNegativeInt
 
 
+class NeighboursFinished(Message):
+    """Coordinator: the neighbours for which a site that is cut off need not wait."""
+
+    kind: Literal["neighbours_finished"] = "neighbours_finished"
+    devices: tuple[NonNegativeInt, ...]
+
+
 class DeviceReturned(Message):
     """Coordinator: a neighbour that had died takes part again, as a new process."""
 
@@ -302,6 +309,7 @@ FromCoordinator: TypeAlias = Annotated[
     | CheckpointEvery
     | Logged
     | DeviceDied
+    | NeighboursFinished
     | DeviceReturned
     | ResetCorrections
     | Working

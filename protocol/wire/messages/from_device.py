@@ -271,6 +271,8 @@ class Waiting(Message):
     """Device: the answer to Working, since a long wait is no silence either."""
 
     kind: Literal["waiting"] = "waiting"
+    is_cut_off: bool = False
+    """Whether a site sends this unasked, while it waits for lost neighbours."""
 
 
 class Rejoin(Message):
@@ -304,6 +306,10 @@ class Done(Message):
     why_early: str = ""
     """Reason for leaving before the last round: its budgets do not pay for another exchange."""
     warnings: Warnings = ()
+    lacks_model: bool = False
+    """Whether the parameters could not be written to the device's site folder."""
+    alone_after: NonNegativeInt | None = None
+    """Of a site without an exchange near the end: the rounds up to its last one."""
     thawed: str = ""
     """Only in site logs of earlier releases; it is a warning now."""
     large_payload_bytes: dict[Way, NonNegativeInt] | None = None

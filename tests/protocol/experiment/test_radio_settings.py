@@ -173,6 +173,7 @@ BAD_VALUES = {
     },
     "runtime": {
         "liveness_wall_s": ("0", "must be > 0 and <= 86400 seconds"),
+        "outage_wall_s": ("-1", "must be >= 0 seconds"),
         "coordinator_grace_s": ("-1", "must be >= 0 seconds"),
         "round_deadline_wall_s": ("0", "must be > 0 seconds"),
         "start_devices": ("-1", "must be >= 0 and <= 16384"),
@@ -642,6 +643,7 @@ SETTINGS = Experiment(
     runtime=Runtime(
         liveness_wall_s=20,
         coordinator_grace_s=7,
+        outage_wall_s=8,
         site_files="local",
         restarts=5,
         join_wall_s=60,
