@@ -65,7 +65,7 @@ class Recorder:
     def note(self, event: Event, line: bytes | None = None) -> None:
         """Add an event to the log; line: the JSON of a report, as its device sent it."""
         self._folder.record(event, line)
-        if (event.kind == "report" or event.kind == "warned") and event.warnings:
+        if event.kind in ("report", "warned"):
             self._print_new_warnings()
         self._view.show(event)
 

@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable
 
+from protocol.wire.messages.from_device import IDENTICAL_STEPS
+
 MAX_LINES = 100
 MAX_NAMED = 8
 
@@ -11,6 +13,7 @@ class DeviceWarnings:
 
     def __init__(self) -> None:
         self._devices: dict[str, set[int]] = {}
+        self._first_with: dict[str, int] = {}
 
     def __len__(self) -> int:
         """Return the number of different warnings."""
@@ -23,6 +26,12 @@ class DeviceWarnings:
             if line not in self._devices and len(self) >= MAX_LINES:
                 line = "further warnings are in events.jsonl"
             self._devices.setdefault(line, set()).add(device)
+
+    def compare_steps(self, device: int, steps_hash: str) -> None:
+        """Add a warning if another device has reported the same hash."""
+        if (first := self._first_with.setdefault(steps_hash, device)) != device:
+            self.add(first, [IDENTICAL_STEPS])
+            self.add(device, [IDENTICAL_STEPS])
 
     def lines(self) -> list[str]:
         """Return each warning with its devices, in the order of their first arrival."""

@@ -57,6 +57,8 @@ class History:
         self.data_warnings: list[str] = []
         """Warnings about data that came after the start."""
         self.device_warnings = DeviceWarnings()
+        self.scored_after: dict[int, dict[str, int]] = {}
+        """Device -> this field of its last report."""
         self.incarnations = Counter[int]()
         """Incarnation of each device, 0 for the first."""
         self.left: list[Left] = []
@@ -166,6 +168,9 @@ class History:
         self.devices[report.device].add(report)
         if report.warnings:
             self.device_warnings.add(report.device, report.warnings)
+        if report.steps_hash:
+            self.device_warnings.compare_steps(report.device, report.steps_hash)
+        self.scored_after[report.device] = report.scored_after
         self.round_wall_s.add(report.wall_s)
         if report.classes:
             self._last_classes.setdefault(report.round, {})[report.device] = report.classes

@@ -32,6 +32,11 @@ CONSENSUS_SAMPLE = 4096
 """Most parameters of a device from which the consensus distance is estimated after each round."""
 CONSENSUS_SAMPLES = 2**22
 """Most parameters of all devices together: above 1,024 devices, each sends fewer."""
+IDENTICAL_STEPS = (
+    "their first steps were identical, so they seem to have the same batches and learn only what one device "
+    "would; shard the data, or seed the sampler, by peer.device or $HEARSAY_DEVICE"
+)
+"""The warning for an equal `Report.steps_hash`; a device that notices it by itself uses the same words."""
 Way: TypeAlias = Literal["shared_memory", "tcp_aes_gcm", "tcp_curve", "tcp_clear"]
 """How a large payload reached a neighbour: in place, in a stream, or in its frame with or without keys."""
 Warnings: TypeAlias = Annotated[
@@ -238,6 +243,10 @@ class Report(Message):
     choice: Choice | None = None
     """What the policy decided for this device; None without a policy."""
     warnings: Warnings = ()
+    steps_hash: str = ""
+    """Of a script, in the first round whose steps changed its parameters: a hash of the result."""
+    scored_after: dict[str, int] = Field(default_factory=dict)
+    """Of a script's last round: metrics that are not of the saved model, and the step of their last value."""
 
     @property
     def is_out_of_step(self) -> bool:
