@@ -6,6 +6,7 @@ its own and asks the coordinator for its number.
 
 import json
 import os
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -173,7 +174,7 @@ def _in_container(override: str, mounted: Experiment) -> str:
     if key not in (*FILE_KEYS, *PART_KEYS) and not (key == "model.name" and mounted.model.folder):
         return override
     value = value_of(mounted, key)
-    return f"{key}={json.dumps(value) if isinstance(value, tuple) else value}"
+    return f"{key}={json.dumps(value, ensure_ascii=False) if isinstance(value, tuple) else value}"
 
 
 def _files(experiment: Experiment) -> dict[str, Path]:
@@ -341,11 +342,8 @@ def _script_command(script: UserScript, source: ComposeInput) -> list[str]:
         raise BadInput(f"{script.folder}: containers see only {source.folder}; render the file from there")
     if Path(program := script.words[0]).is_absolute() and Path(program).name.startswith("python"):
         raise BadInput(f"{program}: containers use their own Python; write python")
-    paths = [Path(word) for word in script.words]
-    return [
-        _inside(path, source) if path.is_relative_to(source.folder) else word
-        for word, path in zip(script.words, paths, strict=True)
-    ]
+    folder = re.compile(rf"^([^=/]+=)?{re.escape(str(source.folder))}(?=/|$)")  # also in --data=PATH
+    return [folder.sub(r"\1/experiments", word) for word in script.words]
 
 
 def _warn(experiment: Experiment, source: ComposeInput) -> None:

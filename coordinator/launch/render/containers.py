@@ -1,5 +1,6 @@
 """Devices as containers: how many of a kind, and their shares of CPU and memory."""
 
+import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
@@ -21,6 +22,8 @@ LEAST_CORES = 0.01
 MOST_CORES = 1024
 PORT = 5555
 """Port at which the coordinator listens in its container."""
+_MAY_BE_TYPED = re.compile(r"[-+._]*\d.*|[-+]?\.(inf|nan)|y|n", re.IGNORECASE)
+"""Words such as 1e-3, 09 and y: PyYAML leaves them bare, but other readers take them for no strings."""
 
 
 @dataclass(frozen=True)
@@ -41,7 +44,10 @@ class _Dumper(yaml.SafeDumper):
         return True
 
     def represent_text(self, text: str) -> yaml.Node:
-        return self.represent_scalar("tag:yaml.org,2002:str", text, style="|" if "\n" in text else None)
+        if re.search("[\ud800-\udfff]", text):
+            raise BadInput(f"{text[:200]!r}: is not UTF-8, which a YAML file needs; change or rename it")
+        style = "|" if "\n" in text else "'" if _MAY_BE_TYPED.fullmatch(text) else None
+        return self.represent_scalar("tag:yaml.org,2002:str", text, style=style)
 
 
 _Dumper.add_representer(str, _Dumper.represent_text)
