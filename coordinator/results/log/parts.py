@@ -11,6 +11,7 @@ from io import BufferedIOBase
 from pathlib import Path
 
 from protocol.errors import BadInput
+from protocol.host.storage.decompression import limited
 from protocol.host.storage.files import atomic_file
 
 EVENTS = "events.jsonl"
@@ -49,7 +50,8 @@ def write_part(part: Path, lines: Iterable[bytes]) -> None:
 def _open(part: Path) -> BufferedIOBase:
     with suppress(FileNotFoundError):
         return part.open("rb")
-    return gzip.open(_compressed(part))
+    file = _compressed(part)
+    return limited(gzip.open(file), file.stat().st_size, file)
 
 
 def _compressed(part: Path) -> Path:

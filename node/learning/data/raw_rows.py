@@ -31,6 +31,7 @@ from protocol.data.spelling import shown
 from protocol.errors import BadInput
 from protocol.experiment.base.own_part import is_own
 from protocol.experiment.sections.learning import Data, Model
+from protocol.host.storage.decompression import check_size
 from protocol.host.storage.text_file import read_text
 
 WHERE = "rows"
@@ -175,6 +176,7 @@ def _array_in(file: Path) -> Array:
         if isinstance(found, np.ndarray):
             return found
         with found:
+            check_size(sum(member.file_size for member in found.zip.infolist()), file.stat().st_size, file)
             samples: Array = found[found.files[0] if len(found.files) == 1 else "x"]
     except (OSError, ValueError, BadZipFile, KeyError, EOFError) as error:
         raise BadInput(

@@ -8,6 +8,7 @@ import numpy as np
 import numpy.typing as npt
 
 from protocol.data.pixels import Depth
+from protocol.host.storage.decompression import check_size
 
 if TYPE_CHECKING:
     from PIL.Image import Image
@@ -73,6 +74,7 @@ def read_tiff(file: Path) -> Raster:
         if not tiff.pages:
             raise ValueError("it has no page")
         page, has_pages = tiff.pages.first, len(tiff.pages) > 1
+        check_size(page.nbytes, file.stat().st_size, file)
         # The axes are: planar channels, depth, height, width, interleaved channels.
         planes = np.moveaxis(page.asarray().reshape(page.shaped)[:, 0], 0, -1)
         array, orientation = planes.reshape(*planes.shape[:2], -1), page.tags.valueof(ORIENTATION, 1)

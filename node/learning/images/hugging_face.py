@@ -2,6 +2,7 @@
 
 import io
 import re
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import numpy as np
@@ -9,6 +10,7 @@ import numpy.typing as npt
 
 from protocol.errors import BadInput
 from protocol.host.extras import needs
+from protocol.host.storage.decompression import check_size
 
 SUFFIXES = (".parquet", ".arrow")
 _OWNER = re.compile(r"^(datasets--(.+--)?|.+___)")
@@ -47,22 +49,32 @@ def read_images(file: Path) -> tuple[npt.NDArray[np.uint8], npt.NDArray[np.uint8
     try:
         import pyarrow as pa  # optional packages, which only these files need
         from PIL import Image
-        from pyarrow.parquet import read_table
+
+        from node.host.parquet import read_parquet
     except ImportError as error:
         raise BadInput(f"{file}: {needs(str(error.name), 'parquet')}") from error
     if file.suffix == ".parquet":
-        table = read_table(file)
+        table = read_parquet(file.read_bytes(), file)
     else:
         with pa.memory_map(str(file)) as source:
-            table = pa.ipc.open_stream(source).read_all()
+            stream = pa.ipc.open_stream(source)
+            table = pa.Table.from_batches(_within_limit(stream, file), stream.schema)
     images = [field.name for field in table.schema if pa.types.is_struct(field.type)]
     labels = [field.name for field in table.schema if pa.types.is_integer(field.type)]
     if len(images) != 1 or len(labels) != 1:
         raise ValueError(f"its columns are {', '.join(table.column_names)}, not one of images and one label")
     encoded = [image["bytes"] for image in table[images[0]].to_pylist()]
-    pixels = np.stack([np.asarray(Image.open(io.BytesIO(image)), np.uint8) for image in encoded])
+    decoded = (np.asarray(Image.open(io.BytesIO(image)), np.uint8) for image in encoded)
+    pixels = np.stack(list(_within_limit(decoded, file)))
     planes = pixels[:, np.newaxis] if pixels.ndim == 3 else pixels.transpose(0, 3, 1, 2)
     return planes, table[labels[0]].to_numpy().astype(np.uint8)
+
+
+def _within_limit(arrays: Iterable[npt.NDArray[np.uint8]], file: Path) -> Iterator[npt.NDArray[np.uint8]]:
+    num_bytes, packed_bytes = 0, file.stat().st_size
+    for array in arrays:
+        check_size(num_bytes := num_bytes + array.nbytes, packed_bytes, file)
+        yield array
 
 
 def _is_other_set(entry: str, name: str) -> bool:

@@ -7,8 +7,7 @@ import re
 import zlib
 from collections.abc import Sequence
 from datetime import date, datetime, time, timedelta
-from io import BufferedIOBase, BytesIO
-from typing import IO
+from io import BytesIO
 from zipfile import BadZipFile, ZipFile
 
 import pyarrow as pa
@@ -22,8 +21,8 @@ from protocol.data.spelling import listed, match_names, shown
 from protocol.errors import BadInput, nearest
 from protocol.experiment.sections.learning import Data
 from protocol.host.progress import advanced
+from protocol.host.storage.decompression import check_size, limited
 
-MAX_UNPACKED_BYTES = 2**30
 MAX_SHEET_CELLS = 50_000_000
 _PACKED = {b"\x1f\x8b": gzip, b"\xfd7zXZ": lzma} | {b"BZh%d1AY&SY" % level: bz2 for level in range(1, 10)}
 _DAMAGED = (OSError, EOFError, RuntimeError, ValueError, BadZipFile, zlib.error, lzma.LZMAError)
@@ -33,9 +32,9 @@ def read_cells(content: bytes, source: str, data: Data, expected: Sequence[str])
     """Return the cells of a file; expected: names by which its header is known. Raises BadInput."""
     try:
         if content.startswith(b"PAR1\x15"):
-            from pyarrow.parquet import ParquetFile  # only this format pays for the import
+            from node.host.parquet import read_parquet  # only this format pays for the import
 
-            return from_arrow(ParquetFile(pa.BufferReader(content)).read(), source, data)
+            return from_arrow(read_parquet(content, source), source, data)
         if content.startswith(b"\xd0\xcf\x11\xe0"):
             return _read_workbook(content, source, data, expected)
         if content.startswith((b"PK\x03\x04", b"PK\x05\x06")):
@@ -43,18 +42,11 @@ def read_cells(content: bytes, source: str, data: Data, expected: Sequence[str])
         if content.startswith(b"\x93NUMPY"):
             raise BadInput(f"{source}: is a single array; save it with numpy.savez(file, x=x, y=y)")
         if packer := next((packer for mark, packer in _PACKED.items() if content.startswith(mark)), None):
-            content = _unpacked(packer.open(BytesIO(content)), source)
+            with limited(packer.open(BytesIO(content)), len(content), source) as stream:
+                content = stream.read()
     except (*_DAMAGED, pa.ArrowException) as error:
         raise BadInput(f"{source}: is damaged ({shown(str(error))}); save or copy it again") from error
     return read_csv(content, source, data, expected)
-
-
-def _unpacked(file: IO[bytes] | BufferedIOBase, source: str) -> bytes:
-    with file:
-        content = file.read(MAX_UNPACKED_BYTES + 1)
-    if len(content) > MAX_UNPACKED_BYTES:
-        raise BadInput(f"{source}: unpacks to over {MAX_UNPACKED_BYTES >> 30} GiB; unpack it yourself")
-    return content
 
 
 def _read_archive(content: bytes, source: str, data: Data, expected: Sequence[str]) -> Cells:
@@ -62,12 +54,16 @@ def _read_archive(content: bytes, source: str, data: Data, expected: Sequence[st
         names = [name for name in archive.namelist() if not name.endswith("/") and "__MACOSX" not in name]
         if any(name.endswith(".npy") for name in names):
             return read_npz(content, source, data)
+        check_size(sum(member.file_size for member in archive.infolist()), len(content), source)
         if "[Content_Types].xml" in names or "content.xml" in names:
+            if member := archive.testzip():  # calamine would read beyond the stated sizes
+                raise BadZipFile(f"wrong checksum of {member}")
             _refuse_vast_sheets(archive, source)
             return _read_workbook(content, source, data, expected)
         if len(names) != 1:
             raise BadInput(f"{source}: is an archive of {len(names)} files; unpack it, and name the table")
-        return read_csv(_unpacked(archive.open(names[0]), source), source, data, expected)
+        with limited(archive.open(names[0]), len(content), source) as stream:
+            return read_csv(stream.read(), source, data, expected)
 
 
 def _refuse_vast_sheets(archive: ZipFile, source: str) -> None:

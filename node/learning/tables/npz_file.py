@@ -1,7 +1,7 @@
 """Tables in npz files: samples x and labels y, or an array for each column."""
 
 import zlib
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from io import BytesIO
 from zipfile import BadZipFile
 
@@ -11,20 +11,35 @@ import pyarrow as pa
 from node.learning.tables.cells import USUAL_LABELS, Cells
 from node.learning.tables.frames import from_arrow, from_matrix, to_arrow
 from node.learning.tables.store import Array, Arrays
-from protocol.data.spelling import listed, match_names
+from protocol.data.spelling import listed, match_names, shown
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
+from protocol.host.storage.decompression import check_size
 
 SAMPLES = ("x", "x_train")
 
 
 def read_npz(content: bytes, source: str, data: Data) -> Cells:
     """Return the cells of the training samples, and below them those of `x_test`; raises BadInput."""
-    arrays = _load(content, source)
+    arrays, objects = _load(content, source)
     x_name = _find(SAMPLES, arrays)
+    named = [*(data.label_columns or [_find(USUAL_LABELS, [*arrays, *objects])]), data.group, data.test]
+    if not data.test and _find(["x_test"], [*arrays, *objects]):
+        named += [f"{name.removesuffix('_train')}_test" for name in ("x", *named)]
+    for name in (x_name or _find(SAMPLES, objects), *named):
+        if (found := _find([name], [*arrays, *objects])) in objects:
+            raise BadInput(
+                f"{source}: has arrays of Python objects, which are unsafe to load, and {shown(found)} is "
+                "one; save texts with astype(str), and sequences of unequal length as lists in Parquet"
+            )
     vectors = {name: to_arrow(array) for name, array in arrays.items() if not x_name and array.ndim == 1}
     if len(vectors) == len(arrays) and len({len(vector) for vector in vectors.values()}) == 1:
-        return from_arrow(pa.table(vectors), source, data)
+        ignored = [objects[k] for k in match_names(data.ignore, objects).values()]
+        blank = pa.nulls(len(next(iter(vectors.values()))))
+        cells = from_arrow(pa.table(vectors | dict.fromkeys(ignored, blank)), source, data)
+        if lost := listed(name for name in objects if name not in ignored):
+            cells.warnings.append(f"left out as Python objects: {lost}; use astype(str), or data.ignore")
+        return cells
     if not x_name:
         raise BadInput(f"{source}: has no array x, but {listed(arrays)}; name the samples x")
     x, test_name = arrays[x_name], "" if data.test else _find(["x_test"], arrays)
@@ -62,17 +77,25 @@ def read_npz(content: bytes, source: str, data: Data) -> Cells:
     return cells
 
 
-def _load(content: bytes, source: str) -> Arrays:
+def _load(content: bytes, source: str) -> tuple[Arrays, list[str]]:
+    """Return the arrays of an npz file, and the names of those that need pickle; raises BadInput."""
+    arrays, objects = {}, []
     try:
-        with np.load(BytesIO(content)) as file:
-            return {name: np.atleast_1d(file[name]) for name in file.files}
+        with np.load(BytesIO(content), allow_pickle=False) as file:
+            check_size(sum(member.file_size for member in file.zip.infolist()), len(content), source)
+            for name in file.files:
+                try:
+                    arrays[name] = np.atleast_1d(file[name])
+                except ValueError as error:
+                    if "allow_pickle" not in str(error):  # numpy has no class for this error
+                        raise
+                    objects.append(name)
     except (ValueError, OSError, EOFError, MemoryError, BadZipFile, zlib.error) as error:
-        if "allow_pickle" in str(error):
-            raise BadInput(f"{source}: has arrays of Python objects; save text as y.astype(str)") from error
         raise BadInput(f"{source}: cannot be read ({error}); save it again with numpy.savez") from error
+    return arrays, objects
 
 
-def _find(names: Sequence[str], arrays: Arrays) -> str:
+def _find(names: Sequence[str], arrays: Collection[str]) -> str:
     return next((list(arrays)[k] for k in match_names(names, list(arrays)).values()), "")
 
 

@@ -4,9 +4,11 @@ import codecs
 import gzip
 import re
 import zlib
+from io import BytesIO
 from pathlib import Path
 
 from protocol.errors import BadInput
+from protocol.host.storage.decompression import limited
 
 _MARKS = {  # UTF-32 first, since its marks begin like those of UTF-16
     codecs.BOM_UTF32_LE: "utf-32",
@@ -31,7 +33,9 @@ def read_text(file: Path, source: str) -> str:
     except (OSError, ValueError) as error:  # ValueError: a path that no file can have
         raise BadInput(f"{source}: cannot be read ({getattr(error, 'strerror', None) or error})") from error
     try:
-        data = gzip.decompress(data) if data.startswith(_GZIP) else data
+        if data.startswith(_GZIP):
+            with limited(gzip.open(BytesIO(data)), len(data), source) as stream:
+                data = stream.read()
     except (OSError, EOFError, zlib.error) as error:
         raise BadInput(
             f"{source}: is not a complete gzip file ({error}); download or compress it again"
