@@ -48,6 +48,7 @@ from coordinator.results.interim_report import interim_reports
 from coordinator.results.outcome import Outcome, read_outcome, write_report, write_summary
 from coordinator.results.sinks import check_sinks, open_sinks
 from coordinator.results.summary.summary import Summary
+from protocol.data.stored import as_decoded, read_data
 from protocol.errors import BadInput, DevicesLost, HearsayError, Interrupted, nearest
 from protocol.experiment.evaluation import evaluates_mean
 from protocol.experiment.experiment import Experiment
@@ -168,13 +169,15 @@ def run(
     rounds = stored_experiment(out).rounds
     refuse_another(out, experiment.model_copy(update={"rounds": rounds}))
     experiment = with_stored_trace(experiment, out)
+    run_rest = partial(
+        _run, experiment, watch=watch, interrupt=interrupt, launcher=launcher, draws=draws, begun_in=out
+    )
     if experiment.rounds != rounds:
         with more_rounds(out, experiment.rounds):
-            return _run(experiment, RunFolder.resume(out), watch, interrupt, launcher, draws=draws)
+            return run_rest(RunFolder.resume(out))
     if is_unfinished(out):
         if some_devices_live(out) and (takeover := TakeoverLauncher.of(find_run_id(out))):
-            joined = RunFolder.join(out)
-            return _run(experiment, joined, watch, interrupt, launcher, draws=draws, takeover=takeover)
+            return run_rest(RunFolder.join(out), takeover=takeover)
         add_late_reports(out)
     if has_finished(out) and not owes_models(out):
         remove_fork_socket(find_run_id(out))
@@ -184,7 +187,7 @@ def run(
         return read_outcome(out)
     if experiment.has_script and launcher.starts_devices:
         raise cannot_resume(out)
-    return _run(experiment, RunFolder.resume(out), watch, interrupt, launcher, draws=draws)
+    return run_rest(RunFolder.resume(out))
 
 
 @explaining_out_of_memory()  # so that a sweep continues with its other runs
@@ -197,10 +200,11 @@ def _run(
     *,
     draws: bool,
     takeover: TakeoverLauncher | None = None,
+    begun_in: Path | None = None,
 ) -> Outcome:
     """Run all rounds that are left; opened: the run folder, which is created last.
 
-    takeover: the launcher for devices that live already.
+    takeover: the launcher for devices that live already. begun_in: the folder of a run that is continued.
     """
     check_sinks(experiment)
     data = experiment.data
@@ -212,7 +216,8 @@ def _run(
         require_memory_for_graph(experiment)
         require_memory_for_trace(experiment)
     try:
-        prepared = (takeover or launcher).prepare(experiment, interrupt)
+        decoded = as_decoded(experiment, read_data(begun_in) if begun_in else None)
+        prepared = (takeover or launcher).prepare(decoded, interrupt)
     except HearsayError as error:
         if interrupt.count:  # the signal also reached the device that downloaded or simulated
             raise Interrupted from error

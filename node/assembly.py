@@ -241,7 +241,7 @@ def agree_on_data(control: Supervisor, welcome: Welcome, summary: DataSummary) -
         return control.wait_for_schema(experiment.runtime.join_wall_s)
     if (before := welcome.data_before) and before.fingerprint(welcome.device) == summary.fingerprint:
         return before.encoding
-    return agree([summary], experiment.data, is_private=experiment.privacy.is_on)
+    return agree([summary], as_decoded(experiment, before).data, is_private=experiment.privacy.is_on)
 
 
 def prepare_own_parts(experiment: Experiment) -> None:

@@ -16,7 +16,9 @@ from node.host.process_info import ProcessInfo
 from node.host.site_folder import SiteFolder
 from node.transport.zmq import Context, create_context
 from protocol.data.schema import Schema
+from protocol.data.stored import StoredData, read_schema
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.sections.learning import DECODING_VERSION
 from protocol.experiment.standalone import require_standalone
 from protocol.host.network.keys import KeyPair
 from protocol.wire.messages.from_coordinator import Welcome
@@ -84,6 +86,10 @@ def open_session(setup: Setup) -> Iterator[Session]:
     folder = site.path.absolute()
     past, place = Past.read(site), replace(setup.place, folder=folder)
     welcome = welcome.model_copy(update={"incarnation": past.num_processes, "run_dir": str(folder)})
+    schema = setup.schema or (read_schema(folder) if past.num_processes else None)
+    if schema and schema.decoding_version < DECODING_VERSION and experiment.data.kind == "table":
+        before = StoredData(is_local=bool(setup.schema), fingerprints=(), encoding=schema)
+        welcome = welcome.model_copy(update={"data_before": before})
     with ExitStack() as stack:
         log = stack.enter_context(SiteLog.open(folder, welcome, setup.terminated.is_set))
         mesh = stack.enter_context(Mesh.open(device, setup.key, setup.place, setup.control_port, setup.relay))

@@ -9,6 +9,7 @@ from typing import TextIO
 
 from node.learning.prediction import Prediction, predict
 from protocol.errors import BadInput
+from protocol.experiment.files.resolve import parse
 from protocol.host.storage.files import atomic_file
 from protocol.host.storage.spreadsheet import as_cell
 from protocol.stored.reading import stored_experiment
@@ -18,8 +19,13 @@ from protocol.wire.node_calls import PredictionRequest
 def write_prediction(request: PredictionRequest) -> None:
     """Write a line for each row, to a file or to stdout; raises BadInput."""
     folder = Path(request.run_dir).resolve()
+    experiment = stored_experiment(folder)
+    if request.separator:
+        settings = experiment.model_dump()
+        settings["data"]["separator"] = request.separator
+        experiment = parse(settings, source="--separator")
     with redirect_stdout(sys.stderr):  # a user's file may print, too
-        found = predict(stored_experiment(folder), folder, request.file, request.device)
+        found = predict(experiment, folder, request.file, request.device)
     for warning in found.warnings:
         sys.stderr.write(f"hearsay: {warning}\n")
     columns = _columns(found, with_probabilities=request.probabilities)

@@ -9,6 +9,7 @@ import numpy as np
 import torch
 
 from node.learning.data.collate import Collate, Item
+from node.learning.data.integers import for_model
 from node.learning.data.kinds.own import call_own, takes_device
 from node.learning.data.raw_rows import read_for_pretrained, read_rows
 from node.learning.data.reader import Array
@@ -16,6 +17,7 @@ from node.learning.inputs import Inputs, forward
 from node.learning.pretrained.build import pinned
 from node.learning.trained import Which, find_own_parts, load_of_run, schema_of_run
 from protocol.data.schema import Schema
+from protocol.data.stored import with_decoding
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 
@@ -46,16 +48,17 @@ def predict(experiment: Experiment, folder: Path, rows: Item, device: Which = 0)
     if experiment.has_language_model:
         raise BadInput(f"{folder}: has a language model; use hearsay generate")
     model, schema = load_of_run(experiment, folder, device), schema_of_run(experiment, folder)
+    data = with_decoding(experiment.data, schema)
     first = min(device) if isinstance(device, Mapping) else device
     own = _own_collate(experiment, first) if schema.form.is_collated else None
     if experiment.model.is_pretrained and own is None:
-        raw = read_for_pretrained(rows, experiment.data, schema, pinned(experiment.model, schema))
+        raw = read_for_pretrained(rows, data, schema, pinned(experiment.model, schema))
     else:
-        raw = read_rows(rows, experiment.data, schema, own)
+        raw = read_rows(rows, data, schema, own)
     whose = "the mean" if isinstance(device, Mapping) else f"device {device}"
 
     def outputs_of(x: Inputs) -> torch.Tensor:
-        outputs = forward(model, x.float() if experiment.model.takes_floats else x)
+        outputs = forward(model, for_model(x, experiment.model, schema))
         if outputs.isnan().any():
             raise BadInput(f"{folder}: outputs of {whose} are NaN; its training diverged")
         return outputs

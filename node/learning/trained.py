@@ -88,7 +88,7 @@ def build_untrained(experiment: Experiment, schema: Schema, device: int = 0) -> 
         form.shape,
         schema.labels.num_outputs,
         seed=experiment.seed,
-        sample_dtype=torch.int64 if form.dtype == "int64" else torch.float32,
+        sample_dtype=torch.int64 if form.dtype == "int64" and not schema.integer_scaling else torch.float32,
         example=example if form.dtype == "other" else None,
     )
 

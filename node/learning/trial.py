@@ -100,8 +100,8 @@ def _try_gradient(
 def _remedy(schema: Schema, reason: str) -> str:
     if "unexpected keyword argument" in reason:
         return "; remove that column from the data set, or let the model take it"
-    if schema.form.dtype == "int64" and "dtype" in reason:
-        return "; a custom model receives integer inputs unconverted: call x.float() in it"
+    if schema.form.dtype == "int64" and not schema.integer_scaling and "type" in reason:
+        return "; the samples are integers: for floats, set data.standardise_integers = true"
     if schema.labels.kind == "tokens":
         return (
             "; a sample has several labels: set task.kind = multilabel, or return (samples, classes, tokens)"

@@ -1,5 +1,6 @@
 """How the columns of a table become features: it follows from counts and sums of each site."""
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from math import hypot, sqrt
@@ -9,7 +10,16 @@ from pydantic import FailFast, Field, FiniteFloat, NonNegativeInt, PositiveInt
 
 from protocol.data.precision import Moments, needs_float64, pooled
 from protocol.data.record import Record
-from protocol.data.spelling import as_setting, listed, match_names, name_key, shown, usual_spellings
+from protocol.data.spelling import (
+    as_setting,
+    list_name,
+    list_pattern,
+    listed,
+    match_names,
+    name_key,
+    shown,
+    usual_spellings,
+)
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
 
@@ -90,7 +100,7 @@ def agree_on_columns(
     Raises BadInput that names all columns on which sites cannot agree.
     """
     devices = devices or range(len(sites))
-    aligned = _aligned(sites, devices, data.file)
+    aligned = _aligned(list(_padded(sites)), devices, data.file)
     if faults := {counts[0].name: fault for counts in aligned if (fault := _conflict(counts, devices))}:
         raise BadInput(
             f"{data.file}: {'; '.join(list(faults.values())[:20])}; list the markers of missing values in "
@@ -98,7 +108,7 @@ def agree_on_columns(
         )
     if units := [fault for counts in aligned if (fault := _unlike_units(counts, devices))]:
         raise BadInput(f"{data.file}: {'; '.join(units[:20])}; use one unit in a column, or data.ignore")
-    columns = tuple(_column(counts, data) for counts in aligned)
+    columns = _with_steady_tails([_column(counts, data) for counts in aligned], aligned)
     if is_fixed := is_private and not data.standardise:
         columns = tuple(map(_without_statistics, columns))
     if large := [column.name for column in columns if column.num_features > MAX_CATEGORIES]:
@@ -118,6 +128,48 @@ def agree_on_columns(
         list(_notes(pairs, data, is_fixed=is_fixed)),
         [*_warnings(pairs, devices), *_unscaled(pairs if is_fixed else ())],
     )
+
+
+def _padded(sites: Sequence[Sequence[ColumnCounts]]) -> Iterator[Sequence[ColumnCounts]]:
+    """Yield the counts of each site, with empty columns for the positions in lists that only others have."""
+    names = dict.fromkeys(one.name for site in sites for one in site)
+    keys = {name: (list_pattern(name), *map(int, re.findall(r"\[(\d{1,9})\]", name))) for name in names}
+    elements = {key: name for name, key in keys.items() if key[0]}
+    for site in sites:
+        own = {keys[one.name] for one in site}
+        order = {keys[one.name][0] or one.name: k for k, one in enumerate(site)}
+        lacking = [name for key, name in elements.items() if key[0] in order and key not in own]
+        num_rows = sum(one.num_filled + one.num_missing for one in site[:1])
+        padded = [*site, *(ColumnCounts(name=name, kind="numbers", num_missing=num_rows) for name in lacking)]
+        if lacking:  # in row-major order, so that a custom model can restore the shape
+            padded.sort(key=lambda one: (order[keys[one.name][0] or one.name], keys[one.name]))
+        yield padded
+
+
+def unequal_lists(sites: Sequence[Sequence[ColumnCounts]]) -> tuple[str, ...]:
+    """Return the lists whose positions are not all filled equally often."""
+    filled = Counter[str]()
+    for site in sites:
+        filled.update({one.name: one.num_filled for one in site})
+    levels = {(list_name(name), number) for name, number in filled.items() if list_pattern(name)}
+    return tuple(sorted(name for name, number in Counter(name for name, _ in levels).items() if number > 1))
+
+
+def _with_steady_tails(columns: list[Column], aligned: list[list[ColumnCounts]]) -> tuple[Column, ...]:
+    """Scale positions that few lists reach like earlier ones; two close values would magnify all others."""
+    earlier: dict[str, tuple[int, float]] = {}
+    for k, (column, counts) in enumerate(zip(columns, aligned, strict=True)):
+        if column.kind == "numbers" and (pattern := list_pattern(column.name)):
+            number, (most, widest) = sum(one.num_filled for one in counts), earlier.get(pattern, (0, 0.0))
+            if number < min(FEW_CELLS, most / 2):
+                columns[k] = column.model_copy(update={"deviation": max(widest, column.deviation)})
+            earlier[pattern] = max(most, number), max(widest, column.deviation)
+    return tuple(columns)
+
+
+def is_tail(counts: ColumnCounts) -> bool:
+    """Return whether a column is a position that most lists do not reach, so that other files may lack it."""
+    return counts.num_filled <= counts.num_missing and bool(list_pattern(counts.name))
 
 
 def _aligned(
@@ -285,7 +337,9 @@ def _warnings(
             unused += [column.name] if number else []
             continue
         empty += [
-            f"{column.name} at device {devices[k]}" for k, one in enumerate(counts) if not one.num_filled
+            f"{column.name} at device {devices[k]}"
+            for k, one in enumerate(counts)
+            if not one.num_filled and not all(map(is_tail, counts))
         ]
         if column.kind == "categories":
             texts = _texts(counts)

@@ -57,6 +57,8 @@ def _of_columns(schema: Schema, data: Data) -> Iterator[str]:
             f"the rows determine which categories get a feature in {listed(named)}; write a column of 0 and "
             f"1 for each public category, or set data.ignore = {as_setting([*data.ignore, *named])}"
         )
+    if lists := listed(schema.unequal_lists):
+        yield f"the model's size reveals the longest list in {lists}; pad all with zeros to a public length"
     if guessed := [column for column in scaled if column.date_format and not data.date_format]:
         yield (
             f"the rows determine the order of day and month in {listed(column.name for column in guessed)}; "

@@ -14,6 +14,7 @@ from protocol.data.schema import Schema
 from protocol.data.spelling import shown, value_key
 from protocol.data.stored import DATA
 from protocol.errors import BadInput, nearest
+from protocol.experiment.sections.learning import DECODING_VERSION
 
 
 class _File(BaseModel):
@@ -38,9 +39,9 @@ def read_given_schema(file: str) -> Schema:
         raise BadInput(f"{where}: does not define the columns of its features; {remedy}")
     for fault in (*_unknown_fields(content["encoding"], schema), *_faults(schema)):
         raise BadInput(f"{where}: {fault}")
-    return schema.model_copy(
-        update={"notes": ("columns and classes: as in data.schema_from",), "warnings": ()}
-    )
+    notes = ("columns and classes: as in data.schema_from",)
+    # The new run reads its tables by its own settings.
+    return schema.model_copy(update={"notes": notes, "warnings": (), "decoding_version": DECODING_VERSION})
 
 
 def _without_repeats(pairs: list[tuple[str, object]]) -> dict[str, object]:

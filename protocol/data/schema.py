@@ -1,11 +1,12 @@
 """The schema: how all devices of a run encode their data. It follows from a summary of each data set."""
 
 from collections.abc import Mapping, Sequence
+from math import hypot
 from typing import Annotated, Literal
 
 from pydantic import FailFast, Field
 
-from protocol.data.columns import Column, ColumnCounts, agree_on_columns
+from protocol.data.columns import Column, ColumnCounts, agree_on_columns, unequal_lists
 from protocol.data.head import PretrainedUse, SavedHead, match_head
 from protocol.data.labels import (
     ClassSizes,
@@ -17,12 +18,14 @@ from protocol.data.labels import (
     measurement_warnings,
 )
 from protocol.data.pixels import PixelCounts, PixelEncoding, agree_on_pixels
+from protocol.data.precision import Moments, pooled
 from protocol.data.record import Record
 from protocol.data.spelling import listed, match_names, value_key
 from protocol.errors import BadInput
 from protocol.experiment.base.own_part import is_own
 from protocol.experiment.sections.learning import Data
 
+LARGE_INTEGERS = "the samples are large integers that reach the model unscaled, so training may diverge"
 NUM_SHOWN = 8
 """Classes that a note names."""
 
@@ -72,6 +75,8 @@ class DataSummary(Record):
     """None unless the model is a pretrained classifier."""
     pixels: PixelCounts | None = None
     """None unless samples are decoded from image files or PIL images."""
+    integers: Moments | None = None
+    """Mean and variance of all values, if samples are integers that become floats."""
 
 
 class Schema(Record):
@@ -99,6 +104,12 @@ class Schema(Record):
     """None without decoded images, and in runs of release 0.3, which keep their way of decoding them."""
     finds_stray_quotes: bool = False
     """False in runs of release 0.3, which read each quotation mark in a table as a quote."""
+    decoding_version: int = 1
+    """The `data.decoding_version` with which the run began."""
+    unequal_lists: tuple[str, ...] = ()
+    """In a private run: the columns whose longest list determines the number of features."""
+    integer_scaling: tuple[float, float] | None = None
+    """Mean and deviation, if an integer x of a sample becomes the float (x - mean) / deviation."""
     has_single_sample_class: bool = False
     """In a private run: whether the model has an output that it would lack without one sample."""
 
@@ -152,6 +163,12 @@ def agree(
     if counts := [one.pixels for one in summaries if one.pixels is not None]:
         pixels, pixel_notes, pixel_warnings = agree_on_pixels(counts, data, devices)
         notes, warnings = [*notes, *pixel_notes], [*warnings, *pixel_warnings]
+    scaling = None
+    if parts := [(1, one.integers) for one in summaries if one.integers]:
+        mean, deviation = pooled(parts)
+        # Centring would turn the zeros that pad a batch into a signal.
+        scaling = (0.0, hypot(mean, deviation) or 1) if form.varies else (mean, deviation or 1)
+        notes.append(f"integers x become floats: (x - {scaling[0]:.6g}) / {scaling[1]:.6g}")
     return Schema(
         form=SampleForm(shape=(sum(column.num_features for column in columns),)) if columns else form,
         labels=labels,
@@ -161,6 +178,9 @@ def agree(
         pretrained=pretrained,
         pixels=pixels,
         finds_stray_quotes=True,
+        decoding_version=data.decoding_version,
+        unequal_lists=unequal_lists([one.columns for one in summaries]) if is_private else (),
+        integer_scaling=scaling,
         has_single_sample_class=is_private and _has_single_sample_class(summaries, labels),
         input_names=first.input_names,
         output_names=names[: labels.num_outputs],

@@ -6,7 +6,7 @@ from math import prod
 from protocol.data.columns import Column, ColumnCounts
 from protocol.data.labels import LabelCode, LabelCounts
 from protocol.data.schema import DataSummary, Schema, common_form
-from protocol.data.spelling import as_setting, listed, match_names, name_key, shown, value_key
+from protocol.data.spelling import as_setting, list_pattern, listed, match_names, name_key, shown, value_key
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
 
@@ -82,9 +82,11 @@ def _fits_outputs(counts: LabelCounts, code: LabelCode) -> bool:
 def _check_columns(counts: Sequence[ColumnCounts], columns: Sequence[Column], data: Data) -> list[str]:
     places = match_names([column.name for column in columns], [one.name for one in counts])
     used = [column for column in columns if column.num_features]
-    if lacking := [column.name for column in used if column.name not in places]:
+    lists = {list_pattern(one.name) for one in counts} - {""}
+    absent = [column.name for column in used if column.name not in places]
+    if lacking := [name for name in absent if list_pattern(name) not in lists]:
         raise BadInput(f"has no column {listed(lacking)}; name its columns as the other sites do")
-    pairs = [(column, counts[places[column.name]]) for column in used]
+    pairs = [(column, counts[places[column.name]]) for column in used if column.name in places]
     if faults := [fault for pair in pairs if (fault := _conflict(*pair))]:
         raise BadInput(f"{'; '.join(faults[:20])}; write these cells as the other sites do")
     paired = {one.name for _, one in pairs}
@@ -97,6 +99,7 @@ def _check_columns(counts: Sequence[ColumnCounts], columns: Sequence[Column], da
         "values are far from those of the run, so check their units": [
             column.name for column, one in pairs if data.standardise and _is_far(column, one)
         ],
+        "lists are shorter than the longest of the run, and are padded": absent,
         "all cells are missing": [column.name for column, one in pairs if not one.num_filled],
         "left out, since the run does not use them": [
             one.name for one in counts if one.num_filled and one.name not in paired

@@ -45,6 +45,17 @@ def match_names(wanted: Sequence[str], names: Sequence[str]) -> dict[str, int]:
     return found
 
 
+def list_pattern(name: str) -> str:
+    """Return what the columns of one list share: `v[][]` for `v[2][0]`; empty for other columns."""
+    pattern, num_indices = re.subn(r"\[\d+\]", "[]", name)
+    return re.sub("[ _]", "", name_key(pattern)) if num_indices else ""
+
+
+def list_name(name: str) -> str:
+    """Return the name that a column has in its file: `v` for `v[2][0]`."""
+    return re.sub(r"\[\d+\].*", "", name)
+
+
 def shown(text: str, at_most: int = 60) -> str:
     """Return a user's text for a message of one line."""
     start = "".join(letter if letter.isprintable() else " " for letter in text[:at_most])

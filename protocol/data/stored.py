@@ -5,6 +5,7 @@ from pathlib import Path
 from protocol.data.record import Record
 from protocol.data.schema import Schema
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.sections.learning import Data
 from protocol.host.storage.files import read_stored
 
 DATA = "data.json"
@@ -29,9 +30,17 @@ class StoredData(Record):
 
 def as_decoded(experiment: Experiment, stored: StoredData | None) -> Experiment:
     """Return the experiment that reads the same rows of a table as a run did when it began."""
-    if stored is None or stored.encoding.finds_stray_quotes or experiment.data.kind != "table":
+    if stored is None or experiment.data.kind != "table":
         return experiment
-    return experiment.model_copy(update={"data": experiment.data.model_copy(update={"quoting": "csv"})})
+    data = with_decoding(experiment.data, stored.encoding)
+    if not stored.encoding.finds_stray_quotes:
+        data = data.model_copy(update={"quoting": "csv"})
+    return experiment.model_copy(update={"data": data})
+
+
+def with_decoding(data: Data, schema: Schema) -> Data:
+    """Return the settings that make the same columns of a table as when the schema was made."""
+    return data.model_copy(update={"decoding_version": min(data.decoding_version, schema.decoding_version)})
 
 
 def read_data(run_dir: Path) -> StoredData | None:

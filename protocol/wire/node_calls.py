@@ -110,3 +110,5 @@ class PredictionRequest(Message):
     out: str
     """File for the labels; empty: stdout."""
     probabilities: bool
+    separator: str = ""
+    """Replaces the run's `data.separator`, unless it is empty."""

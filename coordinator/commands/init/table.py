@@ -13,6 +13,7 @@ import tomli_w
 from coordinator.commands.init.new_defaults import gains_by_mean_model
 from coordinator.launch.describe import describe
 from protocol.data.labels import MEASUREMENTS
+from protocol.data.schema import LARGE_INTEGERS
 from protocol.errors import BadInput
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
@@ -59,6 +60,9 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
             described = describe(_experiment(table, overrides))
         except BadInput:
             raise for_classes from None
+    if any(line.startswith(LARGE_INTEGERS) for line in described.data_warnings):
+        overrides = ["data.standardise_integers=true", *overrides]
+        described = describe(_experiment(table, overrides))
     notes = []
     if any(line.startswith(MEASUREMENTS) for line in described.data_warnings):
         as_numbers: Table = table | {"task": {"kind": "regression"}}

@@ -34,6 +34,9 @@ def predict(
     probabilities: Annotated[
         bool, typer.Option("--probabilities", help="Add the probability of each class.")
     ] = False,
+    separator: Annotated[
+        str, typer.Option(metavar="CHARACTER", help="Separator of cells (default: the run's data.separator).")
+    ] = "",
 ) -> None:
     """Predict labels for new data with a trained model.
 
@@ -58,5 +61,6 @@ def predict(
             out=str(out or ""),
             device=device,
             probabilities=probabilities,
+            separator=separator,
         )
     hand_to_node("--predict", request.model_dump_json())

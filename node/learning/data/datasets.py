@@ -14,6 +14,7 @@ import torch
 
 from node.host.turns import current_turn, once
 from node.learning.data.image_reader import ImageUse, decoded, with_pixel_encoding
+from node.learning.data.integers import for_model, inspect_integers
 from node.learning.data.kinds.built_in import find_built_in
 from node.learning.data.kinds.image_folder import find_images
 from node.learning.data.kinds.leaf import find_leaf
@@ -140,10 +141,10 @@ class DeviceData:
 
     def _source(self, reader: Reader, rows: Indices, schema: Schema) -> SampleSource:
         reader, encode, form = decoded(reader, schema.pixels), label_encoder(schema.labels), schema.form
-        converts = self.experiment.model.takes_floats and form.dtype == "int64"
+        model = self.experiment.model
 
         def as_samples(x: Inputs, y: Array) -> Samples:
-            return Samples(x.float() if converts else x, torch.from_numpy(encode(y)))
+            return Samples(for_model(x, model, schema), torch.from_numpy(encode(y)))
 
         def read(some: Indices, seed: int) -> Samples:
             return as_samples(*reader.read(some, seed))
@@ -182,6 +183,7 @@ def open_data(
         experiment.task.has_problems,
         encodes_pixels,
         experiment.privacy.is_on,
+        experiment.model if experiment.data.is_users and not is_own(experiment.task.kind) else None,
     )
     with _opening:
         found, rows, summary = _open(request)
@@ -224,6 +226,8 @@ class _Request(NamedTuple):
     has_problems: bool
     encodes_pixels: bool
     is_private: bool
+    model: Model | None
+    """The model, if a built-in task passes a user's samples to it."""
 
 
 @cache
@@ -262,6 +266,15 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
             scans[0], scans[1], data, has_classes=wanted == "classes", is_local=site is not None
         )
         unlike += unlike_columns(columns, found.test.count_columns(rows.test))
+    integers, unscaled = None, list[str]()
+    if (
+        scans[0].form.dtype == "int64"
+        and (data.kind == "table" or is_own(data.kind))
+        and not request.has_problems
+    ):
+        integers, unscaled = inspect_integers(
+            found.samples, rows.train, data, request.model, is_private=request.is_private
+        )
     beyond = Path(of_device(data.file, num_devices))
     is_left_out = site == 0 and is_per_device(data.file) and beyond.exists()
     left_out = [f"{beyond.name} is not used, since devices = {num_devices}"] * is_left_out
@@ -275,6 +288,7 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
         form=common_form({"the training set": scans[0].form, "the test set": scans[-1].form}),
         columns=columns,
         pixels=pixels,
+        integers=integers,
         label_kind=wanted,
         labels=add_counts([scan.counts for scan in scans]),
         input_names=found.input_names,
@@ -286,6 +300,7 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
             *(line for scan in scans for line in scan.warnings),
             *rows.warnings,
             *unlike,
+            *unscaled,
             *left_out,
             *(truncated_texts(found, rows.train, rows.test, pretrained, where) if pretrained else ()),
         ),

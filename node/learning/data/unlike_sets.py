@@ -4,9 +4,9 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 from node.learning.data.reader import Scan
-from protocol.data.columns import ColumnCounts, are_unlike
+from protocol.data.columns import ColumnCounts, are_unlike, is_tail
 from protocol.data.labels import speller
-from protocol.data.spelling import listed, match_names, name_key
+from protocol.data.spelling import list_pattern, listed, match_names, name_key
 from protocol.experiment.sections.learning import Data
 
 
@@ -35,3 +35,8 @@ def unlike_columns(train: Sequence[ColumnCounts], test: Sequence[ColumnCounts]) 
             f"the values of the training and test sets do not overlap in: {listed(names)}; check units and "
             "spellings"
         )
+    ours, theirs = ({list_pattern(one.name) for one in counts} - {""} for counts in (train, test))
+    paired = {*places, *(test[k].name for k in places.values())}
+    alone = (one.name for one in (*train, *test) if one.name not in paired and not is_tail(one))
+    if names := [name for name in alone if list_pattern(name) in ours & theirs]:
+        yield f"lists of the test set are padded or cut to the length of training: {listed(names, 5)}"

@@ -43,6 +43,8 @@ class Cells:
     """What an npz file has outside of columns: `samples`, `labels`, `groups`, `is_test`."""
     other_arrays: list[str] = field(default_factory=list)
     """Names of the arrays beside the samples of an npz file."""
+    lists: set[str] = field(default_factory=set)
+    """The `list_pattern` of each column that was made from lists."""
     notes: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 

@@ -13,9 +13,9 @@ import pyarrow.compute as pc
 import pyarrow.csv
 
 from node.learning.tables.cells import MAX_CELL_CHARACTERS, Cells, numbered_names
-from node.learning.tables.layout import Layout, Row, find_layout, head_of, usual_width
+from node.learning.tables.layout import HEAD_ROWS, Layout, Row, find_layout, head_of, usual_width
 from node.learning.tables.notation import evident_decimal
-from node.learning.tables.quotes import escape_stray_quotes
+from node.learning.tables.quotes import MOST, escape_stray_quotes
 from protocol.data.spelling import POINT_OR_THOUSANDS, match_names
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
@@ -23,6 +23,7 @@ from protocol.host.storage.text_file import as_utf8
 
 SEPARATORS = "\t;,| "
 """Of those that fit equally well, the first counts: a comma may also be a decimal mark."""
+_QUOTED = rb'(?<![\w"])(?:"[^"]*")++(?!\w)'
 
 
 def read_csv(content: bytes, source: str, data: Data, expected: Sequence[str]) -> Cells:
@@ -35,7 +36,11 @@ def read_csv(content: bytes, source: str, data: Data, expected: Sequence[str]) -
         )
     limit = csv.field_size_limit(MAX_CELL_CHARACTERS)
     try:
-        separator = max(SEPARATORS, key=lambda one: _fit(text, one, data, expected))
+        candidates = {"auto": SEPARATORS, "tab": "\t"}.get(data.separator, data.separator)
+        if data.decoding_version > 1 and _has_row_ends(text, data, expected):
+            text = re.sub(rb"(?m)(%s)|(?<!;);++[ \t]*$" % _QUOTED, rb"\1", text)
+            notes.append("the semicolon at the end of each row is left out")
+        separator = max(candidates, key=lambda one: _fit(text, one, data, expected))
         text, of_quotes, warnings = escape_stray_quotes(text, separator, data.quoting)
         head = head_of(_rows(text, separator, source), data)
         layout = find_layout(head, source, data, expected)
@@ -55,6 +60,17 @@ def read_csv(content: bytes, source: str, data: Data, expected: Sequence[str]) -
     cells.notes += [*notes, *of_quotes]
     cells.warnings += warnings
     return cells
+
+
+def _has_row_ends(text: bytes, data: Data, expected: Sequence[str]) -> bool:
+    """Return whether semicolons end most rows, as in many sensor logs, and separate no cells."""
+    head = re.sub(_QUOTED, b"_", b"".join(islice(BytesIO(text), HEAD_ROWS)))
+    lines = [line for line in map(bytes.strip, head.split(b"\n")) if line and not line.startswith(b"#")]
+    rows = lines[len(lines) // 2 :]  # below titles and header
+    num_ended = sum(row.endswith(b";") and b";" not in row.rstrip(b";") for row in rows)
+    if data.separator == ";" or num_ended <= MOST * len(rows):
+        return False
+    return not _fit(text, ";", data, expected)[0]  # the header shows that the last cells are just empty
 
 
 def _fit(text: bytes, separator: str, data: Data, expected: Sequence[str]) -> tuple[bool, float]:

@@ -155,6 +155,8 @@ def find_layout(head: Sequence[Row], source: str, data: Data, expected: Sequence
         names += [""] * (ends_blank and len(names) == width - 1)
     else:
         names = numbered_names(width)
+        if ends_blank and len(data.columns) == width - 1 > 0:  # each row ends in a separator
+            names[-1] = ""
     ignored = set(match_names(data.ignore, names).values())
     least = max((k + 1 for k, name in enumerate(names) if name and k not in ignored), default=1)
     first_line = head[start].line + has_header * (1 + head[start].num_breaks)

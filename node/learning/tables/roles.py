@@ -9,14 +9,16 @@ import pyarrow as pa
 
 from node.learning.tables.cells import USUAL_LABELS, CellFault, Cells, numbered_names
 from node.learning.tables.collapse import is_squeezed, merged_by_float32
+from node.learning.tables.frames import from_arrow
 from node.learning.tables.layout import MAX_FOOTER_ROWS
 from node.learning.tables.notation import decimal_marks
 from node.learning.tables.parsing import ColumnParser
 from node.learning.tables.store import Array
-from node.learning.tables.values import IDENTIFIER, Values
+from node.learning.tables.text_lists import parse_lists
+from node.learning.tables.values import IDENTIFIER, MAX_GUESSED_CATEGORIES, Values
 from protocol.data.columns import Column
 from protocol.data.labels import FEW_NUMBERS
-from protocol.data.spelling import as_setting, listed, match_names, shown
+from protocol.data.spelling import as_setting, list_name, list_pattern, listed, match_names, shown
 from protocol.errors import BadInput, nearest
 from protocol.experiment.sections.learning import Data
 from protocol.host.progress import advanced
@@ -70,6 +72,8 @@ class Reader:
                     f"{source}: data.test marks {which} of the samples; mark some, or leave it out"
                 )
             arrays["is_test"] = marks
+        if not as_texts:
+            features = [part for name in features for part in self._split_lists(name, may_be_categories=True)]
         values = self._each(
             features, lambda name, parser: parser.texts(name) if as_texts else parser.values(name)
         )
@@ -82,10 +86,18 @@ class Reader:
     def for_prediction(self, columns: Sequence[Column]) -> list[tuple[Column, Values]]:
         """Return each column that gives features, with its values."""
         used = {column.name: column for column in columns if column.num_features}
+        wanted = [column.name for column in columns]
         if not self.cells.has_header:
-            self._name_by_place([column.name for column in columns], list(used))
+            is_flat = len(self._numbered) >= len(used)
+            self._name_by_place(
+                *(
+                    list(dict.fromkeys(one if is_flat else map(list_name, one)))
+                    for one in (wanted, list(used))
+                )
+            )
+        self._fit_lists(wanted)
         names = list(self.cells.columns)
-        places = match_names([column.name for column in columns], names)
+        places = match_names(wanted, names)
         if lacking := [name for name in used if name not in places]:
             raise BadInput(
                 f"{self.cells.source}: lacks columns of the training table: {listed(lacking)}; add them, "
@@ -100,6 +112,34 @@ class Reader:
         """Return the columns that `data.text` names."""
         self._name_columns()
         return self._each(self._find("data.text", self.data.text_columns), lambda n, parser: parser.texts(n))
+
+    def _split_lists(self, name: str, *, may_be_categories: bool) -> list[str]:
+        """Return the names of the columns that hold a column's values: several if its texts are lists."""
+        cells, column = self.cells, self.cells.columns[name]
+        is_free = self.data.decoding_version > 1 and cells.is_text(name) and name not in self._declared
+        if not is_free or (lists := parse_lists(column)) is None:
+            return [name]
+        if may_be_categories and len(column.unique()) <= min(
+            MAX_GUESSED_CATEGORIES, len(lists.drop_null()) / 2
+        ):
+            return [name]  # such as the intervals [0, 10] and [10, 20]
+        split = from_arrow(pa.table({name: lists}), cells.source, self.data)
+        cells.columns |= split.columns
+        cells.lists |= split.lists
+        return list(split.columns)
+
+    def _fit_lists(self, wanted: Sequence[str]) -> None:
+        """Pad lists to the length that they had in training, and warn of longer ones."""
+        cells, names = self.cells, list(self.cells.columns)
+        for k in match_names([list_name(name) for name in wanted if list_pattern(name)], names).values():
+            self._split_lists(names[k], may_be_categories=False)
+        found, known = match_names(wanted, list(cells.columns)), cells.lists & set(map(list_pattern, wanted))
+        taken, blank = set(found.values()), pa.chunked_array([pa.nulls(len(cells.lines), pa.float64())])
+        if cut := [
+            name for k, name in enumerate(cells.columns) if k not in taken and list_pattern(name) in known
+        ]:
+            cells.warnings.append(f"lists are longer than in training; left out: {listed(cut, 5)}")
+        cells.columns |= {name: blank for name in wanted if name not in found and list_pattern(name) in known}
 
     def _each(self, names: Iterable[str], read: Callable[[str, ColumnParser], T]) -> list[T]:
         results = []
@@ -125,7 +165,10 @@ class Reader:
         if names and self.cells.has_header:
             self.cells.notes.append("has a header, which is used instead of data.columns; see data.header")
         elif names and len(names) != width:
-            raise BadInput(f"data.columns: {len(names)} names, but {self.cells.source} has {width} columns")
+            raise BadInput(
+                f"data.columns: {len(names)} names, but {self.cells.source} has {width} columns; correct "
+                "them, or set data.separator"
+            )
         elif names:
             self._rename(names)
 
@@ -151,6 +194,7 @@ class Reader:
         if lacking := [name for name in wanted if name not in places]:
             known = [*self.cells.other_arrays, *names][:1000]
             hint = shown(nearest(lacking[0], known), 300) if self.cells.has_header else self._choices(key)
+            hint += "; it has one column, so see data.separator" * (len(known) == 1)
             raise BadInput(f"{key} = {listed(lacking)}: {self.cells.source} has no such column; {hint}")
         return [names[places[name]] for name in wanted]
 
@@ -188,7 +232,10 @@ class Reader:
                 f"the labels are taken from {names[-1]}, the last; data.label names another"
             )
             return names[-1:]
-        raise BadInput(f"{cells.source}: no column is called label or y; {self._choices('data.label')}")
+        hint = "it has one column, so set data.separator" if len(names) == 1 and cells.unit == "line" else ""
+        raise BadInput(
+            f"{cells.source}: no column is called label or y; {hint or self._choices('data.label')}"
+        )
 
     def _labels(self, parser: ColumnParser, *, numeric: bool) -> Array:
         labels = parser.labels()

@@ -23,7 +23,7 @@ from node.learning.tables.values import Values, encode
 from protocol.data import spelling
 from protocol.data.columns import Column, ColumnCounts, ColumnKind
 from protocol.data.record import Record
-from protocol.data.spelling import listed, match_names
+from protocol.data.spelling import list_name, listed, match_names
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
 from protocol.host.storage import text_file
@@ -35,6 +35,7 @@ FAR_DEVIATIONS = 10
 """Distance from the mean, in standard deviations, that suggests another unit."""
 _SETTINGS = {"label", "group", "test", "ignore", "categories", "missing", "match_case"}
 _SETTINGS |= {"header", "columns", "sheet", "decimal", "date_format", "quoting", "text", "standardise"}
+_SETTINGS |= {"separator", "decoding_version"}
 _COUNTS = TypeAdapter(tuple[ColumnCounts, ...])
 _COLUMNS = TypeAdapter(tuple[Column, ...])
 
@@ -154,7 +155,8 @@ def encode_rows(
     """
     from node.learning.tables.roles import Reader
 
-    cells = _raw_cells(rows, [column.name for column in columns], data)
+    names = [name for column in columns for name in (list_name(column.name), column.name)]
+    cells = _raw_cells(rows, list(dict.fromkeys(filter(None, names))), data)
     pairs = Reader(cells, data).for_prediction(columns)
     features, warnings = encode(pairs, cells.source, match_case=data.match_case)
     if gaps := [f"{one.name} ({n:,})" for _, one in pairs if (n := np.isnan(one.array).sum())]:

@@ -74,6 +74,8 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     **dict.fromkeys(("data.categories", "data.missing", "data.match_case", "data.header"), _TABLE),
     **dict.fromkeys(("data.columns", "data.sheet", "data.decimal", "data.date_format"), _TABLE),
     **dict.fromkeys(("data.quoting", "data.classes", "data.schema_from"), _TABLE),
+    **dict.fromkeys(("data.separator", "data.decoding_version"), _TABLE),
+    "data.standardise_integers": {"data.kind": ("table", OWN)},
     "data.group": {"data.kind": ("table", "problems")},
     "data.file": {"data.kind": (*IN_FILES, "text")},
     "data.test_file": {"data.kind": IN_FILES},

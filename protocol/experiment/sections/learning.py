@@ -1,5 +1,7 @@
 """Sections of an experiment about learning: the data, the model, and local training."""
 
+import re
+from collections.abc import Iterator
 from math import inf
 from typing import Annotated, Literal, TypeAlias
 
@@ -8,6 +10,7 @@ from pydantic import Discriminator, Field, Tag
 from protocol.experiment.base.own_part import Options, OrOwn, is_own
 from protocol.experiment.base.section import NUMBER_OR_WORD, OrAuto, Section
 
+DECODING_VERSION = 2
 MAX_CALIBRATION_ROUNDS = 10_000
 NUM_IMAGES = {"digits": 1797, "fashion_mnist": 60_000, "cifar10": 50_000}
 """Images per data set: all images of `digits`, including the later test set; training images of the
@@ -107,6 +110,9 @@ class Data(Section):
     on."""
     sheet: str = ""
     """With a workbook: name of the sheet. If empty, the sheet that has the labels is used."""
+    separator: str = "auto"
+    """With `kind = "table"`: the character between the cells of a text file, or `tab`. `auto` detects commas,
+    semicolons, tabs, bars and spaces."""
     decimal: Literal["auto", ".", ","] = "auto"
     """With `kind = "table"`: the decimal separator, `.` or `,`; the other one then separates thousands.
     `auto` detects it."""
@@ -119,6 +125,13 @@ class Data(Section):
     standardise: bool = True
     """With `kind = "table"`: whether each numeric column is scaled to mean 0 and standard deviation 1 over
     the training samples."""
+    standardise_integers: bool = False
+    """With an npz file or a custom data function: whether samples of integers, such as int16 waveforms,
+    become floats with mean 0 and standard deviation 1. They always do for a custom model that fails on
+    integers."""
+    decoding_version: Annotated[int, Field(ge=1, le=DECODING_VERSION)] = DECODING_VERSION
+    """With `kind = "table"`: version of the rules for reading it. 1, as up to release 0.4, leaves out unequal
+    and nested lists, and keeps a row's final semicolon. A stored run keeps its version."""
     test_fraction: Annotated[float, Field(gt=0, lt=1)] = 0.2
     """With `kind = "digits"`, `"synthetic"` or your own data without a test set: fraction of the samples held
     out as the common test set."""
@@ -149,6 +162,10 @@ class Data(Section):
     """With `kind = "synthetic"`: number of classes."""
     options: Options = ()
     """Options of custom components; a file has them beside `kind`."""
+
+    def _conflicts(self) -> Iterator[str]:
+        if not re.fullmatch(r'auto|tab|(?!["\r\nA-Za-z0-9])[\x01-\x7f]', self.separator):
+            yield f'data.separator = {self.separator!r}: must be "auto", "tab" or one ASCII symbol like ":"'
 
     @property
     def label_columns(self) -> tuple[str, ...]:

@@ -423,6 +423,7 @@ def test_needs_are_covered():
         r"(transport|runtime|resources|theory|data.label|data.test$|graph.changes|graph.directed)"
         r"|task.(max_tokens|chat_template|completions|mean_over|kl_penalty)$|model.(balance_loss|query_latent)$"
         r"|data.(categories|missing|match_case|header|columns|sheet|decimal|date_format|image_.*|test_by)$"
+        r"|data.(separator|decoding_version|standardise_integers)$"  # in tests/node/learning
         r"|trace"  # tests/coordinator/network/traces has their files
         r"|data.(text|quoting|classes|schema_from)$|model.(name|revision|train|image_size|max_tokens|lora_.*)$"
         r"|.*(file|folder|compute|context|balance_step|teacher|reward|prompts|frequency|packet_errors|options|rule|turns|min_band_share)$"
