@@ -10,8 +10,9 @@ import yaml
 
 from coordinator.launch.output_file import refuse_output, write_output
 from coordinator.launch.render.compose import ComposeInput, render_compose
-from coordinator.launch.render.containers import device_groups, parse_cores
+from coordinator.launch.render.containers import device_groups, parse_cores, to_yaml
 from coordinator.launch.resources.footprint import STANDALONE_BYTES, footprint
+from coordinator.launch.scripts.user_script import UserScript
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from tests.support.rendering import ALIKE, SURVEY, UNLIKE, experiment
@@ -280,3 +281,15 @@ def test_render_command(shell, small, tmp_path):
     assert code == 2
     assert stderr == f"hearsay: --out {out}: exists already; --force replaces it\n"
     assert out.read_text() == "precious"
+
+
+def test_each_word_of_a_command_is_a_string(tmp_path):
+    typed = ["1e-3", "-5E4", "+.5", "09", "0o17", "0X1f", "1_0e3", "y", "N", "2024-1-5", "no", "~", "", "="]
+    script = UserScript(("python", f"--data={tmp_path}/a/", *typed), tmp_path)
+    source = ComposeInput(tmp_path / "net.toml", out=tmp_path / "compose.yaml", script=script)
+    text = render_compose(experiment(devices=2, training={"loop": "script"}), None, source, cores=1)
+    assert [word for word in typed if f"- '{word}'\n" not in text] == []
+    assert "- --data=/experiments/a/\n" in text
+    assert to_yaml({"1e3": "y"}) == "'1e3': 'y'\n"  # as a file in a ConfigMap
+    with pytest.raises(BadInput, match="is not UTF-8"):
+        to_yaml(["\udcff"])

@@ -38,6 +38,14 @@ NUMBERS = [k * k / 4 for k in range(20)]
         ("y,a,b\n0,1.5,7\n1,2.5,9\n0,4.5,3\n1,.5,4\n,,\nSource: us,,\nDraft,,\n", {}, "comments: line 7, 8"),
         ("a,a,label\n" + BODY, {}, "names occur twice"),
         ("Y,b,y\n" + BODY, {}, "numbers: Y, b"),
+        ("a,b,y\n" + BODY.replace("\n", ";\r\n"), {}, "the semicolon at the end"),
+        ('a,b,"y";;\n' + BODY.replace("\n", ";; \n"), {}, "the semicolon at the end"),
+        ("a,b,y\n" + BODY.replace("\n", ",;\n", 1).replace("1\n", "1;\n").replace("0\n", "0;\n"), {}, "a, b"),
+        (BODY.replace("\n", ";\n"), {"header": 0, "columns": ["a", "b", "y"]}, "numbers: a, b"),
+        (BODY.replace("\n", ";\n").replace(",", " "), {}, "the semicolon at the end"),
+        (BODY.replace("\n", ";\n").replace(",", ";").replace(".", ","), {"columns": ["a", "b", "y"]}, "a, b"),
+        (f"a,b,y\n{BODY}".replace(",", ":"), {"separator": ":"}, "numbers: a, b"),
+        (f"a,b,y\n{BODY}".replace(",", "\t"), {"separator": "tab"}, "numbers: a, b"),
         ("x,y,Label\n" + BODY, {}, "numbers: x, y"),
     ],
 )
@@ -179,6 +187,9 @@ REFUSED = [
     ("a,b,y\n1,,0\n" + BODY, {"group": "b"}, "line 2, column b: the cell is empty"),
     (BODY, {"columns": ["a", "y"]}, "data.columns: 2 names"),
     (column_of("12%", "30"), {}, "line 3, column a: 30 has no %"),
+    (f"a,b,y\n{BODY}", {"separator": ";"}, "it has one column, so set data.separator"),
+    ({"x": np.array([[1], []], object), "y": [0, 1]}, {}, "and x is one"),
+    ({"x": [[1]], "y": [0], "x_test": [[1]], "y_test": np.array([0], object)}, {}, "and y_test is one"),
     ("label\n1\n", {}, "has no columns besides label"),
     ("a,label\n1,\n", {}, "no row has a label"),
     ("a,label\n", {}, "has no rows below the header"),
@@ -216,6 +227,24 @@ def test_npz(file):
     assert read(file, {"age": y * 3, "label": x[:, 0]}).x.tolist() == [[0], [2], [3], [3]]
     images = read(file, {"x": np.ones((4, 5, 5), np.uint8), "y": x, "held": [0, 0, 1, 2]}, test="held")
     assert (images.table.samples.dtype, images.y, images.table.is_test.sum()) == (np.uint8, x.tolist(), 2)
+
+
+def test_unused_objects_in_npz_are_not_loaded(file):
+    class Trap:
+        def __reduce__(self):
+            return int, (None,)  # raises TypeError
+
+    found = read(file, {"x": X, "y": [0, 1] * 2, "meta": Trap()})
+    assert (found.x.tolist(), found.warnings) == (X, "")
+    columns = {"a": [1, 5], "y": [0, 1], "who": np.array([Trap()] * 2)}
+    assert "left out as Python objects: who" in read(file, columns).warnings
+    assert not read(file, columns, ignore=["who"]).warnings
+
+
+def test_semicolons_that_end_no_row_stay(file):
+    assert read(file, "y;a\n1,5;7\n" + "2,5;\n" * 9, numeric=True).y == [1.5] + [2.5] * 9
+    assert read(file, "a,y\n" + '1,"b;\nc;";\n' * 4).y == ["b;\nc;"] * 4
+    assert read(file, "a,y\n" + "1,b;\n2,b\n" * 4).y == ["b;", "b"] * 4
 
 
 def test_vectors_in_parquet(file):
