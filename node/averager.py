@@ -35,6 +35,7 @@ from node.planner import Planner
 from node.radio.radio import RadioState
 from node.records.outputs import LocalUpdate
 from node.transport.transport import Transport
+from protocol.host.storage.run_files import device_of_checkpoint
 from protocol.link.channel import frame_layout
 from protocol.policy.state import Private
 from protocol.wire.messages.from_coordinator import Resume, Start, Welcome
@@ -66,6 +67,8 @@ class Averager:
     """The parameters before the local steps of the current round."""
     _untrained: torch.Tensor | None = None
     """A copy of them, if a policy may read the norm of the update."""
+    _unmixed: int = 0
+    """Checksum of the model that this round would leave without any other device."""
 
     def begin_round(self, round_: int) -> bool:
         """Prepare the local steps of a round; return False if the budgets do not cover its exchange.
@@ -85,6 +88,8 @@ class Averager:
         self.membership.send_parameters(self.model.whole, round_, self.radio.air_s)
         if self.membership.begin_epoch():
             self.corrector.begin_anew()
+        if self.radio.sources.has_server:
+            self._unmixed = self.radio.sources.checksum(self.model.x)
         self.aggregator.begin_round(round_)
         self.radio.begin_round()
         if not self.planner.begin_round(round_, self.aggregator.max_energy_j):
@@ -121,12 +126,20 @@ class Averager:
         stats = planner.plan_next_round(round_, learned.trained, aggregator.max_energy_j)
         is_last = not planner.can_continue_after(round_, aggregator.max_energy_j)
         contributes = learned.finite and not planner.relays
+        if not (sources := self.radio.sources).has_server:
+            self._unmixed = sources.checksum(model.x)
+            if learned.trained and learned.trained.local_steps:
+                sources.add_training()
         exchanged = self.part.read_(model.x, round_)
         outcome = aggregator.average(exchanged, round_, stats, contributes=contributes, is_last=is_last)
         self.part.write_(model.x)
         model.keep_variances_positive_()
+        mixed = sources.checksum(model.x)
         if self.radio.row.is_awake:
             self.corrector.correct_(model.parameters, before, trained)
+        if not sources.has_effect:  # a correction may undo the mixing, and a method may act by its bias alone
+            has_bias = self.method is not None and self.method.bias is not None
+            sources.observe(has_changed=has_bias or self._unmixed not in (mixed, sources.checksum(model.x)))
         self.watch.set_aside("wait", pass_turn())
         self.signs.begin(round_ + 1)
         planner.record_exchange(outcome.mean_stats)
@@ -161,9 +174,11 @@ class Averager:
         round_, self.faults.first_round = start.rounds, start.faults_from
         if start.parameters:
             self.radio.catch_up(start.air_s, start.spent_j)
+            self.radio.sources.add_donor(device_of_checkpoint(start.parameters))
         if start.joins:
             frame = self.membership.receive_parameters()
             self.model.load_whole_(frame.payload)
+            self.radio.sources.add_donor(frame.header.sender)
             self.radio.catch_up(frame.header.air_s, start.spent_j)
             round_ = max(round_, frame.header.round)
             self.faults.first_round = min(start.faults_from, round_ + 1)

@@ -95,10 +95,11 @@ def run_document(id_: str, follower: Follower) -> Object:
         summary = _summary(follower, record)
     except (BadInput, OSError, ArithmeticError, LookupError, ValueError) as error:  # of damaged files
         return document | {"warnings": [*started.warnings, *faults, f"no summary: {error}"]}
+    leading = summary.reach.warnings if summary.reach else ()
     return document | {
         "valid": summary.valid,
         "invalid_reason": summary.invalid_reason,
-        "warnings": [*dict.fromkeys((*summary.warnings, *summary.epsilon_caveats)), *faults],
+        "warnings": [*dict.fromkeys((*leading, *summary.warnings, *summary.epsilon_caveats)), *faults],
         "summary": summary.model_dump(exclude=_NOT_SHOWN),
     }
 

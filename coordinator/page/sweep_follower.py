@@ -114,7 +114,8 @@ class SweepFollower:
             "keys": keys,
             "columns": [pair for pair in names if any(pair[0] in one["results"] for one in conditions)],
             "interval_note": interval_note(cell.num_finished for cell in record.cells),
-            "warnings": [*record.warnings, *faults[:3]],
+            "warnings": [*record.reach_warnings, *record.warnings, *faults[:3]],
+            "learned_together": not record.reach_warnings,
             "conditions": conditions,
         }
 

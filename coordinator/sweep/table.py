@@ -36,7 +36,7 @@ def print_results(swept: SweepResult, console: Console) -> None:
 
 def problem_lines(record: SweepRecord) -> list[str]:
     """Return the reasons of failed and invalid points, and the warnings of a sweep."""
-    warnings = (f"warning: {warning}" for warning in record.warnings)
+    warnings = (f"warning: {warning}" for warning in (*record.reach_warnings, *record.warnings))
     return [*_reasons("FAILED", record.failed), *_reasons("INVALID", record.invalid), *warnings]
 
 

@@ -199,6 +199,7 @@ class AnalogLink:
             if arrival.statistics.isfinite().all():
                 sums += arrival.weight * arrival.statistics
                 masses += np.float32(arrival.mass)
+                self._radio.sources.add_gossip(device)
             else:
                 self._radio.counters(device).packets_not_finite += len(masses)
 
@@ -234,6 +235,7 @@ class AnalogLink:
                 shares[device][block] = share
                 if not isnan(share):
                     sent.append(signal)
+                    self._radio.sources.add_gossip(device)
                     m[packets] += np.float32(group[device].mass)
                 elif signal.is_finite:
                     self._radio.counters(device).packets_lost += len(m[packets])

@@ -8,6 +8,7 @@ from typing import Any
 
 from node.learning.training import Trained
 from node.radio.policy import DevicePolicy, GossipPolicy
+from node.radio.source_log import SourceLog
 from node.radio.tally import LinkCounters, Tally
 from node.radio.upcoming_links import UpcomingLinks
 from protocol.experiment.checks.attacks import attackers
@@ -102,6 +103,7 @@ class RadioState:
         self.hardware = hardware(experiment, device)
         self.ledger = Ledger(self.hardware)
         self._counters = defaultdict[int, LinkCounters](LinkCounters)
+        self.sources = SourceLog(experiment, device)
         self.values_out_of_range = 0
         """Values of this round's frames that the codec could not represent."""
         self.tables: dict[Modulation, PacketErrorTable] = {
@@ -165,12 +167,14 @@ class RadioState:
             "spent_j": self.spent_j,
             "until_air_s": self.until_air_s,
             "is_out_of_time": self.is_out_of_time,
+            "mixing_has_effect": self.sources.has_effect,
         } | ({"policy": self.policy.state_dict()} if self.policy else {})
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Continue from a checkpoint."""
         self.air_s, self._spent_before_j = state["air_s"], state["spent_j"]
         self.until_air_s, self.is_out_of_time = state["until_air_s"], state["is_out_of_time"]
+        self.sources.has_effect = state.get("mixing_has_effect", False)
         if self.policy and "policy" in state:
             self.policy.load_state_dict(state["policy"])
 

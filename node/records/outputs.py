@@ -83,6 +83,7 @@ class Reporter:
         bytes_sent, traffic, dropped = peers.bytes_sent(), peers.traffic(), peers.dropped()
         tally, stages = self._radio.tally(), self._watch.stages()
         choice = self._radio.choice
+        sources, has_effect = self._radio.sources.take(), self._radio.sources.has_effect
         absent = {  # they have no address until they join, and no frame is expected of them
             n
             for n, counters in tally.counters.items()
@@ -111,6 +112,8 @@ class Reporter:
                 dropped=dropped,
                 cost=tally.round_cost(),
                 averaged=outcome.averaged,
+                sources=sources,
+                mixing_has_effect=has_effect,
                 finite=finite,
                 values_out_of_range=tally.values_out_of_range,
                 calibration=learned.calibration,

@@ -4,6 +4,7 @@
 2  is read as it is: later fields have defaults, and later files may be absent.
 3  is the first one that states its number. It is read as it is, and its runs keep their decoding of data.
 4  has further fields, which a reader of format 3 would take for damage.
+5  likewise, among them the sources of each round. The reach of earlier runs is unknown.
 """
 
 import json
@@ -12,7 +13,7 @@ from pathlib import Path
 from protocol.errors import BadInput
 from protocol.host.storage.files import atomic_file, read_stored
 
-FORMAT = 4
+FORMAT = 5
 FORMAT_FILE = "format.json"
 
 

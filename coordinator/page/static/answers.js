@@ -28,10 +28,12 @@ export function answer(id, [tone, verdict, reason]) {
 }
 
 function learning({ curves, score, summary, devices, rounds, rounds_planned: planned }) {
-  const progress = curves[METRICS + MEAN_MODEL + score.name] ?? curves[METRICS + score.name];
+  // After such a warning, no exchange could have produced the averaged model.
+  const [warning] = summary?.reach?.warnings ?? [];
+  const progress = (!warning && curves[METRICS + MEAN_MODEL + score.name]) || curves[METRICS + score.name];
   const [scores, losses] = [progress, curves.loss].map((curve) => curve?.mean.filter(isNumber) ?? []);
   const ofDevices = isNumber(summary?.score_mean) ? `${score.name} ${number(summary.score_mean)}` : "";
-  const isAveraged = isNumber(summary?.mean_model_score);
+  const isAveraged = !warning && isNumber(summary?.mean_model_score);
   const now = isAveraged ? `${score.name} ${number(summary.mean_model_score)}, averaged model` : ofDevices;
   const reason = [
     scores.length > 1 && `First evaluation ${number(scores[0])}.`,
@@ -52,6 +54,8 @@ function learning({ curves, score, summary, devices, rounds, rounds_planned: pla
       }.`,
     ];
   }
+
+  if (warning) return say("warn", "Not together");
 
   if (!planned && rounds > 0 && scores.length + losses.length === 0) {
     return ["", "Unknown", "The script has logged nothing yet; peer.log(loss=…, accuracy=…) adds curves."];

@@ -27,10 +27,10 @@ let library = null;
 let loading = null;
 
 /** Offer the metrics among the names of some curves, and their axes; return the chosen ones. */
-export function chooseCurves(score, names, hasAxis, view) {
+export function chooseCurves(score, names, hasAxis, view, prefersAveraged = true) {
   const others = names.filter((name) => name.startsWith(METRICS)).map((name) => name.slice(METRICS.length));
   const metrics = [...new Set([score, ...others])];
-  const usual = metrics.includes(MEAN_MODEL + score) ? MEAN_MODEL + score : score;
+  const usual = prefersAveraged && metrics.includes(MEAN_MODEL + score) ? MEAN_MODEL + score : score;
   const metric = metrics.includes(view.metric) ? view.metric : usual;
   const isOffered = (name) => name === "round" || (Object.hasOwn(AXES, name) && hasAxis(name));
   const axis = isOffered(view.axis) ? view.axis : "round";

@@ -9,7 +9,8 @@ const isAveraged = (key) => key.startsWith(METRICS + MEAN_MODEL);
 /** compared: {label, run} of each line; run is undefined until it has arrived. */
 export function drawCurves(run, compared, view, redraw) {
   const hasAxis = (name) => Object.values(run.curves).every((curve) => curve[name] !== null);
-  const { metric, axis } = chooseCurves(run.score.name, Object.keys(run.curves), hasAxis, view);
+  const isTogether = compared.every(({ run: one }) => !one?.summary?.reach?.warnings.length);
+  const { metric, axis } = chooseCurves(run.score.name, Object.keys(run.curves), hasAxis, view, isTogether);
   const isAlone = compared.length === 1;
   const linesOf = (key) =>
     compared.flatMap(({ label, run: one }, place) => {

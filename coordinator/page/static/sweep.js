@@ -186,7 +186,7 @@ function drawMeans(sweep, view, redraw) {
   const names = sweep.conditions.flatMap(({ curves }) => Object.keys(curves));
   const hasAxis = (name) =>
     sweep.conditions.some(({ curves }) => Object.values(curves).some((one) => name in one));
-  const { metric, axis } = chooseCurves(sweep.score.name, names, hasAxis, view);
+  const { metric, axis } = chooseCurves(sweep.score.name, names, hasAxis, view, sweep.learned_together);
   const plotted = sweep.conditions.filter(({ label }) => !view.omitted.includes(label));
   const linesOf = (key) =>
     plotted.flatMap(({ label, style, curves }) => {

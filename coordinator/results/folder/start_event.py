@@ -59,6 +59,7 @@ def start_event(
         edges=tuple(edges),
         has_measured_links=bool(network.deliveries),
         links_change=network.rounds is not None,
+        staleness_rounds=experiment.aggregation.staleness_rounds,
         has_script=experiment.has_script,
         startup_wall_s=startup_wall_s,
     )

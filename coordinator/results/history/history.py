@@ -6,6 +6,7 @@ from functools import partial
 from typing import TypeVar
 
 from coordinator.results.history.device_warnings import DeviceWarnings
+from coordinator.results.history.influence import Influence
 from coordinator.results.history.script_score import score_among
 from coordinator.results.history.thinning import Sample, ThinnedSeries
 from coordinator.results.log.events import (
@@ -61,6 +62,9 @@ class History:
         """Device -> this field of its last report."""
         self.incarnations = Counter[int]()
         """Incarnation of each device, 0 for the first."""
+        self.arrivals: dict[int, int] = {}
+        """Device -> the round in which it last returned, or joined late."""
+        self.influence = Influence()
         self.left: list[Left] = []
         self.finished: dict[int, int] = {}
         """Device -> its rounds, for scripts whose loops have ended."""
@@ -95,6 +99,7 @@ class History:
         if event.kind == "started":  # isinstance is slow when it fails
             self._started, self._first_score, self.absent = event, event.score, set(event.absent)
             self.pids, self.devices = list(event.pids), [DeviceTotals() for _ in event.pids]
+            self.influence = Influence(len(event.pids), event.staleness_rounds)
         elif self._started is None:
             return
         match event:
@@ -102,10 +107,12 @@ class History:
                 self._add_report(event)
             case Thinned():
                 self.devices[event.device].extend(event.totals)
+                self.influence.add_thinned(event)
             case Consensus():
                 if event.distance is not None:
                     self.consensus.add(0, event.round, event.distance)
                 self.num_measured = event.round + 1
+                self.influence.close(event.round)
                 for rounds in (*self._last_rounds.values(), self._last_classes):
                     if event.round in rounds:
                         for earlier in [round_ for round_ in rounds if round_ < event.round]:
@@ -129,6 +136,7 @@ class History:
                 self.died = [death for death in self.died if death.device not in event.returned]
                 self.absent |= set(event.absent) - {death.device for death in self.died}
             case Joined():
+                self.arrivals[event.device] = self.num_rounds
                 self.absent.discard(event.device)
                 self.incarnations[event.device], self.pids[event.device] = event.incarnation, event.pid
                 self._started = _with_entries(
@@ -138,6 +146,7 @@ class History:
             case DataChanged():
                 self._add_data(event)
             case Returned():
+                self.arrivals[event.device] = self.num_rounds
                 self._add_absence(event.device)
                 self.died = [death for death in self.died if death.device != event.device]
                 self.incarnations[event.device], self.pids[event.device] = event.incarnation, event.pid
@@ -149,6 +158,7 @@ class History:
                 self.device_warnings.add(event.device, event.warnings)
             case Ended():
                 self._ended = event
+                self.influence.close()
 
     def _add_absence(self, device: int) -> None:
         absences = [(death, self.num_rounds) for death in self.died if death.device == device]
@@ -171,6 +181,7 @@ class History:
         if report.steps_hash:
             self.device_warnings.compare_steps(report.device, report.steps_hash)
         self.scored_after[report.device] = report.scored_after
+        self.influence.add(report.device, report.round, report.sources)
         self.round_wall_s.add(report.wall_s)
         if report.classes:
             self._last_classes.setdefault(report.round, {})[report.device] = report.classes

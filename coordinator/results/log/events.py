@@ -5,7 +5,7 @@ A device's `Report` is stored as it was sent (protocol/wire/messages/); the coor
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from typing import Annotated, Literal, TypeAlias
+from typing import Annotated, Literal, NamedTuple, TypeAlias
 
 from pydantic import Field, NonNegativeInt, TypeAdapter
 
@@ -14,6 +14,7 @@ from coordinator.results.log.totals import DeviceTotals
 from protocol.host.loss import Cause
 from protocol.wire.messages.base import Message
 from protocol.wire.messages.from_device import Report, Score, Way
+from protocol.wire.sources import Source
 
 
 class Edge(Message):
@@ -72,6 +73,8 @@ class Started(Message):
     """Step size of exact diffusion; 0 without it, and in logs of earlier releases."""
     uses_gpus: bool | None = None
     """Whether the coordinator has placed devices on GPUs; None if devices choose, and in earlier logs."""
+    staleness_rounds: NonNegativeInt = 0
+    """Largest age of a mixed frame; 0 in logs before format 5."""
     has_script: bool = False
     """Whether the devices are the user's scripts, which log any metrics and end the run by their loops."""
     startup_wall_s: float
@@ -143,12 +146,22 @@ class MeanEvaluated(Message):
     """Number of devices in the mean."""
 
 
+class SourceSpan(NamedTuple):
+    """Consecutive rounds in which a device reported the same `Report.sources`."""
+
+    start: int
+    stop: int
+    sources: tuple[Source, ...] | None
+
+
 class Thinned(Message):
     """Totals of consecutive reports of a device, which were removed from the log (`log.keep_every`)."""
 
     kind: Literal["thinned"] = "thinned"
     device: NonNegativeInt
     totals: DeviceTotals
+    sources: tuple[SourceSpan, ...] = ()
+    """Empty in logs before format 5."""
 
 
 class Transferred(Message):

@@ -3,7 +3,16 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 
-from coordinator.results.log.events import Consensus, Ended, Thinned, Transferred
+from coordinator.results.log.events import (
+    Consensus,
+    Died,
+    Ended,
+    Finished,
+    Left,
+    SourceSpan,
+    Thinned,
+    Transferred,
+)
 from coordinator.results.log.former_events import parse_event
 from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals
@@ -19,13 +28,15 @@ def thin(read: Callable[[], Iterable[bytes]], keep_every: int, settled_rounds: i
     reports = (event for event in map(parse_event, read()) if isinstance(event, Report))
     evaluated = max((one.round for one in reports if one.metrics and one.round < settled_rounds), default=-1)
     removed = defaultdict[int, DeviceTotals](DeviceTotals)
+    sources = defaultdict[int, list[SourceSpan]](list)
     transferred = defaultdict[int, CoordinatorBytes](CoordinatorBytes)
 
     def is_kept(round_: int) -> bool:
         return round_ + 1 >= settled_rounds or round_ == evaluated or (round_ + 1) % keep_every == 0
 
     def totals_of(device: int) -> bytes:
-        return Thinned(device=device, totals=removed.pop(device)).model_dump_json().encode() + b"\n"
+        event = Thinned(device=device, totals=removed.pop(device), sources=tuple(sources.pop(device)))
+        return event.model_dump_json().encode() + b"\n"
 
     def sums() -> bytes:
         event = Transferred(devices=dict(transferred))
@@ -40,8 +51,9 @@ def thin(read: Callable[[], Iterable[bytes]], keep_every: int, settled_rounds: i
                 is_kept(event.round) or event.is_out_of_step or event.calibration or event.warnings
             ):
                 removed[event.device].add(event)
+                _extend_(sources[event.device], event)
                 continue
-            case Report() if event.device in removed:
+            case Report() | Died() | Left() | Finished() if event.device in removed:
                 yield totals_of(event.device)
             case Transferred():
                 for device, counts in event.devices.items():
@@ -53,3 +65,10 @@ def thin(read: Callable[[], Iterable[bytes]], keep_every: int, settled_rounds: i
     yield from map(totals_of, sorted(removed))
     if transferred:
         yield sums()
+
+
+def _extend_(spans: list[SourceSpan], report: Report) -> None:
+    if spans and (spans[-1].stop, spans[-1].sources) == (report.round, report.sources):
+        spans[-1] = spans[-1]._replace(stop=report.round + 1)
+    else:
+        spans.append(SourceSpan(report.round, report.round + 1, report.sources))

@@ -34,6 +34,27 @@ class LinkTotals(RunningCounts):
     """Rounds in which a new frame was mixed."""
     is_silent: bool = True
     """Whether the host delivered no frame of the neighbour in any round."""
+    rounds_mixed: int = 0
+    """Rounds in which the neighbour was among the device's sources."""
+    last_mixed_round: int = -1
+    rounds_failed: int = 0
+    """Rounds in which its frame was lost or late in the simulation, so that no value was mixed."""
+    failed_streak: int = 0
+    """Those of them since `last_mixed_round`."""
+    missing_streak: int = 0
+    """The latest consecutive rounds in which its frame was missing as `wall` or `dead`."""
+
+    def add_outcome(self, link: LinkReport, round_: int, *, is_mixed: bool) -> None:
+        """Add whether any value of the neighbour was mixed in a round."""
+        if is_mixed:
+            self.rounds_mixed += 1
+            self.last_mixed_round, self.failed_streak, self.missing_streak = round_, 0, 0
+        elif link.missing in ("wall", "dead"):
+            self.missing_streak += 1
+        else:
+            has_failed, self.missing_streak = bool(link.attempts or link.missing), 0
+            self.rounds_failed += has_failed
+            self.failed_streak += has_failed
 
     def add(self, link: LinkReport) -> None:
         """Add the traffic of a round."""
@@ -52,6 +73,12 @@ class LinkTotals(RunningCounts):
         self.stale_rounds += later.stale_rounds
         self.rounds_received += later.rounds_received
         self.is_silent &= later.is_silent
+        self.rounds_mixed += later.rounds_mixed
+        self.last_mixed_round = max(self.last_mixed_round, later.last_mixed_round)
+        self.rounds_failed += later.rounds_failed
+        self.failed_streak = later.failed_streak + self.failed_streak * (not later.rounds_mixed)
+        continues = later.missing_streak == later.missing.total()
+        self.missing_streak = later.missing_streak + self.missing_streak * continues
 
     def _add_traffic(self, link: "LinkReport | LinkTotals") -> None:
         totals, more = vars(self), vars(link)
@@ -65,6 +92,8 @@ class DeviceTotals:
 
     num_rounds: int = 0
     last_round: int = -1
+    last_mixed_round: int = -1
+    """Last round in which values of other devices entered its model."""
     local_steps: int | None = 0
     bytes_sent: int = 0
     frames_dropped: int = 0
@@ -103,10 +132,16 @@ class DeviceTotals:
         if self.diverged is None and report.diverged:
             self.diverged = report.round
         self.stages_wall_s = tuple(map(add, self.stages_wall_s, _STAGES(report.stages_wall_s)))
+        senders = {sender for _, sender, _ in report.sources or () if sender != report.device}
+        averaged = report.averaged
+        only_relays = averaged is not None and not averaged.broken and averaged.blocks_kept == averaged.blocks
+        if senders and report.mixing_has_effect and not only_relays:
+            self.last_mixed_round = report.round
         for neighbour, link in report.links.items():
             if neighbour not in self.links:
                 self.links[neighbour] = LinkTotals()
             self.links[neighbour].add(link)
+            self.links[neighbour].add_outcome(link, report.round, is_mixed=neighbour in senders)
         if report.choice:
             self.choices = ChoiceTotals.sum((self.choices, ChoiceTotals.of(report.choice)))
         if report.traffic or self.real:
@@ -120,6 +155,7 @@ class DeviceTotals:
         self._add_common(later, later)
         self.num_rounds += later.num_rounds
         self.last_round = max(self.last_round, later.last_round)
+        self.last_mixed_round = max(self.last_mixed_round, later.last_mixed_round)
         self.frames_dropped += later.frames_dropped
         if self.diverged is None:
             self.diverged = later.diverged

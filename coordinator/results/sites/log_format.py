@@ -14,7 +14,7 @@ from pydantic import NonNegativeInt
 from coordinator.results.log.events import Started
 from coordinator.results.models import FrozenWithInf
 
-LOG_FORMAT = 1
+LOG_FORMAT = 2
 SETUP = "experiment"
 PROCESS_FILES = "process-*.jsonl"
 SAMPLE_BITS = 8

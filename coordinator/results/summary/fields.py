@@ -7,6 +7,7 @@ from pydantic import BaseModel, ConfigDict
 from coordinator.results.history.real_traffic import RealTraffic
 from coordinator.results.summary.choices import Choices
 from coordinator.results.summary.policy import PolicySummary
+from coordinator.results.summary.reach import Reach
 from protocol.wire.link_counts import LinkCounts
 from protocol.wire.messages.from_device import Score, Way
 
@@ -61,6 +62,8 @@ class SummaryFields(LinkCounts, Modelled):
     """Why the results are not valid; empty for a valid run."""
     warnings: tuple[str, ...] = ()
     """What may be wrong with data or settings, though the run is valid."""
+    reach: Reach | None = None
+    """How far the training of the devices has spread; None (unknown) for rounds of releases up to 0.4."""
     choices: Choices = {}
     """Key -> the value that the run has chosen for a setting such as `aggregation.correction = "auto"`."""
     transport: str

@@ -38,14 +38,14 @@ def ended_exchange(run: History, experiment: Experiment) -> str:
         end
         for device, outage in ongoing.items()
         for neighbour in _unreachable(run, experiment, device, outage)
-        if _is_broken(run, experiment, device, neighbour)
+        if is_broken(run, experiment, device, neighbour)
         for end in (device, neighbour)
     }
     if not culprits or run.num_rounds - first_round < _long_rounds(run):
         return ""
     return (
         f"the network ended all exchange after round {first_round} of {run.num_rounds}, so devices "
-        f"{_some([str(device) for device in sorted(culprits)])} trained alone or were lost: {REMEDY}"
+        f"{some([str(device) for device in sorted(culprits)])} trained alone or were lost: {REMEDY}"
     )
 
 
@@ -67,21 +67,21 @@ def network_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
             fault.hits(sender, receiver) or fault.hits(receiver, sender) for fault in experiment.fault
         )
     ]
-    warnings = [f"cut off from all neighbours: {_some(devices)}; {REMEDY}"] if devices else []
+    warnings = [f"cut off from all neighbours: {some(devices)}; {REMEDY}"] if devices else []
     if links and has_deadline:
         warnings.append(
-            f"runtime.round_deadline_wall_s = {deadline_s:g} dropped late frames: {_some(links)}; to mix "
+            f"runtime.round_deadline_wall_s = {deadline_s:g} dropped late frames: {some(links)}; to mix "
             "them, raise it or use a smaller codec"
         )
     elif links:
-        warnings.append(f"frames did not arrive in time: {_some(links)}; {REMEDY}")
+        warnings.append(f"frames did not arrive in time: {some(links)}; {REMEDY}")
     return tuple(warnings)
 
 
 def is_only_slow(run: History, experiment: Experiment) -> bool:
     """Say whether `runtime.round_deadline_wall_s` has left out frames of a link that works."""
     return isfinite(experiment.runtime.round_deadline_wall_s) and any(
-        link.missing["wall"] and not _is_broken(run, experiment, device, neighbour)
+        link.missing["wall"] and not is_broken(run, experiment, device, neighbour)
         for (device, neighbour), link in run.links.items()
     )
 
@@ -100,7 +100,7 @@ def _cut_off(run: History, experiment: Experiment) -> Iterator[tuple[int, str]]:
             one
             for one in outages
             if any(
-                not has_deadline or _is_broken(run, experiment, device, neighbour)
+                not has_deadline or is_broken(run, experiment, device, neighbour)
                 for neighbour in _unreachable(run, experiment, device, one)
             )
         ]
@@ -128,7 +128,7 @@ def _unreachable(run: History, experiment: Experiment, device: int, outage: Outa
     ]
 
 
-def _is_broken(run: History, experiment: Experiment, device: int, neighbour: int) -> bool:
+def is_broken(run: History, experiment: Experiment, device: int, neighbour: int) -> bool:
     """Say whether it is due to the network that a neighbour's frames are missing at the end."""
     link = _real_link(run, device, neighbour)
     if link is None or neighbour in _vanished(run, experiment):
@@ -165,6 +165,7 @@ def _long_rounds(run: History) -> int:
     return long_outage_rounds(run.num_rounds)
 
 
-def _some(names: Sequence[str]) -> str:
+def some(names: Sequence[str]) -> str:
+    """Return a list of the first names, and the number of the others."""
     more = [f"{len(names) - MAX_NAMED} more"] if len(names) > MAX_NAMED else []
     return ", ".join([*names[:MAX_NAMED], *more])

@@ -17,6 +17,7 @@ from coordinator.results.summary.fields import Modelled, SummaryFields
 from coordinator.results.summary.majority import majority_baseline
 from coordinator.results.summary.notebook import as_html
 from coordinator.results.summary.policy import policy_summary
+from coordinator.results.summary.reach import reach_of
 from coordinator.results.summary.table import summary_parts
 from coordinator.results.summary.unused_updates import num_used_updates
 from coordinator.results.summary.validity import (
@@ -85,6 +86,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
             *late_warnings(run, experiment),
             *spent_budgets(spent, experiment),
         ),
+        reach=reach_of(run, experiment),
         choices=run_choices(run, experiment),
         transport=experiment.transport.kind,
         devices=experiment.devices,

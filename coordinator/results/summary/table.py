@@ -94,9 +94,18 @@ def summary_table(summary: SummaryFields) -> Table:
 def _learning_rows(summary: SummaryFields) -> Rows:
     rows = _logged_rows(summary) if summary.rounds_of_scripts else _task_rows(summary)
     rows["consensus distance"] = lambda s: or_dash(s.consensus_distance, ".4g")
+    rows["reach (devices)"] = _reach
     if summary.attackers:
         rows["Byzantine devices, not scored"] = lambda s: str(list(s.attackers)) if s.attackers else "-"
     return rows
+
+
+def _reach(summary: SummaryFields) -> str:
+    if summary.reach is None:
+        return "unknown"
+    gone = {*summary.devices_lost, *summary.devices_absent, *summary.attackers}
+    counts = [count for device, count in enumerate(summary.reach.devices) if device not in gone] or [0]
+    return " to ".join(f"{n:,}" for n in sorted({min(counts), max(counts)})) + f" of {summary.devices:,}"
 
 
 def _privacy_rows(summary: SummaryFields) -> Rows:

@@ -1,7 +1,9 @@
 """Warnings of plans and runs in which the training of some devices never reaches the others."""
 
 from collections.abc import Iterator, Sequence
+from math import isfinite
 
+from coordinator.results.history.history import History
 from coordinator.results.log.totals import DeviceTotals, LinkTotals
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import inactive
@@ -21,6 +23,26 @@ def num_used_updates(devices: Sequence[DeviceTotals], experiment: Experiment) ->
             is_queued = devices[client].links.get(SERVER, LinkTotals()).rounds_received < link.rounds_received
             used[client] = max(link.rounds_received - link.missing["air"] - is_queued, 0)
     return used
+
+
+def unused_updates_of_run(run: History, experiment: Experiment) -> Iterator[str]:
+    """Warn of devices whose training has never reached the others, although the host delivered it."""
+    aggregation = experiment.aggregation
+    if aggregation.kind == "server" and run.num_rounds:
+        used, uplinks = num_used_updates(run.devices, experiment), run.devices[SERVER].links
+        late = [client for client in used if uplinks[client].missing["air"] and not used[client]]
+        if not aggregation.server_skips_stragglers:
+            late = []
+        # Clients that sent nothing were lost, which has a message of its own.
+        uses_clients = any(used.values()) or not any(link.rounds_received for link in uplinks.values())
+        yield from unused_update_warnings(experiment, run.num_rounds, late, uses_clients=uses_clients)
+    elif isfinite(deadline_s := aggregation.round_deadline_air_s):
+        links = run.links.values()
+        if any(link.missing["air"] for link in links) and not any(link.rounds_received for link in links):
+            yield (
+                f"aggregation.round_deadline_air_s = {deadline_s:g}: every frame was late, so nothing was "
+                "federated; raise it"
+            )
 
 
 def unused_update_warnings(

@@ -11,7 +11,7 @@ from pathlib import Path
 from coordinator.results.history.history import History
 from coordinator.results.summary.majority import majority_warnings
 from coordinator.results.summary.outages import ended_exchange, is_only_slow, network_warnings
-from coordinator.results.summary.unused_updates import num_used_updates, unused_update_warnings
+from coordinator.results.summary.reach import network_separation, reach_warnings
 from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
@@ -37,7 +37,10 @@ def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
     """Return one sentence for each reason; empty for a valid run."""
     reasons = (
         _missed_deadlines(run, experiment),
-        _silent_links(run, experiment) or _no_exchange(run, experiment) or ended_exchange(run, experiment),
+        _silent_links(run, experiment)
+        or _no_exchange(run, experiment)
+        or ended_exchange(run, experiment)
+        or network_separation(run, experiment),
         _divergence(run, experiment),
     )
     return [reason for reason in reasons if reason]
@@ -46,12 +49,12 @@ def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
 def late_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
     """Return what only the rounds have shown to be wrong with a run that is valid."""
     return (
+        *reach_warnings(run, experiment),
         *network_warnings(run, experiment),
         *missing_models(run.ended.without_model, experiment),
         *_equal_rewards(run, experiment),
         *_no_rounds(run, experiment),
         *_spent_server(run, experiment),
-        *_unused_updates(run, experiment),
         *(_rounds_without_server(run, experiment) or _rounds_alone(run, experiment)),
         *(_values_out_of_range(run, experiment) or _unmixed_packets(run)),
         *majority_warnings(run, experiment),
@@ -89,26 +92,6 @@ def _spent_server(run: History, experiment: Experiment) -> tuple[str, ...]:
         if experiment.aggregation.kind == "server" and left.device == SERVER
         if left.rounds < experiment.rounds
     )
-
-
-def _unused_updates(run: History, experiment: Experiment) -> Iterator[str]:
-    """Warn of devices whose training has never reached the others, although the host delivered it."""
-    aggregation = experiment.aggregation
-    if aggregation.kind == "server" and run.num_rounds:
-        used, uplinks = num_used_updates(run.devices, experiment), run.devices[SERVER].links
-        late = [client for client in used if uplinks[client].missing["air"] and not used[client]]
-        if not aggregation.server_skips_stragglers:
-            late = []
-        # Clients that sent nothing were lost, which has a message of its own.
-        uses_clients = any(used.values()) or not any(link.rounds_received for link in uplinks.values())
-        yield from unused_update_warnings(experiment, run.num_rounds, late, uses_clients=uses_clients)
-    elif isfinite(deadline_s := aggregation.round_deadline_air_s):
-        links = run.links.values()
-        if any(link.missing["air"] for link in links) and not any(link.rounds_received for link in links):
-            yield (
-                f"aggregation.round_deadline_air_s = {deadline_s:g}: every frame was late, so nothing was "
-                "federated; raise it"
-            )
 
 
 def _rounds_without_server(run: History, experiment: Experiment) -> tuple[str, ...]:

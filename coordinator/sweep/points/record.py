@@ -72,6 +72,8 @@ class PointRecord(_Part):
     """Why the point failed, or why its numbers are not valid."""
     sound: bool = True
     """Whether the run is valid, no device was lost, and the host delivered every frame."""
+    reach_warnings: tuple[str, ...] = ()
+    """Why its devices did not learn together."""
     numbers: Numbers | None = None
     attackers: tuple[int, ...] = ()
     """Devices that scores, loss and consensus distance leave out."""
@@ -117,6 +119,16 @@ class SweepRecord(_Part):
     def invalid(self) -> list[PointRecord]:
         """Finished points whose numbers are not valid."""
         return [point for point in self.points if point.state == "finished" and point.reason]
+
+    @property
+    def reach_warnings(self) -> list[str]:
+        """One line if the devices of some points did not learn together."""
+        apart = [point for point in self.points if point.reach_warnings]
+        return [
+            f"devices did not learn together in {len(apart)} of {self.num_finished} runs, first in "
+            f"{describe(first.settings)}: {first.reach_warnings[0]}"
+            for first in apart[:1]
+        ]
 
     @property
     def num_finished(self) -> int:
@@ -205,6 +217,7 @@ def _point(point: GridPoint, folder: str, result: Result | None, costs: ToTarget
         state="finished",
         reason=summary.invalid_reason,
         sound=summary.valid and not summary.devices_lost and not summary.frames_missing_wall,
+        reach_warnings=summary.reach.warnings if summary.reach else (),
         attackers=tuple(summary.attackers),
         numbers=numbers_of(summary, digital=point.experiment.radio.kind == "digital", costs=costs),
     )

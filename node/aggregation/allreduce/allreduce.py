@@ -28,6 +28,7 @@ from protocol.link.access.medium_access import Turns
 from protocol.wire.device_stats import DeviceStats
 from protocol.wire.frame import Kind
 from protocol.wire.messages.from_device import Averaged
+from protocol.wire.sources import EXCHANGE
 
 
 class Allreduce(ProgramRunner):
@@ -145,6 +146,11 @@ class Allreduce(ProgramRunner):
             turn=turn,
             deadline_air_s=self._radio.air_s + deadline_s,
         )
+
+    def _note_source(self, partial: PartialMean, inbound: Inbound, step: int) -> None:
+        """Record the sender of a frame, unless it has no usable mean; step: counted within the exchange."""
+        if partial.has_devices(inbound):
+            self._radio.sources.add(inbound.device, EXCHANGE + step)
 
     def _add_own_(self, partial: PartialMean) -> None:
         """Add this device's statistics, and its parameters if it contributes."""

@@ -121,6 +121,10 @@ class PartialMean:
             else:
                 own[span].lerp_(mean[span], step)
 
+    def has_devices(self, inbound: Inbound) -> bool:
+        """Say whether a usable packet of a frame has the values of any device."""
+        return bool(np.count_nonzero(self._counts_of(inbound.side)[inbound.usable]))
+
     def _counts_in(self, inbound: Inbound) -> Counts:
         """Return the number of devices in each received packet; an impossible number counts as 0."""
         counts = self._counts_of(inbound.side).astype(np.int64)

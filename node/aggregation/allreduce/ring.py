@@ -102,6 +102,7 @@ class Ring(Allreduce):
             )
             yield inbound
             partial, ready_air_s = self._coming(step), inbound.end_air_s
+            self._note_source(partial, inbound, step)
             if step < self._place.members - 1:
                 self._add_own_(partial)
                 partial.add_(inbound)

@@ -104,6 +104,7 @@ class Tree(Allreduce):
         for inbound in self._from_children[k]:
             yield inbound
             partial.add_(inbound)
+            self._note_source(partial, inbound, self._place.height)
 
     def _ready_air_s(self, k: int) -> float:
         return max([self._radio.air_s, *(inbound.end_air_s for inbound in self._from_children[k])])
@@ -136,6 +137,7 @@ class Tree(Allreduce):
             inbound = self._from_parent[k]
             yield inbound
             partial.take_(inbound)
+            self._note_source(partial, inbound, 2 * self._place.members - 1 - self._place.height)
             if self._down_turns:
                 part = self._down_part(k)
                 outgoing = self._forward(partial, inbound, part=part)

@@ -257,6 +257,8 @@ class DigitalExchange:
         if outbound is not None:
             self._arrived.record_delivery(device, self._delivered(device, counted, outbound))
         accumulate_(self._arrived.of(device), inbound, weight, self.mixed[device])
+        if np.count_nonzero(self.mixed[device]):
+            self._radio.sources.add_gossip(device)
         inbound.pieces.clear()  # frees the neighbour's parameters before the next training
         if self._adaptive and self._gossip_step == 0:
             self.mean_stats = self.mean_stats.joined(DeviceStats.read(inbound.whole), weight)

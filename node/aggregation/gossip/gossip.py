@@ -139,6 +139,7 @@ class Gossip:
         for number in range(self._aggregation.gossip_steps):
             step = GossipStep(self._peers.device, round_, number, size, row.weights, row.shares)
             message = self.method.message(x, step)
+            self._radio.sources.gossip_step = number
             decoded, arrived = self.exchange(message, round_, number, stats)
             if decoded is None:
                 decoded = message if isinstance(message, torch.Tensor) else placeholder(x, len(arrived.s))

@@ -92,4 +92,7 @@ class IdealExchange(DigitalExchange):
         else:
             usable = finite(xj, self._layout)
             counters.packets_not_finite += int(np.count_nonzero(~usable))
+            if not usable.any():
+                return
             self._arrived.of(device).add_(xj, weight, usable)
+        self._radio.sources.add_gossip(device)

@@ -74,6 +74,8 @@ class BufferedGather(Gather):
             self._model.add_update_(device, values / sqrt(1 + staleness), usable)
             if device != me:
                 self._radio.counters(device).stale_rounds = staleness
+                if usable.any():  # without an age: a client gets no newer model while its update waits
+                    self._radio.sources.add_uplink(device)
         self._model.step_(round_)
         for device in filling.too_stale:
             if device != me:

@@ -212,6 +212,8 @@ class Gather(Phase):
             if inbound.receiving.late and inbound.receiving.attempt == 0:
                 self._links.link_layer.record_missing(inbound.device, is_late=True)
             self._method.add_(inbound)
+            if inbound.has_arrived and inbound.usable.any():
+                self._radio.sources.add_uplink(inbound.device)
             inbound.pieces.clear()
             round_.ready_air_s = max(round_.ready_air_s, inbound.end_air_s)
         self._method.step_(round_.number)
@@ -270,6 +272,8 @@ class Overwrite(Phase):
     def _overwrite(self, round_: Round, inbound: Inbound) -> Program:
         yield inbound
         overwrite_(self._vector, inbound, self._scratch)
+        if inbound.has_arrived and inbound.usable.any():
+            self._radio.sources.add_downlink(inbound.device)
         inbound.pieces.clear()
         round_.ready_air_s = max(round_.ready_air_s, inbound.end_air_s)
 

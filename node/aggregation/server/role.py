@@ -79,6 +79,8 @@ class Role:
             contributes = contributes and not (self._experiment.privacy.is_on and not update.any())
             if self._scaffold is not None and contributes:
                 self._learn_control(self._scaffold, update)
+            if contributes and ((choice := self._links.radio.choice) is None or choice.sends):
+                self._links.radio.sources.add_training()
         self._peers.leaves = is_last
         self._exchange(Round(round_, update if contributes else None, self._links.radio.air_s))
         has_left = self._links.has_server_left(self._last_part)

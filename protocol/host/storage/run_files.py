@@ -40,6 +40,11 @@ def checkpoint_file(run_dir: str | Path, device: int, rounds: int) -> Path:
     return Path(run_dir) / CHECKPOINTS / f"device-{device}-{rounds}.safetensors"
 
 
+def device_of_checkpoint(file: str) -> int:
+    """Return the device of a `checkpoint_file`."""
+    return int(Path(file).name.split("-")[1])
+
+
 def find_checkpoints(run_dir: str | Path) -> dict[int, list[int]]:
     """Return for each device after how many rounds it has checkpoints, in ascending order."""
     found: dict[int, list[int]] = {}

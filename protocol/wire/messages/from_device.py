@@ -17,6 +17,7 @@ from protocol.wire.class_counts import ClassReport
 from protocol.wire.link_counts import LinkCounts
 from protocol.wire.messages.base import PROTOCOL_VERSION, Flops, Message, Working, describe_error
 from protocol.wire.messages.mean_model import MeanMetrics, ModelPiece
+from protocol.wire.sources import Source
 from protocol.wire.traffic import LinkTraffic, Route
 
 MAX_PART_BYTES = 16 * 2**20
@@ -223,6 +224,10 @@ class Report(Message):
     cost: RoundCost
     averaged: Averaged | None = None
     """None in rounds in which the device only gossiped."""
+    sources: tuple[Source, ...] | None = None
+    """Its own training, and the senders of the values that it used; None in logs before format 5."""
+    mixing_has_effect: bool = False
+    """Whether mixing has changed its model in this round or an earlier one."""
     finite: bool = True
     """Whether all parameters were finite, after training and after mixing."""
     values_out_of_range: NonNegativeInt = 0

@@ -3,7 +3,7 @@
 import pytest
 
 from coordinator.planning.plan import make_plan
-from coordinator.results.summary.validity import _unused_updates
+from coordinator.results.summary.unused_updates import unused_updates_of_run
 from node.commands.describe import describe
 from tests.support.rehearsal import rehearse
 from tests.support.server_runs import CLEAR, history_of, plan_of, quadratic
@@ -21,7 +21,7 @@ def timed(aggregation, slowdowns=(1, 1, 1, 1), radio=FITTED):
 
 def warnings_of(experiment, run):
     """Return the warnings of a run, which its plan must have too."""
-    found = list(_unused_updates(history_of(run), experiment))
+    found = list(unused_updates_of_run(history_of(run), experiment))
     planned = make_plan(experiment, describer=describe).warnings
     assert found == [one for one in planned if "always late" in one or "federated" in one]
     return found
@@ -56,5 +56,5 @@ def test_plan_and_run_warn_if_nothing_is_federated(aggregation, says):
 def test_gossip_warns_if_every_frame_is_late():
     gossip = {"kind": "gossip", "round_deadline_air_s": 0.001, "correction": "none"}
     experiment = timed(gossip, radio=CLEAR | {"access": "parallel", "bandwidth_hz": 2e4})
-    [warning] = _unused_updates(history_of(rehearse(experiment)), experiment)
+    [warning] = unused_updates_of_run(history_of(rehearse(experiment)), experiment)
     assert "every frame was late" in warning

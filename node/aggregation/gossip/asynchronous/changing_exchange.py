@@ -73,4 +73,4 @@ class AsyncChangingExchange(AsyncExchange[AsyncChangingInbox]):
         for device, weight in weights.items():
             model = models[device]
             self._radio.counters(device).stale_rounds = inbox.round - model.round
-            self._arrived.of(device).add_(model.x, weight, model.usable)
+            self._add_model(device, model, weight)

@@ -150,4 +150,9 @@ class AsyncExchange(Generic[InboxT]):
             counters.missing = async_inbox.why_missing(device)
             return
         counters.stale_rounds = max(async_inbox.round - copy.round, 0)
-        self._arrived.of(device).add_(copy.x, self._peers.neighbours[device].weight, copy.usable)
+        self._add_model(device, copy, self._peers.neighbours[device].weight)
+
+    def _add_model(self, device: int, model: NeighbourModel, weight: float) -> None:
+        self._arrived.of(device).add_(model.x, weight, model.usable)
+        if model.usable.any():
+            self._radio.sources.add_gossip(device, self._peers.inbox.round - model.round)

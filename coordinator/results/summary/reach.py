@@ -1,0 +1,212 @@
+"""Checks that the devices of a run have learned from each other. Rounds in messages count from 1."""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterator, Sequence
+
+from coordinator.results.history.history import History
+from coordinator.results.models import Strict
+from coordinator.results.summary.outages import REMEDY, some
+from coordinator.results.summary.separation import MIN_FAILURES, Cause, Link, Separation
+from coordinator.results.summary.unused_updates import unused_updates_of_run
+from protocol.experiment.base.own_part import is_own
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.sections.aggregation import ROBUST_RULES, neighbours_needed
+from protocol.host.own_code import short
+
+_CAUSES: dict[Cause, str] = {
+    "network": "the real network delivered no frames on {links}; " + REMEDY,
+    "host": "no frames arrived in time on {links}; see the devices' logs, or raise runtime.liveness_wall_s",
+    "wall_deadline": "all frames were late on {links}; raise runtime.round_deadline_wall_s",
+    "fault": "a planned fault cut {links}",
+    "lost": "lost or absent devices cut {links}; restart them, or use a graph with more links",
+    "budget": "devices with spent budgets cut {links}; raise their budgets, or use a graph with more links",
+    "radio": "the radio lost every packet on {links}; raise their SNR, for example by radio.tx_power_dbm",
+    "not_finite": 'no finite values arrived on {links}; use codec.kind = "float32"',
+    "late": "all frames were late in simulated time on {links}; allow more time, or use a smaller codec",
+    "unused": "no values were used on {links}; check {selector}",
+}
+
+
+class Reach(Strict):
+    """How far the training of the devices has spread."""
+
+    devices: tuple[int, ...]
+    """For each device: the number of devices whose data can have influenced its model, itself included."""
+    last_mixed_round: tuple[int | None, ...]
+    """For each device: the last round, from 0, in which it mixed values of others; None if it never did."""
+    warnings: tuple[str, ...]
+    """Those of the run's warnings that say that devices did not learn together."""
+
+
+def reach_of(run: History, experiment: Experiment) -> Reach | None:
+    """Return the reach of a run; None if some of its rounds were logged before format 5."""
+    if not run.influence.is_known:
+        return None
+    last = [None if one.last_mixed_round < 0 else one.last_mixed_round for one in run.devices]
+    counts = (
+        _has_trained(run, device) if round_ is None else run.influence.of(device).bit_count()
+        for device, round_ in enumerate(last)
+    )
+    return Reach(
+        devices=tuple(map(int, counts)),
+        last_mixed_round=tuple(last),
+        warnings=reach_warnings(run, experiment),
+    )
+
+
+def reach_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
+    """Warn of devices that never contributed, of separated groups, and of mixing without an effect."""
+    of_settings = tuple(unused_updates_of_run(run, experiment))
+    if not _can_judge(run, experiment):
+        return of_settings
+    if not any(one.local_steps for one in run.devices):
+        return (f"no device trained in any round: {_why_untrained(run, experiment, 0)}",)
+    separation = Separation(run, experiment)
+    # Plans give these warnings too, and they name the setting that causes such cuts.
+    explained = ("late", "unused") if of_settings else ()
+    cuts = {link: cause for link, cause in separation.cuts.items() if cause not in explained}
+    idle = _idle_devices(run, experiment, separation, cuts)
+    lines = [f"{_named(devices)} never contributed to another model: {why}" for why, devices in idle.items()]
+    if groups := separation.groups(cuts, without=[device for one in idle.values() for device in one]):
+        lines.append(_describe(run, experiment, separation, groups, cuts))
+    elif len(alone := run.stayed) == 1 and not idle and (own := [one for one in cuts if one[0] in alone]):
+        since = f"round {run.devices[alone[0]].last_mixed_round + 1} of {run.num_rounds}"
+        lines.append(f"{_named(alone)} trained alone after {since}: {_explain(experiment, separation, own)}")
+    return (*of_settings, *lines, *_without_effect(run, experiment, separation))
+
+
+def network_separation(run: History, experiment: Experiment) -> str:
+    """Return the reason of invalidity if the real network alone has separated living devices to the end."""
+    if not (any(one.real for one in run.devices) and _can_judge(run, experiment)):
+        return ""
+    separation = Separation(run, experiment)
+    cuts = [link for link, cause in separation.cuts.items() if cause == "network"]
+    groups = separation.groups(cuts)
+    return _describe(run, experiment, separation, groups, cuts) if groups else ""
+
+
+def _can_judge(run: History, experiment: Experiment) -> bool:
+    """Say whether devices should have mixed, and the log has enough complete rounds to tell."""
+    ends = (*run.finished.values(), *(event.rounds for event in run.left))
+    num_rounds = max(ends) if 0 < len(ends) >= len(run.survivors) else experiment.rounds
+    is_federated = experiment.aggregation.kind != "none" and run.num_devices > 1
+    return is_federated and run.influence.is_known and run.num_measured >= min(MIN_FAILURES, num_rounds or 1)
+
+
+def _has_trained(run: History, device: int) -> bool:
+    return bool(run.influence.of(device) >> device & 1)
+
+
+def _idle_devices(
+    run: History, experiment: Experiment, separation: Separation, cuts: Collection[Link]
+) -> dict[str, list[int]]:
+    """Return the devices whose training has reached no other device, and not by chance, by their reason."""
+    heard = {sender for (_, sender), link in separation.links.items() if link.rounds_mixed}
+    cut_off = {sender for _, sender in cuts} - heard
+    is_sampled = experiment.aggregation.participation < 1 or experiment.graph.sleep_share > 0
+    is_by_chance = (is_sampled or experiment.policy.is_active) and not separation.policy_skips_devices
+    idle, unheard = defaultdict[str, list[int]](list), set[int]()
+    for device in range(run.num_devices):
+        if device in separation.exempt or run.finished.get(device) == 0:  # these have their own messages
+            continue
+        if not _has_trained(run, device) and (device in separation.lost or not is_by_chance):
+            idle[_why_untrained(run, experiment, device)].append(device)
+        elif device in cut_off and device >= experiment.aggregation.num_servers:
+            unheard.add(device)
+    if unheard:
+        idle[_explain(experiment, separation, [one for one in cuts if one[1] in unheard])] = sorted(unheard)
+    return idle
+
+
+def _why_untrained(run: History, experiment: Experiment, device: int) -> str:
+    totals = run.devices[device]
+    if device in run.absent:
+        return "absent from the run"
+    if any(event.device == device for event in run.died):
+        return "lost before the first exchange"
+    if totals.choices and not (totals.choices.sends and totals.choices.local_steps):
+        hint = "; note that state.loss is NaN at first, and state.energy_left_j infinite without a budget"
+        kind = experiment.policy.kind
+        return f"never chosen by policy.kind = {short(kind)}" + hint * is_own(kind)
+    if experiment.budget.limited or experiment.privacy.is_on:
+        return "the budget allowed no local step; raise it"
+    return "no local step was taken"
+
+
+def _describe(
+    run: History,
+    experiment: Experiment,
+    separation: Separation,
+    groups: Sequence[Sequence[int]],
+    cuts: Collection[Link],
+) -> str:
+    last = max(
+        (separation.links[one].last_mixed_round for one in cuts if one in separation.links), default=-1
+    )
+    since = f" after round {last + 1} of {run.num_rounds}" * (last >= 0)
+    named = some([f"[{some([*map(str, group)])}]" for group in groups])
+    why = _explain(experiment, separation, cuts)
+    return f"the devices split into {len(groups)} groups that did not learn together{since} ({named}): {why}"
+
+
+def _explain(experiment: Experiment, separation: Separation, cuts: Collection[Link]) -> str:
+    """Return the most frequent cause of some cuts, with its links and its remedy."""
+    counts = Counter(separation.cuts[one] for one in cuts)
+    # A cut in a tree or a ring leaves the links behind it unused.
+    cause = max(counts, key=lambda one: (one != "unused", counts[one]))
+    links = {one for one in cuts if separation.cuts[one] == cause}
+    names = [
+        f"{a}-{b}" if (b, a) in links else f"{b} to {a}"
+        for a, b in sorted(links)
+        if a < b or (b, a) not in links
+    ]
+    named = f"link{'s' * (len(names) > 1)} {some(names)}"
+    return _CAUSES[cause].format(links=named, selector=_selector(experiment))
+
+
+def _selector(experiment: Experiment) -> str:
+    """Return the setting that decides which links are used."""
+    if experiment.policy.kind != "none":
+        return f"policy.kind = {short(experiment.policy.kind)}"
+    if is_own(method := experiment.aggregation.method):
+        return f"aggregation.method = {short(method)}"
+    return f"graph.kind = {short(experiment.graph.kind)}, or raise rounds"
+
+
+def _without_effect(run: History, experiment: Experiment, separation: Separation) -> Iterator[str]:
+    """Warn of devices that have often received honest values, and always kept their own model."""
+    aggregation, exempt = experiment.aggregation, separation.exempt
+    mixing = run.devices[: aggregation.num_servers or None]
+    is_general = all(one.last_mixed_round < 0 for one in mixing)
+    unchanged = [
+        device
+        for device, one in enumerate(mixing)
+        if one.last_mixed_round < 0 and device not in exempt
+        if any(
+            link.rounds_mixed >= (1 if is_general else MIN_FAILURES)
+            for sender, link in one.links.items()
+            if sender not in exempt
+        )
+    ]
+    # A tree that is cut passes values on without returning a mean.
+    if not unchanged or (aggregation.is_scheduled and (separation.cuts or not is_general)):
+        return
+    settings = {
+        f"aggregation.{name}": getattr(aggregation, name) for name in ("method", "rule", "correction")
+    }
+    settings["codec.kind"] = experiment.codec.kind
+    if custom := [f"{name} = {short(value)}" for name, value in settings.items() if is_own(value)]:
+        why = f"check that {' or '.join(custom)} uses them"
+    elif aggregation.rule in ROBUST_RULES:
+        why = (
+            f"aggregation.rule = {aggregation.rule} rejected them, or had each from fewer than "
+            f"{neighbours_needed(aggregation.rule, aggregation.tolerated)} neighbours; lower "
+            "aggregation.tolerated, improve the links, or choose another rule"
+        )
+    else:
+        why = "the models were equal, so check that the devices train, and on different data"
+    yield f"mixing never changed the model of {_named(unchanged)}, although values arrived: {why}"
+
+
+def _named(devices: Sequence[int]) -> str:
+    return f"device{'s' * (len(devices) > 1)} {some([*map(str, devices)])}"

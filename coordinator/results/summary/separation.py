@@ -1,0 +1,177 @@
+"""Finds the groups into which the devices of a run have fallen, from the links over which they mixed.
+
+Groups are the strongly connected components of the links that work, so mere distance separates no devices.
+A link that chance has left unused counts as working. See decision 0100.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Sequence
+from functools import cached_property
+from math import ceil, isfinite
+from typing import Literal, TypeAlias
+
+import numpy as np
+from scipy.sparse import coo_array
+from scipy.sparse.csgraph import connected_components
+
+from coordinator.results.history.history import History
+from coordinator.results.log.totals import LinkTotals
+from coordinator.results.summary.outages import is_broken
+from protocol.experiment.base.own_part import is_own
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.outages import is_planned, long_outage_rounds
+
+Link: TypeAlias = tuple[int, int]
+"""A receiver and a sender."""
+Cause: TypeAlias = Literal[
+    "network", "host", "wall_deadline", "fault", "lost", "budget", "radio", "not_finite", "late", "unused"
+]
+
+MIN_FAILURES = 3
+"""Failed frames at the border of a group that are no longer taken for bad luck, unless the run is shorter."""
+SIGNIFICANCE = 0.02
+"""Probability below which an outcome is not attributed to chance."""
+
+
+class Separation:
+    """The links of a run that do not work, and the groups that remain without them."""
+
+    def __init__(self, run: History, experiment: Experiment) -> None:
+        self._run, self._experiment, self.links = run, experiment, run.links
+        self._long_rounds, self._num_rounds = long_outage_rounds(run.num_rounds), run.num_rounds
+        self._stayed, self._left = set(run.stayed), {event.device for event in run.left}
+        self.lost = {event.device for event in run.died} | run.absent
+        self.exempt = run.started.attackers.keys() | run.diverged.keys()
+        """Devices whose values are rightly rejected."""
+        self._working = {ends for ends, link in self.links.items() if self._works(ends, link)}
+
+    @cached_property
+    def cuts(self) -> dict[Link, Cause]:
+        """The links that should have joined two groups, and why they did not."""
+        labels = self._labels(self._working)
+        if not any(labels):
+            return {}
+        others = [(a, b) for a, b in self._expected if labels[a] != labels[b] and (a, b) not in self._working]
+        sizes, failures = Counter(labels), Counter[tuple[int, bool]]()
+
+        def border(a: int, b: int) -> tuple[int, bool]:
+            """Return the smaller group at a link, and whether it receives."""
+            return (labels[a], True) if sizes[labels[a]] <= sizes[labels[b]] else (labels[b], False)
+
+        for ends in others:
+            if link := self.links.get(ends):
+                failures[border(*ends)] += link.failed_streak + link.missing_streak
+        is_by_chance = bool(self._working) and not (self.policy_skips_devices or self._skips_links())
+        needed = min(MIN_FAILURES, self._num_rounds) * is_by_chance
+        down = {(a, b) for a, b in others if failures[border(a, b)] >= needed or self.lost & {a, b}}
+        labels = self._labels(self._expected - down)
+        return {(a, b): self._cause(a, b) for a, b in sorted(down) if labels[a] != labels[b]}
+
+    def groups(self, cuts: Collection[Link], without: Collection[int] = ()) -> list[list[int]]:
+        """Return the groups into which some cuts divide the devices that stayed, largest first; or none."""
+        if not cuts:
+            return []
+        labels, intended = self._labels(self._expected.difference(cuts)), self._labels(self._expected)
+        devices, groups = sorted(self._stayed.difference(without, self.exempt)), defaultdict(list)
+        for device in devices:
+            groups[labels[device]].append(device)
+        is_split = len(groups) > len({intended[device] for device in devices})
+        return sorted(groups.values(), key=len, reverse=True) if is_split else []
+
+    @cached_property
+    def policy_skips_devices(self) -> bool:
+        """Whether a policy has left out more devices throughout than random sampling would."""
+        choices = [one.choices for one in self._run.devices if one.choices]
+        counts = [min(one.trains, one.sends, one.local_steps) for one in choices]
+        return self._policy_selects and self._too_many_unused(counts)
+
+    @property
+    def _policy_selects(self) -> bool:
+        kind = self._experiment.policy.kind
+        return kind == "best_channel" or is_own(kind)
+
+    @cached_property
+    def _expected(self) -> set[Link]:
+        """The links that the run has tried, or could have; trees, rings and directed graphs use only some."""
+        experiment, pairs = self._experiment, [edge.devices for edge in self._run.started.edges]
+        tried = {ends for ends, link in self.links.items() if link.failed_streak or link.missing_streak}
+        if experiment.aggregation.is_scheduled or (
+            experiment.graph.is_directed and experiment.graph.is_custom
+        ):
+            pairs = [pair for pair in pairs if self.lost.intersection(pair)]
+        elif experiment.graph.is_custom and experiment.graph.changes and not self._policy_selects:
+            pairs = []  # it may isolate devices on purpose
+        return self._working | tried | {*pairs} | {(b, a) for a, b in pairs}
+
+    def _works(self, ends: Link, link: LinkTotals) -> bool:
+        """Say whether values were mixed over a link, and it has not failed for long at the end."""
+        if not self.exempt.isdisjoint(ends):
+            return True
+        if not (link.rounds_mixed and (link.failed_streak or link.missing_streak)):
+            return bool(link.rounds_mixed)
+        # Scripts and stopped devices end in different rounds, which cuts no link.
+        last_rounds = [self._run.devices[end].last_round for end in ends if end in self._stayed]
+        if min(last_rounds, default=0) - link.last_mixed_round < self._long_rounds:
+            return True
+        if link.missing_streak >= (1 if self._run.started.links_change else self._long_rounds):
+            return False
+        num_before = link.rounds_mixed + link.rounds_failed - link.failed_streak
+        failure_rate = 1 - (link.rounds_mixed + 1) / (num_before + 2)
+        # Among many devices, some have a run of bad luck.
+        is_unlikely = failure_rate**link.failed_streak < SIGNIFICANCE / self._run.num_devices
+        return link.failed_streak < self._long_rounds or not (is_unlikely or link.failed_streak > num_before)
+
+    def _skips_links(self) -> bool:
+        """Say whether a policy, a custom method or movement has left more links unused than chance would."""
+        experiment = self._experiment
+        moves = experiment.graph.kind in ("in_range", "contacts")
+        if not (self._policy_selects or moves or is_own(experiment.aggregation.method)):
+            return False
+        links = (self.links.get(ends) for ends in self._expected if self.lost.isdisjoint(ends))
+        return self._too_many_unused([one.rounds_mixed + one.rounds_failed if one else 0 for one in links])
+
+    def _too_many_unused(self, counts: Sequence[int]) -> bool:
+        """Say whether uniform sampling at the same rate would seldom leave so many counts of rounds at 0.
+
+        Markov's inequality bounds that probability, however the choices within a round depend on each other.
+        """
+        if not any(counts) or all(counts):
+            return not all(counts)
+        rate = sum(counts) / (len(counts) * self._num_rounds)
+        num_draws = ceil(self._num_rounds / self._experiment.graph.sleep_rounds)
+        is_fixed = num_draws >= MIN_FAILURES and set(counts) == {0, self._num_rounds}
+        return is_fixed or len(counts) * (1 - rate) ** num_draws < SIGNIFICANCE * counts.count(0)
+
+    def _cause(self, receiver: int, sender: int) -> Cause:
+        link, ends = self.links.get((receiver, sender), LinkTotals()), {receiver, sender}
+        if ends & self.lost:
+            return "lost"
+        if ends & self._left and not link.failed_streak:
+            return "budget"
+        if link.missing_streak > link.failed_streak:
+            return self._why_missing(receiver, sender, link)
+        if not link.failed_streak:
+            return "unused"
+        if 2 * link.missing["air"] >= link.failed_streak:
+            return "late"
+        if link.packets_not_finite > link.packets_lost:
+            return "not_finite"
+        # Otherwise the frames were empty, as behind another cut of a tree, or still waited at a server.
+        return "radio" if link.packets_lost else "unused"
+
+    def _why_missing(self, receiver: int, sender: int, link: LinkTotals) -> Cause:
+        run, experiment = self._run, self._experiment
+        starts = (link.last_mixed_round + 1, run.devices[receiver].last_round + 1 - link.missing_streak)
+        if any(is_planned(experiment, receiver, sender, round_) for round_ in starts):
+            return "fault"
+        if any(run.arrivals.get(end, -1) > link.last_mixed_round for end in (receiver, sender)):
+            return "lost"
+        if is_broken(run, experiment, receiver, sender):
+            return "network"
+        return "wall_deadline" if isfinite(experiment.runtime.round_deadline_wall_s) else "host"
+
+    def _labels(self, links: Iterable[Link]) -> list[int]:
+        """Return the number of each device's strongly connected component."""
+        a, b = np.array(list(links), dtype=np.int32).reshape(-1, 2).T
+        graph = coo_array((np.ones(len(a)), (a, b)), shape=(self._run.num_devices,) * 2)
+        return [*connected_components(graph, connection="strong")[1].tolist()]
