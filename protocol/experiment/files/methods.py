@@ -1,12 +1,13 @@
 """Methods by name: `method = "choco"` stands for some settings. docs/methods.md describes each."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.inactive import flat
+from protocol.experiment.files.inactive import defaults, flat, implied_by, value_of
 from protocol.experiment.files.own_options import Table, Value
+from protocol.experiment.files.resolve import settings_in
 
 KEY = "method"
 HELP = "A named method of docs/methods.md, which is a preset of several settings; `hearsay plan` shows them."
@@ -34,6 +35,7 @@ class Preset(NamedTuple):
     """Values that hold unless the file has its own."""
 
 
+_STALENESS = "aggregation.staleness_rounds"
 _EXACT: Mapping[str, Value] = {"aggregation.correction": "exact_diffusion"}
 _SERVER: Mapping[str, Value] = {"aggregation.kind": "server"}
 _TOP_K: Mapping[str, Value] = {"codec.kind": "top_k"}
@@ -107,6 +109,12 @@ def apply_method_(table: Table, chosen: str | None, source: str, overridden: Seq
     settings = {**PLAIN, **method.defining, **method.tunable}
     if chosen is not None and _is_sparse(table, in_file):  # its short step would slow down other methods
         settings.setdefault("aggregation.step", 1.0)
+    dropped = _leftovers(dict(settings_in(table)), in_file, name) if chosen not in (None, in_file) else []
+    for title, _, inner in (key.partition(".") for key in dropped):
+        if isinstance(section := table.get(title), dict):
+            del section[inner]
+            if inner == "kind":  # else the defaults in the file of a run folder would each imply one
+                section[inner] = str(usual[f"{title}.kind"])
     for key, value in settings.items():
         title, _, inner = key.partition(".")
         section = table.setdefault(title, {})
@@ -121,7 +129,48 @@ def apply_method_(table: Table, chosen: str | None, source: str, overridden: Seq
             keys.append(key)
         if key in method.defining or section[inner] != usual[key] or before != value:
             shown.append(f"{key} (overridden)" if key in overridden else f"{key} = {section[inner]}".lower())
-    return Named(keys, f"{KEY} = {name} stands for {', '.join(shown)}")
+    without = f"; it drops {', '.join(dropped)} of the file's method" if dropped else ""
+    return Named(keys, f"{KEY} = {name} stands for {', '.join(shown)}{without}")
+
+
+def _leftovers(written: Mapping[str, object], in_file: object, chosen: str) -> list[str]:
+    """Return the written settings that belong to the file's method, and not to the chosen one."""
+    new, usual, named = METHODS[chosen], defaults(), METHODS.get(str(in_file), Preset({}))
+    values = {**usual, **named.defining, **named.tunable, **written}
+    # Any server samples its clients, and `_is_sparse` decides on the step.
+    neutral = {"aggregation.participation", "aggregation.step"}
+    would_buffer = values[_STALENESS] and _SERVER.items() <= new.defining.items()
+    found = {_STALENESS} if would_buffer else set()
+    for old in METHODS.values():
+        is_tuned = any(values[key] != usual[key] for key in old.tunable.keys() - neutral)
+        holding = [(key, value) for key, value in old.defining.items() if values[key] == value]
+        if old is named or (is_tuned and len(holding) == len(old.defining)):
+            found |= {*old.tunable, *dict(holding)}
+            # Such as graph.fanout, which would bring the graph back.
+            implying = [pair for pair in holding if pair[0] not in (*PLAIN, *new.defining)]
+            found |= {key for key in written if any(one in implying for one in implied_by(key).items())}
+    found -= {*neutral, *PLAIN, *new.defining, *new.tunable}
+    was_adam, is_adam = values["aggregation.outer_adam"], "aggregation.outer_adam" in new.defining
+    if values["aggregation.correction"] == "outer" and was_adam != is_adam:
+        found.add("aggregation.outer_rate")  # that of Adam has another scale
+    return sorted(found & written.keys())
+
+
+def mislabelled(experiment: Experiment, chosen: str | None) -> Iterator[str]:
+    """Yield a warning if the remaining settings turn the method of an override into another one."""
+    for name, key, other in (
+        ("fedavg", _STALENESS, "fedbuff"),
+        ("fedavg", "training.proximal", "fedprox"),
+        ("fedavg", "aggregation.clusters", "hierfavg"),
+        ("fedavgm", "aggregation.outer_adam", "fedadam"),
+        ("dpsgd", _STALENESS, "adpsgd"),
+        ("dpsgd", "training.sam_radius", "dfedsam"),
+        ("dpsgd", "graph.kind", "epidemic"),
+        ("outer", "graph.kind", "noloco"),
+    ):
+        value = value_of(experiment, key)
+        if name == chosen and value != defaults()[key] and METHODS[other].defining.get(key, value) == value:
+            yield f"{KEY} = {name} runs with {key} = {value}, like {other}; remove it for plain {name}"
 
 
 def _is_sparse(table: Table, name: object) -> bool:

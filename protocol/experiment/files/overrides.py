@@ -19,7 +19,7 @@ from protocol.experiment.files.former import (
     rename_in_file_,
 )
 from protocol.experiment.files.inactive import flat, inactive, value_of
-from protocol.experiment.files.methods import KEY, METHODS, apply_method_, split_method
+from protocol.experiment.files.methods import KEY, METHODS, apply_method_, mislabelled, split_method
 from protocol.experiment.files.own_options import Table, Value, drop_options, gather_options, named_parts
 from protocol.experiment.files.profiles.layer import (
     Layered,
@@ -109,6 +109,8 @@ def with_overrides(
         experiment, ignored = resolve_leniently(layered.table, origins, source=source)
     else:
         experiment, ignored = resolve(layered.table, origins, source=source), {}
+    for warning in mislabelled(experiment, chosen):
+        tell(f"warning: {warning}")
     if profile is not None:
         check_effect(experiment, profile, keys + axes, source)
         if layered.replaced or shows_method:

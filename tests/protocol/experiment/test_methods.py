@@ -88,3 +88,41 @@ def test_the_note_shows_no_value_that_an_override_replaces():
     notes = []
     with_overrides({}, ["method=fedbuff", "aggregation.participation=0.2"], source="", tell=notes.append)
     assert notes[0].endswith("aggregation.staleness_rounds = 10, aggregation.participation (overridden)")
+
+
+@pytest.mark.parametrize(
+    ("former", "tuning", "chosen"),
+    [
+        ("fedbuff", "aggregation.staleness_rounds = 4", "fedavg fedprox fedadam scaffold dpsgd diloco"),
+        ("adpsgd", "aggregation.staleness_rounds = 4", "dpsgd two_bits noloco fedavg"),
+        ("dfedavgm", "training.momentum = 0.8", "dpsgd exact_diffusion fedavg"),
+        ("fedadam", "aggregation.outer_rate = 0.03", "outer diloco noloco fedavg"),
+        ("fedavgm", "aggregation.outer_rate = 1.5", "fedadam outer"),
+        ("diloco", "aggregation.outer_momentum = 0.8", "outer fedavgm noloco"),
+        ("hierfavg", "aggregation.clusters = 3\naggregation.cluster_rounds = 3", "fedavg dpsgd"),
+    ],
+)
+def test_nothing_is_left_of_the_former_method(former, tuning, chosen):
+    text = f'method = "{former}"\n{tuning}' + "\naggregation.participation = 1.0" * (former == "fedbuff")
+    for file in (text, dump(build(text))):
+        assert build(file, [f"method={former}"]).training == build(text).training
+        for name in chosen.split():
+            assert build(file, swept=[f"method={name}"]) == build(f'method = "{name}"'), name
+
+
+def test_option_of_a_graph_does_not_bring_its_method_back():
+    assert build('method = "epidemic"\ngraph.fanout = 3', ["method=dpsgd"]) == build('method = "dpsgd"')
+
+
+def test_conditions_of_a_comparison_stay():
+    text = 'method = "fedbuff"\naggregation = {staleness_rounds = 4, participation = 0.25}'
+    text += "\ntraining.momentum = 0.5"
+    plain, buffered = (build(text, [f"method={name}"]) for name in ("fedavg", "fedbuff"))
+    assert (plain.aggregation.staleness_rounds, buffered.aggregation.staleness_rounds) == (0, 4)
+    assert (plain.aggregation.participation, plain.training.momentum) == (0.25, 0.5)
+
+
+@pytest.mark.parametrize(("name", "warns"), [("fedavg", True), ("dpsgd", True), ("fedbuff", False)])
+def test_override_that_makes_another_method_warns(name, warns):
+    build("", ["aggregation.staleness_rounds=4"], [f"method={name}"], notes := [])
+    assert any(one.startswith("warning") and "staleness_rounds = 4" in one for one in notes) == warns
