@@ -30,7 +30,7 @@ from protocol.host.storage.run_files import (
     parameters_file,
     privacy_file,
 )
-from protocol.stored.earlier_run import start_files
+from protocol.stored.earlier_run import ModelFiles, start_files
 from protocol.stored.privacy_spent import read_privacy_spent
 from protocol.wire.file_transfer import PLACEHOLDER, START_FROM, StartFiles
 from protocol.wire.messages.from_coordinator import Welcome
@@ -73,7 +73,7 @@ def open_run_files(control: Supervisor, welcome: Welcome, named: Path | None = N
 
 
 @contextmanager
-def open_start_files(control: Supervisor, welcome: Welcome, named: Path | None) -> Iterator[list[Path]]:
+def open_start_files(control: Supervisor, welcome: Welcome, named: Path | None) -> Iterator[ModelFiles]:
     """Yield the files of `model.start_from`: from this host, the coordinator, or an earlier site folder.
 
     named: the value of --folder. Raises BadInput if none of them has the model.
@@ -81,17 +81,19 @@ def open_start_files(control: Supervisor, welcome: Welcome, named: Path | None) 
     place, device = welcome.experiment.model.start_from, welcome.device
     with ExitStack() as stack:
         try:
-            files = start_files(place, device) if place else []
+            files = start_files(place, device) if place else {}
         except BadInput as not_here:
             if not isinstance(control, Control):
                 raise
             remote = stack.enter_context(RemoteFolder.open(control))
             with remote.reading(START_FROM) as answer:
                 offer = StartFiles.model_validate_json(answer.read_bytes())
-            names = [f"{START_FROM}/{index}" for index in range(offer.num_files)]
-            files = [stack.enter_context(remote.reading(name, attend=advanced)) for name in names]
+            files = {
+                stack.enter_context(remote.reading(f"{START_FROM}/{index}", attend=advanced)): weight
+                for index, weight in enumerate(offer.weights)
+            }
             if not files and (own := find_earlier_model(offer.run_id, device, named)):
-                files = [own]
+                files = {own: 1}
             if not files and offer.run_id:
                 raise BadInput(
                     f"model.start_from = {place}: neither the coordinator nor this host has the model of "

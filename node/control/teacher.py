@@ -10,7 +10,7 @@ from node.control.run_files import RemoteFolder
 from node.control.supervisor import Supervisor
 from node.host.process_info import ProcessInfo
 from node.host.site_folder import find_earlier_model
-from node.learning.trained import load_teacher, load_trained
+from node.learning.trained import load_teacher, load_trained, with_global_model_
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import device_parts
@@ -39,8 +39,12 @@ def fetch_teacher(control: Supervisor, welcome: Welcome, place: ProcessInfo) -> 
                 offer = TeacherFiles.model_validate_json(answer.read_bytes())
             if offer.experiment is not None:
                 experiment = _with_local_parts(offer.experiment, place.parts, device)
-                file = stack.enter_context(remote.reading(f"{TEACHER}/0", attend=advanced))
-                return load_trained(experiment, file, offer.encoding), experiment.task
+                file, *_ = files = {
+                    stack.enter_context(remote.reading(f"{TEACHER}/{index}", attend=advanced)): weight
+                    for index, weight in enumerate(offer.weights)
+                }
+                module = load_trained(experiment, file, offer.encoding)
+                return with_global_model_(module, files), experiment.task
         if own := find_earlier_model(offer.run_id, device, place.folder):
             return load_teacher(str(own), device)
         if not offer.run_id:

@@ -1,6 +1,6 @@
 """Models of an experiment: built from their settings, and with parameters that devices have saved."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import chdir
 from pathlib import Path
 from typing import TypeAlias
@@ -24,7 +24,7 @@ from protocol.experiment.files.own_options import by_section, device_parts, opti
 from protocol.experiment.sections.learning import TaskSection
 from protocol.host.own_code import change_folder, check_options
 from protocol.host.storage import run_files
-from protocol.stored.earlier_run import parameters_file, start_files
+from protocol.stored.earlier_run import ModelFiles, start_files
 from protocol.stored.reading import stored_experiment
 
 Which: TypeAlias = int | Mapping[int, int]
@@ -47,7 +47,7 @@ def find_own_parts(experiment: Experiment) -> None:
 
 
 def build_model(
-    experiment: Experiment, schema: Schema, device: int = 0, earlier: Sequence[Path] = ()
+    experiment: Experiment, schema: Schema, device: int = 0, earlier: ModelFiles | None = None
 ) -> FlatModel:
     """Build the model that a device starts from; raises BadInput if it does not fit the data.
 
@@ -56,11 +56,17 @@ def build_model(
     """
     model = build_untrained(experiment, schema, device)
     if place := experiment.model.start_from:
-        own, *of_server = earlier or start_files(place, device)
-        load_model_(model, own)
-        if of_server:  # of its own file, the device keeps the personal parts
-            average_(model.module, dict.fromkeys(of_server, 1))
+        files = earlier or start_files(place, device, tell=lambda _: None)  # a trial; its device warns
+        load_model_(model, next(iter(files)))
+        with_global_model_(model.module, files)
     return model
+
+
+def with_global_model_(module: nn.Module, files: ModelFiles) -> nn.Module:
+    """Give a module that has the first of the files the shared tensors of the servers, and return it."""
+    if len(files) > 1:
+        average_(module, {file: weight for file, weight in files.items() if weight})
+    return module
 
 
 def build_untrained(experiment: Experiment, schema: Schema, device: int = 0) -> FlatModel:
@@ -131,6 +137,6 @@ def load_of_run(experiment: Experiment, folder: Path, device: Which) -> nn.Modul
 
 def load_teacher(folder: str, device: int) -> tuple[nn.Module, TaskSection]:
     """Return model and task of a device of an earlier run; raises BadInput if the folder has none."""
-    file = parameters_file("task.teacher", folder, device)
+    file, *_ = files = start_files(folder, device, "task.teacher")
     experiment = stored_experiment(file.parent)
-    return load_trained(experiment, file), experiment.task
+    return with_global_model_(load_trained(experiment, file), files), experiment.task

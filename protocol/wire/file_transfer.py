@@ -18,7 +18,7 @@ PIECE_BYTES = 2**20
 DEVICE_ID_BYTES = 8
 """Length of the routing id of a device's connection; longer ones that begin with it are for its files."""
 START_FROM = "start_from"
-"""Name under which a device reads `StartFiles`; the files are `start_from/0` and `start_from/1`."""
+"""Name under which a device reads `StartFiles`; the files are `start_from/0` and so on."""
 TEACHER = "teacher"
 """Name under which a device reads `TeacherFiles`; the parameters are `teacher/0`."""
 _HEADER = b'{"__metadata__":{"placeholder":"this checkpoint is in the folder of its site"}}'
@@ -69,8 +69,8 @@ class StartFiles(Message):
 
     run_id: str
     """The earlier run; empty if the setting names none on the coordinator's host."""
-    num_files: Annotated[int, Field(ge=0, le=2)]
-    """The device's own parameters, then those of a server."""
+    weights: tuple[NonNegativeInt, ...]
+    """Weight of each file in the shared tensors: the device's own parameters, then those of servers."""
 
 
 class TeacherFiles(Message):
@@ -81,6 +81,8 @@ class TeacherFiles(Message):
     experiment: Experiment | None = None
     """Its settings; None if the coordinator lacks the parameters."""
     encoding: Schema | None = None
+    weights: tuple[NonNegativeInt, ...] = ()
+    """As in `StartFiles`."""
 
 
 FileRequest: TypeAlias = Annotated[WritePiece | ReadPiece, Field(discriminator="kind")]

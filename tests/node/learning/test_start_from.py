@@ -4,10 +4,15 @@ import json
 
 import numpy as np
 import pytest
+import torch
 
+from coordinator.control.earlier_models import offer_start
+from coordinator.results.history.chosen_model import choose_devices
 from node.learning.model.model_file import save_model
-from node.learning.trained import build_model, parameters_file, schema_of_run
-from protocol.experiment.files.toml_file import dump
+from node.learning.trained import build_model, load_of_run, load_teacher, schema_of_run
+from protocol.experiment.files.toml_file import dump, with_values
+from protocol.stored.earlier_run import parameters_file, start_files
+from protocol.stored.reading import stored_experiment
 from tests.support.rehearsal import experiment_of
 from tests.support.runs import parameters
 
@@ -99,3 +104,31 @@ def test_personal_parts_go_on_beside_the_global_model(tmp_path):
     assert {name: set(one.flatten().tolist()) for name, one in module.named_parameters()} == {
         name: {float(name.endswith("bias"))} for name, _ in module.named_parameters()
     }
+
+
+@pytest.mark.processes
+def test_clusters_continue_from_the_model_that_is_exported(whole_run):
+    folder = whole_run(
+        "method=hierfavg", "rounds=2", "data.partition=quantity", "training.device_weights=samples"
+    ).out
+    earlier, weights = stored_experiment(folder), choose_devices(folder, "mean")
+    assert len(set(weights.values())) == 2
+    exported = load_of_run(earlier, folder, weights).state_dict()
+    later = with_values(earlier, {"model.start_from": str(folder)})
+    for module in (
+        build_model(later, schema_of_run(earlier, folder), 3).module,
+        load_teacher(str(folder), 3)[0],
+    ):
+        torch.testing.assert_close(module.state_dict(), exported, rtol=0, atol=0)
+    assert offer_start(later, 3)[0].weights == tuple(weights.values())
+
+
+def test_lost_device_does_not_shift_the_models_of_the_others(tmp_path):
+    (tmp_path / "experiment.toml").write_text("devices = 4")
+    for device in (0, 2, 3):
+        (tmp_path / f"device-{device}.safetensors").touch()
+    warnings = []
+    taken = [file.stem[-1] for k in range(5) for file in start_files(str(tmp_path), k, tell=warnings.append)]
+    assert "".join(taken) == "02230"
+    [warning] = warnings
+    assert warning.endswith("has no device-1.safetensors; using device-2.safetensors")

@@ -9,8 +9,8 @@ import pytest
 
 import hearsay
 from coordinator.sweep.analysis.frames import read_frames
-from node.learning.trained import parameters_file
 from protocol.experiment.files.toml_file import schema
+from protocol.stored.earlier_run import parameters_file
 from tests.support import ROOT
 
 EXPERIMENTS = ROOT / "experiments"
