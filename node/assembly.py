@@ -87,7 +87,7 @@ def _run_device(
     schema = agree_on_data(control, welcome, summary)
     mine = as_attacked(data.share(schema), experiment, schema.labels, device)
     if not summary.is_local:  # in a worker, only the first device has called a custom function for them
-        separate_variables("loaded")
+        separate_variables("loaded", experiment)
     is_untried = summary.is_local or (experiment.data.is_users and not device_parts(experiment))
     flops_per_sample = try_step(experiment, mine.train, schema, device, checks=is_untried)
     unused = unused_results(experiment, task, mine.train, schema) if device == 0 else ()
@@ -247,7 +247,7 @@ def agree_on_data(control: Supervisor, welcome: Welcome, summary: DataSummary) -
 def prepare_own_parts(experiment: Experiment) -> None:
     """Find the user's parts, and try those that a device would call in its first round; raises BadInput."""
     once(find_own_parts, experiment)
-    separate_variables("imported")
+    separate_variables("imported", experiment)
     try_averaging_parts(experiment)
 
 

@@ -22,8 +22,9 @@ from threading import RLock
 from types import ModuleType
 
 from protocol.errors import BadInput, HearsayError, nearest
+from protocol.host.device_cache import device_cache
 from protocol.host.own_imports import import_file, imported_files, own_files
-from protocol.host.own_objects import SUFFIX, Header, is_object, load_object, read_header
+from protocol.host.own_objects import ARGUMENTS, SUFFIX, Header, is_object, load_object, read_header
 from protocol.host.system import open_current_folder
 
 _FILES = (".py", SUFFIX)
@@ -239,10 +240,10 @@ def _sources(name: str, folder: Path) -> Iterator[ast.Module]:
             for other in imported_files(file.resolve()).values():
                 yield ast.parse(other.read_bytes())
         elif not module.endswith(_FILES):
-            yield ast.parse(_unimported_file(module).read_bytes())
+            yield ast.parse(unimported_file(module).read_bytes())
 
 
-def _unimported_file(module: str) -> Path:
+def unimported_file(module: str) -> Path:
     """Return the file of an installed module. `find_spec` would import its packages, and perhaps torch."""
     top, _, below = module.partition(".")
     if not below:
@@ -262,7 +263,9 @@ def load(key: str, name: str) -> Callable[..., object]:
     with _on_coordinator(key, name):
         token = _is_importing.set(True)
         try:
-            module = _module(path)
+            # A worker holds samples once, and models and tasks are copied for each call.
+            is_copied = path.endswith(SUFFIX) and key not in (*ARGUMENTS, "data.partition")
+            module = _module_of_device(path) if is_copied else _module(path)
         finally:
             _is_importing.reset(token)
     found: object = getattr(module, function, None)
@@ -272,6 +275,11 @@ def load(key: str, name: str) -> Callable[..., object]:
             f"{key} = {short(name)}: there is no function {function!r}; {nearest(function, functions)}"
         )
     return found
+
+
+def scope_of(name: str) -> dict[str, object]:
+    """Return the variables of the module of an own part that has been loaded."""
+    return vars(_module(name.rpartition(":")[0]))
 
 
 def short(name: str) -> str:
@@ -370,6 +378,9 @@ def _module(name: str) -> ModuleType:
         own_files[str(module.__file__)] = b""
         return module
     return import_file(Path(name).absolute())
+
+
+_module_of_device = device_cache(_module.__wrapped__)
 
 
 def _takes_all(function: Callable[..., object]) -> bool:

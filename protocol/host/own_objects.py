@@ -15,12 +15,13 @@ from dataclasses import dataclass
 from io import BytesIO
 from pathlib import Path
 from typing import IO, Any, NoReturn
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
 from pydantic import BaseModel, ConfigDict
 
 from protocol.errors import BadInput
 from protocol.host.own_imports import own_files
+from protocol.host.public_classes import FIRST_MODULES
 
 SUFFIX = ".object"
 LENT = "HEARSAY_LENT_OBJECTS"
@@ -66,6 +67,8 @@ class Snapshot:
 
 snapshots: WeakValueDictionary[str, Snapshot] = WeakValueDictionary()
 """By the name of their object file, for as long as a call or its result refers to them."""
+loaded_classes: WeakSet[type] = WeakSet()
+"""Users' classes from object files. Copies of an object share them, and each load resets their attributes."""
 
 
 def snapshots_in(files: Iterable[Path]) -> list[Snapshot]:
@@ -180,6 +183,16 @@ class _StoredObject:
 
 
 class _Unpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> Any:  # noqa: ANN401
+        is_public = FIRST_MODULES.get(name.partition(".")[0]) == module
+        found = super().find_class("hearsay" if is_public else module, name)
+
+        def fill_class(skeleton: type, state: object) -> object:
+            loaded_classes.add(skeleton)
+            return found(skeleton, state)
+
+        return fill_class if module.startswith("cloudpickle") and name == "_class_setstate" else found
+
     def persistent_load(self, pid: tuple[str, str, int | None, tuple[int, ...] | None]) -> "Withheld":
         return Withheld(*pid)
 

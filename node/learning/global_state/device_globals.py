@@ -15,13 +15,18 @@ from node.host.turns import current_turn, of_worker, once
 from node.learning.global_state.module_variables import (
     Variables,
     copy_variables,
-    own_modules,
+    find_variables,
     read_variables,
     write_variables,
 )
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.roles import named_tensors
 from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.own_options import device_parts
+from protocol.host.device_cache import separate_caches
+from protocol.host.own_code import file_of, scope_of
+from protocol.host.own_objects import is_object, loaded_classes
 
 MT19937_BYTES = 4 * 625
 """State of numpy's Mersenne Twister: 624 words and a position."""
@@ -39,7 +44,7 @@ class DeviceGlobals:
     def save(self) -> None:
         """Take over the state of the process."""
         self._numpy.save()
-        self.variables = read_variables(list(self.variables))
+        self.variables = read_variables(self.variables, loaded_classes)
         self._save_others()
 
     def _save_others(self) -> None:
@@ -65,16 +70,21 @@ class _Snapshots(dict[str, Variables]):
     """The variables that the first device of a worker had at each stage of its start."""
 
 
-def separate_variables(stage: str) -> None:
+def separate_variables(stage: str, experiment: Experiment) -> None:
     """In a worker, give this device copies of the variables that the first one had at the same stage."""
     if (turn := current_turn()) is None or not isinstance(turn.own, DeviceGlobals):
         return
+    separate_caches()
     snapshots = once(_Snapshots)
     if stage in snapshots:
         turn.own.variables = copy_variables(snapshots[stage])
         write_variables(turn.own.variables)
     else:
-        turn.own.variables = read_variables(own_modules())
+        turn.own.variables = find_variables(
+            scope_of(name)
+            for key, name in device_parts(experiment).items()
+            if key == "data.kind" or not is_object(file_of(name))  # each device loads the other objects
+        )
         snapshots[stage] = copy_variables(turn.own.variables)
 
 

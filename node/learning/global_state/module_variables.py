@@ -1,64 +1,178 @@
-"""The module-level variables of users' files, of which each device of a worker has its own.
+"""The variables of users' code, of which each device of a worker has its own.
 
-A file is imported once per process, so that its data are loaded once. A generator or a model that it creates
-at import belongs to one device all the same, as it does in a process of its own.
+A file is imported once per process, so that its data are loaded once. The state that it creates at import
+belongs to one device all the same. Modules, classes, instances and functions keep their identity, and a
+worker swaps their variables; containers, generators and small arrays are copied.
 """
 
 import random
 import sys
+from argparse import Namespace
 from collections import deque
+from collections.abc import Iterable
 from contextlib import suppress
 from copy import copy, deepcopy
+from functools import partial
+from itertools import count, cycle
+from types import CellType, FunctionType, MemberDescriptorType, MethodType, SimpleNamespace
 from typing import Any, TypeAlias
 
 import numpy as np
 import torch
 
-from protocol.host.own_imports import PREFIX
+from protocol.host.own_imports import PREFIX, own_files
+from protocol.host.own_objects import loaded_classes
 
-Variables: TypeAlias = dict[str, dict[str, Any]]
-"""Values by the names of module and variable."""
+Variables: TypeAlias = dict[int, tuple[Any, dict[str, Any]]]
+"""Each owner with its values, by its `id`: the dict of a module, a class, instance, function or cell."""
 
-STATEFUL = (torch.nn.Module, torch.Generator, np.random.Generator, np.random.RandomState, random.Random)
+STATEFUL = (
+    *(torch.nn.Module, torch.optim.Optimizer, torch.optim.lr_scheduler.LRScheduler, count, cycle),
+    *(torch.Generator, np.random.Generator, np.random.RandomState, random.Random),
+)
 MAX_COPIED_ITEMS = 1000
-"""Longer containers, with those in them, count as data, and are shared like arrays and all other objects."""
+"""Longer containers, with those in them, count as data, and are shared."""
+BYTES_PER_ITEM = 256
+"""Bytes of an array that count as one item."""
+_UNSET = object()
 
 
-def own_modules() -> list[str]:
-    """Return the names of the modules that were imported from users' files."""
-    return [name for name in sys.modules.copy() if name.startswith(PREFIX)]
+def find_variables(others: Iterable[dict[str, Any]]) -> Variables:
+    """Return the current variables of users' files and of other modules, and of all that these refer to."""
+    scopes = [vars(module) for name, module in sys.modules.copy().items() if name.startswith(PREFIX)]
+    scopes += [one for one in others if "__file__" not in one or _is_users_file(one["__file__"])]
+    copier = _Copier({})
+    for scope in scopes:
+        copier.enter(scope, MAX_COPIED_ITEMS)
+    return read_variables(copier.variables)
 
 
-def read_variables(modules: list[str]) -> Variables:
-    """Return the current values of all variables of some modules."""
-    return {name: vars(sys.modules[name]).copy() for name in modules}
+def read_variables(variables: Variables, classes: Iterable[type] = ()) -> Variables:
+    """Return the current values of the same owners, and of further classes."""
+    return {id(one): (one, _read(one)) for one in (*(owner for owner, _ in variables.values()), *classes)}
 
 
 def write_variables(variables: Variables) -> None:
     """Bind variables to these values."""
-    for name, values in variables.items():
-        vars(sys.modules[name]).update(values)
+    for owner, values in variables.values():
+        if type(owner) is dict:  # later names stay: a submodule is imported only once
+            owner.update(values)
+            continue
+        base: Any = type if isinstance(owner, type) else object  # bypasses frozen classes
+        current = _read(owner)
+        for name in current.keys() - values.keys():
+            base.__delattr__(owner, name)
+        for name, value in values.items():
+            if current.get(name, _UNSET) is not value:
+                base.__setattr__(owner, name, value)
 
 
 def copy_variables(variables: Variables) -> Variables:
-    """Return variables with copies of generators, torch modules and short containers; aliases stay so."""
-    copies: dict[int, Any] = {}
+    """Return variables with copies of their mutable values, except data; aliases stay so."""
+    copier = _Copier(variables)
+    for owner, _ in variables.values():
+        copier.enter(owner, MAX_COPIED_ITEMS)
+    return copier.variables
 
-    def copied(value: object, max_items: int = MAX_COPIED_ITEMS) -> object:
-        if isinstance(value, STATEFUL):
+
+def _read(owner: Any) -> dict[str, Any]:  # noqa: ANN401
+    if type(owner) is dict:
+        return owner.copy()
+    values = dict(getattr(owner, "__dict__", ()))
+    if isinstance(owner, FunctionType):
+        values |= {"__defaults__": owner.__defaults__, "__kwdefaults__": owner.__kwdefaults__}
+    elif isinstance(owner, CellType):
+        with suppress(ValueError):  # not assigned yet
+            values["cell_contents"] = owner.cell_contents
+    elif hasattr(type(owner), "__slots__"):
+        slots = (
+            k for c in type(owner).__mro__ for k, v in vars(c).items() if type(v) is MemberDescriptorType
+        )
+        values |= {name: getattr(owner, name) for name in slots if hasattr(owner, name)}
+    return values
+
+
+class _Copier:
+    def __init__(self, source: Variables) -> None:
+        self._source = source
+        self._copies: dict[int, Any] = {}
+        self.variables: Variables = {}
+
+    def enter(self, owner: object, max_items: int) -> None:
+        """Copy the variables of an owner."""
+        if id(owner) not in self.variables:
+            values = dict(self._source[id(owner)][1]) if id(owner) in self._source else _read(owner)
+            self.variables[id(owner)] = owner, values
+            for name, value in values.items():
+                if not name.endswith("__") or FunctionType in (type(owner), type(value)):
+                    values[name] = self.copied(value, max_items)
+
+    def copied(self, value: Any, max_items: int) -> Any:  # noqa: ANN401
+        """Return a device's version of a value."""
+        if id(value) in self._copies:
+            return self._copies[id(value)]
+        if isinstance(value, STATEFUL) or _is_buffer(value, max_items * BYTES_PER_ITEM):
             with suppress(TypeError, RuntimeError, NotImplementedError):  # it holds a lock or a file, say
-                return deepcopy(value, copies)
-        if not isinstance(value, list | dict | set | deque) or len(value) > max_items:
-            return copies.get(id(value), value)
-        if id(value) not in copies:
-            copies[id(value)] = copy(value)
-            if not isinstance(value, set):
-                for key, item in value.items() if isinstance(value, dict) else enumerate(value):
-                    if (own := copied(item, max_items // len(value))) is not item:
-                        copies[id(value)][key] = own
-        return copies[id(value)]
+                return deepcopy(value, self._copies)
+        elif isinstance(value, list | dict | set | deque) or type(value) is tuple:
+            return self._container(value, max_items) if len(value) <= max_items else value
+        elif type(value) is partial:
+            function, arguments, keywords = (
+                self.copied(one, max_items) for one in (value.func, value.args, value.keywords)
+            )
+            self._copies[id(value)] = partial(function, *arguments, **keywords)
+        elif isinstance(value, MethodType) and _is_users(type(value.__self__)):
+            return MethodType(value.__func__, self.copied(value.__self__, max_items))
+        elif isinstance(value, FunctionType | staticmethod | classmethod):
+            self._function(value, max_items)
+        elif isinstance(value, type):
+            for one in filter(_is_users, value.__mro__):
+                self.enter(one, MAX_COPIED_ITEMS)
+        elif max_items > 10 and (isinstance(value, SimpleNamespace | Namespace) or _is_users(type(value))):
+            self.copied(type(value), max_items)
+            self.enter(value, max_items * 3 // 4)  # a long list or chain of instances is data
+        return self._copies.get(id(value), value)
 
-    return {
-        module: {name: value if name.startswith("__") else copied(value) for name, value in values.items()}
-        for module, values in variables.items()
-    }
+    def _container(self, value: Any, max_items: int) -> Any:  # noqa: ANN401
+        if isinstance(value, tuple):
+            return tuple(self.copied(item, max_items // len(value)) for item in value)
+        own = self._copies[id(value)] = copy(value)
+        if not isinstance(value, set):
+            for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+                if (copied := self.copied(item, max_items // len(value))) is not item:
+                    own[key] = copied
+        return own
+
+    def _function(self, function: Any, max_items: int) -> None:  # noqa: ANN401
+        self.copied(getattr(function, "__wrapped__", None), max_items)
+        if not isinstance(function, FunctionType) or not _is_users_file(function.__code__.co_filename):
+            return
+        code = function.__code__
+        self.enter(function.__globals__, MAX_COPIED_ITEMS)
+        for cell in function.__closure__ or ():
+            self.enter(cell, max_items)
+        # Most functions have no state, and each owner costs time in every turn.
+        names_itself = code.co_name in (*code.co_names, *code.co_freevars)
+        if names_itself or vars(function) or function.__defaults__ or function.__kwdefaults__:
+            self.enter(function, max_items)
+
+
+def _is_users(kind: type) -> bool:
+    return kind in loaded_classes or _is_users_file(getattr(sys.modules.get(kind.__module__), "__file__", ""))
+
+
+def _is_users_file(file: str) -> bool:
+    return file in own_files and "-packages/" not in file
+
+
+def _is_buffer(value: object, max_bytes: int) -> bool:
+    """Say whether a value is an array that cannot be a large data set: it is small, or still all zeros."""
+    if isinstance(value, torch.Tensor) and value.layout == torch.strided and not value.is_meta:
+        size = value.untyped_storage().nbytes()  # a copy of a view has all of it
+    elif type(value) is np.ndarray and value.dtype.kind in "biufc":
+        size = value.nbytes
+    else:
+        return False
+    return size <= max_bytes or (
+        size == value.nbytes and value.ndim > 0 and not (value[:1].any() or value.any())
+    )

@@ -1,7 +1,6 @@
 """Number formats of the user's own, with 8 bits per parameter and one scale per packet."""
 
 from abc import ABC, abstractmethod
-from functools import cache
 
 import numpy as np
 import numpy.typing as npt
@@ -9,6 +8,7 @@ import numpy.typing as npt
 from protocol.arrays import Bytes, Float32s
 from protocol.errors import BadInput
 from protocol.experiment.base.own_part import Options, thaw
+from protocol.host.device_cache import device_cache
 from protocol.host.own_code import call, short
 
 
@@ -37,7 +37,7 @@ class NumberFormat(ABC):
         """
 
 
-@cache
+@device_cache
 def own_format(name: str, options: Options) -> NumberFormat:
     """Return the format that the user's function creates, after a test with one value; raises BadInput."""
     found = call("codec.kind", name, {}, thaw(options))

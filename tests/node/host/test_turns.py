@@ -10,6 +10,8 @@ import pytest
 import torch
 import zmq
 
+import hearsay
+from hearsay.objects.lending import Objects
 from node.host.turns import (
     Poller,
     Scheduler,
@@ -20,12 +22,15 @@ from node.host.turns import (
     pause,
     without_globals,
 )
-from node.learning.global_state.device_globals import DeviceGlobals, require_own_tensors
+from node.learning.global_state.device_globals import DeviceGlobals, require_own_tensors, separate_variables
 from node.learning.global_state.module_variables import MAX_COPIED_ITEMS, copy_variables
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import flatten
 from protocol.errors import BadInput
+from protocol.experiment.files.toml_file import with_values
 from protocol.experiment.sections.learning import Model
+from protocol.host.own_code import call, load
+from protocol.wire.codecs.number_format import own_format
 
 FOREVER_MS = 600_000
 
@@ -153,8 +158,67 @@ def test_variables_in_containers_are_copied_unless_they_are_data():
     rng, rows = np.random.default_rng(0), [[0, 1]] * MAX_COPIED_ITEMS
     state = {"rng": rng, "losses": []}
     state["itself"] = state
-    own = copy_variables({"own": {"rng": rng, "state": state, "rows": rows}})["own"]
+    scope = {"rng": rng, "state": state, "rows": rows, "x": np.ones(10**5), "view": torch.ones(10**5)[:2]}
+    [(_, own)] = copy_variables({id(scope): (scope, scope)}).values()
+    assert own["x"] is scope["x"]
+    assert own["view"] is scope["view"]
     assert own["state"]["rng"] is own["rng"] is not rng
     assert own["state"]["losses"] is not state["losses"]
     assert own["state"]["itself"] is own["state"]
     assert own["rows"][0] is rows[0]
+
+
+COUNTERS = {
+    "instance": "class C:\n n = 0\n def __call__(self): self.n += 1; return self.n\npart = C()",
+    "slots": "@dataclasses.dataclass(slots=True)\nclass C:\n n: int = 0\n"
+    " def up(self): self.n += 1; return self.n\npart = C().up",
+    "class": "class C:\n n = 0\ndef part(): C.n += 1; return C.n",
+    "class list": "class C:\n seen = []\n def __call__(self): return up(self.seen)\npart = C()",
+    "global of a method": "seen = []\nclass C:\n def __call__(self): return up(seen)\npart = C()",
+    "closure": "def make(n):\n def f():\n  nonlocal n; n += 1; return n\n return f\npart = make(0)",
+    "attribute": "def part(): part.n = getattr(part, 'n', 0) + 1; return part.n",
+    "default": "@torch.no_grad()\ndef part(seen=[]): return up(seen)",
+    "partial": "part = functools.partial(up, [])",
+    "namespace": "state = types.SimpleNamespace(n=0)\ndef part(): state.n += 1; return state.n",
+    "tensor": "v = torch.zeros(10**5)\ndef part(): return int(v.add_(1)[0])",
+    "array": "v = (np.ones(2),)\ndef part(): v[0][0] += 1; return v[0][0] - 1",
+}
+
+
+@pytest.mark.parametrize("kind", COUNTERS)
+@pytest.mark.parametrize(
+    ("key", "is_object"), [("aggregation.rule", False), ("aggregation.rule", True), ("data.kind", True)]
+)
+def test_each_device_has_its_own_state(tmp_path, kind, key, is_object):
+    source = "import dataclasses, functools, types, numpy as np, torch\n"
+    source += f"def up(seen): seen.append(0); return len(seen)\n{COUNTERS[kind]}"
+    (file := tmp_path / "counter.py").write_text(source)
+    exec(source, scope := {"__name__": "__main__"})  # noqa: S102
+    counts = []
+
+    def device():
+        separate_variables("imported", experiment)
+        for _ in range(3):
+            counts.append(call(key, name, {}, {}))
+            pass_turn()
+
+    with Objects.open() as objects:
+        name = objects.name(scope["part"], key) if is_object else f"{file}:part"
+        experiment = with_values(hearsay.Experiment(), {key: name})
+        load(key, name)
+        in_turns(device, device)
+    assert counts == [1, 1, 2, 2, 3, 3]
+
+
+def test_each_device_has_its_own_number_format(tmp_path):
+    (file := tmp_path / "mine.py").write_text(
+        "import hearsay\nclass Format(hearsay.NumberFormat):\n encode = decode = lambda *_: None"
+    )
+    formats = []
+
+    def device():
+        separate_variables("imported", hearsay.Experiment())
+        formats.extend(own_format(f"{file}:Format", ()) for _ in range(2))
+
+    in_turns(device, device)
+    assert formats[0] is formats[1] is not formats[2]
