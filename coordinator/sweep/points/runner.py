@@ -7,7 +7,7 @@ then write into that folder, and never into that of the repeated run.
 
 import secrets
 import shutil
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, replace
@@ -29,6 +29,7 @@ from coordinator.results.summary.choices import run_choices
 from coordinator.results.summary.differences import Compared
 from coordinator.results.summary.summary import Summary
 from coordinator.run import HERE, run
+from coordinator.sweep.points.inputs import find_inputs, has_same_inputs, recorded
 from protocol.data.stored import DATA, read_data
 from protocol.errors import BadInput, HearsayError, Interrupted
 from protocol.experiment.base.site_files import of_device
@@ -55,6 +56,19 @@ class Point:
     """Folder of the finished run; it never contains a part of a run."""
     script: UserScript | None = None
     """None for built-in devices."""
+
+    def inputs(self) -> dict[str, Path]:
+        """Return the files and folders that it may read, besides data and those that a run copies."""
+        return find_inputs(self.experiment, self.script, self.folder)
+
+    def needs(self, others: Iterable["Point"]) -> bool:
+        """Say whether its initial model or its teacher is the result of one of the other points."""
+        places = [
+            Path(one) for one in (self.experiment.model.start_from, self.experiment.task.teacher) if one
+        ]
+        return bool(places) and any(
+            one.is_relative_to(other.folder.resolve()) for other in others for one in places
+        )
 
 
 @dataclass(frozen=True)
@@ -94,12 +108,12 @@ def run_all(
     require_torch()
     if sum(point.script is not None for point in points) > 1:
         say_once(RUNS_AGAIN)
-    to_do, data = [], CurrentData()
+    to_do, data = list[tuple[int, Point]](), CurrentData()
     for number, point in enumerate(points):
         check_format(point.folder)  # or a newer run would be taken for a damaged one, and replaced
         if interrupt.count and may_change(point.experiment):  # reading the data may take long
             continue
-        if summary := finished(point, data):
+        if not point.needs(one for _, one in to_do) and (summary := finished(point, data)):
             note(number, Result(summary, before=True))
         else:
             to_do.append((number, point))
@@ -113,6 +127,8 @@ def run_all(
         try:
             while under_way or (to_do and not interrupt.count):
                 while to_do and len(under_way) < jobs and not interrupt.count:
+                    if to_do[-1][1].needs(points[one] for one in under_way.values()):
+                        break
                     number, point = to_do.pop()
                     under_way[pool.submit(_run_whole, point, watcher, interrupt)] = number
                 done, _ = wait(under_way, LOOK_WALL_S, FIRST_COMPLETED)
@@ -142,6 +158,7 @@ def finished(point: Point, data: CurrentData) -> Summary | None:
                 f"{point.folder.parent}: the command or its files have changed, so finished points run again"
             )
             return None
+        fits = fits and has_same_inputs(point.inputs(), point.folder)
         return _with_choices(summary, point) if fits and _has_same_data(point, data) else None
     except (OSError, ValueError, HearsayError):
         return None
@@ -178,7 +195,8 @@ def _run_whole(point: Point, watcher: Watcher, interrupt: Interrupt) -> Result |
     try:
         _remove_partial_runs(point.folder)
         scripts = ScriptLauncher(point.script) if point.script else None
-        outcome = run(point.experiment, partial, lambda: watcher.watch(point), interrupt, scripts or HERE)
+        with recorded(point.inputs(), partial):
+            outcome = run(point.experiment, partial, lambda: watcher.watch(point), interrupt, scripts or HERE)
         if outcome.summary.how == "stopped":
             return None
         if scripts:

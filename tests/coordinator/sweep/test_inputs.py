@@ -1,0 +1,78 @@
+"""A finished point is reused only while the files that it has read are unchanged."""
+
+import os
+
+import pytest
+
+import hearsay
+from coordinator.launch.scripts.user_script import UserScript
+from coordinator.sweep.points.inputs import find_inputs, has_same_inputs, recorded
+
+TEACHER = {"task.kind": "distillation", "data.kind": "sums", "model.kind": "deepseek"}
+
+
+@pytest.fixture
+def point(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in ("point", "in"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "net.py").write_text("def build(weights): ...")
+    monkeypatch.syspath_prepend(tmp_path / "in")
+    return tmp_path / "point"
+
+
+@pytest.mark.parametrize(
+    ("settings", "words", "name"),
+    [
+        ({"model.start_from": "in"}, (), "device-1.safetensors"),
+        ({"model.start_from": "in/a.safetensors"}, (), "a.safetensors"),
+        (TEACHER | {"task.teacher": "in"}, (), "device-0.safetensors"),
+        ({"model.kind": "pretrained", "model.name": "./in"}, (), "config.json"),
+        ({"model.kind": "net:build", "model.weights": "in/w.pt"}, (), "w.pt"),
+        ({"model.kind": "installed_net:build"}, (), "installed_net.py"),
+        ({}, ("python", "--data=in", "x" * 5000, "."), "rows.csv"),
+    ],
+)
+def test_content_counts(point, settings, words, name):
+    (file := point.parent / "in" / name).write_text("1")
+    script = UserScript(words, point.parent) if words else None
+    inputs = find_inputs(hearsay.load_experiment(settings), script, point)
+    with recorded(inputs, point):
+        pass
+    for content in (1, 2):
+        file.write_text(str(content))
+        os.utime(file, (content, content))
+        assert has_same_inputs(inputs, point) == (content == 1)
+
+
+def test_outputs_do_not_count(point):
+    inputs = {"--save": point.parent / "in"}
+    with recorded(inputs, point):
+        (point.parent / "in/model.pt").write_text("1")
+    assert has_same_inputs(inputs, point)
+
+
+def test_point_without_hashes_goes_by_time(point, capsys):
+    inputs = {"model.start_from": point.parent / "net.py"}
+    (point / "summary.json").touch()
+    assert has_same_inputs(inputs, point)
+    assert "model.start_from was not compared" in capsys.readouterr().err
+    os.utime(point / "summary.json", (0, 0))
+    assert not has_same_inputs(inputs, point)
+
+
+@pytest.mark.processes
+def test_run_is_repeated_with_the_one_that_it_starts_from(commands, small):
+    program = """
+import hearsay
+def second(seed, names=("first", "second")):
+    own = {"first": {"seed": seed}, "second": {"model.start_from": "out/first"}}
+    runs = {name: ("small.toml", {"devices": 2, "rounds": 1} | own[name]) for name in names}
+    return hearsay.run_all(runs, out="out", jobs=2)[names[-1]].summary.run_id
+assert second(1) == second(1) != (before := second(2))
+second(3, ["first"])
+assert second(3) != before
+"""
+    process = commands.start(program=program, cwd=small.parent)
+    _, stderr = process.communicate(120)
+    assert process.returncode == 0, stderr
