@@ -36,6 +36,8 @@ PRELOAD = [
 process_lock = threading.Lock()
 """Held to start a process or to read an exit code. multiprocessing polls all processes when it starts one,
 those of other threads, too, and an exit code can be read only once."""
+_is_early = threading.Event()
+"""Set while the server has been started for no experiment."""
 
 
 def warm_up(*experiments: Experiment) -> None:
@@ -48,12 +50,25 @@ def warm_up(*experiments: Experiment) -> None:
         _start_server()
 
 
+def warm_up_early() -> None:
+    """Start the server before the experiments are known; it is replaced if they need transformers."""
+    with process_lock:
+        if not server_socket():
+            _is_early.set()
+            raise_descriptor_limit()
+            multiprocessing.get_context("forkserver").set_forkserver_preload([*PRELOAD, "pandas"])
+            _start_server()
+
+
 def choose_imports(*experiments: Experiment) -> None:
     """Choose what the server imports if it has to be started."""
     tables = ["pandas"] if any(experiment.data.kind == "table" for experiment in experiments) else []
     is_pretrained = any(experiment.model.is_pretrained for experiment in experiments)
     models = ["node.learning.pretrained.preload"] if is_pretrained else []
     with process_lock:
+        if models and _is_early.is_set():
+            forkserver._forkserver._stop()  # type: ignore[attr-defined]
+        _is_early.clear()
         raise_descriptor_limit()
         multiprocessing.get_context("forkserver").set_forkserver_preload([*PRELOAD, *tables, *models])
 

@@ -3,7 +3,7 @@
 Pickles are not: they depend on addresses, on the order of sets, on line numbers and on random ids of classes.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from hashlib import blake2b
@@ -16,9 +16,10 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from hearsay.objects.origin import globals_read, is_users_file, modules_imported
+from hearsay.objects.origin import globals_read, is_public, is_users_file, modules_imported
 from hearsay.objects.pickler import Pickler
 from protocol.host.own_imports import imported_files
+from protocol.host.public_classes import FIRST_MODULES
 
 _SCALARS = frozenset({type(None), type(...), type(NotImplemented), bool, int, float, complex, str})
 _CACHES = ("__slotnames__", "__annotations__", "__firstlineno__", "__doc__", "_abc_impl")
@@ -26,8 +27,11 @@ _CACHES = ("__slotnames__", "__annotations__", "__firstlineno__", "__doc__", "_a
 _END: Any = object()
 
 
-def identity(root: object) -> str:
-    """Return a hash of all code and values that an object refers to; installed code counts by its name."""
+def identity(root: object, expand: Callable[[Any, Pickler], Iterable[object]] | None = None) -> str:
+    """Return a hash of all code and values that an object refers to; installed code counts by its name.
+
+    expand: replaces `parts_of`.
+    """
     digest, pickler = blake2b(digest_size=6), Pickler(BytesIO(), lambda _: "")
     seen: dict[int, tuple[int, object]] = {}  # holds each object, so that no id is used twice
     stack: list[Iterator[Any]] = [iter([root])]
@@ -47,11 +51,11 @@ def identity(root: object) -> str:
             if not isinstance(one, tuple | frozenset | CodeType | np.dtype | np.generic):
                 seen[id(one)] = len(seen), one
             digest.update(f"{type(one).__name__}(".encode())
-            stack.append(iter(_parts(one, pickler)))
+            stack.append(iter((expand or parts_of)(one, pickler)))
     return digest.hexdigest()
 
 
-def _parts(one: Any, pickler: Pickler) -> Iterable[object]:  # noqa: ANN401
+def parts_of(one: Any, pickler: Pickler) -> Iterable[object]:  # noqa: ANN401
     """Return what an object consists of."""
     if type(one) in (tuple, list):
         return chain(one)
@@ -67,6 +71,8 @@ def _parts(one: Any, pickler: Pickler) -> Iterable[object]:  # noqa: ANN401
         counts = one.co_argcount, one.co_posonlyargcount, one.co_kwonlyargcount, one.co_flags
         names = one.co_names, one.co_varnames, one.co_freevars, one.co_cellvars
         return one.co_code, one.co_exceptiontable, one.co_consts, counts, names
+    if is_public(one):
+        return FIRST_MODULES[one.__name__], one.__name__
     reduced = pickler.reducer_override(one)
     if isinstance(one, type | FunctionType) and reduced is NotImplemented:
         return one.__module__, one.__qualname__

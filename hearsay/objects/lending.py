@@ -4,18 +4,19 @@ import os
 import shutil
 import subprocess
 import tempfile
+import warnings
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from functools import cached_property
 from pathlib import Path
 from threading import Lock
 
-from hearsay.objects.origin import is_importable
+from hearsay.objects.origin import is_importable, is_installed
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import object_files, own_parts
 from protocol.experiment.files.toml_file import with_values
-from protocol.host.own_code import file_of, name_of
+from protocol.host.own_code import file_of, is_importing, name_of
 from protocol.host.own_objects import ARGUMENTS, LENT, Snapshot, is_object, require_complete, snapshots
 
 _announcing = Lock()
@@ -31,6 +32,8 @@ class Objects:
         """Name with the temporary folder -> name that keeps the snapshot."""
         self._snapshots: dict[str, Snapshot] = {}
         """Those that the call uses, by file name."""
+        self._imported: dict[str, str] = {}
+        """`FILE:NAME` -> its state after an import."""
 
     @classmethod
     @contextmanager
@@ -44,9 +47,20 @@ class Objects:
         if isinstance(part, str):  # perhaps from `load_experiment`
             file = file_of(part)
             return self._write(part, key) if file and is_object(file) and file.name in snapshots else part
-        if callable(part) and is_importable(part):
-            return name_of(part, key)
-        return self._write(self._snapshot(part, key), key)
+        if not callable(part) or not is_importable(part):
+            return self._write(self._snapshot(part, key), key)
+        name = name_of(part, key)
+        if is_installed(part) or self._is_as_imported(part, name, key):
+            return name
+        try:
+            snapshot = self._snapshot(part, key)
+        except BadInput as error:  # the difference may be harmless, such as a time stamp
+            warnings.warn(
+                f"{error}. Devices import its file instead, which gives it other values than it has now",
+                stacklevel=2,
+            )
+            return name
+        return self._write(snapshot, key)
 
     def lend(self, experiments: Iterable[Experiment], *, required: bool = True) -> None:
         """Let devices load the values that object files lack.
@@ -81,6 +95,15 @@ class Objects:
         """Return an experiment that keeps its objects in memory, for use after this context."""
         own = own_parts(experiment)
         return with_values(experiment, {key: self._names[n] for key, n in own.items() if n in self._names})
+
+    def _is_as_imported(self, part: object, name: str, key: str) -> bool:
+        from hearsay.objects.fresh_import import current_state, imported_state
+
+        if is_importing():  # the new process would import the file that makes this call, and so on
+            return True
+        if name not in self._imported:
+            self._imported[name] = imported_state(name, key)
+        return current_state(part) == self._imported[name]
 
     def _snapshot(self, part: object, key: str) -> str:
         from hearsay.objects.snapshot import take_snapshot  # only now is cloudpickle needed

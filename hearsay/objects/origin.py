@@ -8,7 +8,10 @@ import sysconfig
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
+from pkgutil import resolve_name
 from types import CodeType, ModuleType
+
+from protocol.host.public_classes import FIRST_MODULES
 
 _OURS = ("hearsay", "protocol", "node", "coordinator")
 
@@ -36,6 +39,13 @@ def _has_distributions(folder: Path) -> bool:
     return folder.name in ("site-packages", "dist-packages") or any(folder.glob("*.dist-info"))
 
 
+def is_public(one: object) -> bool:
+    """Say whether an object is a class that is stored as `hearsay.NAME`."""
+    if not isinstance(one, type) or one.__name__ not in FIRST_MODULES:
+        return False
+    return one.__module__.partition(".")[0] in _OURS and resolve_name(f"hearsay:{one.__name__}") is one
+
+
 def is_installed(code: object) -> bool:
     """Say whether a function or class has a name in an installed module, which can stand for it."""
     module = sys.modules.get(code.__module__)
@@ -44,7 +54,7 @@ def is_installed(code: object) -> bool:
 
 
 def is_importable(part: object) -> bool:
-    """Say whether devices get this function or class by importing the file that defines it."""
+    """Say whether devices can import this function or class; its values may have changed since."""
     module = sys.modules.get(getattr(part, "__module__", None) or "")
     name, file = getattr(part, "__qualname__", None), getattr(module, "__file__", None)
     if not isinstance(name, str) or not file or not Path(file).is_file():

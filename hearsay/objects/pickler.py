@@ -10,6 +10,7 @@ from contextlib import ExitStack, contextmanager
 from functools import cache, lru_cache
 from hashlib import blake2b
 from pathlib import Path
+from pkgutil import resolve_name
 from threading import RLock
 from types import CodeType, FunctionType, ModuleType
 from typing import IO, Any
@@ -17,7 +18,7 @@ from typing import IO, Any
 import cloudpickle
 import numpy as np
 
-from hearsay.objects.origin import is_installed, is_users, nested_code
+from hearsay.objects.origin import is_installed, is_public, is_users, nested_code
 
 CACHED_FUNCTION = type(cache(len))
 _registering = RLock()
@@ -46,6 +47,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(obj, ModuleType) and is_users(obj):
             state = {name: value for name, value in vars(obj).items() if not name.startswith("__")}
             return ModuleType, (obj.__name__,), state
+        if is_public(obj):
+            return resolve_name, (f"hearsay:{obj.__name__}",)
         if isinstance(obj, type | FunctionType):
             with _by_value(sys.modules.get(obj.__module__)):
                 return self._with_own_identity(obj, super().reducer_override(obj))

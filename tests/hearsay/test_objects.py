@@ -282,6 +282,88 @@ def test_function_of_a_script(script, suffix, tmp_path):
     assert name.endswith(f"{suffix}:build")
 
 
+SETTINGS = """
+import argparse, dataclasses, enum, functools, logging, pathlib, threading
+import hearsay, numpy as np, pandas as pd, torch, study_config
+@dataclasses.dataclass
+class Config:
+    width: int = 1
+class Mode(enum.Enum):
+    ONE = 1
+class Net(torch.nn.Module):
+    width = 1
+table, widths, config, array, tensor = {"width": 1}, [1], Config(), np.ones(2), torch.ones(2)
+arguments, frame = argparse.Namespace(width=1), pd.DataFrame({"a": [1], "b": ["b"]})
+log = logging.getLogger(__name__)
+lock, here = threading.Lock(), pathlib.Path(__file__).parent
+@functools.cache
+def offset(): return 0
+def build(default=[1]):
+    log, here, hearsay.Task
+    return offset() + max(table["width"], *widths, config.width, Net.width, array[1], tensor[1],
+        arguments.width, study_config.WIDTH, frame["a"].sum(), Mode.ONE.value, *default)
+def locked():
+    with lock:
+        return build()
+"""
+
+
+@pytest.fixture
+def script(tmp_path, monkeypatch, stored):
+    """Return a function that runs statements as the main part of a script, and returns its variables."""
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "study_config.py").write_text("WIDTH = 1")
+
+    def run(statements):
+        (file := tmp_path / "study.py").write_text(f"{SETTINGS}if __name__ == '__main__':\n {statements}")
+        return runpy.run_path(
+            str(file), {"name_of": lambda part: objects.name(part, "model.kind")}, "__main__"
+        )
+
+    with Objects.open() as objects:
+        yield run
+    del sys.modules["study_config"]
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    "change",
+    [
+        "table.update(width=7)",
+        "alias = widths; alias.append(7)",
+        "config.width = 7",
+        "Net.width = 7",
+        "array[1] = 7",
+        "tensor.mul_(7)",
+        "arguments.width = 7",
+        "study_config.WIDTH = 7",
+        "frame.loc[0, 'a'] = 7",
+        "build.__defaults__[0][0] = 7",
+    ],
+)
+def test_devices_get_values_that_were_changed_in_place(script, change):
+    found = script(f"build(); before = name_of(build); {change}; after = name_of(build)")
+    assert found["before"].endswith("study.py:build")
+    assert found["after"].endswith(".object:build")
+    assert call("model.kind", found["after"], {}, {}) == 7
+
+
+@pytest.mark.processes
+def test_function_that_cannot_be_copied_warns_only_after_a_change(script):
+    assert script("name = name_of(locked)")["name"].endswith("study.py:locked")
+    with pytest.warns(UserWarning, match="locked cannot be serialised.*other values than it has now"):
+        script("widths.append(7); name_of(locked)")
+
+
+def test_objects_do_not_depend_on_the_modules_of_public_classes(stored, monkeypatch):
+    source = "class Mine(hearsay.Task):\n loss = evaluate = None\npart = Mine()"
+    file, name = stored(cell(source), "task.kind")
+    assert b"node.learning" not in file.read_bytes()
+    assert isinstance(call("task.kind", name, {}, {}), hearsay.Task)
+    monkeypatch.setattr(hearsay.Task, "__module__", "node.moved")
+    assert stored(cell(source), "task.kind")[0] == file
+
+
 def test_options_and_errors(stored):
     def build(hidden, **others):
         return hidden[others["depth"]]

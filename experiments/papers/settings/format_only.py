@@ -4,7 +4,7 @@ import json
 from pathlib import Path
 
 import hearsay
-from node.learning.language.rewards import last_number
+from hearsay.language import last_number
 
 
 def problems(train_path: str, test_path: str) -> hearsay.Dataset:

@@ -6,8 +6,7 @@ import torch
 from torch import nn
 from torch.nn.functional import scaled_dot_product_attention
 
-from node.learning.language.deepseek import SIZES, Cache, DeepSeek, Positions, Size
-from node.learning.model.flat_model import initialise_
+from hearsay.language import SIZES, Cache, DeepSeek, Positions, Size, initialise_
 
 TINY = SIZES["tiny"]
 

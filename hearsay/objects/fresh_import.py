@@ -1,0 +1,61 @@
+"""Compares a function or class in this process with the one that a device gets by importing its file.
+
+Source code cannot tell whether they are equal: a script may change any value through an alias, or take it
+from its command line.
+"""
+
+import os
+import signal
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from multiprocessing import Pipe
+from multiprocessing.connection import Connection
+from pathlib import Path
+
+from coordinator.launch.describe import FETCH_WALL_S
+from coordinator.launch.fork_server import fork, warm_up_early
+from hearsay.objects.identity import identity, parts_of
+from hearsay.objects.origin import is_users
+from hearsay.objects.pickler import Pickler
+from protocol.host.own_code import find_own, load
+
+
+def current_state(part: object) -> str:
+    """Return a hash of code and values that does not depend on the name under which a file was imported."""
+    return identity(part, _comparable_parts)
+
+
+def imported_state(name: str, key: str) -> str:
+    """Return `current_state` of `FILE:NAME` in a new process; empty if the import fails there."""
+    warm_up_early()
+    reading, writing = Pipe(duplex=False)
+    with reading:
+        with writing:
+            process = fork(_send_state, name, key, writing)
+        try:
+            return reading.recv_bytes().decode() if reading.poll(FETCH_WALL_S) else ""
+        except EOFError:
+            return ""
+        finally:
+            process.kill()
+            process.join()
+
+
+def _send_state(name: str, key: str, answer: Connection) -> None:
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    for stream in (1, 2):
+        os.dup2(os.open(os.devnull, os.O_WRONLY), stream)
+    sys.argv = ["node", "--device", "0"]  # a file that parses its command line finds that of a device
+    answer.send_bytes(current_state(load(key, find_own(name, Path.cwd(), key))).encode())
+
+
+def _comparable_parts(whole: object, pickler: Pickler) -> Iterator[object]:
+    with suppress(Exception):  # what cannot be serialised, such as a lock, counts by its type
+        for one in parts_of(whole, pickler):
+            if type(one) is str and one == "__main__":
+                yield Path(getattr(sys.modules[one], "__file__", "")).stem.replace(".", " ")
+            elif type(one) is str and is_users(sys.modules.get(one)):
+                yield one.rpartition(".")[2]
+            else:
+                yield one
