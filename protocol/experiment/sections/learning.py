@@ -256,7 +256,8 @@ class Model(Section):
     start_from: str = ""
     """Run folder or `.safetensors` file with the initial parameters. From a run, each device takes those of
     the device with the same number; from a run with a server and without `model.local`, all take the global
-    model. If empty, all devices start from the same random parameters."""
+    model, which for clusters is the weighted mean of the edge servers. If empty, all devices start from the
+    same random parameters."""
     local: tuple[str, ...] = ()
     """Personalised parts, which each device trains but never sends: names of tensors or layers, or layer
     classes, with `*` as a wildcard. `["BatchNorm*"]` gives FedBN."""
