@@ -26,6 +26,7 @@ from protocol.wire.node_calls import Description
 MAX_DEVICES = 4
 IMBALANCE = 3
 """Ratio of the largest class to the smallest from which classes are weighted."""
+MAX_BATCH_SIZE = 256
 MIN_CLASS_SIZE = 3
 """A class with fewer training samples cannot be learned, and is often a misspelt label."""
 
@@ -115,6 +116,10 @@ def _weight_classes_(table: Table, overrides: Sequence[str], described: Descript
     if experiment.privacy.is_on:
         return [f"{note}; consider a list of public weights in task.class_weights"]
     table["task"] = task
+    # Steps are erratic unless most batches contain a few of the heavily weighted samples.
+    batch_size, training = min(MAX_BATCH_SIZE, 8 * round(sum(sizes) / min(sizes))), table["training"]
+    if isinstance(training, dict) and experiment.model.kind == "mlp":
+        training["batch_size"] = batch_size
     return [f'{note}, so task.class_weights = "balanced"']
 
 

@@ -121,4 +121,5 @@ def test_choice_of_init(tmp_path, monkeypatch, sizes, overrides, chosen):
         write_table(tmp_path / "t.csv", usual=100, **sizes), "", overrides, tmp_path
     )
     assert tomllib.loads(text)["task"].get("class_weights") == chosen
+    assert (tomllib.loads(text)["training"].get("batch_size", 32) > 32) == (chosen == "balanced")
     assert ("imbalanced" in said, '"balanced"' in said) == ("rare" in sizes, chosen == "balanced")
