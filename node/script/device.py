@@ -20,8 +20,9 @@ from node.own_parts import try_averaging_parts, with_own_parts_from_disk
 from node.peers.membership import Membership
 from node.records.outputs import Reporter, save_parameters
 from node.records.site_end import keep_saving, lacks_model, limit_upload, require_exchange
+from node.script.checks.checks import Checks
 from node.script.model import ScriptModel, adopt
-from node.script.optimisers import describe, unwrap
+from node.script.optimisers import describe, unwrap, with_wrappers
 from node.script.rounds import ScriptRounds, plain_torch
 from node.transport.torchdist import TorchTransport
 from node.transport.zmq import Context
@@ -124,7 +125,9 @@ def _run_script(
             first_round = averager.resume(start.resume) if start.resume else 0
         find_routes(averager, transport, start, first_round)
         reporter = Reporter(welcome, control, model, averager.peers, averager.radio, averager.watch)
-        rounds, ending = ScriptRounds(experiment, averager, model, optimisers, reporter), None
+        with plain_torch():
+            checks = Checks(experiment, model, with_wrappers(optimiser), welcome.device)
+        rounds, ending = ScriptRounds(experiment, averager, model, optimisers, reporter, checks), None
         try:
             rounds.begin(first_round, has_returned=has_returned)
             yield rounds

@@ -34,13 +34,27 @@ class ScriptModel(FlatModel):
         super().__init__(module, torch.empty(size, dtype=torch.float32, device=processor), roles)
         self._fixed = {n: one for n in roles.frozen if isinstance(one := tensors[n], nn.Parameter)}
 
+    @property
+    def has_copies(self) -> bool:
+        """Whether the last `gather_` has found tensors that cannot lie in x."""
+        return bool(self._copied)
+
+    def shared_tensor(self, number: int) -> torch.Tensor:
+        """Return the tensor that is exchanged as `roles.shared[number]`."""
+        tensor: torch.Tensor = getattr(*self._places[number])
+        return tensor
+
     def gather_(self, *, trained: bool = True) -> None:
         """End local steps: x gets the values of all shared tensors."""
         self._copied = []
-        for place, view in zip(self._places, self._views.values(), strict=True):
+        for place, (name, view) in zip(self._places, self._views.items(), strict=True):
             tensor = getattr(*place)
             if tensor.data_ptr() == view.data_ptr():
                 continue
+            if tensor.numel() != view.numel():
+                raise BadInput(
+                    f"{name}: its shape has changed to {list(tensor.shape)}; resize it before hearsay.join"
+                )
             view.copy_(tensor.detach())
             if tensor.dtype == view.dtype and tensor.is_cpu and view.is_cpu and _has_strides(tensor, view):
                 # A storage of its own: safetensors refuses parts of one, and torch.save writes all of it.
@@ -58,10 +72,6 @@ class ScriptModel(FlatModel):
         """Return names and shapes of the shared tensors, as far as a message has room for them."""
         shapes = list(self._shapes.items())[:MAX_TENSORS]
         return tuple(f"{name} of shape {list(shape)}"[-MAX_TENSOR_CHARACTERS:] for name, shape in shapes)
-
-    def unfrozen(self) -> str:
-        """Return a parameter that was frozen at the start and is trained now; empty if there is none."""
-        return next((name for name, parameter in self._fixed.items() if parameter.requires_grad), "")
 
     def state(self) -> dict[str, torch.Tensor]:
         """Return tensors by name, for the file of a trained model; NumPy could not read bfloat16."""
@@ -104,8 +114,8 @@ def adopt(module: object, settings: Model) -> ScriptModel:
         raise BadInput(f"hearsay.join: the model is a {type(module).__name__}; pass a torch.nn.Module")
     if isinstance(module, DistributedDataParallel):
         raise BadInput(
-            "hearsay.join: the model is a DistributedDataParallel, which already averages gradients; pass "
-            "its .module"
+            "hearsay.join: the model is a DistributedDataParallel, which already averages gradients; "
+            "remove the wrapper, and train the module itself"
         )
     tensors = named_tensors(module)
     if empty := [name for name, tensor in tensors.items() if is_lazy(tensor) or tensor.is_meta]:

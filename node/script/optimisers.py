@@ -32,6 +32,12 @@ def unwrap(given: object) -> list[Optimizer]:
     return found
 
 
+def with_wrappers(given: object) -> list[object]:
+    """Return the optimisers in the argument of `join`, and their outermost wrappers."""
+    outer = given if isinstance(given, list | tuple) else [] if given is None else [given]
+    return list({id(one): one for one in (*unwrap(given), *outer)}.values())
+
+
 def describe(optimisers: Sequence[Optimizer]) -> ScriptOptimiser:
     """Return what corrections need to know of a script's optimisers."""
     if len(optimisers) != 1:

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
+from math import isfinite
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from node.host.checkpoint import State, from_plain_state, plain_state
 from node.learning.task import numbers_in
 from node.learning.training import Trained, processor_clock
 from node.records.outputs import LocalUpdate, PendingReport, Reporter
+from node.script.checks.checks import Checks
 from node.script.keeper import Keeper
 from node.script.model import ScriptModel
 from node.script.optimisers import BiasHook
@@ -22,6 +24,9 @@ from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
 from protocol.host.progress import on_progress
 from protocol.stored.version import refuse_newer
+
+MAX_SKIPPED = 20
+"""Successive losses that may be infinite or NaN while the parameters stay finite; more are a divergence."""
 
 
 @dataclass
@@ -32,11 +37,6 @@ class _Steps:
     number: int = 0
     samples: int = 0
     losses: list[torch.Tensor | float] = field(default_factory=list)
-
-    def trained(self, now_s: float) -> Trained:
-        losses = [float(loss) for loss in self.losses]  # only now, since reading waits for the GPU
-        loss = sum(losses) / len(losses) if losses else None
-        return Trained(loss, self.samples, max(0.0, now_s - self.began_s), self.number)
 
 
 class ScriptRounds:
@@ -49,6 +49,7 @@ class ScriptRounds:
         model: ScriptModel,
         optimisers: Sequence[torch.optim.Optimizer],
         reporter: Reporter,
+        checks: Checks,
     ) -> None:
         self._experiment, self._averager, self._model, self._reporter = experiment, averager, model, reporter
         self._num_steps = experiment.training.nominal_local_steps
@@ -70,7 +71,10 @@ class ScriptRounds:
         """x at the start of the round, if more than the exchange at its end depends on it."""
         self._received: torch.Tensor | None = None
         """The model with which the device has joined a running run, until its first exchange."""
-        self._has_warned = False
+        self._checks = checks
+        self._findings: dict[str, object] = {}
+        """Fields that the pending report gets when it is sent."""
+        self._num_skipped = 0
 
     def begin(self, round_: int, *, has_returned: bool) -> None:
         """Begin the first round; raises Leave when the run is ended, as all methods do."""
@@ -86,11 +90,13 @@ class ScriptRounds:
         steps.samples += self._experiment.training.batch_size if num_samples is None else num_samples
         if loss is not None:
             steps.losses.append(loss.detach() if isinstance(loss, torch.Tensor) else loss)
+        self._checks.step(ends_round=steps.number >= self._num_steps)
         if steps.number < self._num_steps:
             self._keeper.check()
             return False
         with self._keeper, self._heartbeats, plain_torch():
-            self._end_round(steps.trained(self._clock()))
+            seconds = max(0.0, self._clock() - steps.began_s)
+            self._end_round(Trained(self._mean_loss(steps.losses), steps.samples, seconds, steps.number))
             # Neighbours that have stopped waiting for this device are ahead; it follows without steps.
             while self._averager.peers.can_catch_up(self.rounds_done):
                 self._end_round(None)
@@ -98,8 +104,12 @@ class ScriptRounds:
 
     def log(self, metrics: Mapping[str, object]) -> None:
         """Add metrics to the last finished round, or else to the first; raises BadInput."""
-        for name, value in metrics.items():
-            self._metrics.update(numbers_in(name, value, "peer.log"))
+        numbers = {k: v for one in metrics.items() for k, v in numbers_in(*one, "peer.log")}
+        if "loss" in numbers and (loss := self._mean_loss([numbers.pop("loss")])) is not None:
+            self._findings["loss"] = loss
+        if numbers:
+            self._metrics |= numbers
+            self._checks.log(numbers)
 
     def check(self) -> None:
         """Raise the error with which the run has ended since the last step, if it has."""
@@ -109,8 +119,13 @@ class ScriptRounds:
         """Send the last report, and tell the neighbours that this device leaves, unless all are stopped."""
         self._keeper.stop()
         self._hook.remove()
-        self._send_report()
+        self._checks.remove()
         with plain_torch():
+            restored, self._findings["scored_after"] = self._checks.end(is_stopped=is_stopped)
+            self._metrics |= restored
+            if self._num_skipped > 2:
+                warn("the last losses were infinite or NaN; check the data, or lower the learning rate")
+            self._send_report()
             self._model.gather_()
             if not is_stopped:
                 self._averager.end(self.rounds_done, leaves=True)
@@ -119,6 +134,7 @@ class ScriptRounds:
         """End after an error of the script, of which the supervisor informs the neighbours."""
         self._keeper.stop()
         self._hook.remove()
+        self._checks.remove()
         self._send_report()
 
     def state_dict(self) -> State:
@@ -145,6 +161,7 @@ class ScriptRounds:
             if self._received is not None:  # the run has gone on, and the neighbour's model is newer
                 model.x.copy_(self._received)
                 model.scatter_()
+                self._checks.restart()
                 return
             is_own = state["device"] == averager.peers.device
             if not is_own and (self._has_bias or self._experiment.radio.kind == "analog"):
@@ -161,6 +178,7 @@ class ScriptRounds:
             self._begin_round()
             model.x.copy_(state["x"])
             model.scatter_()
+            self._checks.restart()
             self._steps = _Steps(self._clock(), *state["steps"])
             self._hook.begin_round(averager.bias, self._steps.number)
 
@@ -214,6 +232,7 @@ class ScriptRounds:
         self._send_report()
         self._received = None
         model.gather_(trained=trained is not None)
+        self._checks.before_exchange()
         learned = LocalUpdate(trained, None, model.is_finite)
         averager.watch.lap("train")
         averager.radio.compute(trained)
@@ -223,19 +242,25 @@ class ScriptRounds:
             self.rounds_done, learned, outcome, averager.faults_met, is_last=False
         )
         self.rounds_done += 1
-        if not self._has_warned and (name := model.unfrozen()):
-            self._has_warned = True
-            warn(f"{name} was frozen at the start and is not averaged; name it in model.shared")
+        if steps_hash := self._checks.after_exchange(self._pending.build):
+            self._findings["steps_hash"] = steps_hash
         self._begin_round()
+
+    def _mean_loss(self, given: Sequence[torch.Tensor | float]) -> float | None:
+        """Return the mean without steps that a GradScaler skips; a divergence shows in the parameters."""
+        losses = []
+        for loss in map(float, given):  # only now, since reading waits for the GPU
+            self._num_skipped = 0 if isfinite(loss) else self._num_skipped + 1
+            if not 0 < self._num_skipped <= MAX_SKIPPED:
+                losses.append(loss)
+        return sum(losses) / len(losses) if losses else None
 
     def _send_report(self) -> None:
         if self._pending is not None:
             pending, metrics, self._pending, self._metrics = self._pending, self._metrics, None, {}
-            if (loss := metrics.pop("loss", None)) is not None:  # reports have a field for it
-                build = pending.build
-                pending = pending._replace(
-                    build=lambda logged: build(logged).model_copy(update={"loss": loss})
-                )
+            if self._findings:
+                build, findings, self._findings = pending.build, self._findings, {}
+                pending = pending._replace(build=lambda logged: build(logged).model_copy(update=findings))
             self._reporter.send(pending, metrics)
 
     def _attend(self) -> None:

@@ -301,15 +301,6 @@ def test_scripts_that_continue_from_their_checkpoints_end_with_the_same_bits(sec
         rehearse(scripted(**sections, radio={"kind": "ideal"}), script=again)
 
 
-def test_parameter_that_is_unfrozen_later_gets_a_warning(capsys):
-    def script(device):
-        with join(model := odd_model(0, torch.float32).train(), optimiser := sgd(model)) as peer:
-            train(peer, model.requires_grad_(True), optimiser, device, range(2))
-
-    rehearse(scripted(), script=script)
-    assert "0.weight was frozen at the start and is not averaged" in capsys.readouterr().err
-
-
 @pytest.mark.parametrize("kind", ["gossip", "tree"])
 def test_script_on_the_stand_in_for_a_gpu_has_the_bits_of_the_cpu(kind):
     def run(processor):

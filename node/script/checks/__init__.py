@@ -1,0 +1,1 @@
+"""Checks that what a script trains is what is averaged."""

@@ -1,0 +1,293 @@
+"""Follows a script's model through steps and exchanges, and warns where training and averaging part."""
+
+import sys
+from collections.abc import Callable, Collection, Iterable, Sequence
+from hashlib import blake2b
+from threading import get_ident
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary
+
+import numpy as np
+import torch
+from torch.optim import Optimizer
+from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
+
+from node.script.checks.probe import Probe, checksum, name_tensors, on_host
+from node.script.checks.unshared import Unshared, holds_weights, is_data_parallel, is_of_torch, parameters_of
+from node.script.model import ScriptModel
+from protocol.arrays import Float32s
+from protocol.experiment.experiment import Experiment
+from protocol.host.notes import warn
+from protocol.wire.messages.from_device import IDENTICAL_STEPS, Report
+
+CHECK_EVERY = 256
+"""Rounds between two full checks; before that, they are in rounds 1, 2, 4, 8 and so on."""
+MAX_WATCHED_STEPS = 8
+"""Steps of such a round after which the parameters are sampled."""
+MIN_STEPS = 5
+"""Steps after which a momentum no longer resembles weights that began at zero."""
+MAX_IDLE_STEPS = 100
+MAX_LOGGED = 4096
+MAX_DRIFT = 0.01
+"""Share of the distance from the first model; on non-IID digits, less costs a few points of accuracy."""
+MOMENTUM_STEPS = 20
+ROUNDING = 1e-5
+
+
+class _Exchange(NamedTuple):
+    """Samples before and after an exchange."""
+
+    own: Float32s
+    average: Float32s
+
+
+class _Logged(NamedTuple):
+    """A model for which the script has logged metrics."""
+
+    metrics: dict[str, float]
+    drifts: bool
+
+
+class Checks:
+    """The checks of one device; they only read the model. given: the optimisers of `join`, with wrappers."""
+
+    def __init__(self, experiment: Experiment, model: ScriptModel, given: Sequence[object], device: int) -> None:
+        self._experiment, self._model, self._given = experiment, model, given
+        self._averages = experiment.aggregation.kind != "none" and experiment.devices > 1
+        self._must_train = device >= experiment.aggregation.num_servers
+        self._probe, self._unshared = Probe(model), Unshared(model)
+        self._rows = WeakKeyDictionary[Optimizer, list[int]]()
+        """The averaged parameters of each optimiser that has taken a step, whether `join` got it or not."""
+        self._warned = set[str]()
+        self._num_rounds = self._num_steps = self._steps_in_round = 0
+        self._has_trained = self._has_torch_step = False
+        self._steps_hash = ""
+        self._is_full = True
+        """Whether this round has a full check."""
+        self._marked = 0
+        """The row by which a model is recognised; it is read after every step."""
+        self._logged: dict[int, _Logged] = {}
+        self._scored: dict[str, tuple[int, int]] = {}
+        """The step and the model of the last value of each metric."""
+        self.restart()
+        self._thread = get_ident()
+        # Importing the compiler takes seconds, unless an optimiser has done so.
+        disable: Callable[[Any], Any] = torch.compiler.disable if "torch._dynamo" in sys.modules else lambda f: f
+        self._hooks = (
+            register_optimizer_step_pre_hook(disable(self._before_step)),
+            register_optimizer_step_post_hook(disable(self._after_step)),
+        )
+
+    def restart(self) -> None:
+        """Accept the model as it is: the first one, or that of a checkpoint."""
+        self._first = self._own = self._probe.read()
+        self._checksum = checksum(self._model.parameters)
+        self._last: _Exchange | None = None
+        self._earlier: list[_Exchange] = []
+        """The exchanges of the last two full checks."""
+        self._expected: Float32s | None = None
+        """The sample as the exchange or an optimiser has left it."""
+        self._stepped: Iterable[int] | None = None
+        """The rows of that optimiser."""
+        self._mark: Float32s | torch.Tensor | None = None
+        self._unshared.checksums.clear()
+        self._check_unshared()
+
+    def remove(self) -> None:
+        """Stop following the optimisers."""
+        for hook in self._hooks:
+            hook.remove()
+
+    def step(self, *, ends_round: bool) -> None:
+        """Note a local step."""
+        self._num_steps += 1
+        self._steps_in_round += 1
+        if self._stepped is None:  # a step without an optimiser
+            self._expected = None
+        if ends_round:
+            return
+        self._mark = self._probe.read_row(self._marked)
+        if self._is_full and self._steps_in_round == 1 and self._last and not self._has_torch_step:
+            (own, average), distance = self._last, self._probe.distance
+            with np.errstate(all="ignore"):
+                if distance(self._probe.read(), own) < 0.2 * distance(average, own):
+                    self._overwritten("the model", "by the next step, which starts from a copy of the weights")
+
+    def before_exchange(self) -> None:
+        """Check the model after the local steps; x has its values."""
+        self._own = self._probe.read(is_gathered=True)
+        self._compare(self._own, self._stepped or ())
+        if not self._has_trained and (total := checksum(self._model.parameters)) != self._checksum:
+            self._has_trained, start = True, self._last.average if self._last else self._first
+            self._marked = int((self._own != start).sum(1).argmax())
+            self._steps_hash = blake2b(b"%d" % total + self._own.tobytes(), digest_size=8).hexdigest()
+        if self._is_full:
+            self._check_all(has_ended=False)
+
+    def after_exchange(self, build: Callable[[dict[str, float]], Report]) -> str:
+        """Note the average; return the `steps_hash` for the report, which `build` returns."""
+        self._expected, self._stepped = self._probe.read(is_gathered=True), None
+        self._last, self._mark = _Exchange(self._own, self._expected), self._expected[self._marked]
+        if self._is_full:
+            self._earlier = [*self._earlier[-1:], self._last]
+        if not self._has_trained:
+            self._checksum = checksum(self._model.parameters)
+        steps_hash, self._steps_hash, self._steps_in_round = self._steps_hash, "", 0
+        if steps_hash and self._equals_neighbours(build({}), self._last):
+            warn(IDENTICAL_STEPS)
+        self._num_rounds += 1
+        coming = self._num_rounds + 1
+        self._is_full = coming.bit_count() == 1 or coming % CHECK_EVERY == 0
+        return steps_hash
+
+    def log(self, metrics: dict[str, float]) -> None:
+        """Note which model these metrics are of."""
+        model = self._identify()
+        self._scored |= dict.fromkeys(metrics, (self._num_steps, model))
+        known = self._logged.pop(model, None)
+        is_average = self._last is not None and model == hash(self._last.average[self._marked].tobytes())
+        is_trained = self._mark is None or model == hash(on_host(self._mark).tobytes())
+        if known:
+            self._logged[model] = known._replace(metrics=known.metrics | metrics)
+        elif is_trained:
+            is_early = self._last is None or self._num_steps < MOMENTUM_STEPS
+            self._logged[model] = _Logged(metrics, not is_average and (is_early or self._drifts()))
+        if len(self._logged) > MAX_LOGGED:
+            del self._logged[next(iter(self._logged))]
+
+    def end(self, *, is_stopped: bool) -> tuple[dict[str, float], dict[str, int]]:
+        """Check the final model; return its metrics if it was restored, and `Report.scored_after`."""
+        self._check_all(has_ended=True)
+        model, sample = self._identify(), self._probe.read()
+        steps = f"a multiple of training.local_steps = {self._experiment.training.nominal_local_steps}"
+        expected, restored = sample.copy(), None
+        self._averages &= not is_stopped  # a stop may come amid a step or an exchange
+        if self._last and self._mark is not None:
+            expected[self._marked] = mark = on_host(self._mark)
+            expected = expected if self._steps_in_round else self._last.average
+            restored = self._logged.get(model) if model != hash(mark.tobytes()) else None
+        if restored and restored.drifts:
+            self._warn(
+                "the saved model is an earlier one from within a round, and may lean towards the device's own "
+                f"data; choose the best model only after {steps} steps (eval_steps and save_steps of a Trainer)"
+            )
+        elif not restored and (names := self._replaced(sample, expected, range(len(sample)))):
+            self._warn(
+                f"{'the model' if self._steps_in_round else names}: overwritten after the last exchange, so "
+                "the saved model is not the average; load other weights only after leaving the run"
+            )
+        elif not restored and (self._steps_in_round or self._mark is None) and self._drifts():
+            self._warn(
+                "the last steps were not averaged, so the saved model leans towards the device's own data; "
+                f"take {steps} steps, each followed by peer.step()"
+            )
+        metrics = restored.metrics if restored else {}
+        others = {name: step for name, (step, of) in self._scored.items() if of != model and name not in metrics}
+        return metrics, others
+
+    def _identify(self) -> int:
+        return hash(on_host(self._probe.read_row(self._marked)).tobytes())
+
+    def _before_step(self, optimiser: Optimizer, *_: object) -> None:
+        # Reading values would break the capture of a CUDA graph.
+        if get_ident() != self._thread or getattr(optimiser, "defaults", {}).get("capturable"):
+            return
+        if (rows := self._rows.get(optimiser)) is None:
+            own, probe = {id(p) for p in parameters_of(optimiser) if p.requires_grad}, self._probe
+            rows = self._rows[optimiser] = [k for k in range(len(probe.names)) if id(probe.tensor(k)) in own]
+            if len(rows) < len(own):
+                self._unshared.watch(p for p in parameters_of(optimiser) if isinstance(p, torch.nn.Parameter))
+            self._has_torch_step |= bool(rows) and is_of_torch(optimiser)
+        if rows:
+            if self._expected is not None:
+                self._compare(self._probe.read(), rows)
+            self._expected = self._mark = None
+
+    def _after_step(self, optimiser: Optimizer, *_: object) -> None:
+        if self._is_full and self._steps_in_round < MAX_WATCHED_STEPS and (rows := self._rows.get(optimiser)):
+            self._expected, self._stepped = self._probe.read(), rows
+
+    def _compare(self, sample: Float32s, rows: Iterable[int]) -> None:
+        if self._expected is not None and (names := self._replaced(sample, self._expected, rows)):
+            self._overwritten(names, "outside the optimiser's step, as by load_state_dict")
+
+    def _overwritten(self, names: str, how: str) -> None:
+        self._warn(
+            f"{names}: the average is overwritten {how}; continue from the parameters as peer.step() leaves "
+            "them, and list personal parts in model.local",
+            kind="overwritten",
+        )
+
+    def _replaced(self, sample: Float32s, expected: Float32s, rows: Iterable[int]) -> str:
+        """Name the parameters in which most values have moved, by a distance like that of the last exchange.
+
+        Clipping, pruning, normalising, weight decay and rounding keep the average, and do not count.
+        """
+        if self._last is None or sample.tobytes() == expected.tobytes():
+            return ""
+        with np.errstate(all="ignore"):
+            mixed, edit = self._last.average - self._last.own, sample - expected
+            is_mixed = abs(mixed) > ROUNDING * abs(expected)
+            low, high = sample.min(1, keepdims=True), sample.max(1, keepdims=True)
+            is_edited = is_mixed & (low < sample) & (sample < high) & (sample != 0) & (edit != 0)
+            is_rounded = ~(sample.view(np.uint32) & 0x1FFF).any(1) & (expected.view(np.uint32) & 0x1FFF).any(1)
+            is_far = np.linalg.norm(edit * is_edited, axis=1) > 0.4 * np.linalg.norm(mixed, axis=1)
+        found = is_far & ~is_rounded & (2 * is_edited.sum(1) > is_mixed.sum(1))
+        found |= is_mixed.any(1) & edit.any(1) & (sample == self._last.own).all(1)  # however small it is
+        return name_tensors([self._probe.names[row] for row in rows if found[row]])
+
+    def _drifts(self) -> bool:
+        """Say whether the steps since the last exchange have moved the model towards the device's own data.
+
+        With non-IID data, each exchange pulls in a similar direction, and local steps go back. With IID data,
+        they are unrelated to an exchange long ago, which the optimiser's momentum has forgotten.
+        """
+        if self._last is None or self._num_steps < MOMENTUM_STEPS:
+            return False
+        probe, sample, (own, average) = self._probe, self._probe.read(), self._earlier[0]
+        with np.errstate(all="ignore"):
+            back, pull = probe.dot(sample - self._last.average, own - average), probe.distance(own, average)
+            moved, learned = probe.distance(sample, self._last.average), probe.distance(sample, self._first)
+        return back > pull * max(0.5 * moved, MAX_DRIFT * learned)
+
+    def _equals_neighbours(self, report: Report, exchange: _Exchange) -> bool:
+        """Say whether plain gossip has changed nothing; so devices notice equal steps without a coordinator."""
+        aggregation, distance = self._experiment.aggregation, self._probe.distance
+        with np.errstate(all="ignore"):
+            return (
+                (aggregation.kind, aggregation.rule) == ("gossip", "weighted_mean")
+                and self._experiment.has_plain_messages
+                and self._experiment.codec.parameters == "all"
+                and not (aggregation.staleness_rounds or self._experiment.policy.is_active)
+                and any(2 * k.packets_lost < k.packets_sent and not k.missing for k in report.links.values())
+                and distance(*exchange) < 1e-4 * aggregation.step * distance(exchange.own, self._first)
+            )
+
+    def _check_all(self, *, has_ended: bool) -> None:
+        self._check_unshared()
+        if not self._num_rounds and is_data_parallel(self._model.module):
+            warn(
+                "a DistributedDataParallel wraps the model, and averages gradients outside the simulated "
+                "network; remove the wrapper, and call the module itself"
+            )
+        every: Collection[int] = {row for rows in self._rows.values() for row in rows}
+        holders = [*self._rows.items(), *((one, every or range(len(self._first))) for one in self._given)]
+        for optimiser, rows in holders if self._num_steps >= MIN_STEPS else ():
+            if holds_weights(optimiser, self._probe, rows):
+                self._warn(
+                    f"the optimiser {type(optimiser).__name__} holds a copy of the weights, which is not "
+                    "averaged and can undo the averages; use one without a copy, such as torch.optim.AdamW"
+                )
+        is_late = self._num_steps >= (MIN_STEPS if has_ended else MAX_IDLE_STEPS)
+        if is_late and self._num_rounds and self._must_train and not self._has_trained:
+            self._warn("no step has changed the joined model; train that module, not a copy, at a rate above 0")
+
+    def _check_unshared(self) -> None:
+        given = (one for one in self._given if isinstance(one, Optimizer))
+        for line in self._unshared.warnings(dict.fromkeys((*given, *self._rows))):
+            self._warn(line)
+
+    def _warn(self, line: str, kind: str = "") -> None:
+        if self._averages and (kind or line) not in self._warned:
+            self._warned.add(kind or line)
+            warn(line)

@@ -1,0 +1,86 @@
+"""Samples and checksums of tensors, which stand in for a copy of the model."""
+
+from collections.abc import Sequence
+
+import numpy as np
+import torch
+
+from node.script.model import ScriptModel
+from protocol.arrays import Float32s
+
+SAMPLE_SIZE = 64
+MAX_NAMED = 12
+_INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
+_POSITIONS = np.sort(np.arange(SAMPLE_SIZE) * (5**0.5 - 1) / 2 % 1)
+"""Multiples of the golden ratio; a constant stride could hit only one column of a matrix."""
+
+
+class Probe:
+    """Reads the same few values of each averaged parameter; a sample has one row per parameter."""
+
+    def __init__(self, model: ScriptModel) -> None:
+        self._model = model
+        sizes = np.array([view.numel() for _, view in model.split(model.parameters)])
+        self._numbers: list[int] = np.flatnonzero(sizes).tolist()
+        self.names = [model.roles.parameters[number] for number in self._numbers]
+        self.sizes = sizes[self._numbers]
+        starts = np.cumsum(self.sizes) - self.sizes
+        indices = (self.sizes[:, None] * _POSITIONS).astype(np.int64)
+        self._indices = torch.from_numpy(indices).to(model.x.device).unbind()
+        self._x = model.x.numpy() if model.x.is_cpu else None
+        self._in_x, self._addresses = indices + starts[:, None], (model.x.data_ptr() + 4 * starts).tolist()
+
+    def tensor(self, row: int) -> torch.Tensor:
+        """Return the parameter of a row."""
+        return self._model.shared_tensor(self._numbers[row])
+
+    def take(self, row: int, tensor: torch.Tensor) -> torch.Tensor:
+        """Return the values of a row in a tensor of its size, without waiting for the GPU."""
+        if tensor.numel() != self.sizes[row]:  # the next exchange refuses it
+            return tensor.new_zeros(SAMPLE_SIZE)
+        return tensor.detach().take(self._indices[row].to(tensor.device))
+
+    def read_row(self, row: int) -> Float32s | torch.Tensor:
+        """Return one row, without waiting for the GPU."""
+        tensor = self.tensor(row)
+        if self._x is not None and tensor.data_ptr() == self._addresses[row]:
+            return self._x.take(self._in_x[row])
+        return self.take(row, tensor)
+
+    def read(self, *, is_gathered: bool = False) -> Float32s:
+        """Return a sample; is_gathered: the script has not run since the model's `gather_`."""
+        if self._x is not None and is_gathered and not self._model.has_copies:
+            return self._x.take(self._in_x)
+        tensors = list(map(self._model.shared_tensor, self._numbers))
+        if self._x is not None and [one.data_ptr() for one in tensors] == self._addresses:
+            return self._x.take(self._in_x)
+        return on_host(torch.stack([self.take(*one).to(self._model.x) for one in enumerate(tensors)]))
+
+    def dot(self, first: Float32s, second: Float32s) -> float:
+        """Estimate the inner product of two parameter vectors from their samples."""
+        return float(np.einsum("ij,ij,i->", first, second, self.sizes)) / SAMPLE_SIZE
+
+    def distance(self, first: Float32s, second: Float32s) -> float:
+        """Estimate their Euclidean distance."""
+        return float(self.dot(first - second, first - second) ** 0.5)
+
+
+def on_host(values: Float32s | torch.Tensor) -> Float32s:
+    """Return values as a NumPy array."""
+    return values if isinstance(values, np.ndarray) else values.float().cpu().numpy()
+
+
+def checksum(tensor: torch.Tensor) -> int:
+    """Return the sum of a tensor's bit patterns, without a copy; 0 for sparse or quantised ones."""
+    data, integer = tensor.data, _INTEGERS.get(tensor.element_size())
+    is_plain = type(data) is torch.Tensor and data.layout == torch.strided
+    if integer is None or not is_plain or data.is_quantized or data.is_meta or data.is_conj():
+        return 0
+    return int(data.view(integer).sum(dtype=integer))
+
+
+def name_tensors(names: Sequence[str]) -> str:
+    """Return names for a warning; those that differ only in numbers are merged if there are many."""
+    if len(names) > MAX_NAMED:
+        names = list({".".join("*" if p.isdigit() else p for p in n.split(".")): None for n in names})
+    return ", ".join(names[:MAX_NAMED]) + f" and {len(names) - MAX_NAMED} more" * (len(names) > MAX_NAMED)
