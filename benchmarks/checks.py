@@ -1,0 +1,85 @@
+"""What the checks of a run's outcome cost: `python -m benchmarks.checks`.
+
+Each value is the CPU time inside the checks over the CPU time of the same run without its start-up, so the
+load of the machine matters little. Two scripts train over an ideal radio, which has the shortest rounds.
+"""
+
+import argparse
+import sys
+from collections.abc import Callable
+from itertools import product
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from time import process_time, thread_time
+from typing import Any
+
+import hearsay
+from benchmarks import runs
+from benchmarks.goals import Goal, judge
+
+LIMIT_PERCENT = 2
+
+
+class Timer:
+    """Sums the CPU time in functions that do not call each other."""
+
+    def __init__(self) -> None:
+        self.cpu_s = 0.0
+        self.began_s = 0.0
+        """CPU time of the process at the first call."""
+
+    def timed(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        """Return the function with its time counted."""
+
+        def call(*args: object, **kwargs: object) -> object:
+            self.began_s, began_s = self.began_s or process_time(), thread_time()
+            result = function(*args, **kwargs)
+            self.cpu_s += thread_time() - began_s
+            return result
+
+        return call
+
+
+def main() -> None:
+    """Print the shares; exit with 1 if one exceeds the limit."""
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.checks", description=__doc__)
+    parser.add_argument("--steps", type=int, default=2000, help="of each script (default: %(default)s)")
+    parser.add_argument("--local-steps", type=int, nargs="+", default=[5], help="(default: %(default)s)")
+    args, goals = parser.parse_args(), []
+    print(runs.environment())
+    for params, local_steps in product(runs.HIDDEN, args.local_steps):
+        name = f"checks of a script, {params}, {local_steps} local steps (% of CPU time)"
+        goals.append(Goal(name, 100 * script_share(params, local_steps, args.steps), LIMIT_PERCENT))
+    judge(goals)
+
+
+def script_share(params: str, local_steps: int, num_steps: int) -> float:
+    """Return the share of the checks in the CPU time of a script."""
+    root = str(Path(__file__).parents[1])
+    code = f"import sys; sys.path.insert(0, {root!r}); from benchmarks.checks import script; script()"
+    settings = {"devices": 2, "training": {"local_steps": local_steps}, "radio": {"kind": "ideal"}}
+    with TemporaryDirectory() as folder:
+        arguments = runs.HIDDEN[params], num_steps, Path(folder, "start"), "usual", 0.9
+        command = [sys.executable, "-c", code, *map(str, arguments)]
+        hearsay.run(settings, command=command, out=Path(folder, "run"), progress=False)
+        return max(map(float, Path(folder, "shares").read_text().split()))
+
+
+def script() -> None:
+    """Run `own_loop.py` with timed checks, and append their share to a file."""
+    from benchmarks import own_loop
+    from node.script.checks import checks
+
+    timer = Timer()
+    for name in ("__init__", "step", "before_exchange", "after_exchange", "log", "end"):
+        setattr(checks.Checks, name, timer.timed(getattr(checks.Checks, name)))
+    for name in ("register_optimizer_step_pre_hook", "register_optimizer_step_post_hook"):
+        register = getattr(checks, name)
+        setattr(checks, name, lambda hook, register=register: register(timer.timed(hook)))
+    own_loop.main()
+    with Path(sys.argv[3]).with_name("shares").open("a") as file:
+        print(timer.cpu_s / (process_time() - timer.began_s), file=file)
+
+
+if __name__ == "__main__":
+    main()
