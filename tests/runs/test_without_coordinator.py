@@ -7,6 +7,7 @@ import pytest
 import torch
 from safetensors.torch import load_file
 
+from protocol.errors import EXIT_ALONE
 from tests.support.peers import Peers
 from tests.support.runs import RUN_WALL_S, SMALL, wait_until
 from tests.support.sites import EXPERIMENT, SIZES, write_sites, write_table
@@ -73,7 +74,7 @@ def test_sites_behind_nat_learn_their_tables_through_a_relay_until_one_is_revoke
         for device, site in enumerate(sites):
             write_table(site.folder / f"site-{device}.csv", SIZES[device], device, 2 if device == 2 else 3)
         chosen = ("rounds=60", "graph.kind=complete", "radio.kind=ideal", "training.evaluate_every=1")
-        peers.invite(*settings(*chosen), behind_nat=(1, 2))
+        peers.invite(*settings(*chosen, "runtime.outage_wall_s=1"), behind_nat=(1, 2))
         (sites[2].folder / "output.txt").touch()
         peers.join(2)
         wait_until(lambda: "waits for a connection to devices 0 and 1" in sites[2].output(), sites[2].process)
@@ -93,7 +94,8 @@ def test_sites_behind_nat_learn_their_tables_through_a_relay_until_one_is_revoke
                 and all(link["missing"] == "dead" for link in sites[0].reports()[-1]["links"].values())
             )
         )
-        finish(peers)
+        peers.release()
+        assert [site.process.wait(RUN_WALL_S) for site in sites] == [EXIT_ALONE, 0, 0]
         assert not sites[2].reports()[-1]["links"]["1"]["missing"]
     crops = write_table(tmp_path / "test.csv", 60, seed=5)
     result = commands.run(
