@@ -38,6 +38,7 @@ function learning({ curves, score, summary, devices, rounds, rounds_planned: pla
   const reason = [
     scores.length > 1 && `First evaluation ${number(scores[0])}.`,
     isAveraged && ofDevices && `Mean over devices ${number(summary.score_mean)}.`,
+    summary?.scored_model && `The scored model is ${summary.scored_model}.`,
     ofDevices && `Worst device ${number(summary.score_worst)}.`,
     losses.length > 1 && `Training loss from ${number(losses[0], 3)} to ${number(losses.at(-1), 3)}.`,
   ].filter(Boolean).join(" ");

@@ -48,7 +48,7 @@ def thin(read: Callable[[], Iterable[bytes]], keep_every: int, settled_rounds: i
             case Consensus() if not is_kept(event.round):
                 continue
             case Report() if not (
-                is_kept(event.round) or event.is_out_of_step or event.calibration or event.warnings
+                is_kept(event.round) or event.is_out_of_step or event.calibration or _has_findings(event)
             ):
                 removed[event.device].add(event)
                 _extend_(sources[event.device], event)
@@ -72,3 +72,7 @@ def _extend_(spans: list[SourceSpan], report: Report) -> None:
         spans[-1] = spans[-1]._replace(stop=report.round + 1)
     else:
         spans.append(SourceSpan(report.round, report.round + 1, report.sources))
+
+
+def _has_findings(report: Report) -> bool:
+    return bool(report.warnings or report.steps_hash or report.scored_after)

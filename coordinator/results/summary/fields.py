@@ -94,6 +94,8 @@ class SummaryFields(LinkCounts, Modelled):
     """Score on the test set, mean over the surviving devices, at the last evaluation."""
     score_worst: float | None
     """Score of the worst surviving device."""
+    scored_model: str = ""
+    """The model that scripts have logged the score for, if it is not the saved one."""
     metrics_mean: dict[str, float] = {}
     """All metrics of the task, mean over the surviving devices, at the last evaluation. With a test set on
     each device, `balanced_accuracy` and `macro_f1` are those of the pooled predictions."""

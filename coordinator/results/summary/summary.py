@@ -102,6 +102,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         score=score,
         score_mean=mean,
         score_worst=worst,
+        scored_model=_scored_model(run),
         metrics_mean=with_pooled(means, run.last_classes().values()),
         majority_accuracy=majority_baseline(run),
         roc_auc_mean=mean_over_devices(aucs, run.started.num_test) if aucs else None,
@@ -134,6 +135,13 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         private_steps_per_device=tuple(one.steps for one in spent),
         pids=run.started.pids,
     )
+
+
+def _scored_model(run: History) -> str:
+    steps = (run.scored_after.get(device, {}).get(run.started.score.name) for device in run.stayed)
+    if not (found := {step for step in steps if step is not None}):
+        return ""
+    return f"that of step {min(found)}{f' to {max(found)}' * (len(found) > 1)}, not the saved one"
 
 
 def _mean_model_metrics(run: History, rounds: int) -> dict[str, float]:

@@ -245,6 +245,8 @@ def _logged_rows(summary: SummaryFields) -> Rows:
 
     score, rows = summary.score, Rows()
     if summary.score_mean is not None:
+        if summary.scored_model:
+            rows["scored model"] = lambda s: s.scored_model or "the saved one"
         rows[f"{score.name}, mean"] = mean_of(score.name)
         rows[f"{score.name}, worst device"] = lambda s: or_dash(
             s.score_worst if s.score == score else None, ".4g"

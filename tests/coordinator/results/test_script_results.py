@@ -50,6 +50,14 @@ def test_each_script_counts_with_its_last_values_however_long_its_loop(tmp_path)
     assert scores(run) == [(2, 0.3), (3, 0.7)]
 
 
+def test_summary_names_identical_steps_and_the_scored_model(tmp_path):
+    found = {"steps_hash": "a", "scored_after": {"f1": 3, "lr": 1}}
+    events = [e.model_copy(update=found) if e.kind == "report" else e for e in run_of(*[[{"f1": 1}]] * 2)]
+    summary = summarise(history(events), SCRIPTS, [], tmp_path)
+    assert summary.scored_model == "that of step 3, not the saved one"
+    assert "devices 0, 1: their first steps were identical" in summary.warnings[0]
+
+
 def test_scripts_that_never_average_get_a_warning(tmp_path):
     summary = summarise(history(run_of([], [])), SCRIPTS, [], tmp_path)
     assert (summary.score_mean, summary.rounds) == (None, 0)
