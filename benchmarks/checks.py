@@ -2,6 +2,8 @@
 
 Each value is the CPU time inside the checks over the CPU time of the same run without its start-up, so the
 load of the machine matters little. Two scripts train over an ideal radio, which has the shortest rounds.
+The work for reach is spread over many small calls, so it is replayed from the log of a run in one worker, and
+divided by the wall-clock time of that run; this needs a quiet machine.
 """
 
 import argparse
@@ -50,7 +52,50 @@ def main() -> None:
     for params, local_steps in product(runs.HIDDEN, args.local_steps):
         name = f"checks of a script, {params}, {local_steps} local steps (% of CPU time)"
         goals.append(Goal(name, 100 * script_share(params, local_steps, args.steps), LIMIT_PERCENT))
+    for num_devices, rounds in ((8, 300), (300, 20)):
+        name = f"reach, {num_devices} devices on a ring (% of the run)"
+        goals.append(Goal(name, 100 * reach_share(num_devices, rounds), LIMIT_PERCENT))
     judge(goals)
+
+
+def reach_share(num_devices: int, rounds: int) -> float:
+    """Return the share of a run that records, transmits and evaluates the sources of its reports."""
+    from pydantic import TypeAdapter
+
+    from coordinator.results.history.influence import Influence
+    from coordinator.results.log.totals import LinkTotals
+    from coordinator.results.summary.reach import reach_of
+    from node.radio.source_log import SourceLog
+    from protocol.wire.sources import Source
+
+    settings = {
+        "devices": num_devices,
+        "rounds": rounds,
+        "data": {"partition": "iid"},
+        "training": {"evaluate_every": 0},
+        "radio": {"kind": "ideal"},
+        "transport": {"kind": "memory"},
+    }
+    with TemporaryDirectory() as folder:
+        run = hearsay.run(settings, out=Path(folder, "run"), progress=False)
+        history, experiment, wall_s = run.history, run.experiment, run.summary.wall_s
+        events = list(history.events)
+    logs, totals = [SourceLog(experiment, device) for device in range(num_devices)], LinkTotals()
+    influence, field = Influence(num_devices), TypeAdapter(tuple[Source, ...])
+    began_s = thread_time()
+    for event in events:
+        if event.kind == "report":
+            log = logs[event.device]
+            log.add_training()
+            for neighbour, link in event.links.items():
+                log.add_gossip(neighbour)
+                totals.add_outcome(link, event.round, is_mixed=True)
+            influence.add(event.device, event.round, field.validate_json(field.dump_json(log.take())))
+        elif event.kind == "consensus":
+            influence.close(event.round)
+    for _ in ("terminal", "warnings", "summary"):
+        reach_of(history, experiment)
+    return (thread_time() - began_s) / wall_s
 
 
 def script_share(params: str, local_steps: int, num_steps: int) -> float:

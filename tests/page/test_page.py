@@ -76,6 +76,7 @@ def test_page_of_a_run(browser, serve, whole_run):
         assert_keys_move_through_the_run(page, run)
         assert_fits_a_phone_in_the_dark(page)
         assert_judges_learning(page)
+        assert_leads_with_own_scores_after_a_reach_warning(page)
         assert_forgets_frames_that_a_resume_replaces(page)
 
 
@@ -181,6 +182,19 @@ def assert_judges_learning(page):
     assert verdict(0, loss_gain=-1) == "Only the loss falls"
     assert verdict(0.1, rounds=1) == "Too early to tell"
     assert [verdict(0) for _ in range(20)].count("No clear improvement") >= 19
+
+
+def assert_leads_with_own_scores_after_a_reach_warning(page):
+    judge = """async (warnings) => {
+        const {drawAnswers} = await import("./static/answers.js");
+        const curves = {"metrics/mean_model_s": {mean: [0.1, 0.9]}};
+        const summary = {score_mean: 0.5, score_worst: 0.4, mean_model_score: 0.9, reach: {warnings}};
+        const others = {devices: [], links: {a: []}, slowest: {device: null, text: ""}};
+        drawAnswers({curves, summary, score: {name: "s", higher_is_better: true}, ...others});
+        return document.querySelector("#learning .verdict").textContent;
+    }"""
+    assert page.evaluate(judge, []).startswith("Yes: s 0.9")
+    assert page.evaluate(judge, ["two groups"]).startswith("Not together: s 0.5")
 
 
 def assert_forgets_frames_that_a_resume_replaces(page):

@@ -39,7 +39,7 @@ def summary_of(**settings):
             {},
             "not learn together ([0, 1], [2, 3]): the radio lost every packet on links 0-3, 1-2",
         ),
-        ({"codec": {"kind": "top_k"}}, "([0, 1], [2, 3]): the radio"),
+        ({"codec": {"kind": "rotated", "packet_bytes": 128}}, "([0, 1], [2, 3]): the radio"),
         ({"aggregation": {"staleness_rounds": 2}}, "([0, 1], [2, 3]): the radio"),
         ({"graph": {"kind": "random_pairs"}}, "([0, 1], [2, 3]): the radio"),
         (server(), "devices 2, 3 never contributed to another model: the radio lost every packet"),
