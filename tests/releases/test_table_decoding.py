@@ -1,6 +1,6 @@
-"""A run whose table release 0.3 decoded otherwise predicts and resumes as it did.
+"""A run whose table an earlier release decoded otherwise predicts and resumes as it did.
 
-The table has a stray quotation mark, durations in days, and features and labels that float32 blurs.
+That of 0.3 has a stray quotation mark, durations in days, and features and labels that float32 blurs.
 """
 
 import json
@@ -14,12 +14,16 @@ from coordinator.launch.same_data import refuse_other_data
 from node.commands.describe import fingerprints
 
 
-@pytest.fixture
-def folder(tmp_path):
-    copy = shutil.copytree(Path(__file__).with_name("stored") / "format3/decoding", tmp_path / "decoding")
+def restored(name, tmp_path):
+    copy = shutil.copytree(Path(__file__).with_name("stored") / name, tmp_path / Path(name).name)
     file = copy / "run/experiment.toml"
     file.write_text(file.read_text().replace('"/tmp/study', f'"{tmp_path}'))
     return copy / "run"
+
+
+@pytest.fixture
+def folder(tmp_path):
+    return restored("format3/decoding", tmp_path)
 
 
 def test_predictions_and_data_are_the_same(folder, monkeypatch):
@@ -37,3 +41,16 @@ def test_further_rounds_are_the_same(shell, folder):
     assert json.loads((folder / "summary.json").read_text())["score_mean"] == pytest.approx(
         0.659916, rel=1e-3
     )
+
+
+@pytest.mark.processes
+def test_final_semicolons_and_lists_are_read_as_by_release_0_4(shell, tmp_path):
+    """The custom model has no inputs for the lists, and the categories end in a semicolon."""
+    folder = restored("format4/row-ends", tmp_path)
+    code, _, stderr = shell("resume", folder, "--rounds", "4", "--no-figure")
+    assert code == 0, stderr
+    (rows := tmp_path / "rows.txt").write_text((folder.parent / "log.csv").read_text().replace(",", ":"))
+    code, stdout, stderr = shell("predict", folder, rows, "--separator", ":", "--probabilities")
+    assert code == 0, stderr
+    found = [float(line.split(",")[1]) for line in stdout.splitlines()[1:3]]
+    assert found == pytest.approx([0.5466363, 0.6662877], rel=1e-4)

@@ -129,8 +129,9 @@ class ColumnParser:
         if self._decimal != ",":
             with suppress(pa.ArrowInvalid):
                 return np.asarray(cells.cast(pa.float64()))
-        is_gap = pc.is_in(self._trimmed, pa.array([*MISSING, *self._missing]))
-        cells = pc.if_else(is_gap, None, self._trimmed)
+        # The end of a row stays in its last cell when another program converts the file.
+        cells = pc.utf8_rtrim(self._trimmed, ";") if self._data.decoding_version > 1 else self._trimmed
+        cells = pc.if_else(pc.is_in(cells, pa.array([*MISSING, *self._missing])), None, cells)
         if self._decimal == ",":
             if pc.any(pc.match_substring(cells, ".")).as_py():
                 return None
