@@ -102,8 +102,11 @@ class SweepView:
 
     def ended(self, point: Point, result: Result) -> None:
         """Process the result of a point, from this call or an earlier one."""
+        self._count(point, result)
         for warning in data_lines((), result.summary.warnings if result.summary else ()):
             note(warning)
+
+    def _count(self, point: Point, result: Result) -> None:
         if result.before:
             self._num_before += 1
             self._progress.update(self._task, total=self._num_points - self._num_before)

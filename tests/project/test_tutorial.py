@@ -42,7 +42,9 @@ def test_tutorial(tmp_path, monkeypatch, commands):
                 command = commands.start(*shlex.split(line)[1:], *options, before=before)
                 stdout, stderr = command.communicate(timeout=300)
                 assert command.returncode == 0, stderr
-                assert "warning:" not in stdout + stderr, line
+                # The two steps that are left of the training cannot beat the most frequent class.
+                said = re.findall("warning:.*", stdout + stderr)
+                assert not [one for one in said if "most frequent class" not in one], line
             else:
                 subprocess.run(shlex.split(line), check=True)
     assert (tmp_path / "power.pdf").exists()

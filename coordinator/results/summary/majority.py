@@ -24,9 +24,14 @@ def majority_warnings(run: History, experiment: Experiment) -> Iterator[str]:
     baseline, values = majority_baseline(run), run.last_values("accuracy")
     if not baseline or not values or run.honest(run.diverged):
         return
-    scores = {"the devices": mean_over_devices(values, run.started.num_test)}
+    devices = (
+        "the isolated devices"
+        if experiment.aggregation.kind == "none" and run.num_devices > 1
+        else "the devices"
+    )
+    scores = {devices: mean_over_devices(values, run.started.num_test)}
     if counts := pooled_counts(run.last_classes().values()):  # weights tokens as the baseline does
-        scores["the devices"] = sum(row[3] for row in counts) / sum(row[1] for row in counts)
+        scores[devices] = sum(row[3] for row in counts) / sum(row[1] for row in counts)
     if run.mean_model and run.mean_model.round + 1 >= run.num_rounds:
         scores["the averaged model"] = run.mean_model.metrics["accuracy"]
     if poor := [f"{name} ({score:.4f})" for name, score in scores.items() if score <= baseline + ROUNDING]:

@@ -77,9 +77,11 @@ class SampleGradients:
         """Turn each weighted gradient w g into clip(g) w / largest; clipping w g would undo the weights."""
         gradients = [vars(p)["grad_sample"] for p in self.parameters]
         norms = torch.stack([each.reshape(len(each), -1).norm(dim=1) for each in gradients]).norm(dim=0)
-        factors = (weights * self._clip_norm / norms).nan_to_num(0.0).clamp(max=1) / largest
+        factors = (weights * self._clip_norm / norms.to(weights.device)).nan_to_num(0.0).clamp(
+            max=1
+        ) / largest
         for each in gradients:
-            each.mul_(factors.view(-1, *[1] * (each.ndim - 1)))
+            each.mul_(factors.to(each.device).view(-1, *[1] * (each.ndim - 1)))
 
 
 @dataclass(frozen=True)

@@ -126,7 +126,9 @@ def test_output_of_sweep(swept):
     assert strong["estimates"]["packet_loss"]["mean"] < weak["estimates"]["packet_loss"]["mean"]
     assert (out / "sweep.png").read_bytes().startswith(b"\x89PNG")
     assert {p.name for p in out.iterdir()} == {"sweep.json", "sweep.png", "points", ".lock", "format.json"}
-    lines = [line for line in stderr.splitlines() if not line.startswith("hearsay: warning: device.cycles")]
+    assert stderr.index("1 of 4: ") < stderr.index("most frequent class"), "a warning follows its point"
+    warnings = ("hearsay: warning: device.cycles", "hearsay: warning: the accuracy")
+    lines = [line for line in stderr.splitlines() if not line.startswith(warnings)]
     for number, line in enumerate(lines[:4], start=1):
         assert line.startswith(f"{number} of 4: radio.tx_power_dbm=")
     assert "4 of 4 points finished" in stderr
