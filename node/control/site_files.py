@@ -47,7 +47,8 @@ def open_run_files(control: Supervisor, welcome: Welcome, named: Path | None = N
         yield local
         if not local.has_model:
             raise RunError(
-                f"{local.path}: the model could not be written there; free disk space, and join again"
+                f"{local.path}: the model could not be written there; free disk space, and join again, "
+                "or copy the folder of a neighbour if the run is over"
             )
         return
     with ExitStack() as stack:

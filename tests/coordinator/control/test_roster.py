@@ -25,7 +25,7 @@ from protocol.wire.messages.from_coordinator import (
     Stop,
     Welcome,
 )
-from protocol.wire.messages.from_device import Failed, Hello
+from protocol.wire.messages.from_device import Failed, Hello, Waiting
 from tests.support.builders import make_link, make_ready, make_report
 from tests.support.rosters import done, roster, sent, started
 
@@ -560,3 +560,13 @@ def test_gpus_in_welcome():
     [again] = it.receive(b"again", Hello(pid=0, host="h"), 1.0)
     assert again.message.gpu == 1
     assert roster(1).receive(b"0", Hello(pid=1, host="h"), 0.0)[0].message.gpu is None
+
+
+def test_a_site_that_is_cut_off_stays_alive_and_learns_who_has_finished():
+    it = started()
+    it.receive(b"1", done(1), 1.0)
+    it.lose(0, it.silence)
+    *_, reply = it.receive(b"0", Waiting(is_cut_off=True), 1000.0)
+    assert reply.message.devices == (1,)
+    assert it.of(0).active
+    assert 0 not in it.overdue(1001.0)
