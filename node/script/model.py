@@ -41,8 +41,9 @@ class ScriptModel(FlatModel):
 
     def shared_tensor(self, number: int) -> torch.Tensor:
         """Return the tensor that is exchanged as `roles.shared[number]`."""
-        tensor: torch.Tensor = getattr(*self._places[number])
-        return tensor
+        layer, name = self._places[number]
+        tensor = layer._parameters.get(name) if type(layer._parameters) is dict else None  # getattr is slow
+        return getattr(layer, name) if tensor is None else tensor
 
     def gather_(self, *, trained: bool = True) -> None:
         """End local steps: x gets the values of all shared tensors."""

@@ -11,8 +11,9 @@ import numpy as np
 import torch
 from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
+from torch.utils.hooks import RemovableHandle
 
-from node.script.checks.probe import Probe, checksum, name_tensors, on_host
+from node.script.checks.probe import Probe, Row, checksum, name_tensors, on_host
 from node.script.checks.unshared import Unshared, holds_weights, is_data_parallel, is_of_torch, parameters_of
 from node.script.model import ScriptModel
 from protocol.arrays import Float32s
@@ -51,13 +52,17 @@ class _Logged(NamedTuple):
 class Checks:
     """The checks of one device; they only read the model. given: the optimisers of `join`, with wrappers."""
 
-    def __init__(self, experiment: Experiment, model: ScriptModel, given: Sequence[object], device: int) -> None:
+    def __init__(
+        self, experiment: Experiment, model: ScriptModel, given: Sequence[object], device: int
+    ) -> None:
         self._experiment, self._model, self._given = experiment, model, given
         self._averages = experiment.aggregation.kind != "none" and experiment.devices > 1
         self._must_train = device >= experiment.aggregation.num_servers
         self._probe, self._unshared = Probe(model), Unshared(model)
         self._rows = WeakKeyDictionary[Optimizer, list[int]]()
         """The averaged parameters of each optimiser that has taken a step, whether `join` got it or not."""
+        self._usual: Optimizer | None = None
+        """An optimiser whose further steps in this round are not watched."""
         self._warned = set[str]()
         self._num_rounds = self._num_steps = self._steps_in_round = 0
         self._has_trained = self._has_torch_step = False
@@ -72,11 +77,12 @@ class Checks:
         self.restart()
         self._thread = get_ident()
         # Importing the compiler takes seconds, unless an optimiser has done so.
-        disable: Callable[[Any], Any] = torch.compiler.disable if "torch._dynamo" in sys.modules else lambda f: f
-        self._hooks = (
-            register_optimizer_step_pre_hook(disable(self._before_step)),
-            register_optimizer_step_post_hook(disable(self._after_step)),
+        disable: Callable[[Any], Any] = (
+            torch.compiler.disable if "torch._dynamo" in sys.modules else lambda f: f
         )
+        self._inspect, self._sample = disable(self._inspect_optimiser), disable(self._after_step)
+        self._pre_hook = register_optimizer_step_pre_hook(self._before_step)
+        self._post_hook: RemovableHandle | None = None
 
     def restart(self) -> None:
         """Accept the model as it is: the first one, or that of a checkpoint."""
@@ -87,16 +93,21 @@ class Checks:
         """The exchanges of the last two full checks."""
         self._expected: Float32s | None = None
         """The sample as the exchange or an optimiser has left it."""
-        self._stepped: Iterable[int] | None = None
+        self._stepped: list[int] | None = None
         """The rows of that optimiser."""
-        self._mark: Float32s | torch.Tensor | None = None
+        self._mark: Row | None = None
         self._unshared.checksums.clear()
         self._check_unshared()
 
     def remove(self) -> None:
         """Stop following the optimisers."""
-        for hook in self._hooks:
-            hook.remove()
+        self._pre_hook.remove()
+        self._watch_steps(is_on=False)
+
+    def _watch_steps(self, *, is_on: bool) -> None:
+        if self._post_hook:
+            self._post_hook.remove()
+        self._post_hook = register_optimizer_step_post_hook(self._sample) if is_on else None
 
     def step(self, *, ends_round: bool) -> None:
         """Note a local step."""
@@ -111,12 +122,15 @@ class Checks:
             (own, average), distance = self._last, self._probe.distance
             with np.errstate(all="ignore"):
                 if distance(self._probe.read(), own) < 0.2 * distance(average, own):
-                    self._overwritten("the model", "by the next step, which starts from a copy of the weights")
+                    self._overwritten(
+                        "the model", "by the next step, which starts from a copy of the weights"
+                    )
 
     def before_exchange(self) -> None:
         """Check the model after the local steps; x has its values."""
         self._own = self._probe.read(is_gathered=True)
-        self._compare(self._own, self._stepped or ())
+        if self._stepped:
+            self._compare(self._own, self._stepped)
         if not self._has_trained and (total := checksum(self._model.parameters)) != self._checksum:
             self._has_trained, start = True, self._last.average if self._last else self._first
             self._marked = int((self._own != start).sum(1).argmax())
@@ -126,7 +140,7 @@ class Checks:
 
     def after_exchange(self, build: Callable[[dict[str, float]], Report]) -> str:
         """Note the average; return the `steps_hash` for the report, which `build` returns."""
-        self._expected, self._stepped = self._probe.read(is_gathered=True), None
+        self._expected, self._stepped, self._usual = self._probe.read(is_gathered=True), None, None
         self._last, self._mark = _Exchange(self._own, self._expected), self._expected[self._marked]
         if self._is_full:
             self._earlier = [*self._earlier[-1:], self._last]
@@ -138,6 +152,8 @@ class Checks:
         self._num_rounds += 1
         coming = self._num_rounds + 1
         self._is_full = coming.bit_count() == 1 or coming % CHECK_EVERY == 0
+        if self._is_full or self._post_hook:
+            self._watch_steps(is_on=self._is_full)
         return steps_hash
 
     def log(self, metrics: dict[str, float]) -> None:
@@ -168,8 +184,9 @@ class Checks:
             restored = self._logged.get(model) if model != hash(mark.tobytes()) else None
         if restored and restored.drifts:
             self._warn(
-                "the saved model is an earlier one from within a round, and may lean towards the device's own "
-                f"data; choose the best model only after {steps} steps (eval_steps and save_steps of a Trainer)"
+                "the saved model is an earlier one from within a round, and may lean towards the device's "
+                f"own data; choose the best model only after {steps} steps (eval_steps and save_steps of a "
+                "Trainer)"
             )
         elif not restored and (names := self._replaced(sample, expected, range(len(sample)))):
             self._warn(
@@ -182,13 +199,30 @@ class Checks:
                 f"take {steps} steps, each followed by peer.step()"
             )
         metrics = restored.metrics if restored else {}
-        others = {name: step for name, (step, of) in self._scored.items() if of != model and name not in metrics}
+        others = {
+            name: step for name, (step, of) in self._scored.items() if of != model and name not in metrics
+        }
         return metrics, others
 
     def _identify(self) -> int:
         return hash(on_host(self._probe.read_row(self._marked)).tobytes())
 
     def _before_step(self, optimiser: Optimizer, *_: object) -> None:
+        if optimiser is self._usual:  # most steps end here, which keeps the checks cheap for small models
+            self._mark = None
+            return
+        if torch.compiler.is_compiling():
+            return
+        rows, expected = self._rows.get(optimiser), self._expected
+        if rows is None or (
+            rows and expected is not None and self._probe.read().tobytes() != expected.tobytes()
+        ):
+            self._inspect(optimiser)
+        elif rows:
+            self._expected = self._mark = None
+            self._usual = None if self._is_full else optimiser
+
+    def _inspect_optimiser(self, optimiser: Optimizer) -> None:
         # Reading values would break the capture of a CUDA graph.
         if get_ident() != self._thread or getattr(optimiser, "defaults", {}).get("capturable"):
             return
@@ -204,7 +238,7 @@ class Checks:
             self._expected = self._mark = None
 
     def _after_step(self, optimiser: Optimizer, *_: object) -> None:
-        if self._is_full and self._steps_in_round < MAX_WATCHED_STEPS and (rows := self._rows.get(optimiser)):
+        if self._steps_in_round < MAX_WATCHED_STEPS and (rows := self._rows.get(optimiser)):
             self._expected, self._stepped = self._probe.read(), rows
 
     def _compare(self, sample: Float32s, rows: Iterable[int]) -> None:
@@ -230,7 +264,9 @@ class Checks:
             is_mixed = abs(mixed) > ROUNDING * abs(expected)
             low, high = sample.min(1, keepdims=True), sample.max(1, keepdims=True)
             is_edited = is_mixed & (low < sample) & (sample < high) & (sample != 0) & (edit != 0)
-            is_rounded = ~(sample.view(np.uint32) & 0x1FFF).any(1) & (expected.view(np.uint32) & 0x1FFF).any(1)
+            is_rounded = ~(sample.view(np.uint32) & 0x1FFF).any(1) & (expected.view(np.uint32) & 0x1FFF).any(
+                1
+            )
             is_far = np.linalg.norm(edit * is_edited, axis=1) > 0.4 * np.linalg.norm(mixed, axis=1)
         found = is_far & ~is_rounded & (2 * is_edited.sum(1) > is_mixed.sum(1))
         found |= is_mixed.any(1) & edit.any(1) & (sample == self._last.own).all(1)  # however small it is
@@ -251,7 +287,7 @@ class Checks:
         return back > pull * max(0.5 * moved, MAX_DRIFT * learned)
 
     def _equals_neighbours(self, report: Report, exchange: _Exchange) -> bool:
-        """Say whether plain gossip has changed nothing; so devices notice equal steps without a coordinator."""
+        """Say whether plain gossip has changed nothing; this shows equal steps without a coordinator."""
         aggregation, distance = self._experiment.aggregation, self._probe.distance
         with np.errstate(all="ignore"):
             return (
@@ -280,7 +316,9 @@ class Checks:
                 )
         is_late = self._num_steps >= (MIN_STEPS if has_ended else MAX_IDLE_STEPS)
         if is_late and self._num_rounds and self._must_train and not self._has_trained:
-            self._warn("no step has changed the joined model; train that module, not a copy, at a rate above 0")
+            self._warn(
+                "no step has changed the joined model; train that module, not a copy, at a rate above 0"
+            )
 
     def _check_unshared(self) -> None:
         given = (one for one in self._given if isinstance(one, Optimizer))

@@ -1,6 +1,8 @@
 """Samples and checksums of tensors, which stand in for a copy of the model."""
 
 from collections.abc import Sequence
+from operator import itemgetter
+from typing import TypeAlias
 
 import numpy as np
 import torch
@@ -8,6 +10,7 @@ import torch
 from node.script.model import ScriptModel
 from protocol.arrays import Float32s
 
+Row: TypeAlias = tuple[float, ...] | Float32s | torch.Tensor
 SAMPLE_SIZE = 64
 MAX_NAMED = 12
 _INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
@@ -29,6 +32,9 @@ class Probe:
         self._indices = torch.from_numpy(indices).to(model.x.device).unbind()
         self._x = model.x.numpy() if model.x.is_cpu else None
         self._in_x, self._addresses = indices + starts[:, None], (model.x.data_ptr() + 4 * starts).tolist()
+        # Between two steps the caches are cold, and even NumPy takes several times as long as this.
+        self._memory = None if self._x is None else self._x.data
+        self._getters = [itemgetter(*row) for row in self._in_x.tolist()]
 
     def tensor(self, row: int) -> torch.Tensor:
         """Return the parameter of a row."""
@@ -40,11 +46,11 @@ class Probe:
             return tensor.new_zeros(SAMPLE_SIZE)
         return tensor.detach().take(self._indices[row].to(tensor.device))
 
-    def read_row(self, row: int) -> Float32s | torch.Tensor:
+    def read_row(self, row: int) -> Row:
         """Return one row, without waiting for the GPU."""
-        tensor = self.tensor(row)
-        if self._x is not None and tensor.data_ptr() == self._addresses[row]:
-            return self._x.take(self._in_x[row])
+        tensor = self._model.shared_tensor(self._numbers[row])
+        if self._memory is not None and tensor.data_ptr() == self._addresses[row]:
+            return tuple(self._getters[row](self._memory))
         return self.take(row, tensor)
 
     def read(self, *, is_gathered: bool = False) -> Float32s:
@@ -65,9 +71,11 @@ class Probe:
         return float(self.dot(first - second, first - second) ** 0.5)
 
 
-def on_host(values: Float32s | torch.Tensor) -> Float32s:
+def on_host(values: Row) -> Float32s:
     """Return values as a NumPy array."""
-    return values if isinstance(values, np.ndarray) else values.float().cpu().numpy()
+    return np.asarray(
+        values.float().cpu().numpy() if isinstance(values, torch.Tensor) else values, np.float32
+    )
 
 
 def checksum(tensor: torch.Tensor) -> int:
