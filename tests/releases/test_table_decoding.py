@@ -12,6 +12,8 @@ import pytest
 import hearsay
 from coordinator.launch.same_data import refuse_other_data
 from node.commands.describe import fingerprints
+from node.commands.predict import write_prediction
+from protocol.wire.node_calls import PredictionRequest
 
 
 def restored(name, tmp_path):
@@ -44,13 +46,16 @@ def test_further_rounds_are_the_same(shell, folder):
 
 
 @pytest.mark.processes
-def test_final_semicolons_and_lists_are_read_as_by_release_0_4(shell, tmp_path):
+def test_final_semicolons_and_lists_are_read_as_by_release_0_4(shell, tmp_path, capsys):
     """The custom model has no inputs for the lists, and the categories end in a semicolon."""
     folder = restored("format4/row-ends", tmp_path)
     code, _, stderr = shell("resume", folder, "--rounds", "4", "--no-figure")
     assert code == 0, stderr
     (rows := tmp_path / "rows.txt").write_text((folder.parent / "log.csv").read_text().replace(",", ":"))
-    code, stdout, stderr = shell("predict", folder, rows, "--separator", ":", "--probabilities")
-    assert code == 0, stderr
-    found = [float(line.split(",")[1]) for line in stdout.splitlines()[1:3]]
+    write_prediction(
+        PredictionRequest(
+            run_dir=str(folder), device=0, file=str(rows), out="", probabilities=True, separator=":"
+        )
+    )
+    found = [float(line.split(",")[1]) for line in capsys.readouterr().out.splitlines()[1:3]]
     assert found == pytest.approx([0.5466363, 0.6662877], rel=1e-4)

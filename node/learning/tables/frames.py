@@ -105,7 +105,7 @@ def _parts(column: pa.ChunkedArray, where: str, *, pads: bool) -> dict[str, pa.C
 
     Short lists are padded with missing cells. pads: if False, only flat lists of one length are read.
     """
-    if pads and isinstance(column.type, pa.BaseExtensionType):  # such as tensors
+    if pads and hasattr(getattr(column.type, "storage_type", None), "value_type"):  # tensors, stored as lists
         column = column.cast(column.type.storage_type)
     if not pa.types.is_nested(column.type):
         return {"": _simple(column)}
@@ -125,7 +125,7 @@ def _parts(column: pa.ChunkedArray, where: str, *, pads: bool) -> dict[str, pa.C
     check_size(
         8 * len(column) * longest * len(inner), column.nbytes, f"{where}, padded to {longest:,} values"
     )
-    parts = {}
+    parts: dict[str, pa.ChunkedArray] = {}
     for k in range(longest):
         advanced()
         places = pa.array(starts + k, mask=lengths <= k)
