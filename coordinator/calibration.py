@@ -35,6 +35,8 @@ TASK_KEYS = ("data", "model", "task", "devices")
 class NullView:
     """A view that shows nothing, for calibration rounds."""
 
+    shows_scores = False
+
     @classmethod
     @contextmanager
     def opened(cls) -> "Iterator[NullView]":

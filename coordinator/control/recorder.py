@@ -37,6 +37,9 @@ KILLED: tuple[Cause, ...] = ("killed", "unknown_exit", "restarted", "disconnecte
 class View(Protocol):
     """A live display of a run."""
 
+    shows_scores: bool
+    """Whether to warn of a poor score at once; benchmarks do not train, and sweeps warn after each point."""
+
     def show(self, event: Event) -> None:
         """Show an event."""
 
@@ -215,7 +218,8 @@ class Recorder:
         """Record the end of the run."""
         experiment = self._roster.experiment
         without_model = tuple(m.device for m in self._roster.members if m.lacks_model)
-        warnings = late_warnings(self._folder.history, experiment) + missing_models(without_model, experiment)
+        warnings = late_warnings(self._folder.history, experiment, of_scores=self._view.shows_scores)
+        warnings += missing_models(without_model, experiment)
         with suppress(BadInput):  # the summary names a damaged record, once the end is in the log
             warnings += spent_budgets(privacy_spent(self._folder.path, experiment), experiment)
         for warning in warnings:

@@ -26,6 +26,8 @@ REFRESH_WALL_S = 0.25
 class RunView:
     """Progress of one run; the run's thread writes it, and the drawing thread reads it."""
 
+    shows_scores = False
+
     def __init__(self, title: str, experiment: Experiment) -> None:
         self.title = title
         self.rounds = experiment.planned_rounds

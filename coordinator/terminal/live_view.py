@@ -40,6 +40,8 @@ MAX_LOGGED = 4
 class LiveView:
     """Shows the progress of a run while its devices learn."""
 
+    shows_scores = True
+
     def __init__(self, console: Console, experiment: Experiment, title: str) -> None:
         self._console = console = nonblocking_console(console)
         self._experiment = experiment

@@ -66,7 +66,9 @@ class ClassTally:
     def metrics(self, total_loss: float) -> ClassMetrics:
         """Return the metrics, after the last batch."""
         self._count()
-        counts = [(k, *row) for k, row in enumerate(self._counts.T.tolist()) if any(row)]
+        counts: list[ClassCount] = [
+            (k, row[0], row[1], row[2]) for k, row in enumerate(self._counts.T.tolist()) if any(row)
+        ]
         number, _, correct = self._counts.sum(1).tolist()
         metrics = {"accuracy": correct / max(number, 1), "test_loss": total_loss / max(number, 1)}
         auc = {} if self._auc is None else {ROC_AUC: self._auc}

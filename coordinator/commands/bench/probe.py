@@ -35,6 +35,8 @@ class Probe:
     round is reported: then all devices wait for each other, and nothing is timed any more.
     """
 
+    shows_scores = False
+
     def __init__(self, experiment: Experiment, *, sees_devices: bool = True) -> None:
         self.sees_devices = sees_devices
         """Whether the devices are processes of this host."""

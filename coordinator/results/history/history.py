@@ -113,10 +113,9 @@ class History:
                     self.consensus.add(0, event.round, event.distance)
                 self.num_measured = event.round + 1
                 self.influence.close(event.round)
-                for rounds in (*self._last_rounds.values(), self._last_classes):
-                    if event.round in rounds:
-                        for earlier in [round_ for round_ in rounds if round_ < event.round]:
-                            del rounds[earlier]
+                for rounds in self._last_rounds.values():
+                    _forget_before_(rounds, event.round)
+                _forget_before_(self._last_classes, event.round)
             case MeanEvaluated():
                 self.mean_model = event
                 for name, value in event.metrics.items():
@@ -326,6 +325,13 @@ class History:
         complete = [values for values in rounds if len(values) == len(awaited)]
         of_stayed = (complete or [values for values in rounds if values] or [{}])[-1]
         return of_stayed | {device: value for device, value in of_left.items() if value is not None}
+
+
+def _forget_before_(rounds: dict[int, T], complete: int) -> None:
+    """Remove the rounds before a complete one, if that one has values."""
+    if complete in rounds:
+        for earlier in [round_ for round_ in rounds if round_ < complete]:
+            del rounds[earlier]
 
 
 def _with_entries(started: Started, device: int, **entries: object) -> Started:

@@ -46,7 +46,7 @@ def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
     return [reason for reason in reasons if reason]
 
 
-def late_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
+def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = True) -> tuple[str, ...]:
     """Return what only the rounds have shown to be wrong with a run that is valid."""
     return (
         *reach_warnings(run, experiment),
@@ -57,7 +57,7 @@ def late_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
         *_spent_server(run, experiment),
         *(_rounds_without_server(run, experiment) or _rounds_alone(run, experiment)),
         *(_values_out_of_range(run, experiment) or _unmixed_packets(run)),
-        *majority_warnings(run, experiment),
+        *(majority_warnings(run, experiment) if of_scores else ()),
     )
 
 

@@ -127,7 +127,9 @@ def test_output_of_sweep(swept):
     assert (out / "sweep.png").read_bytes().startswith(b"\x89PNG")
     assert {p.name for p in out.iterdir()} == {"sweep.json", "sweep.png", "points", ".lock", "format.json"}
     assert stderr.index("1 of 4: ") < stderr.index("most frequent class"), "a warning follows its point"
-    warnings = ("hearsay: warning: device.cycles", "hearsay: warning: the accuracy")
+    warnings = tuple(
+        f"hearsay: warning: {one}" for one in ("device.cycles", "the accuracy", "the devices split")
+    )
     lines = [line for line in stderr.splitlines() if not line.startswith(warnings)]
     for number, line in enumerate(lines[:4], start=1):
         assert line.startswith(f"{number} of 4: radio.tx_power_dbm=")
