@@ -34,9 +34,10 @@ class Timer:
         """Return the function with its time counted."""
 
         def call(*args: object, **kwargs: object) -> object:
-            self.began_s, began_s = self.began_s or process_time(), thread_time()
+            self.began_s = self.began_s or process_time()
+            earlier_s, began_s = thread_time(), thread_time()  # reading this clock is a system call
             result = function(*args, **kwargs)
-            self.cpu_s += thread_time() - began_s
+            self.cpu_s += thread_time() - began_s - (began_s - earlier_s)
             return result
 
         return call

@@ -55,7 +55,7 @@ def test_summary_names_identical_steps_and_the_scored_model(tmp_path):
     events = [e.model_copy(update=found) if e.kind == "report" else e for e in run_of(*[[{"f1": 1}]] * 2)]
     summary = summarise(history(events), SCRIPTS, [], tmp_path)
     assert summary.scored_model == "that of step 3, not the saved one"
-    assert "devices 0, 1: their first steps were identical" in summary.warnings[0]
+    assert "devices 0, 1: the first steps were identical" in summary.warnings[0]
 
 
 def test_scripts_that_never_average_get_a_warning(tmp_path):
