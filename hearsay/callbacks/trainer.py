@@ -3,6 +3,7 @@
 import os
 from pathlib import Path
 from typing import Any
+from zipfile import ZipFile
 
 import torch
 import transformers
@@ -13,6 +14,7 @@ from hearsay.callbacks.metrics import evaluation_metrics
 from hearsay.peer import Peer, join
 from protocol.errors import BadInput
 from protocol.host.notes import note
+from protocol.host.storage.decompression import check_size
 
 STATE_FILE = "hearsay_peer.pt"
 _SPEEDS = ("runtime", "samples_per_second", "steps_per_second", "model_preparation_time")
@@ -56,6 +58,8 @@ class TrainerCallback(transformers.TrainerCallback):  # type: ignore[misc]  # it
         """Join the run, and continue from the checkpoint from which the trainer does."""
         self.peer = join(given["model"], given["optimizer"], self._file, **self._options)
         if state.global_step and (file := _state_file(args, state)).is_file():
+            with ZipFile(file) as archive:
+                check_size(sum(one.file_size for one in archive.infolist()), file.stat().st_size, file)
             self.peer.load_state_dict(torch.load(file, weights_only=True))
 
     def on_step_end(
