@@ -24,6 +24,10 @@ from protocol.host.public_classes import FIRST_MODULES
 _SCALARS = frozenset({type(None), type(...), type(NotImplemented), bool, int, float, complex, str})
 _CACHES = ("__slotnames__", "__annotations__", "__firstlineno__", "__doc__", "_abc_impl")
 """Attributes of a class that Python adds on first use, or that depend on its place in a file."""
+_SCHEMAS = tuple(
+    f"__pydantic_{name}__" for name in ("core_schema", "validator", "serializer", "setattr_handlers")
+)
+"""What pydantic derives from the fields of a class; it contains addresses."""
 _END: Any = object()
 
 
@@ -80,7 +84,7 @@ def parts_of(one: Any, pickler: Pickler) -> Iterable[object]:  # noqa: ANN401
         return _parts_of_function(one)
     if isinstance(one, type) and len(reduced) > 2:
         members = {m.name: m.value for m in one} if issubclass(one, Enum) else None
-        state = {name: value for name, value in reduced[2][0].items() if name not in _CACHES}
+        state = {name: value for name, value in reduced[2][0].items() if name not in _CACHES + _SCHEMAS}
         return one.__qualname__, type(one), one.__bases__, members, state
     if reduced is NotImplemented:
         reduce = pickler.dispatch_table.get(type(one))

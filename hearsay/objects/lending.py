@@ -47,6 +47,7 @@ class Objects:
         if isinstance(part, str):  # perhaps from `load_experiment`
             file = file_of(part)
             return self._write(part, key) if file and is_object(file) and file.name in snapshots else part
+        self._warn_of_late_imports(part, key)
         if not callable(part) or not is_importable(part):
             return self._write(self._snapshot(part, key), key)
         name = name_of(part, key)
@@ -95,6 +96,18 @@ class Objects:
         """Return an experiment that keeps its objects in memory, for use after this context."""
         own = own_parts(experiment)
         return with_values(experiment, {key: self._names[n] for key, n in own.items() if n in self._names})
+
+    def _warn_of_late_imports(self, part: object, key: str) -> None:
+        from hearsay.objects.fresh_import import late_imports
+
+        is_data = key == "data.kind" and not callable(part)  # it may have millions of items
+        for name, value in ({} if is_data else late_imports(part)).items():
+            if not self._is_as_imported(value, name, key):
+                warnings.warn(
+                    f"{ARGUMENTS.get(key, key)}: imports {name.replace(':', '.')} inside a function, so "
+                    "devices do not get its current value; move the import to the top of the file",
+                    stacklevel=2,
+                )
 
     def _is_as_imported(self, part: object, name: str, key: str) -> bool:
         from hearsay.objects.fresh_import import current_state, imported_state

@@ -261,13 +261,9 @@ def load(key: str, name: str) -> Callable[..., object]:
     """Return the function or class of an own part; raises BadInput if its module has none of this name."""
     path, _, function = name.rpartition(":")
     with _on_coordinator(key, name):
-        token = _is_importing.set(True)
-        try:
-            # A worker holds samples once, and models and tasks are copied for each call.
-            is_copied = path.endswith(SUFFIX) and key not in (*ARGUMENTS, "data.partition")
-            module = _module_of_device(path) if is_copied else _module(path)
-        finally:
-            _is_importing.reset(token)
+        # A worker holds samples once, and models and tasks are copied for each call.
+        is_copied = path.endswith(SUFFIX) and key not in (*ARGUMENTS, "data.partition")
+        module = _module_of_device(path) if is_copied else _module(path)
     found: object = getattr(module, function, None)
     if not callable(found):
         functions = [n for n, value in vars(module).items() if callable(value) and not n.startswith("_")]
@@ -278,7 +274,7 @@ def load(key: str, name: str) -> Callable[..., object]:
 
 
 def scope_of(name: str) -> dict[str, object]:
-    """Return the variables of the module of an own part that has been loaded."""
+    """Return the variables of the module of an own part."""
     return vars(_module(name.rpartition(":")[0]))
 
 
@@ -366,7 +362,17 @@ class _NoTorch:
             raise ModuleNotFoundError("the coordinator does not load torch", name=name)
 
 
+@contextmanager
+def _importing() -> Iterator[None]:
+    token = _is_importing.set(True)
+    try:
+        yield
+    finally:
+        _is_importing.reset(token)
+
+
 @cache
+@_importing()
 def _module(name: str) -> ModuleType:
     """Import a file or an installed module, once."""
     if name.endswith(SUFFIX):

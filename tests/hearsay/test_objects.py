@@ -284,7 +284,12 @@ def test_function_of_a_script(script, suffix, tmp_path):
 
 SETTINGS = """
 import argparse, dataclasses, enum, functools, logging, pathlib, threading
-import hearsay, numpy as np, pandas as pd, torch, study_config
+import hearsay, numpy as np, pandas as pd, pydantic, torch, study_config
+from numpy.random import rand
+from random import gauss
+class Checked(pydantic.BaseModel):
+    width: int = 1
+checked = Checked()
 @dataclasses.dataclass
 class Config:
     width: int = 1
@@ -299,9 +304,12 @@ lock, here = threading.Lock(), pathlib.Path(__file__).parent
 @functools.cache
 def offset(): return 0
 def build(default=[1]):
-    log, here, hearsay.Task
+    log, here, hearsay.Task, rand, gauss
     return offset() + max(table["width"], *widths, config.width, Net.width, array[1], tensor[1],
-        arguments.width, study_config.WIDTH, frame["a"].sum(), Mode.ONE.value, *default)
+        arguments.width, study_config.WIDTH, frame["a"].sum(), Mode.ONE.value, checked.width, *default)
+def late():
+    from study_config import WIDTH
+    return WIDTH
 def locked():
     with lock:
         return build()
@@ -309,7 +317,7 @@ def locked():
 
 
 @pytest.fixture
-def script(tmp_path, monkeypatch, stored):
+def script(tmp_path, monkeypatch):
     """Return a function that runs statements as the main part of a script, and returns its variables."""
     monkeypatch.syspath_prepend(tmp_path)
     (tmp_path / "study_config.py").write_text("WIDTH = 1")
@@ -333,6 +341,7 @@ def script(tmp_path, monkeypatch, stored):
         "alias = widths; alias.append(7)",
         "config.width = 7",
         "Net.width = 7",
+        "checked.width = 7",
         "array[1] = 7",
         "tensor.mul_(7)",
         "arguments.width = 7",
@@ -353,6 +362,13 @@ def test_function_that_cannot_be_copied_warns_only_after_a_change(script):
     assert script("name = name_of(locked)")["name"].endswith("study.py:locked")
     with pytest.warns(UserWarning, match="locked cannot be serialised.*other values than it has now"):
         script("widths.append(7); name_of(locked)")
+
+
+@pytest.mark.processes
+def test_import_inside_a_function_warns_only_after_a_change(script):
+    script("name_of(late)")
+    with pytest.warns(UserWarning, match=r"imports study_config\.WIDTH inside a function"):
+        script("study_config.WIDTH = 7; name_of(lambda: late())")
 
 
 def test_objects_do_not_depend_on_the_modules_of_public_classes(stored, monkeypatch):
