@@ -1,0 +1,138 @@
+"""Scripts, sites, policies and Python objects of release 0.4 open, report, predict and resume."""
+
+import json
+import runpy
+import shutil
+import sys
+from importlib import import_module
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import hearsay
+from coordinator.results.outcome import report
+from protocol.host.own_objects import PYTHON, load_object
+from tests.support.runs import RUN_WALL_S, contents, end_session, events, parameters
+
+STORED = Path(__file__).with_name("stored") / "format4"
+same_python = pytest.mark.skipif(PYTHON != "3.11", reason="the objects have bytecode of Python 3.11")
+
+
+@pytest.fixture
+def study(tmp_path):
+    """Return a copy of the folders, in which runs find their tables and keys."""
+    copy = shutil.copytree(STORED, tmp_path / "study")
+    for file in (*copy.rglob("experiment.toml"), *copy.rglob("invited.json")):
+        file.write_text(file.read_text().replace('"/tmp/study', f'"{copy}'))
+    for file in copy.glob("*/experiment.invitations/*"):
+        file.chmod(0o600)
+    for file in copy.glob("site-*.csv"):  # an invitation has a checksum, so its paths stay
+        shutil.copy(file, copy / "peers")
+    return copy
+
+
+def finish(*processes):
+    try:
+        for process in processes:
+            _, stderr = process.communicate(RUN_WALL_S)
+            assert process.returncode == 0, stderr
+    finally:
+        for process in processes:
+            end_session(process)
+
+
+def join(commands, folder):
+    arguments = "join experiment.invitations/device-{0}.invitation --folder interrupted-{0}"
+    return [commands.start(*arguments.format(device).split(), cwd=folder) for device in range(2)]
+
+
+def assert_same_models(folder, finished):
+    for file in ("device-0.safetensors", "device-1.safetensors"):  # processors round differently
+        np.testing.assert_allclose(parameters(folder)[file], parameters(finished)[file], atol=1e-5)
+
+
+def assert_resumed(folder):
+    assert [event["round"] for event in events(folder / "interrupted", "resumed")] == [2]
+    assert_same_models(folder / "interrupted", folder / "run")
+
+
+@pytest.mark.parametrize("name", ["script", "sites", "peers", "policy", "objects"])
+def test_run_opens_and_reports_the_numbers_that_it_wrote(study, name):
+    before, run = contents(study), hearsay.load(study / name / "run")
+    written = json.loads((run.folder / "summary.json").read_text())
+    assert run.summary.model_dump(mode="json", include=set(written)) == written
+    assert len(run.rounds) == written["devices"] * written["rounds"]
+    assert contents(study) == before
+    (run.folder / "summary.json").unlink()
+    report(run.folder, draws=False)
+    again = json.loads((run.folder / "summary.json").read_text())
+    for key in ("valid", "rounds", "score_mean", "joules", "packets_sent"):
+        assert again[key] == written[key]
+
+
+@pytest.mark.parametrize("name", ["sites", "peers", "policy", pytest.param("objects", marks=same_python)])
+def test_run_predicts_as_it_did(study, name):
+    x = runpy.run_path(study / "objects/notebook.py")["x"] if name == "objects" else study / "site-0.csv"
+    found = hearsay.load(study / name / "run").predict_proba(x)
+    np.testing.assert_allclose(found, pd.read_csv(study / name / "probabilities.csv"), atol=1e-5)
+
+
+@same_python
+def test_object_loads_after_its_base_class_has_moved(monkeypatch):
+    monkeypatch.setitem(sys.modules, "node.moved", import_module(hearsay.Task.__module__))
+    monkeypatch.setitem(sys.modules, "node.learning.task", None)
+    for name in ("Task", "Samples"):
+        monkeypatch.setitem(hearsay._MODULES, name, "node.moved")
+    _, create = load_object(next(STORED.glob("objects/run/task-*.object")))
+    assert isinstance(create(), hearsay.Task)
+
+
+def test_copies_of_shipped_components_still_import():
+    """Run folders of `hearsay reproduce` have them, and they name internal modules."""
+    assert runpy.run_path(STORED / "copied/format_only.py")["reward"]("1+2", "3", "3") == 1
+    assert runpy.run_path(STORED / "copied/plain_alternatives.py")["multi_head"]().layers
+
+
+@pytest.mark.processes
+def test_policy_resumes_with_its_memory(commands, study):
+    finish(commands.start("resume", study / "policy/interrupted", "--no-figure"))
+    assert_resumed(study / "policy")
+
+
+@same_python
+@pytest.mark.processes
+def test_objects_are_recognised_and_resume(commands, study):
+    program = (study / "objects/notebook.py").read_text()
+    program += "hearsay.resume('interrupted', data=data, task=task, objects={'aggregation.method': Halfway})"
+    finish(commands.start(program=program, cwd=study / "objects"))
+    assert_resumed(study / "objects")
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_script_continues_from_its_checkpoints(commands, study):
+    arguments = "launch", "network.toml", "--out=again", "--no-figure", "--", sys.executable, "train.py"
+    finish(commands.start(*arguments, cwd=study / "script"))
+    assert_same_models(study / "script/again", study / "script/run")
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_sites_resume_with_their_invitations(commands, study):
+    folder = study / "sites"
+    finish(commands.start("predict", folder / "interrupted-1", study / "site-1.csv"))
+    finish(*join(commands, folder), commands.start("resume", "interrupted", "--no-figure", cwd=folder))
+    assert_resumed(folder)
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_sites_without_a_coordinator_resume_and_merge(commands, study):
+    folder = study / "peers"
+    finish(*join(commands, folder))
+    for name in ("site", "interrupted"):
+        finish(commands.start("report", f"{name}-0", f"{name}-1", "--out", name, cwd=folder))
+        assert_same_models(folder / name, folder / "run")
+        assert hearsay.load(folder / name).summary.valid
