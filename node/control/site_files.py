@@ -20,7 +20,7 @@ from node.host.site_folder import SiteFolder, find_earlier_model
 from node.host.turns import pause
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput, RunError
-from protocol.host.notes import say
+from protocol.host.notes import say, warn
 from protocol.host.progress import advanced
 from protocol.host.storage.files import atomic_file, shared_lock
 from protocol.host.storage.run_files import (
@@ -64,7 +64,7 @@ def open_run_files(control: Supervisor, welcome: Welcome, named: Path | None = N
         except BadInput as error:
             if named or welcome.experiment.runtime.site_files == "local":
                 raise
-            say(f"{error}; only the coordinator gets the model")
+            warn(f"{error}; only the coordinator gets the model")
             files = None
         yield files or remote
         if files and not files.has_model:

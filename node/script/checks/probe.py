@@ -6,6 +6,7 @@ from typing import TypeAlias
 
 import numpy as np
 import torch
+from numpy.typing import NDArray
 
 from node.script.model import ScriptModel
 from protocol.arrays import Float32s
@@ -30,8 +31,9 @@ class Probe:
         starts = np.cumsum(self.sizes) - self.sizes
         indices = (self.sizes[:, None] * _POSITIONS).astype(np.int64)
         self._indices = torch.from_numpy(indices).to(model.x.device).unbind()
-        self._x = model.x.numpy() if model.x.is_cpu else None
-        self._in_x, self._addresses = indices + starts[:, None], (model.x.data_ptr() + 4 * starts).tolist()
+        self._x: Float32s | None = model.x.numpy() if model.x.is_cpu else None
+        self._in_x: NDArray[np.int64] = indices + starts[:, None]
+        self._addresses = (model.x.data_ptr() + 4 * starts).tolist()
         # Between two steps the caches are cold, and even NumPy takes several times as long as this.
         self._memory = None if self._x is None else self._x.data
         self._getters = [itemgetter(*row) for row in self._in_x.tolist()]
