@@ -3,12 +3,16 @@
 from collections.abc import Iterator
 
 from coordinator.results.history.history import History
-from coordinator.results.history.means import mean_over_devices, pooled_counts
+from coordinator.results.history.means import mean_over_devices, pooled_counts, with_pooled
+from coordinator.results.summary.fields import SummaryFields
 from protocol.experiment.experiment import Experiment
-from protocol.wire.class_counts import majority_accuracy
+from protocol.wire.class_counts import BALANCED_ACCURACY, majority_accuracy
 
 ROUNDING = 1e-12
 """A mean of equal accuracies may exceed them by rounding."""
+USEFUL_BALANCED_ACCURACY = 0.6
+"""Clearly above the baseline's, which is at most 0.5."""
+NO_BETTER = "is no better than always predicting the most frequent class"
 
 
 def majority_baseline(run: History) -> float | None:
@@ -32,13 +36,38 @@ def majority_warnings(run: History, experiment: Experiment) -> Iterator[str]:
     scores = {devices: mean_over_devices(values, run.started.num_test)}
     if counts := pooled_counts(run.last_classes().values()):  # weights tokens as the baseline does
         scores[devices] = sum(row[3] for row in counts) / sum(row[1] for row in counts)
+    recalls = run.last_values(BALANCED_ACCURACY)
+    means = {BALANCED_ACCURACY: mean_over_devices(recalls, run.started.num_test)} if recalls else {}
+    metrics = {devices: with_pooled(means, run.last_classes().values())}
     if run.mean_model and run.mean_model.round + 1 >= run.num_rounds:
         scores["the averaged model"] = run.mean_model.metrics["accuracy"]
+        metrics["the averaged model"] = run.mean_model.metrics
+    if experiment.task.class_weights != "none" and baseline < 1:  # `majority_notes` states the trade
+        scores = {name: score for name, score in scores.items() if not _is_useful(metrics[name])}
     if poor := [f"{name} ({score:.4f})" for name, score in scores.items() if score <= baseline + ROUNDING]:
         yield (
-            f"the accuracy of {' and of '.join(poor)} is no better than always predicting the most frequent "
-            f"class ({baseline:.4f}); {_remedy(baseline, experiment)}"
+            f"the accuracy of {' and of '.join(poor)} {NO_BETTER} ({baseline:.4f}); "
+            f"{_remedy(baseline, experiment)}"
         )
+
+
+def majority_notes(summary: SummaryFields) -> Iterator[str]:
+    """Explain the low accuracy of a model whose class weights have worked."""
+    baseline = summary.majority_accuracy
+    if not baseline or summary.devices_diverged or any(NO_BETTER in line for line in summary.warnings):
+        return
+    for metrics in filter(_is_useful, (summary.mean_model_metrics, summary.metrics_mean)):
+        if metrics["accuracy"] <= baseline + ROUNDING:
+            yield (
+                f"note: judge this run by its balanced accuracy ({metrics[BALANCED_ACCURACY]:.4f}); as is "
+                f"usual when rare classes are favoured, plain accuracy ({metrics['accuracy']:.4f}) "
+                f"{NO_BETTER} ({baseline:.4f})"
+            )
+            return
+
+
+def _is_useful(metrics: dict[str, float]) -> bool:
+    return metrics.get(BALANCED_ACCURACY, 0) >= USEFUL_BALANCED_ACCURACY
 
 
 def _remedy(baseline: float, experiment: Experiment) -> str:

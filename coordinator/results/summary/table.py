@@ -11,6 +11,7 @@ from rich.text import Text
 from coordinator.results.summary.data_lines import data_lines
 from coordinator.results.summary.differences import shown
 from coordinator.results.summary.fields import SummaryFields
+from coordinator.results.summary.majority import majority_notes
 from coordinator.results.summary.table_parts import add_groups_, left_table, or_dash
 from coordinator.results.summary.traffic_tables import traffic_tables
 from protocol.data.epsilon_caveats import MARK
@@ -49,6 +50,7 @@ def summary_parts(summary: SummaryFields) -> list[Table | Text]:
     return [
         summary_table(summary),
         *(traffic_tables(summary.real_traffic) if summary.real_traffic else ()),
+        *map(Text, majority_notes(summary)),
         *map(Text, data_lines(summary.epsilon_caveats, ())),
         *([Text(sample.read_text("utf-8"))] if sample.is_file() else []),
         Text(f"run folder: {summary.run_dir}"),

@@ -14,6 +14,7 @@ from coordinator.results.log.thinning import thin
 from coordinator.results.sink import metrics_by_round
 from coordinator.results.summary.majority import majority_warnings
 from coordinator.results.summary.summary import summarise
+from coordinator.results.summary.table import summary_parts
 from node.learning.supervised import Classification
 from node.learning.task import Samples
 from protocol.experiment.experiment import Experiment
@@ -128,6 +129,22 @@ def test_warning(predicted, of_mean, says):
     events.append(MeanEvaluated(round=0, metrics={"accuracy": of_mean}, devices=3))
     warnings = summarise(history(events), THREE, [], "here").warnings
     assert [says in line for line in warnings if "most frequent" in line] == [True] * bool(says)
+
+
+@pytest.mark.parametrize(
+    ("weights", "predicted", "warns", "notes"),
+    [
+        ("balanced", [0, 0, 0, 1, 1], False, True),
+        ("balanced", [0, 0, 0, 0, 1], False, False),
+        ("balanced", [1, 1, 1, 1, 1], True, False),
+        ("none", [0, 0, 0, 1, 1], True, False),
+    ],
+)
+def test_good_model_with_class_weights_only_gets_a_note(weights, predicted, warns, notes):
+    run = history(log([answered([0, 0, 0, 0, 1], predicted)] * 3))
+    summary = summarise(run, Experiment(devices=3, task={"class_weights": weights}), [], "here")
+    assert any("no better" in line for line in summary.warnings) == warns
+    assert any("no better" in str(part) for part in summary_parts(summary)) == notes
 
 
 def test_sites_with_one_class_each_get_no_false_warning():
