@@ -39,7 +39,9 @@ def find_inputs(experiment: Experiment, script: UserScript | None, folder: Path)
             texts = (one for one in (value if isinstance(value, list) else [value]) if isinstance(one, str))
             guessed |= {f"{section}.{name} = {one}": Path(experiment.folder, one) for one in texts if one}
     if script:
-        guessed |= {ascii(word): script.folder / word.rpartition("=")[2] for word in script.words[1:]}
+        # A path may follow "=", and contain one, too: --init=runs/lr=0.1.
+        ends = (word.split("=", k)[-1] for word in script.words[1:] for k in range(word.count("=") + 1))
+        guessed |= {ascii(end): script.folder / end for end in ends if end}
     around = {Path.cwd(), *Path.cwd().parents, *folder.resolve().parents}
     existing = {key: path.resolve() for key, path in guessed.items() if os.path.exists(path)}  # noqa: PTH110
     return found | {key: path for key, path in existing.items() if path not in around}
@@ -49,7 +51,7 @@ def find_inputs(experiment: Experiment, script: UserScript | None, folder: Path)
 def recorded(inputs: dict[str, Path], folder: Path) -> Iterator[None]:
     """Hash the inputs before a run, and store that in its folder after it; raises OSError or RunError."""
     before = {key: _stamps(path) for key, path in inputs.items()}
-    hashes = {key: _hash(stamps) for key, stamps in before.items()}
+    hashes = {key: _hash(inputs[key], stamps) for key, stamps in before.items()}
     yield
     # An option or argument whose files have changed meanwhile names an output.
     read = {key: hashes[key] for key in inputs if key in MODELS or _stamps(inputs[key]) == before[key]}
@@ -62,7 +64,7 @@ def has_same_inputs(inputs: dict[str, Path], folder: Path) -> bool:
     for key in inputs.keys() & (MODELS if stored is None else stored):
         stamps = _stamps(inputs[key])
         if stored and stamps:
-            has_changed = stored[key] != _hash(stamps)
+            has_changed = stored[key] != _hash(inputs[key], stamps)
         else:  # of an earlier release, or deleted, in which case the point could not run again
             has_changed = any(one[2] > (folder / SUMMARY).stat().st_mtime_ns for one in stamps)
             if not has_changed and key in MODELS:
@@ -78,16 +80,28 @@ def _stamps(path: Path) -> Stamps:
     if any(run.glob("device-*.safetensors")):  # reports and figures change nothing
         files = [*run.glob("device-*.safetensors"), *run.glob("*.py"), run / EXPERIMENT]
     else:
-        files = [path, *(one for one in path.rglob("*") if one.suffix != ".pyc")]
+        files = [path, *(one for one in _files_in(path) if one.suffix != ".pyc")]
     found = ((file, file.stat()) for file in sorted(files) if os.access(file, os.R_OK) and file.is_file())
     return tuple((file, one.st_size, one.st_mtime_ns, one.st_ctime_ns) for file, one in found)
 
 
+def _files_in(root: Path) -> Iterator[Path]:
+    """Yield the files below a folder; unlike `rglob`, also those of linked folders, once."""
+    seen = set(root.resolve().parents)
+    for folder, inner, names in os.walk(root, followlinks=True):
+        if (real := Path(folder).resolve()) in seen:
+            inner.clear()
+        else:
+            seen.add(real)
+            inner.sort()
+            yield from (Path(folder, name) for name in names)
+
+
 @cache
-def _hash(stamps: Stamps) -> str:
+def _hash(root: Path, stamps: Stamps) -> str:
     digest, is_large = sha256(), sum(one[1] for one in stamps) > MAX_HASHED_BYTES
     for file, size, modified_ns, _ in stamps:
-        digest.update(ascii((file.name, size, is_large and modified_ns)).encode())
+        digest.update(ascii((os.path.relpath(file, root), size, is_large and modified_ns)).encode())
         if not is_large:
             with file.open("rb") as stream:
                 digest.update(file_digest(stream, "sha256").digest())

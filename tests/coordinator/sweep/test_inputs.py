@@ -31,6 +31,9 @@ def point(tmp_path, monkeypatch):
         ({"model.kind": "net:build", "model.weights": "in/w.pt"}, (), "w.pt"),
         ({"model.kind": "installed_net:build"}, (), "installed_net.py"),
         ({}, ("python", "--data=in", "x" * 5000, "."), "rows.csv"),
+        ({}, ("python", "--init", "in/lr=0.1.pt"), "lr=0.1.pt"),
+        ({}, ("python", "--init=in/lr=0.1.pt"), "lr=0.1.pt"),
+        ({}, ("python", "--set=init=in/a.pt"), "a.pt"),
     ],
 )
 def test_content_counts(point, settings, words, name):
@@ -43,6 +46,23 @@ def test_content_counts(point, settings, words, name):
         file.write_text(str(content))
         os.utime(file, (content, content))
         assert has_same_inputs(inputs, point) == (content == 1)
+
+
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_image_that_moves_to_another_class_counts(point, is_linked):
+    inputs = {"--data": point.parent / "in"}
+    images = point.parent / ("images" if is_linked else "in")
+    for name in ("cat", "dog"):
+        (images / name).mkdir(parents=True)
+    if is_linked:
+        (point.parent / "in/train").symlink_to(images)
+        (images / "loop").symlink_to(images)
+    (images / "cat/1.png").write_text("1")
+    with recorded(inputs, point):
+        pass
+    assert has_same_inputs(inputs, point)
+    (images / "cat/1.png").rename(images / "dog/1.png")
+    assert not has_same_inputs(inputs, point)
 
 
 def test_outputs_do_not_count(point):
