@@ -14,7 +14,8 @@ from contextlib import suppress
 from copy import copy, deepcopy
 from functools import partial
 from itertools import count, cycle
-from types import CellType, FunctionType, MemberDescriptorType, MethodType, SimpleNamespace
+from operator import is_
+from types import BuiltinMethodType, CellType, FunctionType, MemberDescriptorType, MethodType, SimpleNamespace
 from typing import Any, TypeAlias
 
 import numpy as np
@@ -34,6 +35,7 @@ MAX_COPIED_ITEMS = 1000
 """Longer containers, with those in them, count as data, and are shared."""
 BYTES_PER_ITEM = 256
 """Bytes of an array that count as one item."""
+_METHODS = (MethodType, BuiltinMethodType)
 _UNSET = object()
 
 
@@ -103,7 +105,8 @@ class _Copier:
         if id(owner) not in self.variables:
             values = dict(self._source[id(owner)][1]) if id(owner) in self._source else _read(owner)
             self.variables[id(owner)] = owner, values
-            for name, value in values.items():
+            # A bound method such as `rng.normal` follows the copy of its object, so it comes last.
+            for name, value in sorted(values.items(), key=lambda item: type(item[1]) in _METHODS):
                 if not name.endswith("__") or FunctionType in (type(owner), type(value)):
                     values[name] = self.copied(value, max_items)
 
@@ -114,15 +117,24 @@ class _Copier:
         if isinstance(value, STATEFUL) or _is_buffer(value, max_items * BYTES_PER_ITEM):
             with suppress(TypeError, RuntimeError, NotImplementedError):  # it holds a lock or a file, say
                 return deepcopy(value, self._copies)
-        elif isinstance(value, list | dict | set | deque) or type(value) is tuple:
-            return self._container(value, max_items) if len(value) <= max_items else value
+        elif isinstance(value, list | dict | set | deque) or type(value) is tuple or _is_named_tuple(value):
+            with suppress(TypeError):  # a frozen mapping
+                return self._container(value, max_items) if len(value) <= max_items else value
         elif type(value) is partial:
             function, arguments, keywords = (
                 self.copied(one, max_items) for one in (value.func, value.args, value.keywords)
             )
             self._copies[id(value)] = partial(function, *arguments, **keywords)
+            vars(self._copies[id(value)]).update(vars(value))
         elif isinstance(value, MethodType) and _is_users(type(value.__self__)):
             return MethodType(value.__func__, self.copied(value.__self__, max_items))
+        elif isinstance(value, _METHODS) and id(value.__self__) in self._copies:
+            own = self._copies[id(value.__self__)]
+            return (
+                MethodType(value.__func__, own)
+                if isinstance(value, MethodType)
+                else getattr(own, value.__name__)
+            )
         elif isinstance(value, FunctionType | staticmethod | classmethod):
             self._function(value, max_items)
         elif isinstance(value, type):
@@ -135,7 +147,8 @@ class _Copier:
 
     def _container(self, value: Any, max_items: int) -> Any:  # noqa: ANN401
         if isinstance(value, tuple):
-            return tuple(self.copied(item, max_items // len(value)) for item in value)
+            items = [self.copied(item, max_items // len(value)) for item in value]
+            return value if all(map(is_, items, value)) else tuple.__new__(type(value), items)
         own = self._copies[id(value)] = copy(value)
         if not isinstance(value, set):
             for key, item in value.items() if isinstance(value, dict) else enumerate(value):
@@ -155,6 +168,10 @@ class _Copier:
         names_itself = code.co_name in (*code.co_names, *code.co_freevars)
         if names_itself or vars(function) or function.__defaults__ or function.__kwdefaults__:
             self.enter(function, max_items)
+
+
+def _is_named_tuple(value: object) -> bool:
+    return isinstance(value, tuple) and hasattr(value, "_make")
 
 
 def _is_users(kind: type) -> bool:

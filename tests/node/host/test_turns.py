@@ -168,6 +168,24 @@ def test_variables_in_containers_are_copied_unless_they_are_data():
     assert own["rows"][0] is rows[0]
 
 
+def test_frozen_settings_and_the_global_generator_stay_usable():
+    class Frozen(dict):
+        def __setitem__(self, key, value):
+            raise TypeError(key)
+
+    rng = np.random.default_rng(0)
+    scope = {
+        "settings": (Frozen(betas=(0.9, 0.99)),),
+        "rng": rng,
+        "normal": rng.normal,
+        "gauss": random.gauss,
+    }
+    [(_, own)] = copy_variables({id(scope): (scope, scope)}).values()
+    assert own["settings"] is scope["settings"]
+    assert own["gauss"] is random.gauss
+    assert own["normal"].__self__ is own["rng"]
+
+
 COUNTERS = {
     "instance": "class C:\n n = 0\n def __call__(self): self.n += 1; return self.n\npart = C()",
     "slots": "@dataclasses.dataclass(slots=True)\nclass C:\n n: int = 0\n"
@@ -179,6 +197,9 @@ COUNTERS = {
     "attribute": "def part(): part.n = getattr(part, 'n', 0) + 1; return part.n",
     "default": "@torch.no_grad()\ndef part(seen=[]): return up(seen)",
     "partial": "part = functools.partial(up, [])",
+    "named partial": "f = functools.partial(up, [])\nf.scale = 1\ndef part(): return f.scale * f()",
+    "named tuple": "import collections\ns = collections.namedtuple('S', 'n')([])\ndef part(): return up(s.n)",
+    "bound method": "seen = []\nadd = seen.append\ndef part(): add(0); return len(seen)",
     "namespace": "state = types.SimpleNamespace(n=0)\ndef part(): state.n += 1; return state.n",
     "tensor": "v = torch.zeros(10**5)\ndef part(): return int(v.add_(1)[0])",
     "array": "v = (np.ones(2),)\ndef part(): v[0][0] += 1; return v[0][0] - 1",
