@@ -13,8 +13,15 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 from torch.utils.hooks import RemovableHandle
 
-from node.script.checks.probe import Probe, Row, checksum, name_tensors, on_host
-from node.script.checks.unshared import Unshared, holds_weights, is_data_parallel, is_of_torch, parameters_of
+from node.script.checks.probe import Probe, Row, checksum, name_tensors, on_host, sketch
+from node.script.checks.unshared import (
+    Unshared,
+    holds_weights,
+    is_data_parallel,
+    is_of_torch,
+    parameters_of,
+    tensors_in,
+)
 from node.script.model import ScriptModel
 from protocol.arrays import Float32s
 from protocol.experiment.experiment import Experiment
@@ -88,6 +95,8 @@ class Checks:
         """Accept the model as it is: the first one, or that of a checkpoint."""
         self._first = self._own = self._probe.read()
         self._checksum = checksum(self._model.parameters)
+        self._sketches = [sketch(self._model.parameters)]
+        """Of the first model, and then of the trained one; empty once they have been compared."""
         self._last: _Exchange | None = None
         self._earlier: list[_Exchange] = []
         """The exchanges of the last two full checks."""
@@ -134,7 +143,15 @@ class Checks:
         if not self._has_trained and (total := checksum(self._model.parameters)) != self._checksum:
             self._has_trained, start = True, self._last.average if self._last else self._first
             self._marked = int((self._own != start).sum(1).argmax())
+            # Adam's first step depends only on the signs of the gradients, but its state on their values.
+            total += sum(
+                checksum(one)
+                for optimiser in self._rows
+                for one in tensors_in(getattr(optimiser, "state", None), 2)
+            )
             self._steps_hash = blake2b(b"%d" % total + self._own.tobytes(), digest_size=8).hexdigest()
+        if self._sketches and self._has_trained and self._num_steps > 1:
+            self._sketches[1:] = [sketch(self._model.parameters)]
         if self._is_full:
             self._check_all(has_ended=False)
 
@@ -147,8 +164,10 @@ class Checks:
         if not self._has_trained:
             self._checksum = checksum(self._model.parameters)
         steps_hash, self._steps_hash, self._steps_in_round = self._steps_hash, "", 0
-        if steps_hash and self._equals_neighbours(build({}), self._last):
-            warn(IDENTICAL_STEPS)
+        if len(self._sketches) > 1:
+            if self._equals_neighbours(build({}), *self._sketches):
+                warn(IDENTICAL_STEPS)
+            self._sketches = []
         self._num_rounds += 1
         coming = self._num_rounds + 1
         self._is_full = coming.bit_count() == 1 or coming % CHECK_EVERY == 0
@@ -286,18 +305,18 @@ class Checks:
             moved, learned = probe.distance(sample, self._last.average), probe.distance(sample, self._first)
         return back > pull * max(0.5 * moved, MAX_DRIFT * learned)
 
-    def _equals_neighbours(self, report: Report, exchange: _Exchange) -> bool:
+    def _equals_neighbours(self, report: Report, first: torch.Tensor, own: torch.Tensor) -> bool:
         """Say whether plain gossip has changed nothing; this shows equal steps without a coordinator."""
-        aggregation, distance = self._experiment.aggregation, self._probe.distance
-        with np.errstate(all="ignore"):
-            return (
-                (aggregation.kind, aggregation.rule) == ("gossip", "weighted_mean")
-                and self._experiment.has_plain_messages
-                and self._experiment.codec.parameters == "all"
-                and not (aggregation.staleness_rounds or self._experiment.policy.is_active)
-                and any(2 * k.packets_lost < k.packets_sent and not k.missing for k in report.links.values())
-                and distance(*exchange) < 1e-4 * aggregation.step * distance(exchange.own, self._first)
-            )
+        aggregation = self._experiment.aggregation
+        return (
+            (aggregation.kind, aggregation.rule) == ("gossip", "weighted_mean")
+            and self._experiment.has_plain_messages
+            and self._experiment.codec.parameters == "all"
+            and not (aggregation.staleness_rounds or self._experiment.policy.is_active)
+            and any(sender != report.device for _, sender, _ in report.sources)
+            and any(2 * k.packets_lost < k.packets_sent and not k.missing for k in report.links.values())
+            and bool(own.dist(sketch(self._model.parameters)) < 1e-4 * aggregation.step * own.dist(first))
+        )
 
     def _check_all(self, *, has_ended: bool) -> None:
         self._check_unshared()

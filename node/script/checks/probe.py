@@ -13,6 +13,8 @@ from protocol.arrays import Float32s
 
 Row: TypeAlias = tuple[float, ...] | Float32s | torch.Tensor
 SAMPLE_SIZE = 64
+SKETCH_SIZE = 1021
+"""A prime, since the gradients in a column of a matrix may sum to zero."""
 MAX_NAMED = 12
 _INTEGERS = {1: torch.int8, 2: torch.int16, 4: torch.int32, 8: torch.int64}
 _POSITIONS = np.sort(np.arange(SAMPLE_SIZE) * (5**0.5 - 1) / 2 % 1)
@@ -78,6 +80,12 @@ def on_host(values: Row) -> Float32s:
     return np.asarray(
         values.float().cpu().numpy() if isinstance(values, torch.Tensor) else values, np.float32
     )
+
+
+def sketch(vector: torch.Tensor) -> torch.Tensor:
+    """Return sums to which every value of a vector contributes; a sample misses sparse updates."""
+    rest = len(vector) % SKETCH_SIZE
+    return torch.cat([vector[:rest], vector[rest:].view(-1, SKETCH_SIZE).sum(0)])
 
 
 def checksum(tensor: torch.Tensor) -> int:

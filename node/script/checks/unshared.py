@@ -68,7 +68,11 @@ class Unshared:
         for optimiser in optimisers:
             for number, p in enumerate(parameters_of(optimiser)):
                 # A parameter that the script has replaced may still be a view of x.
-                if id(p) in known or id(p) in self._named or 0 <= p.data_ptr() - model.x.data_ptr() < model.x.nbytes:
+                if (
+                    id(p) in known
+                    or id(p) in self._named
+                    or 0 <= p.data_ptr() - model.x.data_ptr() < model.x.nbytes
+                ):
                     continue
                 if count_changes(id(p), p):
                     self._named.add(id(p))
@@ -78,7 +82,9 @@ class Unshared:
     def _is_learned(self, name: str, tensor: torch.Tensor, num_changes: int) -> bool:
         if isinstance(tensor, nn.Parameter):
             return True
-        if name.endswith(SPECTRAL_NORM) or (tensor.numel() == 1 and float(tensor.real).is_integer()):  # a counter
+        if name.endswith(SPECTRAL_NORM) or (
+            tensor.numel() == 1 and float(tensor.real).is_integer()
+        ):  # a counter
             return False
         return num_changes > MAX_CACHE_CHANGES or name in self._model.module.state_dict()
 
@@ -100,7 +106,7 @@ def holds_weights(optimiser: object, probe: Probe, rows: Collection[int]) -> boo
     row = max(rows, key=probe.sizes.__getitem__)
     own = {probe.tensor(one).data_ptr() for one in rows}
     weights = probe.take(row, probe.tensor(row)).float()
-    for tensor in _tensors_in(getattr(optimiser, "__dict__", {}), depth=4):
+    for tensor in tensors_in(getattr(optimiser, "__dict__", {}), depth=4):
         if tensor.numel() == probe.sizes[row] > 1 and tensor.data_ptr() not in own:
             values = probe.take(row, tensor).to(weights)
             if (values - weights).norm() < max(float(values.norm()), float(weights.norm())) / 2:
@@ -108,14 +114,15 @@ def holds_weights(optimiser: object, probe: Probe, rows: Collection[int]) -> boo
     return False
 
 
-def _tensors_in(value: object, depth: int) -> Iterator[torch.Tensor]:
+def tensors_in(value: object, depth: int) -> Iterator[torch.Tensor]:
+    """Yield the float tensors in the nested containers of an optimiser."""
     if type(value) is torch.Tensor and value.layout == torch.strided and value.dtype in FLOATS:
         yield value
     elif depth and isinstance(value, dict | list | tuple):
         for key, one in value.items() if isinstance(value, dict) else enumerate(value):
             # Prodigy's p0 only sets its step size, and SAM's old_p lasts for one step.
             if not (isinstance(key, str) and key in ("p0", "old_p")):
-                yield from _tensors_in(one, depth - 1)
+                yield from tensors_in(one, depth - 1)
 
 
 def is_data_parallel(module: nn.Module) -> bool:

@@ -352,3 +352,41 @@ def test_resized_parameter_is_refused_by_name():
 
     with pytest.raises(HearsayError, match=r"0\.bias: its shape has changed"):
         Resized.run()
+
+
+class Embedding(Script):
+    def build(self):
+        return nn.Embedding(20000, 4)
+
+    def create(self):
+        return torch.optim.AdamW(self.model.parameters(), 0.01)
+
+    def train(self, step):
+        self.model.zero_grad()
+        self.model(torch.tensor(step + 50 * self.device)).sum().backward()
+        self.optimiser.step()
+
+
+class EqualSigns(Script):
+    def update(self, step):
+        for p in self.model.parameters():
+            p.grad.fill_(2 ** (step * self.device))
+        self.optimiser.step()
+
+
+@pytest.mark.parametrize(
+    ("script", "sections"),
+    [
+        (MoreIidSteps, {"devices": 6, "graph": {"kind": "random_neighbours", "fanout": 1}}),
+        (Embedding, {}),
+        (EqualSigns, {"local_steps": 1}),
+    ],
+)
+def test_different_data_are_no_identical_steps(script, sections):
+    reports = script.run(**sections).reports.values()
+    assert not any(one.warnings for own in reports for one in own)
+    assert len({own[0].steps_hash for own in reports}) == len(reports)
+
+
+def test_identical_steps_are_found_with_one_step_per_round():
+    assert warnings_of(SameBatches.run(local_steps=1)) == [IDENTICAL_STEPS]
