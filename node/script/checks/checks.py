@@ -13,7 +13,7 @@ from torch.optim import Optimizer
 from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
 from torch.utils.hooks import RemovableHandle
 
-from node.script.checks.probe import Probe, Row, checksum, name_tensors, on_host, sketch
+from node.script.checks.probe import SAMPLE_SIZE, Probe, Row, checksum, name_tensors, on_host, sketch
 from node.script.checks.unshared import (
     Unshared,
     holds_weights,
@@ -287,7 +287,12 @@ class Checks:
                 1
             )
             is_far = np.linalg.norm(edit * is_edited, axis=1) > 0.4 * np.linalg.norm(mixed, axis=1)
+            # Scaling changes small values little; with enough values, each may have its own factor.
+            share = np.linalg.norm(edit, axis=1) / np.linalg.norm(expected, axis=1)
+            limit = share * np.where(self._probe.sizes < SAMPLE_SIZE, 1.01, 4)
+            is_scaled = (abs(edit) <= limit[:, None] * abs(expected)).all(1)
         found = is_far & ~is_rounded & (2 * is_edited.sum(1) > is_mixed.sum(1))
+        found &= (found & ~is_scaled).any()
         found |= is_mixed.any(1) & edit.any(1) & (sample == self._last.own).all(1)  # however small it is
         return name_tensors([self._probe.names[row] for row in rows if found[row]])
 

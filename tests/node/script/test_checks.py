@@ -390,3 +390,19 @@ def test_different_data_are_no_identical_steps(script, sections):
 
 def test_identical_steps_are_found_with_one_step_per_round():
     assert warnings_of(SameBatches.run(local_steps=1)) == [IDENTICAL_STEPS]
+
+
+class DecayByHand(MoreIidSteps):
+    def create(self):
+        return torch.optim.SGD(self.model.parameters(), 0.1)
+
+    def update(self, step):
+        for p in self.model.parameters():
+            p.data.mul_(0.98)
+        self.optimiser.step()
+
+
+@pytest.mark.parametrize("script", [DecayByHand, Constrained])
+def test_scaling_overwrites_no_average(script):
+    reports = script.run(local_steps=1).reports.values()
+    assert not any(one.warnings for own in reports for one in own)
