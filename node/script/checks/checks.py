@@ -218,8 +218,12 @@ class Checks:
                 f"take {steps} steps, each followed by peer.step()"
             )
         metrics = restored.metrics if restored else {}
+        # The marked values may stand still, as in a layer that was frozen or in a large embedding.
+        recent = 0 if restored else self._num_steps - 1
         others = {
-            name: step for name, (step, of) in self._scored.items() if of != model and name not in metrics
+            name: step
+            for name, (step, of) in self._scored.items()
+            if (of != model or step < recent) and name not in metrics
         }
         return metrics, others
 

@@ -406,3 +406,15 @@ class DecayByHand(MoreIidSteps):
 def test_scaling_overwrites_no_average(script):
     reports = script.run(local_steps=1).reports.values()
     assert not any(one.warnings for own in reports for one in own)
+
+
+def test_old_score_is_named_although_the_sample_is_unchanged():
+    class Early(Embedding):
+        def create(self):
+            return torch.optim.SGD(self.model.parameters(), 0.01)
+
+        def after(self, step):
+            if step == 8:
+                self.peer.log(accuracy=1)
+
+    assert Early.run().reports[1][-1].scored_after == {"accuracy": 8}
