@@ -90,8 +90,9 @@ class Unshared:
 
 
 def parameters_of(optimiser: Optimizer) -> list[torch.Tensor]:
-    """Return the parameters of all groups."""
-    return [p for group in optimiser.param_groups for p in group["params"]]
+    """Return the parameters of all groups, except lazy and sparse ones, which have no memory to read."""
+    every = (p for group in optimiser.param_groups for p in group["params"])
+    return [p for p in every if not nn.parameter.is_lazy(p) and p.layout == torch.strided]
 
 
 def is_of_torch(optimiser: object) -> bool:

@@ -418,3 +418,12 @@ def test_old_score_is_named_although_the_sample_is_unchanged():
                 self.peer.log(accuracy=1)
 
     assert Early.run().reports[1][-1].scored_after == {"accuracy": 8}
+
+
+def test_optimiser_may_hold_lazy_and_sparse_parameters():
+    class Unused(Script):
+        def create(self):
+            others = (nn.UninitializedParameter(), nn.Parameter(torch.eye(2).to_sparse()))
+            return torch.optim.SGD([*self.model.parameters(), *others], 0.1)
+
+    assert warnings_of(Unused.run()) == []
