@@ -38,7 +38,7 @@ class View(Protocol):
     """A live display of a run."""
 
     shows_scores: bool
-    """Whether to warn of a poor score at once; benchmarks do not train, and sweeps warn after each point."""
+    """Whether to warn of score and reach at once; benchmarks do not train, and sweeps warn after a point."""
 
     def show(self, event: Event) -> None:
         """Show an event."""

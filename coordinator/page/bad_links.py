@@ -19,6 +19,8 @@ SIGNIFICANCE = 0.05
 """Upper bound on the probability that any link of a healthy run is called bad."""
 MIN_SHARE = 0.01
 """A link that loses less is never bad."""
+MIN_DEAD_FADES = 3
+"""Fades without a single packet after which a link is bad, although the model predicts that."""
 MIN_EXPECTED = 0.001
 """Floor of the expectation, so that a single loss on a lossless link proves nothing."""
 
@@ -46,7 +48,8 @@ def find_bad_links(
             fades = np.minimum(fades, max(air_s * radio.doppler_hz, 1))
     needed = log(max(len(loss), 1) / SIGNIFICANCE)
     has_losses = fades * _divergence(loss, expected) > needed
-    return has_losses | (rounds * _divergence(missing, np.zeros_like(missing)) > needed)
+    is_dead = (loss >= 1) & (fades >= MIN_DEAD_FADES) & (expected > 1 - MIN_SHARE)
+    return is_dead | has_losses | (rounds * _divergence(missing, np.zeros_like(missing)) > needed)
 
 
 def has_collisions(radio: Radio) -> bool:

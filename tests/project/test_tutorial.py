@@ -24,7 +24,7 @@ def blocks(page):
 
 @pytest.mark.processes
 def test_tutorial(tmp_path, monkeypatch, commands):
-    """Files are written and commands run in the order of the page, in an empty folder, without warnings."""
+    """Files are written and commands run in the order of the page, in an empty folder."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")
     for language, whole in blocks("docs/tutorial.md"):
@@ -44,7 +44,9 @@ def test_tutorial(tmp_path, monkeypatch, commands):
                 assert command.returncode == 0, stderr
                 # The two steps that are left of the training cannot beat the most frequent class.
                 said = re.findall("warning:.*", stdout + stderr)
-                assert not [one for one in said if "most frequent class" not in one], line
+                others = [one for one in said if "most frequent class" not in one]
+                assert bool(others) == ("=-10" in line), line  # the weak radio cuts the network
+                assert all("the radio lost every packet" in one for one in others), line
             else:
                 subprocess.run(shlex.split(line), check=True)
     assert (tmp_path / "power.pdf").exists()

@@ -51,5 +51,9 @@ def halves_in_turn(state):
     return Decision(sends=(np.arange(state.num_devices) < state.num_devices // 2) == state.round % 2)
 
 
+def stuck_after_first_round(state):
+    return Decision(sends=(np.arange(state.num_devices) < 2) | (state.round == 0))
+
+
 def two_pairs():
     return [(0, 1), (2, 3)]

@@ -38,7 +38,7 @@ def ended_exchange(run: History, experiment: Experiment) -> str:
         end
         for device, outage in ongoing.items()
         for neighbour in _unreachable(run, experiment, device, outage)
-        if is_broken(run, experiment, device, neighbour)
+        if _is_broken(run, experiment, device, neighbour)
         for end in (device, neighbour)
     }
     if not culprits or run.num_rounds - first_round < _long_rounds(run):
@@ -81,7 +81,7 @@ def network_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
 def is_only_slow(run: History, experiment: Experiment) -> bool:
     """Say whether `runtime.round_deadline_wall_s` has left out frames of a link that works."""
     return isfinite(experiment.runtime.round_deadline_wall_s) and any(
-        link.missing["wall"] and not is_broken(run, experiment, device, neighbour)
+        link.missing["wall"] and not _is_broken(run, experiment, device, neighbour)
         for (device, neighbour), link in run.links.items()
     )
 
@@ -100,7 +100,7 @@ def _cut_off(run: History, experiment: Experiment) -> Iterator[tuple[int, str]]:
             one
             for one in outages
             if any(
-                not has_deadline or is_broken(run, experiment, device, neighbour)
+                not has_deadline or _is_broken(run, experiment, device, neighbour)
                 for neighbour in _unreachable(run, experiment, device, one)
             )
         ]
@@ -128,12 +128,19 @@ def _unreachable(run: History, experiment: Experiment, device: int, outage: Outa
     ]
 
 
-def is_broken(run: History, experiment: Experiment, device: int, neighbour: int) -> bool:
+def _is_broken(run: History, experiment: Experiment, device: int, neighbour: int) -> bool:
     """Say whether it is due to the network that a neighbour's frames are missing at the end."""
     link = _real_link(run, device, neighbour)
     if link is None or neighbour in _vanished(run, experiment):
         return link is not None
     if neighbour in {event.device for event in run.died} | {event.device for event in run.left}:
+        return False
+    return is_down(run, experiment, device, neighbour)
+
+
+def is_down(run: History, experiment: Experiment, device: int, neighbour: int) -> bool:
+    """Say whether it is due to the network that the frames of a living neighbour are missing."""
+    if (link := _real_link(run, device, neighbour)) is None:
         return False
     # Over a link that works, frames can be late by a deadline, or out of step after a restart.
     has_restarted = run.incarnations[device] or run.incarnations[neighbour]

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterator, Sequence
 from coordinator.results.history.history import History
 from coordinator.results.models import Strict
 from coordinator.results.summary.outages import REMEDY, some
-from coordinator.results.summary.separation import MIN_FAILURES, Cause, Link, Separation
+from coordinator.results.summary.separation import MEETINGS, MIN_FAILURES, Cause, Link, Separation
 from coordinator.results.summary.unused_updates import unused_updates_of_run
 from protocol.experiment.base.own_part import is_own
 from protocol.experiment.experiment import Experiment
@@ -20,10 +20,16 @@ _CAUSES: dict[Cause, str] = {
     "fault": "a planned fault cut {links}",
     "lost": "lost or absent devices cut {links}; restart them, or use a graph with more links",
     "budget": "devices with spent budgets cut {links}; raise their budgets, or use a graph with more links",
-    "radio": "the radio lost every packet on {links}; raise their SNR, for example by radio.tx_power_dbm",
+    "ended": "scripts that ended early cut {links}; give all loops the same length",
+    "radio": "the radio lost every packet on {links}; raise {snr}",
     "not_finite": 'no finite values arrived on {links}; use codec.kind = "float32"',
     "late": "all frames were late in simulated time on {links}; allow more time, or use a smaller codec",
-    "unused": "no values were used on {links}; check {selector}",
+    "unused": "no values were used on {links}; {remedy}",
+}
+_SNR_SETTINGS = {
+    "geometry": "radio.tx_power_dbm",
+    "given": "radio.snr_db",
+    "matrix": "the SNR in radio.snr_file",
 }
 
 
@@ -56,16 +62,19 @@ def reach_of(run: History, experiment: Experiment) -> Reach | None:
 
 def reach_warnings(run: History, experiment: Experiment) -> tuple[str, ...]:
     """Warn of devices that never contributed, of separated groups, and of mixing without an effect."""
-    of_settings = tuple(unused_updates_of_run(run, experiment))
+    # Early in a run, a policy or a schedule may not have come to a link yet.
+    is_early = not run.has_ended and 2 * run.num_rounds <= _planned_rounds(run, experiment)
+    of_settings = () if is_early else tuple(unused_updates_of_run(run, experiment))
     if not _can_judge(run, experiment):
         return of_settings
     if not any(one.local_steps for one in run.devices):
         return (f"no device trained in any round: {_why_untrained(run, experiment, 0)}",)
     separation = Separation(run, experiment)
     # Plans give these warnings too, and they name the setting that causes such cuts.
-    explained = ("late", "unused") if of_settings else ()
+    explained = ["late", "unused"] * bool(of_settings) + ["unused"] * is_early
+    explained += ["ended"] * bool(experiment.aggregation.num_servers)
     cuts = {link: cause for link, cause in separation.cuts.items() if cause not in explained}
-    idle = _idle_devices(run, experiment, separation, cuts)
+    idle = {} if is_early else _idle_devices(run, experiment, separation, cuts)
     lines = [f"{_named(devices)} never contributed to another model: {why}" for why, devices in idle.items()]
     if groups := separation.groups(cuts, without=[device for one in idle.values() for device in one]):
         lines.append(_describe(run, experiment, separation, groups, cuts))
@@ -81,14 +90,19 @@ def network_separation(run: History, experiment: Experiment) -> str:
         return ""
     separation = Separation(run, experiment)
     cuts = [link for link, cause in separation.cuts.items() if cause == "network"]
-    groups = separation.groups(cuts)
+    groups = separation.groups(cuts, among_living=True)
     return _describe(run, experiment, separation, groups, cuts) if groups else ""
+
+
+def _planned_rounds(run: History, experiment: Experiment) -> int:
+    """Return the rounds of the whole run; scripts and budgets decide them only as the last device ends."""
+    ends = (*run.finished.values(), *(event.rounds for event in run.left))
+    return max(ends) if ends and len(ends) >= len(run.survivors) else experiment.rounds
 
 
 def _can_judge(run: History, experiment: Experiment) -> bool:
     """Say whether devices should have mixed, and the log has enough complete rounds to tell."""
-    ends = (*run.finished.values(), *(event.rounds for event in run.left))
-    num_rounds = max(ends) if 0 < len(ends) >= len(run.survivors) else experiment.rounds
+    num_rounds = _planned_rounds(run, experiment)
     is_federated = experiment.aggregation.kind != "none" and run.num_devices > 1
     return is_federated and run.influence.is_known and run.num_measured >= min(MIN_FAILURES, num_rounds or 1)
 
@@ -106,23 +120,23 @@ def _idle_devices(
     is_sampled = experiment.aggregation.participation < 1 or experiment.graph.sleep_share > 0
     is_by_chance = (is_sampled or experiment.policy.is_active) and not separation.policy_skips_devices
     idle, unheard = defaultdict[str, list[int]](list), set[int]()
-    for device in range(run.num_devices):
+    for device in range(experiment.aggregation.num_servers, run.num_devices):  # a server may only aggregate
         if device in separation.exempt or run.finished.get(device) == 0:  # these have their own messages
             continue
         if not _has_trained(run, device) and (device in separation.lost or not is_by_chance):
-            idle[_why_untrained(run, experiment, device)].append(device)
-        elif device in cut_off and device >= experiment.aggregation.num_servers:
+            idle[_why_untrained(run, experiment, device, separation.lost)].append(device)
+        elif device in cut_off:
             unheard.add(device)
     if unheard:
         idle[_explain(experiment, separation, [one for one in cuts if one[1] in unheard])] = sorted(unheard)
     return idle
 
 
-def _why_untrained(run: History, experiment: Experiment, device: int) -> str:
+def _why_untrained(run: History, experiment: Experiment, device: int, lost: Collection[int] = ()) -> str:
     totals = run.devices[device]
     if device in run.absent:
         return "absent from the run"
-    if any(event.device == device for event in run.died):
+    if device in lost:
         return "lost before the first exchange"
     if totals.choices and not (totals.choices.sends and totals.choices.local_steps):
         hint = "; note that state.loss is NaN at first, and state.energy_left_j infinite without a budget"
@@ -154,6 +168,8 @@ def _explain(experiment: Experiment, separation: Separation, cuts: Collection[Li
     counts = Counter(separation.cuts[one] for one in cuts)
     # A cut in a tree or a ring leaves the links behind it unused.
     cause = max(counts, key=lambda one: (one != "unused", counts[one]))
+    if cause == "unused" and experiment.graph.kind in MEETINGS and not experiment.policy.is_active:
+        return f"no link of graph.kind = {experiment.graph.kind} joined them to the others"
     links = {one for one in cuts if separation.cuts[one] == cause}
     names = [
         f"{a}-{b}" if (b, a) in links else f"{b} to {a}"
@@ -161,16 +177,19 @@ def _explain(experiment: Experiment, separation: Separation, cuts: Collection[Li
         if a < b or (b, a) not in links
     ]
     named = f"link{'s' * (len(names) > 1)} {some(names)}"
-    return _CAUSES[cause].format(links=named, selector=_selector(experiment))
+    snr = _SNR_SETTINGS.get(experiment.radio.snr, "their SNR")
+    return _CAUSES[cause].format(links=named, snr=snr, remedy=_remedy_for_unused(experiment))
 
 
-def _selector(experiment: Experiment) -> str:
-    """Return the setting that decides which links are used."""
+def _remedy_for_unused(experiment: Experiment) -> str:
+    aggregation = experiment.aggregation
     if experiment.policy.kind != "none":
-        return f"policy.kind = {short(experiment.policy.kind)}"
-    if is_own(method := experiment.aggregation.method):
-        return f"aggregation.method = {short(method)}"
-    return f"graph.kind = {short(experiment.graph.kind)}, or raise rounds"
+        return f"check policy.kind = {short(experiment.policy.kind)}"
+    if is_own(aggregation.method):
+        return f"check aggregation.method = {short(aggregation.method)}"
+    if aggregation.num_servers and aggregation.staleness_rounds:
+        return "faster clients filled the server's buffer, so raise aggregation.participation or rounds"
+    return "raise rounds" + ", or lower graph.sleep_share" * bool(experiment.graph.sleep_share)
 
 
 def _without_effect(run: History, experiment: Experiment, separation: Separation) -> Iterator[str]:
@@ -188,8 +207,10 @@ def _without_effect(run: History, experiment: Experiment, separation: Separation
             if sender not in exempt
         )
     ]
-    # A tree that is cut passes values on without returning a mean.
-    if not unchanged or (aggregation.is_scheduled and (separation.cuts or not is_general)):
+    # A tree that is cut passes values on without returning a mean, and Krum may always choose the same model.
+    if (aggregation.is_scheduled or aggregation.rule == "krum") and (separation.cuts or not is_general):
+        return
+    if not unchanged:
         return
     settings = {
         f"aggregation.{name}": getattr(aggregation, name) for name in ("method", "rule", "correction")

@@ -16,7 +16,7 @@ from scipy.sparse.csgraph import connected_components
 
 from coordinator.results.history.history import History
 from coordinator.results.log.totals import LinkTotals
-from coordinator.results.summary.outages import is_broken
+from coordinator.results.summary.outages import is_down
 from protocol.experiment.base.own_part import is_own
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.outages import is_planned, long_outage_rounds
@@ -24,11 +24,23 @@ from protocol.experiment.outages import is_planned, long_outage_rounds
 Link: TypeAlias = tuple[int, int]
 """A receiver and a sender."""
 Cause: TypeAlias = Literal[
-    "network", "host", "wall_deadline", "fault", "lost", "budget", "radio", "not_finite", "late", "unused"
+    "network",
+    "host",
+    "wall_deadline",
+    "fault",
+    "lost",
+    "budget",
+    "ended",
+    "radio",
+    "not_finite",
+    "late",
+    "unused",
 ]
 
 MIN_FAILURES = 3
 """Failed frames at the border of a group that are no longer taken for bad luck, unless the run is shorter."""
+MEETINGS = ("in_range", "contacts")
+"""Graphs whose links follow from where the devices are."""
 SIGNIFICANCE = 0.02
 """Probability below which an outcome is not attributed to chance."""
 
@@ -39,7 +51,11 @@ class Separation:
     def __init__(self, run: History, experiment: Experiment) -> None:
         self._run, self._experiment, self.links = run, experiment, run.links
         self._long_rounds, self._num_rounds = long_outage_rounds(run.num_rounds), run.num_rounds
-        self._stayed, self._left = set(run.stayed), {event.device for event in run.left}
+        self._left, early = {event.device for event in run.left}, max(self._num_rounds - self._long_rounds, 0)
+        self._ended = {device for device, rounds in run.finished.items() if rounds <= early}
+        self._stayed = set(run.stayed) - self._ended
+        self._first_rounds = self._num_rounds // 10 * self._policy_selects
+        """A link that a policy has used only in these rounds counts as unused."""
         self.lost = {event.device for event in run.died} | run.absent
         self.exempt = run.started.attackers.keys() | run.diverged.keys()
         """Devices whose values are rightly rejected."""
@@ -56,22 +72,32 @@ class Separation:
 
         def border(a: int, b: int) -> tuple[int, bool]:
             """Return the smaller group at a link, and whether it receives."""
-            return (labels[a], True) if sizes[labels[a]] <= sizes[labels[b]] else (labels[b], False)
+            end = min(max(a, b), min(a, b), key=lambda one: sizes[labels[one]])  # at a tie not the server
+            return labels[end], end == a
 
         for ends in others:
             if link := self.links.get(ends):
                 failures[border(*ends)] += link.failed_streak + link.missing_streak
-        is_by_chance = bool(self._working) and not (self.policy_skips_devices or self._skips_links())
-        needed = min(MIN_FAILURES, self._num_rounds) * is_by_chance
+        is_by_chance = bool(self._working or failures.total()) and not (
+            self.policy_skips_devices or self._skips_links()
+        )
+        needed = self._needed_failures() * is_by_chance
         down = {(a, b) for a, b in others if failures[border(a, b)] >= needed or self.lost & {a, b}}
         labels = self._labels(self._expected - down)
         return {(a, b): self._cause(a, b) for a, b in sorted(down) if labels[a] != labels[b]}
 
-    def groups(self, cuts: Collection[Link], without: Collection[int] = ()) -> list[list[int]]:
-        """Return the groups into which some cuts divide the devices that stayed, largest first; or none."""
+    def groups(
+        self, cuts: Collection[Link], without: Collection[int] = (), *, among_living: bool = False
+    ) -> list[list[int]]:
+        """Return the groups into which some cuts divide the devices that stayed, largest first; or none.
+
+        among_living: whether to leave out the links of devices that are gone, both with and without the cuts.
+        """
         if not cuts:
             return []
-        labels, intended = self._labels(self._expected.difference(cuts)), self._labels(self._expected)
+        gone = (self.lost | self._left | self._ended) - self._stayed if among_living else set()
+        links = {ends for ends in self._expected if gone.isdisjoint(ends)}
+        labels, intended = self._labels(links.difference(cuts)), self._labels(links)
         devices, groups = sorted(self._stayed.difference(without, self.exempt)), defaultdict(list)
         for device in devices:
             groups[labels[device]].append(device)
@@ -101,14 +127,28 @@ class Separation:
             pairs = [pair for pair in pairs if self.lost.intersection(pair)]
         elif experiment.graph.is_custom and experiment.graph.changes and not self._policy_selects:
             pairs = []  # it may isolate devices on purpose
+        elif experiment.graph.kind in MEETINGS:  # possible links need not connect such a graph
+            pairs += [(0, device) for device in range(1, self._run.num_devices)]
         return self._working | tried | {*pairs} | {(b, a) for a, b in pairs}
+
+    def _needed_failures(self) -> int:
+        """Return how many frames must fail at a border before that is more than bad luck."""
+        aggregation = self._experiment.aggregation
+        num_mute = sum(link.failed_streak > 0 and not link.rounds_mixed for link in self.links.values())
+        is_widespread = not self._working or num_mute >= max(MIN_FAILURES, len(self._working) / 3)
+        # A client whose first update stays in a server's queue sends no second one.
+        num_turns = self._num_rounds * aggregation.participation
+        is_overdue = aggregation.num_servers and aggregation.staleness_rounds and num_turns >= MIN_FAILURES
+        return 1 if is_widespread or is_overdue else min(MIN_FAILURES, self._num_rounds)
 
     def _works(self, ends: Link, link: LinkTotals) -> bool:
         """Say whether values were mixed over a link, and it has not failed for long at the end."""
-        if not self.exempt.isdisjoint(ends):
+        if not self.exempt.isdisjoint(ends) and link.packets_not_finite:
             return True
-        if not (link.rounds_mixed and (link.failed_streak or link.missing_streak)):
-            return bool(link.rounds_mixed)
+        if link.last_mixed_round < self._first_rounds:
+            return False
+        if not (link.failed_streak or link.missing_streak):
+            return True
         # Scripts and stopped devices end in different rounds, which cuts no link.
         last_rounds = [self._run.devices[end].last_round for end in ends if end in self._stayed]
         if min(last_rounds, default=0) - link.last_mixed_round < self._long_rounds:
@@ -124,11 +164,18 @@ class Separation:
     def _skips_links(self) -> bool:
         """Say whether a policy, a custom method or movement has left more links unused than chance would."""
         experiment = self._experiment
-        moves = experiment.graph.kind in ("in_range", "contacts")
-        if not (self._policy_selects or moves or is_own(experiment.aggregation.method)):
+        if experiment.graph.kind in MEETINGS and not (
+            experiment.graph.sleep_share or experiment.policy.is_active
+        ):
+            return True
+        if not (self._policy_selects or is_own(experiment.aggregation.method)):
             return False
         links = (self.links.get(ends) for ends in self._expected if self.lost.isdisjoint(ends))
-        return self._too_many_unused([one.rounds_mixed + one.rounds_failed if one else 0 for one in links])
+        counts = [
+            one.rounds_mixed * (one.last_mixed_round >= self._first_rounds) + one.rounds_failed if one else 0
+            for one in links
+        ]
+        return self._too_many_unused(counts)
 
     def _too_many_unused(self, counts: Sequence[int]) -> bool:
         """Say whether uniform sampling at the same rate would seldom leave so many counts of rounds at 0.
@@ -138,7 +185,7 @@ class Separation:
         if not any(counts) or all(counts):
             return not all(counts)
         rate = sum(counts) / (len(counts) * self._num_rounds)
-        num_draws = ceil(self._num_rounds / self._experiment.graph.sleep_rounds)
+        num_draws = ceil((self._num_rounds - self._first_rounds) / self._experiment.graph.sleep_rounds)
         is_fixed = num_draws >= MIN_FAILURES and set(counts) == {0, self._num_rounds}
         return is_fixed or len(counts) * (1 - rate) ** num_draws < SIGNIFICANCE * counts.count(0)
 
@@ -146,18 +193,29 @@ class Separation:
         link, ends = self.links.get((receiver, sender), LinkTotals()), {receiver, sender}
         if ends & self.lost:
             return "lost"
-        if ends & self._left and not link.failed_streak:
-            return "budget"
-        if link.missing_streak > link.failed_streak:
+        has_ended = not (ends.isdisjoint(self._left) and ends.isdisjoint(self._ended))
+        if has_ended and not link.failed_streak:
+            return "budget" if ends & self._left else "ended"
+        devices = self._run.devices
+        num_after_end = max(devices[receiver].last_round - devices[sender].last_round, 0)
+        if link.missing_streak - num_after_end > link.failed_streak and not has_ended:
             return self._why_missing(receiver, sender, link)
-        if not link.failed_streak:
-            return "unused"
+        return (
+            self._why_failed(link, self.links.get((sender, receiver), link))
+            if link.failed_streak
+            else "unused"
+        )
+
+    def _why_failed(self, link: LinkTotals, back: LinkTotals) -> Cause:
         if 2 * link.missing["air"] >= link.failed_streak:
             return "late"
         if link.packets_not_finite > link.packets_lost:
             return "not_finite"
-        # Otherwise the frames were empty, as behind another cut of a tree, or still waited at a server.
-        return "radio" if link.packets_lost else "unused"
+        is_settling = self._experiment.codec.has_memory and not (
+            link.packets_corrupted or back.packets_corrupted
+        )
+        # Frames may also be empty, as behind another cut of a tree, or still wait at a server.
+        return "radio" if link.packets_lost and not is_settling else "unused"
 
     def _why_missing(self, receiver: int, sender: int, link: LinkTotals) -> Cause:
         run, experiment = self._run, self._experiment
@@ -166,7 +224,7 @@ class Separation:
             return "fault"
         if any(run.arrivals.get(end, -1) > link.last_mixed_round for end in (receiver, sender)):
             return "lost"
-        if is_broken(run, experiment, receiver, sender):
+        if is_down(run, experiment, receiver, sender):
             return "network"
         return "wall_deadline" if isfinite(experiment.runtime.round_deadline_wall_s) else "host"
 

@@ -35,7 +35,9 @@ def unused_updates_of_run(run: History, experiment: Experiment) -> Iterator[str]
             late = []
         # Clients that sent nothing were lost, which has a message of its own.
         uses_clients = any(used.values()) or not any(link.rounds_received for link in uplinks.values())
-        yield from unused_update_warnings(experiment, run.num_rounds, late, uses_clients=uses_clients)
+        is_under_way = not (run.has_ended or run.finished or run.left)
+        num_rounds = experiment.rounds if is_under_way else run.num_rounds
+        yield from unused_update_warnings(experiment, num_rounds, late, uses_clients=uses_clients)
     elif isfinite(deadline_s := aggregation.round_deadline_air_s):
         links = run.links.values()
         if any(link.missing["air"] for link in links) and not any(link.rounds_received for link in links):

@@ -49,7 +49,7 @@ def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
 def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = True) -> tuple[str, ...]:
     """Return what only the rounds have shown to be wrong with a run that is valid."""
     return (
-        *reach_warnings(run, experiment),
+        *(reach_warnings(run, experiment) if of_scores else ()),
         *network_warnings(run, experiment),
         *missing_models(run.ended.without_model, experiment),
         *_equal_rewards(run, experiment),

@@ -147,9 +147,9 @@ class Allreduce(ProgramRunner):
             deadline_air_s=self._radio.air_s + deadline_s,
         )
 
-    def _note_source(self, partial: PartialMean, inbound: Inbound, step: int) -> None:
-        """Record the sender of a frame, unless it has no usable mean; step: counted within the exchange."""
-        if partial.has_devices(inbound):
+    def _note_source(self, partial: PartialMean, inbound: Inbound, *steps: int) -> None:
+        """Record the sender of a frame, unless it has no usable mean; steps: counted within the exchange."""
+        for step in steps if partial.has_devices(inbound) else ():
             self._radio.sources.add(inbound.device, EXCHANGE + step)
 
     def _add_own_(self, partial: PartialMean) -> None:

@@ -102,7 +102,10 @@ class Ring(Allreduce):
             )
             yield inbound
             partial, ready_air_s = self._coming(step), inbound.end_air_s
-            self._note_source(partial, inbound, step)
+            # Two laps in the order of the ring cover every path, in a report of constant size.
+            self._note_source(
+                partial, inbound, self._place.position, self._place.members + self._place.position
+            )
             if step < self._place.members - 1:
                 self._add_own_(partial)
                 partial.add_(inbound)

@@ -47,6 +47,10 @@ def test_link_that_is_15_db_weaker_than_planned_is_found():
     assert simulate(Radio(), snrs_db)[:, 10].mean() >= 0.95
 
 
+def test_link_that_delivers_nothing_is_bad_even_if_that_was_predicted():
+    assert judge(Radio(), np.array([1, 0.9]), planned=np.ones((2, 2))).tolist() == [True, False]
+
+
 def test_more_links_need_more_evidence():
     def is_bad(num_links):
         loss = np.r_[0.25, np.zeros(num_links - 1)]

@@ -42,6 +42,8 @@ def summary_of(**settings):
         ({"codec": {"kind": "rotated", "packet_bytes": 128}}, "([0, 1], [2, 3]): the radio"),
         ({"aggregation": {"staleness_rounds": 2}}, "([0, 1], [2, 3]): the radio"),
         ({"graph": {"kind": "random_pairs"}}, "([0, 1], [2, 3]): the radio"),
+        ({"attack": [{"kind": "sign_flip", "devices": [0]}]}, "([2, 3], [1]): the radio"),
+        (server(participation=0.25) | {"rounds": 8}, "devices 2, 3 never contributed"),
         (server(), "devices 2, 3 never contributed to another model: the radio lost every packet"),
     ],
 )
@@ -72,6 +74,14 @@ def fixed(**options):
             server(participation=0.5) | {"policy": {"kind": f"{PARTS}:highest_loss"}},
             "devices 2, 3 never contributed to another model: never chosen by policy.kind",
             (2, 2, 0, 0),
+        ),
+        ({"policy": {"kind": f"{PARTS}:stuck_after_first_round"}, "rounds": 10}, "after round 1 of 10", None),
+        ({"graph": {"kind": "in_range", "range_m": 45}}, "no link of graph.kind = in_range", None),
+        (
+            server(staleness_rounds=9, participation=0.5)
+            | {"device": {"cycles_per_sample": [1e6, 1e6, 1e6, 1e9]}},
+            "device 3 never contributed",
+            None,
         ),
         (fixed(silent=[3]), "device 3 never contributed", (3, 3, 3, 1)),
         (fixed(resting=[3]), "device 3 never contributed", None),
@@ -105,6 +115,7 @@ def test_policies_and_rules_that_leave_devices_out(settings, says, counts):
     [
         {},
         server(participation=0.1),
+        server() | fixed(silent=[0], resting=[0]),
         server(participation=0.2) | {"policy": {"kind": "round_robin"}},
         server() | {"policy": {"kind": f"{PARTS}:at_random"}},
         {"policy": {"kind": f"{PARTS}:at_random"}, "graph": {"kind": "complete"}},
@@ -121,7 +132,7 @@ def test_distance_sampling_attackers_and_intended_isolation_are_no_fault(setting
     assert not reach.warnings
 
 
-def sites(is_cut, *, why="wall", route=None, last=None):
+def sites(is_cut, *, why="wall", route=None, last=None, is_ring=False):
     """Return the log of four sites on a path; is_cut(round): whether the middle link delivers nothing."""
     events = [STARTED.model_copy(update={"pids": (1,) * 4})]
     failed = make_link(missing=why, attempts=0) if why else make_link(packets_lost=9)
@@ -129,7 +140,7 @@ def sites(is_cut, *, why="wall", route=None, last=None):
         for a in (a for a in range(4) if round_ < (last or {}).get(a, ROUNDS)):
             cut = {
                 b: ({a, b} == {1, 2} and is_cut(round_)) or round_ >= (last or {}).get(b, ROUNDS)
-                for b in {a - 1, a + 1} - {-1, 4}
+                for b in ({(a - 1) % 4, (a + 1) % 4} if is_ring else {a - 1, a + 1} - {-1, 4})
             }
             report = make_report(
                 a,
@@ -169,9 +180,9 @@ def test_real_network_that_separates_living_devices_to_the_end_invalidates_the_r
         sites(lambda round_: 10 <= round_ < 49),
         sites(lambda round_: round_ >= 46),
         sites(lambda round_: round_ % 4 or round_ > 42, why=""),
-        [*sites(after_10, why="dead", last={1: 10}), Finished(device=1, rounds=10)],
+        *([*sites(lambda _: False, why="dead", last={3: n}), Finished(device=3, rounds=n)] for n in (10, 0)),
     ],
-    ids=["healed", "short", "bad luck on a weak link", "shorter script"],
+    ids=["healed", "short", "bad luck on a weak link", "shorter script", "script without rounds"],
 )
 def test_outages_that_separate_no_devices(events):
     summary = verdict(events)
@@ -186,6 +197,11 @@ CRASH = Died(device=1, rounds=10, reason="", cause="disconnected", wall_s=1.0)
     ("events", "settings", "says"),
     [
         (sites(after_10, why=""), {}, "the radio"),
+        (
+            [*sites(after_10, why="dead", last={1: 10}), Finished(device=1, rounds=10)],
+            {},
+            "scripts that ended",
+        ),
         (sites(after_10, why="air"), {}, "late in simulated time"),
         (sites(after_10, route="direct"), {"runtime": {"round_deadline_wall_s": 5}}, "round_deadline_wall_s"),
         (
@@ -206,6 +222,22 @@ def test_other_causes_of_a_separation_only_warn(events, settings, says):
     assert summary.valid
     [warning] = summary.reach.warnings
     assert says in warning
+
+
+@pytest.mark.parametrize("end", [CRASH.model_copy(update={"device": 0}), Finished(device=0, rounds=10)])
+def test_a_device_that_is_gone_bridges_no_partition(end):
+    assert verdict(sites(after_10, why="dead", is_ring=True)).valid
+    assert (
+        "([2, 3], [1])"
+        in verdict([*sites(after_10, why="dead", last={0: 10}, is_ring=True), end]).invalid_reason
+    )
+
+
+def test_clusters_that_have_not_averaged_yet_are_no_fault():
+    experiment = experiment_of(rounds=8, **IDEAL | server(clusters=2, cluster_rounds=7))
+    events = events_of(experiment, rehearse(experiment))
+    for end in range(1, len(events)):
+        assert not summarise(history(events[:end]), experiment, [], "here").reach.warnings
 
 
 def test_rounds_of_an_earlier_release_make_the_reach_unknown_and_keep_the_verdict():
