@@ -13,6 +13,7 @@ from protocol.experiment.files.stages import last_stage
 from protocol.experiment.participation import SERVER
 from protocol.host.notes import warn
 from protocol.host.storage import run_files
+from protocol.host.storage.decompression import limited
 from protocol.stored.format1 import Object
 from protocol.stored.reading import stored_experiment, stored_settings
 from protocol.stored.version import check_format
@@ -84,7 +85,8 @@ def _num_samples(folder: Path, experiment: Experiment) -> list[int]:
     """Return the last number of training samples that the event log has of each device."""
     counts: list[int] = []
     for file in (*sorted(folder.glob("events/[0-9]*.jsonl*")), *folder.glob("events.jsonl")):
-        with gzip.open(file) if file.suffix == ".gz" else file.open("rb") as lines:
+        opener = gzip.open if file.suffix == ".gz" else open
+        with limited(opener(file, "rb"), file.stat().st_size, file) as lines:
             for event in (json.loads(line) for line in lines if b'"num_samples"' in line):
                 if event["kind"] == "started":
                     counts = event["num_samples"]

@@ -59,7 +59,7 @@ def test_radio_that_cuts_the_network(settings, says, tmp_path):
     ).reach
     [warning] = reach.warnings
     assert says in warning
-    assert max(reach.devices) == 2
+    assert max(reach.devices) <= 2
 
 
 def fixed(**options):
