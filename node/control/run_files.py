@@ -23,7 +23,7 @@ from node.transport.zmq import Socket
 from protocol.data.stored import StoredData
 from protocol.errors import RunError
 from protocol.host.network.connections import monitored
-from protocol.host.notes import say
+from protocol.host.notes import warn
 from protocol.host.storage.files import atomic_file
 from protocol.host.storage.run_files import CHECKPOINTS, PRIVACY
 from protocol.wire.file_transfer import PIECE_BYTES, ListedCheckpoints, PieceDone, ReadPiece, WritePiece
@@ -106,7 +106,7 @@ class RemoteFolder:
     def __init__(self, control: Control, thread: ThreadPoolExecutor) -> None:
         self._control = control
         self._thread = thread
-        self._under_way: Future[None] | None = None
+        self._under_way: Future[str | None] | None = None
         """The newest file, which may have arrived."""
         self._answered_s = monotonic()
         self._is_closed = Event()
@@ -195,18 +195,20 @@ class RemoteFolder:
     def remove(self, name: str) -> None:
         """Do nothing: the coordinator has the file, and removes it."""
 
-    def _begin(self, exchange: Callable[[Ask], None], *, optional: str = "") -> Future[None]:
+    def _begin(self, exchange: Callable[[Ask], None], *, optional: str = "") -> Future[str | None]:
         """Exchange a file in the thread; optional: its name, if the run continues without it."""
         self._answered_s = monotonic()
         run = partial(self._try_to, optional) if optional else self._connect_and
         self._under_way = self._thread.submit(run, exchange)
         return self._under_way
 
-    def _try_to(self, name: str, exchange: Callable[[Ask], None]) -> None:
+    def _try_to(self, name: str, exchange: Callable[[Ask], None]) -> str | None:
+        """Return a warning on failure, since only the device's own thread can report one."""
         try:
             self._connect_and(exchange)
         except OSError as error:
-            say(f"{name}: did not reach the coordinator ({error})")
+            return f"{name}: did not reach the coordinator ({error})"
+        return None
 
     def _finish(self, *, is_patient: bool, attend: Callable[[], None] = lambda: None) -> None:
         """Wait until the file that is under way has arrived; raises OSError if the coordinator is silent.
@@ -221,7 +223,8 @@ class RemoteFolder:
             if not waits and self._is_silent:
                 raise OSError("the coordinator does not respond")
         under_way, self._under_way = self._under_way, None
-        under_way.result()
+        if warning := under_way.result():
+            warn(warning)
 
     def _connect_and(self, exchange: Callable[[Ask], None]) -> None:
         """Exchange a file; if the connection is lost, or the coordinator is a new one, begin anew."""

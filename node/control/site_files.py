@@ -154,7 +154,7 @@ class SiteFiles:
         try:
             self._upload(name, is_checkpoint=is_checkpoint)
         except OSError as error:
-            say(f"{name}: did not reach the coordinator ({error})")
+            warn(f"{name}: did not reach the coordinator ({error})")
 
     def _upload(self, name: str, *, is_checkpoint: bool) -> None:
         remote, file = self.remote, self.path / name

@@ -51,8 +51,8 @@ def halves_in_turn(state):
     return Decision(sends=(np.arange(state.num_devices) < state.num_devices // 2) == state.round % 2)
 
 
-def stuck_after_first_round(state):
-    return Decision(sends=(np.arange(state.num_devices) < 2) | (state.round == 0))
+def stuck_after_four_rounds(state):
+    return Decision(sends=(np.arange(state.num_devices) < 2) | (state.round < 4))
 
 
 def two_pairs():

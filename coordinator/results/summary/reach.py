@@ -139,9 +139,10 @@ def _why_untrained(run: History, experiment: Experiment, device: int, lost: Coll
     if device in lost:
         return "lost before the first exchange"
     if totals.choices and not (totals.choices.sends and totals.choices.local_steps):
-        hint = "; note that state.loss is NaN at first, and state.energy_left_j infinite without a budget"
+        hint = "; a common cause is that state.loss is NaN at first, or state.energy_left_j infinite"
         kind = experiment.policy.kind
-        return f"never chosen by policy.kind = {short(kind)}" + hint * is_own(kind)
+        task = "train" if totals.choices.sends else "send"
+        return f"never chosen by policy.kind = {short(kind)} to {task}" + hint * is_own(kind)
     if experiment.budget.limited or experiment.privacy.is_on:
         return "the budget allowed no local step; raise it"
     return "no local step was taken"

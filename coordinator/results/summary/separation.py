@@ -54,7 +54,9 @@ class Separation:
         self._left, early = {event.device for event in run.left}, max(self._num_rounds - self._long_rounds, 0)
         self._ended = {device for device, rounds in run.finished.items() if rounds <= early}
         self._stayed = set(run.stayed) - self._ended
-        self._first_rounds = self._num_rounds // 10 * self._policy_selects
+        # A server's model keeps what a client contributed, whereas a device left out of gossip drifts away.
+        tenths = 1 if experiment.aggregation.num_servers else 5
+        self._first_rounds = self._num_rounds // 10 * tenths * self._policy_selects
         """A link that a policy has used only in these rounds counts as unused."""
         self.lost = {event.device for event in run.died} | run.absent
         self.exempt = run.started.attackers.keys() | run.diverged.keys()

@@ -200,6 +200,8 @@ def _status_rows(runs: Sequence[SummaryFields]) -> Rows:
             + (f", diverged {list(s.devices_diverged)}" if s.devices_diverged else "")
         ),
     }
+    if any(s.warnings for s in runs):
+        rows["warnings"] = lambda s: str(len(s.warnings))
     if runs[0].faults_met:
         rows["devices with each planned fault"] = lambda s: ", ".join(map(str, s.faults_met))
     for setting in sorted({setting for s in runs for setting in s.choices}):

@@ -75,7 +75,7 @@ def fixed(**options):
             "devices 2, 3 never contributed to another model: never chosen by policy.kind",
             (2, 2, 0, 0),
         ),
-        ({"policy": {"kind": f"{PARTS}:stuck_after_first_round"}, "rounds": 10}, "after round 1 of 10", None),
+        ({"policy": {"kind": f"{PARTS}:stuck_after_four_rounds"}, "rounds": 10}, "after round 4 of 10", None),
         ({"graph": {"kind": "in_range", "range_m": 45}}, "no link of graph.kind = in_range", None),
         (
             server(staleness_rounds=9, participation=0.5)
