@@ -48,7 +48,7 @@ def find_bad_links(
             fades = np.minimum(fades, max(air_s * radio.doppler_hz, 1))
     needed = log(max(len(loss), 1) / SIGNIFICANCE)
     has_losses = fades * _divergence(loss, expected) > needed
-    is_dead = (loss >= 1) & (fades >= MIN_DEAD_FADES) & (expected > 1 - MIN_SHARE)
+    is_dead: Bools = (loss >= 1) & (fades >= MIN_DEAD_FADES) & (expected > 1 - MIN_SHARE)
     return is_dead | has_losses | (rounds * _divergence(missing, np.zeros_like(missing)) > needed)
 
 

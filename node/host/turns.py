@@ -194,7 +194,7 @@ def pause(wall_s: float) -> None:
         sleep(wall_s)
 
 
-def has_ended(future: Future[None], wall_s: float) -> bool:
+def has_ended(future: Future[Any], wall_s: float) -> bool:
     """Wait for the work of a thread, at most for so long, while the other devices of a worker run."""
     if current_turn() is None:
         return bool(wait([future], wall_s).done)
