@@ -172,14 +172,17 @@ class Separation:
             return True
         if not (self._policy_selects or is_own(experiment.aggregation.method)):
             return False
-        links = (self.links.get(ends) for ends in self._expected if self.lost.isdisjoint(ends))
-        counts = [
-            one.rounds_mixed * (one.last_mixed_round >= self._first_rounds) + one.rounds_failed if one else 0
-            for one in links
-        ]
-        return self._too_many_unused(counts)
+        unused = LinkTotals()
+        links = [self.links.get(ends, unused) for ends in self._expected if self.lost.isdisjoint(ends)]
+        return any(
+            self._too_many_unused(
+                [one.rounds_mixed * (one.last_mixed_round >= since) + one.rounds_failed for one in links],
+                since,
+            )
+            for since in {0, self._first_rounds}
+        )
 
-    def _too_many_unused(self, counts: Sequence[int]) -> bool:
+    def _too_many_unused(self, counts: Sequence[int], first_round: int = 0) -> bool:
         """Say whether uniform sampling at the same rate would seldom leave so many counts of rounds at 0.
 
         Markov's inequality bounds that probability, however the choices within a round depend on each other.
@@ -187,7 +190,7 @@ class Separation:
         if not any(counts) or all(counts):
             return not all(counts)
         rate = sum(counts) / (len(counts) * self._num_rounds)
-        num_draws = ceil((self._num_rounds - self._first_rounds) / self._experiment.graph.sleep_rounds)
+        num_draws = ceil((self._num_rounds - first_round) / self._experiment.graph.sleep_rounds)
         is_fixed = num_draws >= MIN_FAILURES and set(counts) == {0, self._num_rounds}
         return is_fixed or len(counts) * (1 - rate) ** num_draws < SIGNIFICANCE * counts.count(0)
 
