@@ -234,7 +234,7 @@ def test_of_two_copies_of_a_site_the_later_one_counts(tmp_path):
     [
         (b'"run-1"', b'"run-2"', "belong to different runs, 'run-1' and 'run-2'"),
         (b'"schema_hash":"a"', b'"schema_hash":"b"', "different models"),
-        (b'"format":1', b'"format":2', "has format 2.*upgrade"),
+        (b'"format":2', b'"format":3', "has format 3.*upgrade"),
         (b'"round":7,', b'"round":7', "process-1.jsonl, line 9: is damaged"),
         (b'"round":7,', b'"round":3,', "line 9: is damaged .a round out of order"),
         (b'"sample":"AACAPwAA', b'"sample":"', "line 2: is damaged .sample: 34 bytes, not 40"),

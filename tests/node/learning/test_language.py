@@ -259,7 +259,7 @@ def test_figure_of_stages(whole_run, tmp_path):
     draw_stages({"one": first, "two": history(accuracies)}, tmp_path / "both.png")
     draw_stages({"one": first, "two": first}, tmp_path / "same.png")
     both, same = (imread(tmp_path / f"{name}.png") for name in ("both", "same"))
-    assert same.shape[1] == 2 * both.shape[1]
+    assert same.shape[1] == 4 * both.shape[1]  # also test loss, balanced accuracy and macro F1
 
 
 @pytest.mark.parametrize(

@@ -38,6 +38,7 @@ BASE = {
     "runtime.checkpoint_every": 0,  # the last one would take a fifth of each run
 }
 OTHER = {
+    "task.class_weights": "balanced",
     "data.group": "petal_width",
     "data.ignore": ("petal_width",),
     "data.standardise": False,
@@ -401,6 +402,7 @@ SWITCHES = {
     "wall clock, tree": {"runtime.clock": "wall", "aggregation.kind": "tree"},
     "wall clock, auto": {"runtime.clock": "wall", "aggregation.kind": "auto"},
     "digits": DIGITS,
+    "regression": {"task.kind": "regression", "training.learning_rate": 0.01},
     "cnn": {"model.kind": "cnn", **WITH["model.kind", "cnn"]},
 }
 
