@@ -104,6 +104,7 @@ def _can_judge(run: History, experiment: Experiment) -> bool:
     """Say whether devices should have mixed, and the log has enough complete rounds to tell."""
     num_rounds = _planned_rounds(run, experiment)
     is_federated = experiment.aggregation.kind != "none" and run.num_devices > 1
+    is_federated &= experiment.training.local_steps != 0  # such a run only measures the cost of exchanges
     return is_federated and run.influence.is_known and run.num_measured >= min(MIN_FAILURES, num_rounds or 1)
 
 

@@ -57,7 +57,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         *_spent_server(run, experiment),
         *(_rounds_without_server(run, experiment) or _rounds_alone(run, experiment)),
         *(_values_out_of_range(run, experiment) or _unmixed_packets(run)),
-        *(majority_warnings(run, experiment) if of_scores else ()),
+        *(majority_warnings(run, experiment) if of_scores and experiment.training.local_steps != 0 else ()),
     )
 
 

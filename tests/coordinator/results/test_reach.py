@@ -122,6 +122,7 @@ def test_policies_and_rules_that_leave_devices_out(settings, says, counts):
         {"graph": {"kind": "random_pairs"}},
         {"graph": {"sleep_share": 0.6}},
         {"aggregation": {"kind": "none"}},
+        {"training": {"local_steps": 0}, "aggregation": {"correction": "none"}},
         {"graph": {"kind": f"{PARTS}:two_pairs", "changes": True}},
         {"aggregation": {"rule": "nearest_neighbours"}, "attack": [{"kind": "sign_flip", "devices": [2, 7]}]},
     ],
