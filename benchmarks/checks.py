@@ -53,7 +53,7 @@ def main() -> None:
     for params, local_steps in product(runs.HIDDEN, args.local_steps):
         name = f"checks of a script, {params}, {local_steps} local steps (% of CPU time)"
         goals.append(Goal(name, 100 * script_share(params, local_steps, args.steps), LIMIT_PERCENT))
-    for num_devices, rounds in ((8, 300), (300, 20)):
+    for num_devices, rounds in ((8, 300), (150, 30)):
         name = f"reach, {num_devices} devices on a ring (% of the run)"
         goals.append(Goal(name, 100 * reach_share(num_devices, rounds), LIMIT_PERCENT))
     judge(goals)
@@ -73,6 +73,7 @@ def reach_share(num_devices: int, rounds: int) -> float:
         "devices": num_devices,
         "rounds": rounds,
         "data": {"partition": "iid"},
+        "model": {"kind": "mlp", "hidden": [32]},
         "training": {"evaluate_every": 0},
         "radio": {"kind": "ideal"},
         "transport": {"kind": "memory"},
