@@ -79,7 +79,7 @@ class Curves:
     error: Floats
     drift: Floats
     air_s: float
-    """Modelled time of the whole run [s]."""
+    """Simulated time of the whole run [s]."""
     tx_j: float
     """Transmit energy of all devices [J]."""
 
@@ -175,7 +175,7 @@ def run(name: str, num_rounds: int) -> Curves:
 def _live(
     experiment: Experiment, network: Network, device: int, transport: ZmqTransport
 ) -> tuple[Float32s, float, float]:
-    """Run one device; return x at the start and after every round, modelled time [s], tx energy [J]."""
+    """Run one device; return x at the start and after every round, simulated time [s], tx energy [J]."""
     neighbours = []
     for link in row(network, device):
         neighbours.append(

@@ -70,7 +70,7 @@ def _lines(num_devices: int, num_rounds: int) -> Iterator[bytes]:
 
 
 def _form(device: int, num_devices: int, random: Random) -> bytes:
-    """Return a report with places for its round, loss, metrics and modelled clock."""
+    """Return a report with places for its round, loss, metrics and simulated clock."""
     links = {
         other % num_devices: LinkReport(
             packets_sent=PACKETS,

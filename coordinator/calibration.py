@@ -101,7 +101,7 @@ def with_constants_from(experiment: Experiment, run_dir: Path) -> Experiment:
 
 
 def _by_content(experiment: Experiment, key: str) -> tuple[object, dict[str, bytes]]:
-    """Return a key or section, and the content of its own parts: a run has copies of their files."""
+    """Return a key or section, and the content of its custom components: a run has copies of their files."""
     nameless, files = by_content(experiment)
     return getattr(nameless, key), {name: file for name, file in files.items() if name.startswith(f"{key}.")}
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from coordinator.launch.describe import check, fetch
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import without_inactive

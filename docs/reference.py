@@ -13,7 +13,7 @@ from typer.main import get_command
 
 from coordinator.cli import app
 from node.__main__ import create_parser
-from protocol.experiment.base.own_part import OWN
+from protocol.experiment.base.custom_component import OWN
 from protocol.experiment.files.toml_file import schema
 
 DOCS = Path(__file__).parent

@@ -1,4 +1,4 @@
-"""The public API: parts of your own for experiments, and runs from scripts and notebooks.
+"""The public API: custom components for experiments, and runs from scripts and notebooks.
 
 `import hearsay` loads neither torch nor the coordinator: each name is imported on first use.
 """

@@ -10,7 +10,7 @@ from typing import TypeAlias
 
 from coordinator.sweep.points.axes import Axis, parse_axes
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import PART_KEYS
+from protocol.experiment.base.custom_component import PART_KEYS
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat, without_inactive
 from protocol.experiment.files.own_options import spread_options

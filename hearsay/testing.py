@@ -24,9 +24,9 @@ import numpy as np
 import torch
 
 from coordinator.network.changing import sample_rounds
+from coordinator.network.custom_components import custom_components_of
 from coordinator.network.custom_graph import takes_round
 from coordinator.network.graphs import build as build_graph
-from coordinator.network.own_parts import own_parts_of
 from coordinator.results.log.events import Consensus
 from coordinator.results.sink import GIVEN
 from hearsay.method_contract import Links, check_contract
@@ -222,7 +222,7 @@ def check_policy(part: Part, options: Options = None, *, experiment: Source | No
     settings = {f"policy.{name}": value for name, value in (options or {}).items()} | {"policy.kind": part}
     for one in usual if experiment is None else [experiment]:
         loaded = load(source(one, _objects().name), overrides(settings, _objects().name))
-        with own_parts_of(loaded, "graph", "radio", "policy"):
+        with custom_components_of(loaded, "graph", "radio", "policy"):
             PolicyTrial(loaded).check()
 
 

@@ -69,7 +69,7 @@ class Agent:
             self.mean_model.leave(self.rounds_done)
 
     def train(self, round_: int) -> LocalUpdate:
-        """Take the local steps of a round; charge their time and energy to modelled clock and ledger."""
+        """Take the local steps of a round; charge their time and energy to simulated clock and ledger."""
         averager, trainer = self.averager, self.trainer
         planner, radio, model = averager.planner, averager.radio, averager.model
         if planner.num_skipped_steps:

@@ -12,10 +12,11 @@ from node.aggregation.methods.custom import with_declared_method
 from node.averager import create_averager
 from node.connecting import find_routes, get_ready, take_leave, ways_of
 from node.control.control import Control, Leave, Terminated
-from node.control.life_signs import LifeSigns
+from node.control.heartbeats import Heartbeats
 from node.control.site_files import open_run_files, open_start_files
 from node.control.supervisor import Supervisor
 from node.control.teacher import fetch_teacher
+from node.custom_components import has_custom_exchange, try_averaging_parts, with_custom_components_from_disk
 from node.host.checkpoint import Stateful
 from node.host.process_info import ProcessInfo
 from node.host.processor import prepare_cuda, select_processor
@@ -29,11 +30,10 @@ from node.learning.model.passes import advance_with
 from node.learning.privacy.steps import private_steps
 from node.learning.supervised import reports_progress
 from node.learning.tasks import create_task, introduce, score_of
-from node.learning.trained import build_model, find_own_parts
+from node.learning.trained import build_model, find_custom_components
 from node.learning.training import Trainer
 from node.learning.trial import try_step
 from node.learning.unused_results import unused_results
-from node.own_parts import has_custom_exchange, try_averaging_parts, with_own_parts_from_disk
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
 from node.records.outputs import Reporter, save_parameters, save_sample
@@ -61,19 +61,19 @@ from protocol.wire.messages.from_device import Done, Ready
 
 def run_device(control: Supervisor, welcome: Welcome, context: Context, place: ProcessInfo) -> None:
     """Run one device of a run: load data and model, complete the rounds, write the parameters, leave."""
-    signs = LifeSigns(control, welcome.experiment.runtime, always=welcome.experiment.links_change)
+    signs = Heartbeats(control, welcome.experiment.runtime, always=welcome.experiment.links_change)
     with closing(signs), on_progress(signs.advance):
         _run_device(control, welcome, context, place, signs)
 
 
 def _run_device(
-    control: Supervisor, welcome: Welcome, context: Context, place: ProcessInfo, signs: LifeSigns
+    control: Supervisor, welcome: Welcome, context: Context, place: ProcessInfo, signs: Heartbeats
 ) -> None:
     device = welcome.device
-    welcome = with_own_parts_from_disk(welcome, place.parts)
+    welcome = with_custom_components_from_disk(welcome, place.parts)
     experiment = welcome.experiment
     prepare_cuda(welcome)
-    prepare_own_parts(experiment)
+    prepare_custom_components(experiment)
     torch.set_num_threads(experiment.runtime.torch_threads)
     processor = select_processor(welcome, place.torchrun)
     task = create_task(experiment.task, partial(fetch_teacher, control, welcome, place))
@@ -185,7 +185,7 @@ def _run_device(
         )
         if averager.outages and not isinstance(control, Control):
             agent.checkpoints.outage = averager.outages.outage
-        own_seed = sub_seed(experiment.seed, Purpose.BATCHES, a=device)  # for dropout and draws of own parts
+        own_seed = sub_seed(experiment.seed, Purpose.BATCHES, a=device)  # for dropout and draws of components
         seed_generators(own_seed)
         torch.cuda.manual_seed_all(own_seed)
         if start.resume is not None:
@@ -244,9 +244,9 @@ def agree_on_data(control: Supervisor, welcome: Welcome, summary: DataSummary) -
     return agree([summary], as_decoded(experiment, before).data, is_private=experiment.privacy.is_on)
 
 
-def prepare_own_parts(experiment: Experiment) -> None:
+def prepare_custom_components(experiment: Experiment) -> None:
     """Find the user's parts, and try those that a device would call in its first round; raises BadInput."""
-    once(find_own_parts, experiment)
+    once(find_custom_components, experiment)
     separate_variables("imported", experiment)
     try_averaging_parts(experiment)
 

@@ -19,7 +19,7 @@ from node.aggregation.methods.method import Method
 from node.aggregation.server.role import Role
 from node.aggregation.server.scaffold import create_scaffold
 from node.aggregation.server.scheduled import ScheduledRole
-from node.control.life_signs import LifeSigns
+from node.control.heartbeats import Heartbeats
 from node.control.supervisor import Supervisor
 from node.host.checkpoint import Stateful
 from node.host.faults import PlannedFaults
@@ -58,7 +58,7 @@ class Averager:
     membership: Membership
     faults: PlannedFaults
     watch: Stopwatch
-    signs: LifeSigns
+    signs: Heartbeats
     outages: OutageWatch | None = None
     """Only a site has one."""
     faults_met: tuple[int, ...] = ()
@@ -206,7 +206,7 @@ def create_averager(
     *,
     model: FlatModel,
     part: ExchangedPart,
-    signs: LifeSigns,
+    signs: Heartbeats,
     num_samples: int = 1,
     weight: float = 1.0,
     is_site: bool = False,

@@ -11,7 +11,7 @@ from node.control.control import FLUSH_WALL_S, Leave
 from node.control.supervisor import Supervisor
 from node.host.process_info import ProcessInfo
 from node.transport.in_worker import WorkerTransport
-from node.transport.shared_folder import SharedFolder
+from node.transport.shared_folder import BufferFolder
 from node.transport.torchdist import TorchTransport
 from node.transport.transport import Transport
 from node.transport.zmq import Context, ZmqTransport
@@ -92,7 +92,7 @@ def open_transport(
         queue_bytes=experiment.transport.queue_bytes,
         num_pieces=num_pieces(experiment),
         shares_memory=shares_memory,
-        folder=SharedFolder.named_in(os.environ) if shares_memory else None,
+        folder=BufferFolder.named_in(os.environ) if shares_memory else None,
         keys=Keys(expected=control.expected_keys) if control.has_key and not is_alone else None,
         relay=control.resolve(welcome.relay),
         skips_congested=isfinite(experiment.runtime.round_deadline_wall_s),
@@ -106,7 +106,7 @@ def open_transport(
 
 
 def attend(control: Supervisor) -> bool:
-    """Send the reports that are due while a rank waits; say whether a sign of life has come."""
+    """Send the reports that are due while a rank waits; say whether a heartbeat has come."""
     with suppress(Leave):  # the device's own thread finds the reason after its wait
         control.keeps_waiting()
     return control.others_work()

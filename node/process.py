@@ -17,7 +17,7 @@ from node.host.addresses import own_address
 from node.host.process_info import SHARED_PROCESS, ProcessInfo, torchrun
 from node.host.site_folder import SiteFolder
 from node.host.site_progress import SiteProgress
-from node.host.turns import Scheduler
+from node.host.turns import TurnScheduler
 from node.learning.global_state.device_globals import DeviceGlobals
 from node.transport.zmq import Context, create_context
 from protocol.errors import EXIT_FAILED, BadInput, EndedAlone, HearsayError
@@ -53,7 +53,7 @@ def serve(
     port: port for frames; 0: any.
     shows_progress: whether `hearsay join` has started this process, once the coordinator had answered.
     folder: site folder; None: the default.
-    parts: folder with own parts; None: the run folder. Raises BadInput if no coordinator answers at url, or
+    parts: folder with components; None: the run folder. Raises BadInput if no coordinator answers at url, or
     if it refuses the process.
     """
     context = create_context()
@@ -103,7 +103,7 @@ class _Worker:
         joins = [partial(self._join, one, is_running=first.is_running) for one in others]
         try:
             # The first device comes last: the others join before any of them takes time to load.
-            Scheduler().run([*joins, partial(self._run, control, first)], DeviceGlobals)
+            TurnScheduler().run([*joins, partial(self._run, control, first)], DeviceGlobals)
         except _DeviceFailed:
             return EXIT_FAILED
         if self.left:

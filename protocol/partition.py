@@ -10,7 +10,7 @@ import numpy as np
 import numpy.typing as npt
 
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import thaw
+from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.sections.learning import Data
 from protocol.host.own_code import call, short
 from protocol.random_streams import Purpose, stream

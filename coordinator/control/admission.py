@@ -9,7 +9,7 @@ import zmq
 from pydantic import BaseModel, ValidationError
 
 from coordinator.control.member import OutgoingMessage
-from coordinator.control.roster import Phase, Roster
+from coordinator.control.roster import Roster, RunPhase
 from coordinator.results.folder.run_folder import write_whole
 from protocol.errors import BadInput, FrameError, RunError
 from protocol.host.loss import Loss
@@ -154,7 +154,7 @@ class Admission:
         member = next((m for m in self._roster.members if m.device == device), None)
         if member is None:
             return []
-        if self._roster.phase is Phase.GATHERING or not member.active:  # else its loss is shown
+        if self._roster.phase is RunPhase.GATHERING or not member.active:  # else its loss is shown
             self._roster.notices.append(f"device {device}: {LOST}")
         stop = OutgoingMessage(member.peer, Stop(failure=REVOKED, bad_input=True))
         return [stop, *self._roster.expel(device, LOST)]

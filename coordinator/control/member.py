@@ -51,7 +51,7 @@ class Member:
     left: str = ""
     """Why the device left before the last round; empty if it did not."""
     air_s: float = 0.0
-    """Its modelled clock, as reported last [s]."""
+    """Its simulated clock, as reported last [s]."""
     loads_since_s: float = float("-inf")
     """When a new process took the place of this lost device; that process has to load data and model."""
     is_loading: bool = False

@@ -20,7 +20,7 @@ from coordinator.control.membership.liveness import Liveness
 from coordinator.control.membership.returns import Returns, can_return
 from coordinator.control.membership.slow_work import SlowWork
 from coordinator.control.membership.takeover import restore_members_
-from coordinator.control.scheduler import Scheduler
+from coordinator.control.scheduler import AllReduceScheduler
 from coordinator.control.start.data_agreement import DataAgreement, NewData, SiteRefused
 from coordinator.control.start.gathering import ModelsDiffer, check_models, find_starters, request_addresses
 from coordinator.control.start.reachability import Unreachable
@@ -77,7 +77,7 @@ RESTARTED = Loss("its process was restarted", "restarted")
 CLOSED = Loss("its connection was closed", "disconnected")
 
 
-class Phase(Enum):
+class RunPhase(Enum):
     """Phase of a run."""
 
     GATHERING = "gathering"
@@ -100,7 +100,7 @@ class Roster:
     """Where an interrupted run continues."""
     data_before: StoredData | None = None
     """The data of its earlier rounds."""
-    phase: Phase = Phase.GATHERING
+    phase: RunPhase = RunPhase.GATHERING
     stopped: bool = False
     failure: str = ""
     """Why the run failed; empty if it did not."""
@@ -131,7 +131,9 @@ class Roster:
         self._checkpoints = CheckpointSchedule(
             every == "auto", 0 if every == "auto" else every, worker_size(experiment)
         )
-        self._scheduler = Scheduler(experiment, network, self.packet_errors, self.resumes_at.scheduled)
+        self._scheduler = AllReduceScheduler(
+            experiment, network, self.packet_errors, self.resumes_at.scheduled
+        )
         self._starts = StartMessages(
             experiment,
             network,
@@ -145,7 +147,7 @@ class Roster:
         self._data = DataAgreement(experiment, self.data_before)
         self._numbers = DeviceNumbers(experiment, self.run_id, self.members, self.resumes_at)
         self._liveness = Liveness(experiment, self.members)
-        self._slow = SlowWork(experiment.runtime.life_sign_wall_s / 2)
+        self._slow = SlowWork(experiment.runtime.heartbeat_wall_s / 2)
 
     @property
     def advanced_s(self) -> float:
@@ -185,7 +187,7 @@ class Roster:
             return []
         if isinstance(message, DataRead | Ready):
             return self._prepare(member, message, now_s)
-        if isinstance(message, Waiting) and message.is_cut_off and self.phase is Phase.RUNNING:
+        if isinstance(message, Waiting) and message.is_cut_off and self.phase is RunPhase.RUNNING:
             member.last_heard_s = now_s
             done = tuple(m.device for m in self._starts.neighbours_of(member) if m.done)
             return [*self.hear_again(member), OutgoingMessage(peer, NeighboursFinished(devices=done))]
@@ -244,7 +246,7 @@ class Roster:
                 return self._handle_failure(member, message, now_s)
 
     def _handle_failure(self, member: Member, failed: Failed, now_s: float) -> list[OutgoingMessage]:
-        if self.phase is Phase.GATHERING:
+        if self.phase is RunPhase.GATHERING:
             if not (member.was_terminated or self._data.spares_others):  # the former: it was refused
                 raise (BadInput if failed.bad_input else RunError)(failed.reason)
             self._refuse(member, failed.reason)
@@ -272,13 +274,13 @@ class Roster:
         member.was_terminated, member.is_loading, member.loads_since_s = True, False, float("-inf")
         self._data.withdraw(member.device)
         self._waiting.pop(member.device, None)
-        if self.phase is Phase.GATHERING:
+        if self.phase is RunPhase.GATHERING:
             member.ready, member.has_summarised = None, False
         return OutgoingMessage(member.peer, Stop(failure=reason, bad_input=True))
 
     def _prepare(self, member: Member, message: DataRead | Ready, now_s: float) -> list[OutgoingMessage]:
         """Handle a step of a device towards its first round; amid a run, wrong data end only this device."""
-        if self.phase is Phase.GATHERING and member.was_terminated:  # sent before its refusal arrived
+        if self.phase is RunPhase.GATHERING and member.was_terminated:  # sent before its refusal arrived
             return []
         try:
             if isinstance(message, DataRead):
@@ -290,7 +292,7 @@ class Roster:
             self._data.check(member.device, message.fingerprint)
         except BadInput as error:
             is_dispensable = isinstance(error, SiteRefused) and self.experiment.has_late_devices
-            if self.phase is Phase.GATHERING and not (is_dispensable or self._data.spares_others):
+            if self.phase is RunPhase.GATHERING and not (is_dispensable or self._data.spares_others):
                 raise
             return [self._refuse(member, str(error))]
         if member.lost:
@@ -332,9 +334,9 @@ class Roster:
         member = self.of(device)
         if not member.active or self.failure:
             return []
-        if self.phase is Phase.GATHERING and self._data.spares_others:
+        if self.phase is RunPhase.GATHERING and self._data.spares_others:
             return [self._refuse(member, loss.reason)]
-        if self.phase is Phase.GATHERING:
+        if self.phase is RunPhase.GATHERING:
             raise RunError(f"device {device} was lost before the start: {loss}{sigkill_hint([loss])}")
         if self.experiment.transport.in_step and not self.stopped:
             return self._end_without(member, loss, f"over {self.experiment.transport.kind}")
@@ -358,7 +360,7 @@ class Roster:
     def expel(self, device: int, loss: Loss) -> list[OutgoingMessage]:
         """Give up the process of a device in any phase; another one may take its place."""
         self._waiting.pop(device, None)
-        if self.phase is not Phase.GATHERING:
+        if self.phase is not RunPhase.GATHERING:
             return self.lose(device, loss)
         self.of(device).ready, self.of(device).was_terminated = None, True
         self._data.withdraw(device)
@@ -374,7 +376,7 @@ class Roster:
 
     def can_return(self, device: int) -> bool:
         """Say whether a device was lost and may take part again as a new process."""
-        goes_on = self.phase is Phase.RUNNING and not self.stopped
+        goes_on = self.phase is RunPhase.RUNNING and not self.stopped
         return goes_on and can_return(self.experiment) and bool(self.of(device).lost)
 
     def _readmit(self, member: Member, ready: Ready, now_s: float) -> list[OutgoingMessage]:
@@ -405,7 +407,7 @@ class Roster:
             for device in able:  # in a worker, each may be the donor of the next
                 messages += self._readmit(self.of(device), self._waiting.pop(device), now_s)
         for member in map(self.of, self._waiting):
-            if now_s - member.last_heard_s > self.experiment.runtime.life_sign_wall_s:
+            if now_s - member.last_heard_s > self.experiment.runtime.heartbeat_wall_s:
                 member.last_heard_s = now_s
                 messages.append(OutgoingMessage(member.peer, Working(round=0)))
         return messages
@@ -448,7 +450,7 @@ class Roster:
         return self._fail(f"device {member.device}: {loss}; {why} no device can continue without it")
 
     def _fail(self, failure: str) -> list[OutgoingMessage]:
-        self.failure, self.phase = failure, Phase.OVER
+        self.failure, self.phase = failure, RunPhase.OVER
         return self.members.to_active(Stop(failure=failure))
 
     def _search_on(self, search: HangDetector, missed: Sequence[int], now_s: float) -> list[OutgoingMessage]:
@@ -466,7 +468,7 @@ class Roster:
         Devices that have not answered may still be training.
         """
         search = self._liveness.search
-        if search is None or self.phase is Phase.OVER or self.stopped:
+        if search is None or self.phase is RunPhase.OVER or self.stopped:
             return []
         return self._fail(search.failure) if self._liveness.has_searched(now_s) else []
 
@@ -482,7 +484,7 @@ class Roster:
 
     def overdue(self, now_s: float) -> list[int]:
         """Return the devices that have sent no message for too long."""
-        return self._liveness.overdue(now_s) if self.phase is Phase.RUNNING else []
+        return self._liveness.overdue(now_s) if self.phase is RunPhase.RUNNING else []
 
     def stop(self, failure: str = "") -> list[OutgoingMessage]:
         """Tell every device to stop and leave; failure: why the run cannot start, if that is the reason."""
@@ -493,7 +495,7 @@ class Roster:
         if hello.protocol != PROTOCOL_VERSION:
             reason = f"it uses protocol version {PROTOCOL_VERSION}, this device version {hello.protocol}"
             return [OutgoingMessage(peer, Refuse(reason=reason))]
-        is_gathering = self.phase is Phase.GATHERING
+        is_gathering = self.phase is RunPhase.GATHERING
         if is_gathering:
             self._numbers.check_world_size(hello)
         messages, hello = [], self._numbers.resolve(hello, now_s)
@@ -540,7 +542,7 @@ class Roster:
 
     def take_over(self, run: History, now_s: float) -> None:
         """Continue a run whose coordinator died; those of its devices that live will rejoin."""
-        self.phase, self.started_s = Phase.RUNNING, now_s - run.ended.wall_s
+        self.phase, self.started_s = RunPhase.RUNNING, now_s - run.ended.wall_s
         self.num_parameters = run.started.num_parameters
         self.statistics_apart = run.started.num_statistics > 0
         self._begin_with(run.started.num_samples, run.started.flops_per_sample)
@@ -564,7 +566,7 @@ class Roster:
         is_same = member.ready is None or member.peer == peer
         if member.lost and not (is_same and self._was_only_silent(member)):
             return []
-        if self.phase is Phase.GATHERING or (member.ready is not None and member.peer != peer):
+        if self.phase is RunPhase.GATHERING or (member.ready is not None and member.peer != peer):
             return [OutgoingMessage(peer, Stop())]  # it went on unseen, and others took its place
         if member.lost:
             self.changed.append(member)
@@ -598,7 +600,7 @@ class Roster:
         for taker, donor in handover.donors.items():
             self.of(taker).donor = self.of(donor)
         self.num_parameters = min(r.num_parameters for r in ready)
-        self.phase, self.started_s = Phase.RUNNING, now_s  # from here on nothing refuses the run
+        self.phase, self.started_s = RunPhase.RUNNING, now_s  # from here on nothing refuses the run
         runtime = self.experiment.runtime
         for member in self.members:  # in lockstep, devices connect before they report
             member.last_heard_s = now_s + (runtime.join_wall_s if self.experiment.transport.in_step else 0)
@@ -628,8 +630,8 @@ class Roster:
         self._starts.flops_per_sample = flops_per_sample
 
     def _end_if_none_is_active(self) -> list[OutgoingMessage]:
-        if self.phase is not Phase.RUNNING or any(m.active for m in self.members):
+        if self.phase is not RunPhase.RUNNING or any(m.active for m in self.members):
             return []
-        self.phase = Phase.OVER
+        self.phase = RunPhase.OVER
         too_late = [OutgoingMessage(m.peer, Stop(failure=ENDED)) for m in self.members if m.is_loading]
         return [OutgoingMessage(m.peer, Bye()) for m in self.members if m.done] + too_late

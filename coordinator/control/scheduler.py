@@ -21,7 +21,7 @@ from protocol.wire.messages.from_device import Ready
 
 
 @dataclass
-class Scheduler:
+class AllReduceScheduler:
     """The schedules of a run."""
 
     experiment: Experiment

@@ -20,7 +20,7 @@ from coordinator.control.membership.connection_watch import ConnectionWatch
 from coordinator.control.membership.restarts import Restarts
 from coordinator.control.membership.returns import can_return
 from coordinator.control.recorder import Recorder, View
-from coordinator.control.roster import CLOSED, Phase, Roster
+from coordinator.control.roster import CLOSED, Roster, RunPhase
 from coordinator.control.start.script_runs import LateScripts, early_end
 from coordinator.control.traffic_meter import TrafficMeter
 from coordinator.results.folder.run_folder import RunFolder
@@ -160,7 +160,7 @@ class Server:
             self._serve(processes, interrupt)
         except BaseException as error:
             # Devices may be waiting for the start: stop them, and say why the run was refused.
-            refused = isinstance(error, BadInput | RunError) and self._roster.phase is Phase.GATHERING
+            refused = isinstance(error, BadInput | RunError) and self._roster.phase is RunPhase.GATHERING
             self._send(self._roster.stop(str(error) if refused else ""))
             raise
         finally:
@@ -175,7 +175,7 @@ class Server:
         has_script = self._roster.experiment.has_script
         if self._folder.is_taken_over:
             self._take_over(processes)
-        while self._advance_means() or self._roster.phase is not Phase.OVER:
+        while self._advance_means() or self._roster.phase is not RunPhase.OVER:
             if self._admission:
                 self._send(self._admission.follow(self._clock()))
                 self._note_changes()
@@ -184,7 +184,7 @@ class Server:
             if deaths:
                 self._listen([], interrupt)  # a device's last message says more than an exit code
             for device, how in deaths:
-                if self._roster.phase is Phase.GATHERING:
+                if self._roster.phase is RunPhase.GATHERING:
                     if interrupt.count:  # the same signal ended the process
                         raise Interrupted
                     if has_script:
@@ -208,7 +208,7 @@ class Server:
                     self._lose_closed(now_s)
                 self._decide_claims(now_s)
                 self._send(self._roster.end_search(now_s) + self._roster.end_if_none_rejoins(now_s))
-            if interrupt.count and self._roster.phase is Phase.GATHERING:
+            if interrupt.count and self._roster.phase is RunPhase.GATHERING:
                 raise Interrupted
             if interrupt.count and now_s >= next_stop_s:
                 # Repeated, since a message is lost if its connection is being replaced at that moment.
@@ -221,12 +221,12 @@ class Server:
                     self._lose(member.device, Loss("did not stop in time"))
                 break
             join_deadline = max(began_s, self._roster.advanced_s) + join_wall_s
-            if self._roster.phase is Phase.GATHERING and has_script and processes.sentinels:
+            if self._roster.phase is RunPhase.GATHERING and has_script and processes.sentinels:
                 late.check_deadline(now_s, processes.logs)
                 self._send(late.heartbeats(now_s))
                 self._roster.notices += late.notes(now_s)
                 self._note_changes()
-            elif self._roster.phase is Phase.GATHERING and now_s > join_deadline:
+            elif self._roster.phase is RunPhase.GATHERING and now_s > join_deadline:
                 raise RunError(self._who_is_missing(processes.logs))
             self._log_traffic(now_s)
             self._view.tick()
@@ -305,7 +305,7 @@ class Server:
         If all connections have closed, a proxy or tunnel on this side is more likely to be the cause.
         """
         roster = self._roster
-        if roster.phase is not Phase.RUNNING or not can_return(roster.experiment):
+        if roster.phase is not RunPhase.RUNNING or not can_return(roster.experiment):
             return
         active = [m for m in roster.members if m.active]
         closed = self._connections.closed(active, now_s)
@@ -360,7 +360,7 @@ class Server:
                 self._send(self._means.receive(member, message, sample, self._clock()))
 
     def _handle_message(self, peer: bytes, message: FromDevice) -> None:
-        gathering = self._roster.phase is Phase.GATHERING
+        gathering = self._roster.phase is RunPhase.GATHERING
         member = self._roster.member(peer)
         had_left = member is not None and bool(member.left)
         try:
@@ -368,7 +368,7 @@ class Server:
         except BadInput as error:
             self._send([OutgoingMessage(peer, Refuse(reason=str(error)))])
             raise
-        if gathering and self._roster.phase is Phase.RUNNING:
+        if gathering and self._roster.phase is RunPhase.RUNNING:
             self._recorder.started()
             self._begin_means()
             self._on_start()
@@ -465,7 +465,7 @@ class Server:
                 self._recorder.returned(member)
 
     def _send(self, messages: list[OutgoingMessage], *, holds_last: bool = True) -> None:
-        if self._means and holds_last and self._roster.phase is Phase.OVER:
+        if self._means and holds_last and self._roster.phase is RunPhase.OVER:
             self._last_messages += [one for one in messages if isinstance(one.message, Bye)]
             messages = [one for one in messages if not isinstance(one.message, Bye)]
         while self._roster.scheduled:

@@ -51,7 +51,7 @@ def describe(experiment: Experiment) -> Description:
 
 
 def check(experiment: Experiment) -> bool:
-    """Try own parts once, not on every device; return whether each device has data of its own."""
+    """Try custom components once, not on every device; return whether each device has data of its own."""
     return _read(bool, "--check", experiment, max(DESCRIBE_WALL_S, experiment.runtime.join_wall_s))
 
 

@@ -23,7 +23,7 @@ from coordinator.launch.resources.workers import on_this_host, require_descripto
 from protocol.errors import BadInput
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import device_parts, object_files, own_parts
+from protocol.experiment.files.own_options import custom_components, device_parts, object_files
 from protocol.experiment.workers import num_workers, with_worker_size, worker_size, workers
 from protocol.host.extras import require_torch
 from protocol.host.loss import Loss
@@ -225,8 +225,8 @@ def refuse_objects(experiment: Experiment) -> None:
     """Raise BadInput for components that the Python API got as objects."""
     for key in object_files(experiment):
         raise BadInput(
-            f"{key} = {short(own_parts(experiment)[key])}: a Python object runs only on devices that Hearsay "
-            f'starts on this host; put it into a file, and name it as "FILE:FUNCTION"'
+            f"{key} = {short(custom_components(experiment)[key])}: a Python object runs only on devices that "
+            f'Hearsay starts on this host; put it into a file, and name it as "FILE:FUNCTION"'
         )
 
 
@@ -241,7 +241,7 @@ def require_zmq(experiment: Experiment, cluster: str) -> None:
 
 
 def require_own_files(experiment: Experiment) -> None:
-    """Raise BadInput for own parts that cannot be copied to other hosts."""
+    """Raise BadInput for custom components that cannot be copied to other hosts."""
     for key, name in device_parts(experiment).items():
         if file_of(name) is None:
             raise BadInput(

@@ -214,7 +214,7 @@ def connect(experiment: Experiment) -> None:
 
 
 def link_files(experiment: Experiment, folder: Path) -> None:
-    """Put links to the files that devices need into a folder: data, own parts, and all files beside them.
+    """Put links to the files that devices need into a folder: data, components, and all files beside them.
 
     Raises BadInput for two files of the same name.
     """

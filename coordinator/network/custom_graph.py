@@ -14,7 +14,7 @@ from coordinator.network.edge_list import find_ends, read_edges, read_weighted_e
 from coordinator.network.snr_matrix import square_matrix
 from protocol.arrays import Floats
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import thaw
+from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.graph import Graph
 from protocol.host.own_code import call, load, short

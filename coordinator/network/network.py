@@ -11,11 +11,11 @@ import numpy as np
 
 from coordinator.network.changing import Rounds, sample_rounds
 from coordinator.network.colouring import distance_two_colouring
+from coordinator.network.custom_components import custom_components_of
 from coordinator.network.graphs import DeviceGraph, given_edges, graph_of
 from coordinator.network.interference import Interference, slot_interference
 from coordinator.network.losses import GRID_DB, losses_on_grid, snrs_of_losses_db
 from coordinator.network.mixing_matrix import SparseFloats, given_matrix, mixing_matrix
-from coordinator.network.own_parts import own_parts_of
 from coordinator.network.snr_matrix import read_snr_matrix
 from coordinator.network.stability.changing_steps import check_changing_outer_steps
 from coordinator.network.stability.convergence import check_matrix, is_checked, limit_warnings, matrix_of
@@ -143,12 +143,12 @@ def lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...] = ()) -
 
     With an ideal radio the SNR is still that of the geometry, and no packet is lost.
     """
-    with own_parts_of(experiment, "graph", "radio"):
+    with custom_components_of(experiment, "graph", "radio"):
         return _lay_out(experiment, tables)
 
 
 def links_of(experiment: Experiment) -> tuple[DeviceGraph, Rounds | None]:
-    """Return all possible links, and the first rounds if links change; own parts must be loaded."""
+    """Return all possible links, and the first rounds if links change; custom components must be loaded."""
     if not experiment.links_change:
         return graph_of(experiment), None
     return sample_rounds(experiment, None if experiment.graph.has_edges_by_round else graph_of(experiment))

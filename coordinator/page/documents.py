@@ -146,16 +146,16 @@ def run_curves(record: RunRecord) -> Object:
 
 
 def _curve(curve: DeviceCurve, record: RunRecord) -> Object:
-    costs, is_modelled = record.timeline.costs(curve.rounds), record.history.started.clock != "wall"
+    costs, is_simulated = record.timeline.costs(curve.rounds), record.history.started.clock != "wall"
     return {
         "mean": listed(curve.mean, 6),
         "low": listed(curve.low, 6),
         "high": listed(curve.high, 6),
         "round": curve.rounds.round(2).tolist(),
         "wall_s": listed(costs["wall_s"], 6),
-        "air_s": listed(costs["air_s"], 6) if is_modelled else None,
+        "air_s": listed(costs["air_s"], 6) if is_simulated else None,
         "bytes": costs["bytes"].round().tolist(),
-        "joules": listed(costs["joules"], 6) if is_modelled else None,
+        "joules": listed(costs["joules"], 6) if is_simulated else None,
         "block": curve.block,
     }
 

@@ -63,7 +63,7 @@ def _check_path(path: Path, root: Path) -> None:
 def read_experiment(folder: Path) -> Experiment:
     """Return the experiment of a run; raises BadInput or OSError.
 
-    Names of files and of own parts stay as they are stored, since this machine may lack them.
+    Names of files and of custom components stay as they are stored, since this machine may lack them.
     """
     check_format(folder)
     try:

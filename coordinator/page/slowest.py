@@ -1,8 +1,9 @@
 """Finds the straggler: the device that the others wait for.
 
 Rounds take equally long on all devices, since they wait for each other. So what counts is a device's own
-work: its round without waiting, on the host's clock, or its computing on the modelled one. A busy host delays
-all devices by chance, so there a device must be far slower than the others, or slower in nearly every round.
+work: its round without waiting, on the host's clock, or its computing on the simulated one. A busy host
+delays all devices by chance, so there a device must be far slower than the others, or slower in nearly every
+round.
 """
 
 from collections.abc import Iterator
@@ -18,7 +19,7 @@ FAR_RATIO = 2.0
 STEADY_RATIO = 1.25
 """The same for its median, if nine in ten of its rounds are above the usual one, too."""
 STEADY_ROUNDS = 10
-MODELLED_RATIO = 1.1
+SIMULATED_RATIO = 1.1
 MIN_SHARE = 0.1
 """Share of a round that its lead on the host must explain."""
 MIN_LEAD_WALL_S = 0.1
@@ -69,8 +70,11 @@ def find_slowest(wall_s: Figures, compute_air_s: Floats, rounds: int) -> Slowest
         )
         share = waiting_s / max(all_s, 1e-12)
         found.append((host, f"wall-clock time: {host.told('it works')}. They wait {share:.0%} of the time."))
-    if np.isfinite(compute_air_s).sum() > 1 and (modelled := _Lead.of(compute_air_s)).ratio >= MODELLED_RATIO:
-        found.append((modelled, f"simulated time: {modelled.told('it computes')}."))
+    if (
+        np.isfinite(compute_air_s).sum() > 1
+        and (simulated := _Lead.of(compute_air_s)).ratio >= SIMULATED_RATIO
+    ):
+        found.append((simulated, f"simulated time: {simulated.told('it computes')}."))
     if not found:
         told = _Lead.of(wall_s["work"]["mean"]).told("The slowest device works")
         return Slowest(None, f"{told}.")

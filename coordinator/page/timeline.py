@@ -67,7 +67,7 @@ class Timeline:
         self._spent = Blocks(np.add, 2, max_blocks=MAX_COSTS)
         """Bytes and joules."""
         self._reached = Blocks(np.fmax, 3, max_blocks=MAX_COSTS)
-        """Rounds, modelled and host seconds of the device that came furthest."""
+        """Rounds, simulated and host seconds of the device that came furthest."""
         self._pairs: dict[tuple[int, int], int] = {}
         """Ends of a link, the smaller one first -> its number."""
         self._reports: list[float] = []

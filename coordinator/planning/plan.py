@@ -29,7 +29,7 @@ from coordinator.schedule.pricing.changing import fullest_access
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.server.replay import price_server
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.conflicts import MAX_PAIRED_DEVICES
 from protocol.experiment.cycles import cycles_warnings, with_flops
 from protocol.experiment.experiment import Experiment

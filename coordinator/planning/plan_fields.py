@@ -31,7 +31,7 @@ class PlannedDevice(FrozenWithInf):
 
     cpu_hz: float
     local_step_air_s: float
-    """Modelled seconds of one local step with a full batch; with local epochs, of the mean step."""
+    """Simulated seconds of one local step with a full batch; with local epochs, of the mean step."""
     local_step_j: float
     tx_power_dbm: float
     budget_j: float
@@ -61,7 +61,7 @@ class PlanFields(Frozen):
     sustained_round_air_s: float = 0.0
     """Shortest mean round that `radio.duty_cycle` permits in the long run; 0 without one."""
     round_air_s: float
-    """Modelled seconds of a round that needs every attempt, on the slowest device."""
+    """Simulated seconds of a round that needs every attempt, on the slowest device."""
     num_train: int
     num_test: int
     samples_per_class: tuple[tuple[int, ...], ...]

@@ -24,7 +24,7 @@ from coordinator.results.log.event_log import read_lines
 from coordinator.results.log.events import Consensus, Event, MeanEvaluated, Started, Thinned
 from coordinator.results.log.former_events import parse_event
 from coordinator.results.log.totals import DeviceTotals
-from protocol.experiment.base.own_part import is_own, thaw
+from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.evaluation import evaluates_mean, next_evaluation
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load

@@ -9,11 +9,11 @@ from contextlib import contextmanager, suppress
 from importlib.util import find_spec
 from time import monotonic
 
-from coordinator.network.own_parts import own_parts_of
+from coordinator.network.custom_components import custom_components_of
 from coordinator.results.folder.run_folder import RunFolder
 from coordinator.results.sink import GIVEN
 from protocol.errors import BadInput, Interrupted
-from protocol.experiment.base.own_part import is_own, thaw
+from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.experiment import Experiment
 from protocol.host.extras import needs
 from protocol.host.own_code import bind, short
@@ -28,7 +28,7 @@ KILL_WALL_S = 2.0
 def check_sinks(experiment: Experiment) -> None:
     """Raise BadInput for a sink whose package is missing, or whose function cannot be called."""
     log = experiment.log
-    with own_parts_of(experiment, "log"):
+    with custom_components_of(experiment, "log"):
         for name in log.sinks:
             if is_own(name):
                 bind("log.sinks", name, dict.fromkeys(GIVEN), thaw(log.options))

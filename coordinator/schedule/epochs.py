@@ -10,7 +10,7 @@ import numpy as np
 
 from coordinator.network.network import Network
 from coordinator.results.log.events import Scheduled
-from coordinator.schedule.kind_choice import Channel, Choice, Gossip, Scheme, choose
+from coordinator.schedule.kind_choice import Channel, Choice, GossipAlternative, Scheme, choose
 from coordinator.schedule.pricing.changing import changing_gossip
 from coordinator.schedule.pricing.cost_from_snr import CostFromSnr, CostInputs
 from coordinator.schedule.pricing.cost_model import CostModel
@@ -208,7 +208,7 @@ class Epochs:
         np.fill_diagonal(weights, 1 - weights.sum(axis=1))
         return contraction(weights, self.success[among])
 
-    def _with_means(self, absent: frozenset[int]) -> tuple[CostFromSnr, CostModel, Gossip]:
+    def _with_means(self, absent: frozenset[int]) -> tuple[CostFromSnr, CostModel, GossipAlternative]:
         """Return cost functions of the present devices, their costs at mean SNRs, and gossip.
 
         Gossip is an alternative to averaging if the configured number of gossip steps comes close enough to
@@ -219,7 +219,7 @@ class Epochs:
         mean = from_snr.of(self._mean_db, faded=True)
         edges = tuple(edge for edge in self._network.graph.edges if not absent & set(edge))
         averages = self.contraction(absent) ** aggregation.gossip_steps <= CONSENSUS_ERROR
-        gossip_option = Gossip(edges, aggregation.gossip_steps, averages, self.cost_inputs.cast)
+        gossip_option = GossipAlternative(edges, aggregation.gossip_steps, averages, self.cost_inputs.cast)
         return from_snr, mean.without(absent), gossip_option
 
     def _deadline_s(self) -> float:
@@ -230,7 +230,7 @@ class Epochs:
         )
 
     def _coherence_s(self) -> float:
-        """Modelled seconds for which the channel stays the same."""
+        """Return the simulated seconds for which the channel stays the same."""
         radio, mobility = self._experiment.radio, self._experiment.mobility
         if mobility.kind != "none":
             return 0.0

@@ -27,11 +27,11 @@ class Channel:
     correlation: float = 0.0
     """Correlation of the fades in the last two reports, which are one epoch apart."""
     epoch_s: float = 0.0
-    """Modelled seconds from the latest reports to the end of the epoch that is planned."""
+    """Simulated seconds from the latest reports to the end of the epoch that is planned."""
 
 
 @dataclass(frozen=True)
-class Gossip:
+class GossipAlternative:
     """Gossip as an alternative to exact averaging."""
 
     edges: tuple[tuple[int, int], ...]
@@ -58,7 +58,7 @@ class Choice:
 
 
 def choose(
-    channel: Channel, gossip_option: Gossip, *, multicast: bool = True, deadline_s: float = inf
+    channel: Channel, gossip_option: GossipAlternative, *, multicast: bool = True, deadline_s: float = inf
 ) -> Choice:
     """Choose the kind of aggregation with the lowest energy among those that meet the deadline.
 

@@ -14,7 +14,7 @@ from threading import Lock
 from hearsay.objects.origin import is_importable, is_installed
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import object_files, own_parts
+from protocol.experiment.files.own_options import custom_components, object_files
 from protocol.experiment.files.toml_file import with_values
 from protocol.host.own_code import file_of, is_importing, name_of
 from protocol.host.own_objects import ARGUMENTS, LENT, Snapshot, is_object, require_complete, snapshots
@@ -94,7 +94,7 @@ class Objects:
 
     def detached(self, experiment: Experiment) -> Experiment:
         """Return an experiment that keeps its objects in memory, for use after this context."""
-        own = own_parts(experiment)
+        own = custom_components(experiment)
         return with_values(experiment, {key: self._names[n] for key, n in own.items() if n in self._names})
 
     def _warn_of_late_imports(self, part: object, key: str) -> None:

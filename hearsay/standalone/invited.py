@@ -18,7 +18,7 @@ from node.host.process_info import ProcessInfo
 from protocol.data.schema import Schema
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import own_parts
+from protocol.experiment.files.own_options import custom_components
 from protocol.experiment.files.toml_file import files_copied, with_files, with_parts_in
 from protocol.host.network.addresses import is_local, tcp_url
 from protocol.host.network.peer_invitations import REVOCATIONS, PeerInvitation, Revocations
@@ -81,7 +81,7 @@ def _read_contents(invitation: PeerInvitation, file: Path) -> tuple[Experiment, 
 
 def _with_files_here(experiment: Experiment, device: int) -> Experiment:
     """Return the experiment with the site's files. Code comes only from the current folder."""
-    here, own = Path.cwd(), own_parts(experiment)
+    here, own = Path.cwd(), custom_components(experiment)
     files = {key: file_of(name) for key, name in own.items()} | files_copied(experiment)
     for key, file in files.items():
         if file is not None and (here / file.name).is_file():

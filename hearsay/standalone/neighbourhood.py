@@ -26,7 +26,7 @@ from protocol.wire.messages.from_coordinator import (
     News,
     ResetCorrections,
 )
-from protocol.wire.presence import Introduction, Phase, Presence, Starter, Versioned
+from protocol.wire.presence import Introduction, Presence, SitePhase, Starter, Versioned
 
 MIN_SILENCE_WALL_S = 10.0
 """Least silence after which a neighbour counts as dead; a call that keeps Python's lock delays heartbeats."""
@@ -74,7 +74,7 @@ class Neighbourhood:
     """The key for frames of each living neighbour; it is here before that neighbour can dial."""
     needs_company: bool = False
     """Whether the device must not begin alone, even if `runtime.start_devices` allows it."""
-    phase: Phase = "waiting"
+    phase: SitePhase = "waiting"
     epoch: int = 0
     beginning: Beginning | None = None
     failure: HearsayError | None = None
@@ -249,7 +249,7 @@ class Neighbourhood:
         self.num_changes += 1
         return True
 
-    def enter(self, phase: Phase) -> None:
+    def enter(self, phase: SitePhase) -> None:
         """Note that this device has reported a round, or is done."""
         self.phase, self._donor, self._may_lack_model = phase, None, False
         self.num_changes += 1
@@ -278,7 +278,7 @@ class Neighbourhood:
             return [d for d in running if not self._living[d].presence.awaits_first_round]
         return running if self.phase == "joining" else []
 
-    def _in_phase(self, *phases: Phase) -> list[int]:
+    def _in_phase(self, *phases: SitePhase) -> list[int]:
         """Return the neighbours in these phases whose link works in both directions."""
         return [
             d for d, one in self._living.items() if one.presence.phase in phases and self._has_seen_me(one)

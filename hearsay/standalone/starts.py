@@ -7,7 +7,7 @@ from typing import NamedTuple
 from coordinator.control.member import Member
 from coordinator.control.membership.late_joins import with_estimates
 from coordinator.control.membership.returns import can_return
-from coordinator.control.scheduler import Scheduler
+from coordinator.control.scheduler import AllReduceScheduler
 from coordinator.control.start.start_messages import StartMessages
 from coordinator.network.network import Network, lay_out
 from hearsay.standalone.mesh import Contact
@@ -28,7 +28,7 @@ class Planned(NamedTuple):
     """The Start message, and the scheduler with the first schedule and its warnings."""
 
     start: Start
-    scheduler: Scheduler
+    scheduler: AllReduceScheduler
 
 
 @dataclass(frozen=True)
@@ -66,7 +66,7 @@ class StartPlanner:
         flops = next((starters[d].flops_per_sample for d in sorted(starters)), 0.0)
         sizes = with_estimates([starters[d].num_samples if d in starters else 0 for d in devices])
         experiment = with_sizes(with_flops(self.experiment, flops), sizes)
-        scheduler = Scheduler(experiment, self.network, self.packet_errors, None)
+        scheduler = AllReduceScheduler(experiment, self.network, self.packet_errors, None)
         places = scheduler.begin(ready)
         all_ready = {
             device: ready.model_copy(

@@ -25,7 +25,7 @@ import torch
 
 from node.learning.training import step_weights
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own, thaw
+from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.experiment.sections.learning import Training

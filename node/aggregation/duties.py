@@ -24,7 +24,7 @@ class Duties:
         """Say whether the device's model is of interest after a round.
 
         That is the model of each server. A client that has just received it evaluates it only if its
-        own test set or own parts of the model may give another result. With a policy, clients receive it at
+        own test set or components of the model may give another result. With a policy, clients receive it at
         the start of a round, unless they sit that round out.
         """
         if not (num_servers := self.experiment.aggregation.num_servers) or self.device < num_servers:

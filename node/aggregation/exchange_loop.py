@@ -29,7 +29,7 @@ class Exchange(Protocol):
         """Process received frames: channel, ACK, accumulation; return True once no more can come."""
 
     def end(self) -> float:
-        """Return the modelled end of the exchange [s]."""
+        """Return the simulated end of the exchange [s]."""
 
 
 class ExchangeLoop:
@@ -58,17 +58,17 @@ class ExchangeLoop:
         self._limit_wall_s = limit_wall_s
 
     def pace(self) -> None:
-        """With a paced clock, wait until the host's clock has reached this device's modelled time."""
+        """With a paced clock, wait until the host's clock has reached this device's simulated time."""
         self._pacer.wait_until(self._radio.air_s, self._membership)
         self.watch.lap("pace")
 
     def end_round(self) -> int:
-        """Wait for the modelled end of the round; return how many deadlines the host missed in it."""
+        """Wait for the simulated end of the round; return how many deadlines the host missed in it."""
         self.pace()
         return self._pacer.missed()
 
     def run(self, exchange: Exchange, give_up: Callable[[], object]) -> None:
-        """Receive frames until the exchange is complete, then advance the modelled clock to its end.
+        """Receive frames until the exchange is complete, then advance the simulated clock to its end.
 
         give_up: called if the exchange is not complete after `runtime.liveness_wall_s` without progress, or
         if all awaited neighbours have closed their connections; the exchange must then complete.

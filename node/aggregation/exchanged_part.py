@@ -15,7 +15,7 @@ import torch
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.roles import named_tensors
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import thaw
+from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import ROBUST_RULES, Codec
 from protocol.host.own_code import call, short

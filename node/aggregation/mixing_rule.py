@@ -8,7 +8,7 @@ from node.aggregation.methods.weighted_mean import WeightedMean
 from node.aggregation.mixing import WeightedSum
 from node.aggregation.robust.methods import Robust
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own, thaw
+from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.sections.aggregation import ROBUST_RULES, Aggregation
 from protocol.host.own_code import call, short
 

@@ -25,7 +25,7 @@ class ProgramRunner(ABC):
         self._waits: list[tuple[Program, Wait | None]] = []
 
     def end(self) -> float:
-        """Return the modelled time at which the last frame sent or awaited here has ended [s]."""
+        """Return the simulated time at which the last frame sent or awaited here has ended [s]."""
         return self.link_layer.end_air_s
 
     def is_pending(self, wait: Wait) -> bool:

@@ -7,7 +7,7 @@ import torch
 
 from node.aggregation.exchanged_part import exchanged_part
 from node.aggregation.methods.custom import with_declared_method
-from node.assembly import prepare_own_parts
+from node.assembly import prepare_custom_components
 from node.learning.data.datasets import DeviceData, forget_data, is_local, open_all, open_data
 from node.learning.privacy.accountant import Accountant, sampling_rate
 from node.learning.tasks import create_task, introduce, score_of
@@ -31,7 +31,7 @@ from protocol.wire.node_calls import Description
 
 def describe(experiment: Experiment) -> Description:
     """Build the model and split the data once, and summarise both; raises BadInput where a run would."""
-    prepare_own_parts(experiment)
+    prepare_custom_components(experiment)
     torch.set_num_threads(experiment.runtime.torch_threads)  # on a busy host, more make sampling crawl
     task = create_task(experiment.task)
     opened, schema = open_all(experiment, task.label_kind)
@@ -77,7 +77,7 @@ def describe(experiment: Experiment) -> Description:
 
 def check(experiment: Experiment) -> bool:
     """Try what can be tried before a run without opening a device's own data; return whether it has such."""
-    prepare_own_parts(experiment)
+    prepare_custom_components(experiment)
     if not (has_own := is_local(experiment)):
         describe(experiment)
     return has_own
@@ -85,7 +85,7 @@ def check(experiment: Experiment) -> bool:
 
 def fingerprints(experiment: Experiment) -> list[str]:
     """Return the hash of the common data, or those of the data of each device; raises BadInput."""
-    prepare_own_parts(experiment)
+    prepare_custom_components(experiment)
     label_kind = create_task(experiment.task).label_kind
     found = []
     for device in range(experiment.devices if is_local(experiment) else 1):
@@ -99,7 +99,7 @@ def schema_of_sites(experiment: Experiment) -> Schema | None:
 
     It expects as many samples on each other device. Raises BadInput if this host has the data of none.
     """
-    prepare_own_parts(experiment)
+    prepare_custom_components(experiment)
     if not is_local(experiment):
         return None
     data, label_kind, summaries = experiment.data, create_task(experiment.task).label_kind, []

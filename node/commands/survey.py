@@ -8,7 +8,7 @@ from torch.autograd.graph import saved_tensors_hooks
 from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from node.aggregation.methods.custom import with_declared_method
-from node.assembly import prepare_own_parts
+from node.assembly import prepare_custom_components
 from node.learning.data.datasets import is_local, open_all
 from node.learning.images.catalogue import IMAGE_SETS, NUM_CLASSES, ImageSet, Part
 from node.learning.images.fetch import wanted
@@ -56,7 +56,7 @@ class _Samples:
 
 def survey(experiment: Experiment) -> Survey:
     """Check data, model and torch; write nothing. Raises BadInput for an experiment that cannot run."""
-    prepare_own_parts(experiment)
+    prepare_custom_components(experiment)
     data = experiment.data
     files = _look_for(IMAGE_SETS[data.kind]) if data.is_files else _Files()
     samples = _samples(experiment) if files.unpacked else _expected_samples(experiment)

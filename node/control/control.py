@@ -322,7 +322,7 @@ class Control:
         self.grace_s = welcome.experiment.runtime.coordinator_grace_s
         self._is_amid_rounds = True
         if current_turn():
-            self._report_wall_s = min(WORKER_REPORT_WALL_S, welcome.experiment.runtime.life_sign_wall_s)
+            self._report_wall_s = min(WORKER_REPORT_WALL_S, welcome.experiment.runtime.heartbeat_wall_s)
         self._outbox = Outbox(welcome.run_dir if sees_run_folder(welcome) else "", welcome.device)
         self._rejoin = Rejoin(
             run_id=welcome.run_id,
@@ -354,7 +354,7 @@ class Control:
         return schedule
 
     def say_working(self, working: Working) -> None:
-        """Send a sign of life; amid the rounds, raises as `news` does."""
+        """Send a heartbeat; amid the rounds, raises as `news` does."""
         if self._ensure_joined():
             self.send(working)
         self.others_work()
@@ -368,7 +368,7 @@ class Control:
             self.send(Waiting(is_cut_off=True))
 
     def others_work(self) -> bool:
-        """Say whether a sign of life has come, and answer it; other messages wait for their usual reader."""
+        """Say whether a heartbeat has come, and answer it; other messages wait for their usual reader."""
         arrived: list[FromCoordinator] = []
         while (one := self._receive(0)) is not None:
             arrived.append(one)

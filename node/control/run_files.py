@@ -67,7 +67,7 @@ class RunFiles(Protocol):
         """Remove a checkpoint that no coordinator removes."""
 
 
-class SharedFolder:
+class SharedRunFolder:
     """The run folder, which this device sees."""
 
     takes_checkpoints = True

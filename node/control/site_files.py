@@ -13,7 +13,7 @@ from time import monotonic
 
 from node.control.control import REPORT_WALL_S, Control
 from node.control.local_files import LocalFiles
-from node.control.run_files import RemoteFolder, RunFiles, SharedFolder
+from node.control.run_files import RemoteFolder, RunFiles, SharedRunFolder
 from node.control.supervisor import Supervisor
 from node.host.run_folder import sees_run_folder
 from node.host.site_folder import SiteFolder, find_earlier_model
@@ -56,7 +56,7 @@ def open_run_files(control: Supervisor, welcome: Welcome, named: Path | None = N
             # A new coordinator starts no second device.
             stack.enter_context(shared_lock(Path(welcome.run_dir) / EXPERIMENT))
             if named is None:
-                yield SharedFolder(Path(welcome.run_dir))
+                yield SharedRunFolder(Path(welcome.run_dir))
                 return
         remote = stack.enter_context(RemoteFolder.open(control))
         try:

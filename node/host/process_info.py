@@ -34,13 +34,13 @@ class ProcessInfo:
     advertised: str = ""
     """Name or address of this host that the user sets for its neighbours (--advertise); empty: `host`."""
     parts: Path | None = None
-    """Folder with the files of own parts; None: the run folder."""
+    """Folder with the files of custom components; None: the run folder."""
     port: int = 0
     """Port for frames (--port); streams use the next one. 0: the system chooses both."""
     folder: Path | None = None
     """Site folder (--folder); None: the default."""
     has_read_experiment: bool = False
-    """Whether this process has read the experiment from its own file; then no message has named own parts."""
+    """Whether this process read the experiment from its own file, so no message named custom components."""
     worker: range | None = None
     """The devices that take turns in this process; None if it has a single one."""
 

@@ -52,7 +52,7 @@ def select_processor(welcome: Welcome, among: TorchrunEnv | None) -> torch.devic
         if experiment.resources.gpus != "auto" or experiment.transport.kind == "nccl":
             raise BadInput(f"{problem}; fix that, or set resources.gpus to none")
         warn(f"{problem}: it computes on the CPU")
-        os.environ["CUDA_VISIBLE_DEVICES"] = ""  # or torch and own parts would still turn to it
+        os.environ["CUDA_VISIBLE_DEVICES"] = ""  # or torch and custom components would still turn to it
         return CPU
     _compute_as_on_a_cpu()
     torch.cuda.set_device(gpu)

@@ -11,7 +11,7 @@ from node.host.turns import current_turn
 from protocol.data.stored import DATA, StoredData
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import own_parts
+from protocol.experiment.files.own_options import custom_components
 from protocol.experiment.files.toml_file import dump, files_copied, files_imported, with_files
 from protocol.experiment.sections.learning import Training
 from protocol.host.storage.files import atomic_file
@@ -86,7 +86,7 @@ class SiteFolder:
             return
         _write(self.path / DATA, data.model_dump_json(indent=2) + "\n")
         kept = Experiment().model_copy(update={name: getattr(experiment, name) for name in MODEL_SETTINGS})
-        parts = {key: file for key, file in files_copied(kept).items() if key in own_parts(kept)}
+        parts = {key: file for key, file in files_copied(kept).items() if key in custom_components(kept)}
         for name, file in ({file.name: file for file in parts.values()} | files_imported(kept)).items():
             copy = self.path / PARTS / name
             copy.parent.mkdir(parents=True, exist_ok=True)

@@ -39,7 +39,7 @@ class Globals(Protocol):
 class Turn(greenlet):
     """One device of a worker."""
 
-    def __init__(self, run: Callable[[], object], scheduler: "Scheduler", own: Globals) -> None:
+    def __init__(self, run: Callable[[], object], scheduler: "TurnScheduler", own: Globals) -> None:
         super().__init__(run)
         self.own = own
         self.needs_globals = True
@@ -77,7 +77,7 @@ class Turn(greenlet):
         self.away_s += thread_time() - left_s
 
 
-class Scheduler:
+class TurnScheduler:
     """Runs functions in turns, first come first served."""
 
     def __init__(self) -> None:

@@ -8,7 +8,7 @@ import torch
 
 from node.learning.model.flat_model import FlatModel
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import thaw
+from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.sections.learning import Training
 from protocol.host.own_code import call, short
 

@@ -15,7 +15,7 @@ from node.learning.data.raw_rows import read_for_pretrained, read_rows
 from node.learning.data.reader import Array
 from node.learning.inputs import Inputs, forward
 from node.learning.pretrained.build import pinned
-from node.learning.trained import Which, find_own_parts, load_of_run, schema_of_run
+from node.learning.trained import Which, find_custom_components, load_of_run, schema_of_run
 from protocol.data.schema import Schema
 from protocol.data.stored import with_decoding
 from protocol.errors import BadInput
@@ -79,7 +79,7 @@ def predict(experiment: Experiment, folder: Path, rows: Item, device: Which = 0)
 
 def _own_collate(experiment: Experiment, device: int) -> Collate | None:
     with chdir("."):
-        find_own_parts(experiment)
+        find_custom_components(experiment)
         data = experiment.data
         return call_own(
             data, experiment.seed, device if takes_device(data, experiment.seed) else None

@@ -8,7 +8,7 @@ import numpy as np
 import torch
 
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own, thaw
+from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.sections.learning import Training
 from protocol.host.own_code import call, load, short
 

@@ -14,7 +14,7 @@ from node.learning.supervised import Classification, MultiLabel, Regression
 from node.learning.task import Samples, Task, metric_name
 from protocol.data.labels import LabelKind
 from protocol.errors import BadInput, nearest
-from protocol.experiment.base.own_part import is_own, thaw
+from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.sections.learning import TaskSection
 from protocol.host.own_code import call, short
 from protocol.wire.messages.from_device import Score

@@ -31,8 +31,8 @@ Which: TypeAlias = int | Mapping[int, int]
 """A device, or the weight of each device in a mean."""
 
 
-def find_own_parts(experiment: Experiment) -> None:
-    """Check own parts before a run, and make their folder the current one: file names start there.
+def find_custom_components(experiment: Experiment) -> None:
+    """Check custom components before a run, and make their folder the current one: file names start there.
 
     Raises BadInput for an unknown option, or if this host does not have the folder. Correction and number
     format are created for a test: the run needs them only when all devices have started.
@@ -104,7 +104,7 @@ def schema_of_run(experiment: Experiment, folder: Path) -> Schema:
     if schema := read_schema(folder):
         return schema
     with chdir("."):
-        find_own_parts(experiment)
+        find_custom_components(experiment)
         forget_data()
         return open_all(experiment, create_task(experiment.task).label_kind)[1]
 
@@ -118,7 +118,7 @@ def load_trained(experiment: Experiment, file: Path, schema: Schema | None = Non
         raise unknown_model(file.parent)
     schema = schema or schema_of_run(experiment, file.parent)
     with chdir("."):  # returns to the current folder
-        find_own_parts(experiment)
+        find_custom_components(experiment)
         model = build_untrained(experiment, schema)
     load_model_(model, file)
     return model.module.eval()

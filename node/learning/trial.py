@@ -14,7 +14,7 @@ from node.learning.tasks import create_task, introduce
 from node.learning.trained import build_untrained
 from protocol.data.schema import Schema
 from protocol.errors import BadInput, HearsayError
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.cycles import needs_flops
 from protocol.experiment.experiment import Experiment
 from protocol.host.own_code import explain_own_error, locate_error, short

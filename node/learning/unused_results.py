@@ -17,7 +17,7 @@ from node.learning.task import Task, overrides
 from node.learning.tasks import create_task
 from node.learning.trained import build_untrained
 from protocol.data.schema import Schema
-from protocol.experiment.base.own_part import is_own, thaw
+from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Training
 from protocol.host.own_code import call, short

@@ -52,7 +52,7 @@ NOTHING = SendBuffer(np.empty(0, dtype=np.uint8))
 
 
 class Stamp(NamedTuple):
-    """Header fields of one transmission: start in modelled seconds, part, attempt, modulation, flags."""
+    """Header fields of one transmission: start in simulated seconds, part, attempt, modulation, flags."""
 
     air_s: float
     part: int = 0

@@ -60,7 +60,7 @@ class OutageWatch:
                     f"{runtime.outage_wall_s:g} s for them (runtime.outage_wall_s)"
                 )
             if clock() >= probe_s:
-                probe_s = clock() + runtime.life_sign_wall_s
+                probe_s = clock() + runtime.heartbeat_wall_s
                 self.control.say_cut_off()
                 peers.send_round_passed(round_, air_s)  # the neighbours may be waiting, too
                 peers.settle()

@@ -74,10 +74,10 @@ class Inbound:
     `radio.max_abs_value`."""
     receiving: Receiving
     end_air_s: float
-    """Modelled time at which its last packet arrived, or the deadline if that was earlier [s]."""
+    """Simulated time at which its last packet arrived, or the deadline if that was earlier [s]."""
     reader: Reader | None = None
     arrival_air_s: float = 0.0
-    """Modelled time at which its last attempt arrived, in time or not [s]."""
+    """Simulated time at which its last attempt arrived, in time or not [s]."""
     has_unread: bool = False
     """Whether the reader has refused intact packets; they are not acknowledged."""
     not_finite: Mask | None = None
@@ -164,9 +164,9 @@ class LinkLayer:
         self._inbounds: list[Inbound] = []
         self._waives_acks = False
         self._free_air_s: dict[int, float] = {}
-        """Modelled time from which each turn of this device's slot is free again [s]."""
+        """Simulated time from which each turn of this device's slot is free again [s]."""
         self.end_air_s = 0.0
-        """Modelled time at which the last frame sent or awaited here has ended [s]."""
+        """Simulated time at which the last frame sent or awaited here has ended [s]."""
 
     def begin(
         self,

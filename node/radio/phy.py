@@ -74,7 +74,7 @@ class Transmitted(NamedTuple):
 
     start_air_s: float
     end_air_s: float
-    """Modelled end [s]; 0 if there was no time for it."""
+    """Simulated end [s]; 0 if there was no time for it."""
     reached: list[int]
     """Receivers whose queue accepted the frame."""
     modulation: Modulation
@@ -150,7 +150,7 @@ class Phy:
     def receive(self, header: Header, frame_format: FrameFormat, *, turn: int) -> tuple[float, Reception]:
         """Apply the channel to a frame, sent in a turn of its sender's slot.
 
-        Returns the modelled time at which it has arrived completely [s], and which packets survive.
+        Returns the simulated time at which it has arrived completely [s], and which packets survive.
         """
         if self._ideal:
             return header.air_s, frame_format.without_errors

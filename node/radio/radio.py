@@ -1,4 +1,4 @@
-"""The radio state of one device: its links, its slot, its modelled clock and its costs."""
+"""The radio state of one device: its links, its slot, its simulated clock and its costs."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
@@ -137,9 +137,9 @@ class RadioState:
         self.announcing_s = 0.0
         self._entered: Links | None = None
         self.air_s = 0.0
-        """This device's modelled clock [s]."""
+        """This device's simulated clock [s]."""
         self.until_air_s = inf
-        """Modelled end of its time budget or of its energy for idling; it must not send later [s]."""
+        """Simulated end of its time budget or of its energy for idling; it must not send later [s]."""
         self.is_out_of_time = False
         """Whether it has left out a transmission because there was no time left for it."""
         self._spent_before_j = 0.0
@@ -157,7 +157,7 @@ class RadioState:
         )
 
     def budget_air_s(self, device: int) -> float:
-        """Return the modelled time at which the time budget of any device ends [s]."""
+        """Return the simulated time at which the time budget of any device ends [s]."""
         return hardware(self._experiment, device).budget_air_s
 
     def state_dict(self) -> dict[str, Any]:
@@ -286,7 +286,7 @@ class RadioState:
             self.advance_clock(max(end_air_s, self.air_s))
 
     def advance_clock(self, air_s: float) -> None:
-        """Set the modelled clock, and charge the idle power for the time that has passed."""
+        """Set the simulated clock, and charge the idle power for the time that has passed."""
         if self._keeps_time:
             self.ledger.charge_idle(air_s - self.air_s)
             self.air_s = air_s

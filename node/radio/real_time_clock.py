@@ -1,4 +1,4 @@
-"""The paced clock: modelled time passes on the host's clock, scaled by `runtime.time_scale`."""
+"""The paced clock: simulated time passes on the host's clock, scaled by `runtime.time_scale`."""
 
 from time import monotonic
 
@@ -7,20 +7,20 @@ from protocol.experiment.sections.runtime import Runtime
 
 
 class RealTimeClock:
-    """Delays a device until the host's clock has reached its modelled time; deadlines are absolute.
+    """Delays a device until the host's clock has reached its simulated time; deadlines are absolute.
 
     A deadline that the host misses by more than `runtime.deadline_slack_wall_s` is counted. The run then took
     longer on the host than in the model.
     """
 
     def __init__(self, runtime: Runtime, air_s: float = 0.0) -> None:
-        """air_s: modelled time at present, later than 0 if a run continues."""
+        """air_s: simulated time at present, later than 0 if a run continues."""
         self._runtime = runtime
         self._start_s = monotonic() - runtime.time_scale * air_s
         self._missed = 0
 
     def wait_until(self, air_s: float, membership: Membership) -> None:
-        """Wait until modelled time air_s, and handle coordinator messages meanwhile.
+        """Wait until simulated time air_s, and handle coordinator messages meanwhile.
 
         Raises Leave as `Membership.handle_news` does.
         """

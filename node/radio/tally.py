@@ -23,7 +23,7 @@ class Tally(NamedTuple):
     """The books of one round. Later rounds have their own, so it can be read at any time."""
 
     air_s: float
-    """Modelled clock at the end of the round [s]."""
+    """Simulated clock at the end of the round [s]."""
     ledger: Ledger
     counters: dict[int, LinkCounters]
     values_out_of_range: int
@@ -36,7 +36,7 @@ class Tally(NamedTuple):
         }
 
     def round_cost(self) -> RoundCost:
-        """Return the modelled clock, and the costs that belong to no link."""
+        """Return the simulated clock, and the costs that belong to no link."""
         ledger = self.ledger
         return RoundCost(
             air_s=self.air_s,

@@ -65,7 +65,7 @@ class Checkpoints:
         if keeps_last_checkpoint(self.welcome.experiment) and self.files.takes_checkpoints:
             try:
                 self._write(rounds_done, spare=self.welcome.experiment.devices)
-            except Exception as error:  # noqa: BLE001  # the state of an own part must not cost the results
+            except Exception as error:  # noqa: BLE001  # the state of a component must not cost the results
                 warn(f"no checkpoint of the last round: {locate_error(error)}")
             self.watch.skip()
 

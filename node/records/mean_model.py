@@ -103,6 +103,6 @@ class MeanModelClient:
             self.control.send(MeanMetrics(round=round_, metrics=self.trainer.evaluate_aside(round_, mean)))
 
     def _send_heartbeat(self) -> None:
-        if monotonic() - self._said_s >= self.experiment.runtime.life_sign_wall_s:
+        if monotonic() - self._said_s >= self.experiment.runtime.heartbeat_wall_s:
             self._said_s = monotonic()
             self.control.send(Waiting())

@@ -12,11 +12,11 @@ from node.aggregation.methods.custom import with_declared_method
 from node.averager import create_averager
 from node.connecting import find_routes, get_ready, take_leave, ways_of
 from node.control.control import Leave, as_failed
-from node.control.life_signs import LifeSigns
+from node.control.heartbeats import Heartbeats
 from node.control.site_files import open_run_files
 from node.control.supervisor import Supervisor
+from node.custom_components import try_averaging_parts, with_custom_components_from_disk
 from node.host.process_info import ProcessInfo
-from node.own_parts import try_averaging_parts, with_own_parts_from_disk
 from node.peers.membership import Membership
 from node.records.outputs import Reporter, save_parameters
 from node.records.site_end import keep_saving, lacks_model, limit_upload, require_exchange
@@ -75,7 +75,7 @@ def _run_script(
             f"file, or use the command hearsay join"
         )
     if not place.has_read_experiment:
-        welcome = with_own_parts_from_disk(welcome, place.parts)
+        welcome = with_custom_components_from_disk(welcome, place.parts)
     experiment, optimisers = welcome.experiment, unwrap(optimiser)
     try_averaging_parts(experiment)
     own_optimiser, model = describe(optimisers), adopt(module, experiment.model)
@@ -108,7 +108,7 @@ def _run_script(
         files.begin(None)
         experiment = _as_agreed(experiment, start, model, own_optimiser)
         welcome = welcome.model_copy(update={"experiment": experiment})
-        signs = LifeSigns(control, experiment.runtime, always=experiment.links_change)
+        signs = Heartbeats(control, experiment.runtime, always=experiment.links_change)
         has_returned = start.resume is not None and start.resume.joins
 
         def take_first_model(membership: Membership) -> None:
@@ -167,7 +167,7 @@ def _run_script(
 
 
 def _agree_on_first_model(
-    membership: Membership, model: ScriptModel, signs: LifeSigns, handover: FirstModel
+    membership: Membership, model: ScriptModel, signs: Heartbeats, handover: FirstModel
 ) -> None:
     """Give all devices the weights of the source: a script may have drawn its own without a seed."""
     source = None
@@ -178,7 +178,7 @@ def _agree_on_first_model(
 
 
 def _broadcast_first_model(
-    transport: TorchTransport, model: ScriptModel, signs: LifeSigns, *, is_source: bool
+    transport: TorchTransport, model: ScriptModel, signs: Heartbeats, *, is_source: bool
 ) -> None:
     """Give all ranks the weights of rank 0; a broadcast has no limit on the size of a frame."""
     whole = model.whole()

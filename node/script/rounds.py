@@ -59,7 +59,7 @@ class ScriptRounds:
         self._needs_start = (
             not is_plain or experiment.aggregation.kind == "server" or experiment.policy.is_active
         )
-        self._keeper = Keeper(self._attend, experiment.runtime.life_sign_wall_s / 2)
+        self._keeper = Keeper(self._attend, experiment.runtime.heartbeat_wall_s / 2)
         self._heartbeats = on_progress(averager.signs.advance)
         self._clock = processor_clock(experiment.device.compute)
         self.rounds_done = 0

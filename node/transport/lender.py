@@ -1,7 +1,7 @@
 """The sender's side of shared memory: a device's payload buffers, and which neighbours read them in place."""
 
 from node.transport.payloads import SendBuffer, in_host_memory
-from node.transport.shared_folder import SharedFolder
+from node.transport.shared_folder import BufferFolder
 from node.transport.shared_memory import MAX_REFERENCES, MIN_BYTES, Loan, SharedBuffer
 from protocol.experiment.base.limits import MAX_DEVICES
 from protocol.host.notes import warn
@@ -10,7 +10,7 @@ from protocol.host.notes import warn
 class Lender:
     """Allocates the payload buffers of one device, and keeps track of their loans."""
 
-    def __init__(self, max_loans: int, *, shares_memory: bool, folder: SharedFolder | None = None) -> None:
+    def __init__(self, max_loans: int, *, shares_memory: bool, folder: BufferFolder | None = None) -> None:
         """max_loans: payloads that one neighbour may hold in place. folder: as in `SharedBuffer`."""
         self._max_loans = max_loans
         self._shares_memory = shares_memory

@@ -21,7 +21,7 @@ VARIABLE = "HEARSAY_SHARED_MEMORY"
 _NAME = re.compile(r"hearsay-[0-9a-f]{32}")
 
 
-class SharedFolder:
+class BufferFolder:
     """The folder as one device uses it; files are named by the tokens of their buffers."""
 
     def __init__(self, path: Path) -> None:
@@ -29,7 +29,7 @@ class SharedFolder:
         self._own: set[bytes] = set()
 
     @classmethod
-    def named_in(cls, environment: Mapping[str, str]) -> "SharedFolder | None":
+    def named_in(cls, environment: Mapping[str, str]) -> "BufferFolder | None":
         """Return the folder that the variable names, if it is set; raises BadInput."""
         if not (name := environment.get(VARIABLE)):
             return None

@@ -28,7 +28,7 @@ from typing import ClassVar, NamedTuple, TypeAlias
 
 import numpy as np
 
-from node.transport.shared_folder import SharedFolder
+from node.transport.shared_folder import BufferFolder
 from protocol.arrays import Bytes
 from protocol.host.system import create_memory_file, leaves_enough_descriptors, open_memory_file
 
@@ -90,7 +90,7 @@ class Loan(NamedTuple):
 class SharedBuffer:
     """A payload buffer in shared memory, as its sender has it."""
 
-    def __init__(self, num_bytes: int, dead: Container[int], folder: SharedFolder | None = None) -> None:
+    def __init__(self, num_bytes: int, dead: Container[int], folder: BufferFolder | None = None) -> None:
         """Allocate the buffer; raises OSError if that is not possible.
 
         dead: devices that died; payloads that they were reading count as released. folder: where the buffer
@@ -150,7 +150,7 @@ class _Opened:
 class OpenedBuffers:
     """The buffers of other devices that this device has opened."""
 
-    def __init__(self, folder: SharedFolder | None = None) -> None:
+    def __init__(self, folder: BufferFolder | None = None) -> None:
         """folder: where the buffers lie; None: in anonymous files."""
         self._folder = folder
         self._memory: dict[str, dict[bytes, _Opened]] = {}

@@ -15,7 +15,7 @@ import zmq
 
 from node.transport.lender import Lender
 from node.transport.payloads import SendBuffer
-from node.transport.shared_folder import SharedFolder
+from node.transport.shared_folder import BufferFolder
 from node.transport.shared_memory import MIN_BYTES, OpenedBuffers
 from node.transport.streams.incoming import IncomingStreams
 from node.transport.streams.outgoing import OutgoingStreams
@@ -52,7 +52,7 @@ class PayloadWays:
         queue_frames: int,
         *,
         shares_memory: bool,
-        folder: SharedFolder | None,
+        folder: BufferFolder | None,
     ) -> None:
         """outgoing: None if the device has no keys, and thus no streams."""
         self.incoming, self.outgoing = incoming, outgoing

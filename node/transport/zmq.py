@@ -28,7 +28,7 @@ from node.transport.payloads import SendBuffer
 from node.transport.remote.dialer import DialSettings, keep_alive
 from node.transport.remote.link import Endpoint
 from node.transport.remote.links import UPDATE_WALL_S, RemoteLinks
-from node.transport.shared_folder import SharedFolder
+from node.transport.shared_folder import BufferFolder
 from node.transport.streams.incoming import IncomingStreams, Limits
 from node.transport.streams.outgoing import OutgoingStreams
 from node.transport.transport import Awaited, Delivery, Outlook
@@ -79,7 +79,7 @@ class ZmqTransport:
         limits: Limits,
         *,
         shares_memory: bool,
-        folder: SharedFolder | None,
+        folder: BufferFolder | None,
         keys: Keys | None,
         relay: str,
         stream_port: int,
@@ -138,7 +138,7 @@ class ZmqTransport:
         queue_bytes: int,
         num_pieces: int = 0,
         shares_memory: bool = False,
-        folder: SharedFolder | None = None,
+        folder: BufferFolder | None = None,
         keys: Keys | None = None,
         relay: str = "",
         skips_congested: bool = False,

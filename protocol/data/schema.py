@@ -22,7 +22,7 @@ from protocol.data.precision import Moments, pooled
 from protocol.data.record import Record
 from protocol.data.spelling import listed, match_names, value_key
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.sections.learning import Data
 
 LARGE_INTEGERS = "the samples are large integers that reach the model unscaled, so training may diverge"

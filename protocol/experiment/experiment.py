@@ -6,8 +6,8 @@ every Experiment can be planned.
 
 from collections.abc import Iterator
 
+from protocol.experiment.base.custom_component import OWN
 from protocol.experiment.base.method_specs import CORRECTION_SPECS, MethodSpec
-from protocol.experiment.base.own_part import OWN
 from protocol.experiment.base.refusal import Refusal
 from protocol.experiment.checks.conflicts import find_conflicts
 from protocol.experiment.checks.traits import EXACT_DIFFUSION, is_possible
@@ -22,7 +22,7 @@ class Experiment(UncheckedExperiment):
 
     @property
     def correction(self) -> str:
-        """The correction after mixing: `none`, `exact_diffusion` or an own part, but not `auto`."""
+        """The correction after mixing: `none`, `exact_diffusion` or a custom component, but not `auto`."""
         kind = self.aggregation.correction
         if kind == "auto":
             return "exact_diffusion" if is_possible(EXACT_DIFFUSION, self) else "none"

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.changing import is_endless
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment

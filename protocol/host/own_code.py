@@ -32,13 +32,13 @@ _is_importing: ContextVar[bool] = ContextVar("_is_importing", default=False)
 _calling = RLock()
 """Held by the coordinator to import a file or to call a function."""
 _coordinator_folder: ContextVar[str | None] = ContextVar("_coordinator_folder", default=None)
-"""Folder of own parts that the coordinator calls; None on devices, which have it as their current one."""
+"""Folder of components that the coordinator calls; None on devices, which have it as their current one."""
 TRACEBACK_HEADER = "error in"
 """Marks the first line of the traceback of a user's code; the coordinator relays all lines after it."""
 
 
 def find_own(name: str, folder: Path, key: str) -> str:
-    """Return an own part with the absolute path of its file, or as it is if its module is installed.
+    """Return a custom component with the absolute path of its file, or as it is if its module is installed.
 
     name: as in an experiment file in folder, `net:build` or `lab/net.py:build`. Raises BadInput if there is
     no such file or module; key: the setting that names it.
@@ -66,7 +66,7 @@ def without_temporary_folders(text: str) -> str:
 
 
 def name_of(part: Callable[..., object], key: str) -> str:
-    """Return the name of an own part that is given as a function or class, with the path of its file.
+    """Return the name of a custom component that is given as a function or class, with the path of its file.
 
     Raises BadInput if it lies in no file, or not at the top of it.
     """
@@ -88,13 +88,13 @@ def is_importing() -> bool:
 
 
 def file_of(name: str) -> Path | None:
-    """Return the file of an own part; None if its module is installed."""
+    """Return the file of a custom component; None if its module is installed."""
     module = name.rpartition(":")[0]
     return Path(module) if module.endswith(_FILES) else None
 
 
 def code_hash(names: Mapping[str, str]) -> str:
-    """Return a hash of the source of all own parts; empty if there are none."""
+    """Return a hash of the source of all custom components; empty if there are none."""
     if not names:
         return ""
     files = [file_of(name) or _installed_file(name) for name in names.values()]
@@ -117,7 +117,7 @@ def _installed_file(name: str) -> Path:
 
 
 def change_folder(folder: str) -> None:
-    """Make a folder the current one, where file names in own parts start; raises BadInput."""
+    """Make a folder the current one, where file names in custom components start; raises BadInput."""
     try:
         os.chdir(folder or ".")
     except OSError as error:
@@ -128,7 +128,7 @@ def change_folder(folder: str) -> None:
 
 
 def call(key: str, name: str, given: Mapping[str, object], options: Mapping[str, object]) -> object:
-    """Call an own part with the given values and the options that its parameters name; return its result.
+    """Call a component with the given values and the options that its parameters name; return its result.
 
     key: the setting that names it. Raises BadInput for an option that is missing.
     """
@@ -140,7 +140,7 @@ def call(key: str, name: str, given: Mapping[str, object], options: Mapping[str,
 def bind(
     key: str, name: str, given: Mapping[str, object], options: Mapping[str, object]
 ) -> Callable[[], object]:
-    """Return an own part with the arguments of a call; raises BadInput for an option that is missing."""
+    """Return a component with the arguments of a call; raises BadInput for an option that is missing."""
     function = load(key, name)
     if lacking := getattr(function, "__abstractmethods__", None):
         raise BadInput(f"{key} = {short(name)}: lacks the method {min(lacking)}; define it")
@@ -164,7 +164,7 @@ def bind(
 
 
 def check_options(section: str, parts: Mapping[str, str], options: Mapping[str, object]) -> None:
-    """Raise BadInput for an option that none of the own parts of a section takes; parts: key -> name.
+    """Raise BadInput for an option that none of the custom components of a section takes; parts: key -> name.
 
     Also for a file that was changed after its import, as between two cells of a notebook.
     """
@@ -189,7 +189,7 @@ def check_options(section: str, parts: Mapping[str, str], options: Mapping[str, 
 
 
 def read_parameters(name: str, folder: Path) -> set[str] | None:
-    """Return the parameters of an own part without importing its file, which may need torch.
+    """Return the parameters of a custom component without importing its file, which may need torch.
 
     name, folder: as of `find_own`. None if they cannot be read there, as for a class without `__init__`.
     """
@@ -206,7 +206,7 @@ def read_parameters(name: str, folder: Path) -> set[str] | None:
 
 
 def read_keywords(name: str, folder: Path) -> set[str]:
-    """Return the keywords that an own part may read: its parameters, if `read_parameters` finds them.
+    """Return the keywords that a custom component may read: its parameters, if `read_parameters` finds them.
 
     Else it takes `**kwargs`, inherits them or is defined elsewhere. Then they are all parameters, fields and
     strings in its file, and in the user's files that this imports.
@@ -232,7 +232,7 @@ def _header(name: str, folder: Path) -> Header | None:
 
 
 def _sources(name: str, folder: Path) -> Iterator[ast.Module]:
-    """Yield the parsed file of an own part, then the user's files that it imports, as far as they parse."""
+    """Yield the parsed file of a component, then the user's files that it imports, as far as they parse."""
     module = name.rpartition(":")[0]
     with suppress(BadInput, ImportError, OSError, SyntaxError, ValueError):
         if (file := folder / _path_of(module)).is_file() and not is_object(file):
@@ -258,7 +258,7 @@ def unimported_file(module: str) -> Path:
 
 
 def load(key: str, name: str) -> Callable[..., object]:
-    """Return the function or class of an own part; raises BadInput if its module has none of this name."""
+    """Return the function or class of a component; raises BadInput if its module has none of this name."""
     path, _, function = name.rpartition(":")
     with _on_coordinator(key, name):
         # A worker holds samples once, and models and tasks are copied for each call.
@@ -274,7 +274,7 @@ def load(key: str, name: str) -> Callable[..., object]:
 
 
 def scope_of(name: str) -> dict[str, object]:
-    """Return the variables of the module of an own part."""
+    """Return the variables of the module of a custom component."""
     return vars(_module(name.rpartition(":")[0]))
 
 
@@ -310,7 +310,7 @@ def locate_error(error: BaseException) -> str:
 
 @contextmanager
 def called_by_coordinator(folder: str) -> Iterator[None]:
-    """Let the coordinator call own parts in a folder, without torch; errors in them become BadInput.
+    """Let the coordinator call custom components in a folder, without torch; errors in them become BadInput.
 
     The current folder belongs to the whole process, while a sweep has a thread for each run. So it is changed
     only during a call, by one thread at a time. Other threads use absolute paths.
@@ -353,7 +353,7 @@ def _on_coordinator(key: str, name: str) -> Iterator[None]:
 
 
 class _NoTorch:
-    """Import hook that refuses torch to own parts of the coordinator."""
+    """Import hook that refuses torch to custom components of the coordinator."""
 
     @staticmethod
     def find_spec(name: str, _path: object = None, _target: object = None) -> None:

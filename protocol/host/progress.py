@@ -1,4 +1,4 @@
-"""Signs of life: long work says that it advances, without knowing who waits for it."""
+"""Heartbeats: long work says that it advances, without knowing who waits for it."""
 
 from collections.abc import Callable
 from contextvars import ContextVar

@@ -36,7 +36,7 @@ class _Receiver:
     """Whether it has acknowledged this attempt."""
     given_up: bool = False
     ack_air_s: float = 0.0
-    """Modelled time at which its last ACK arrived [s]."""
+    """Simulated time at which its last ACK arrived [s]."""
 
 
 class Sending:

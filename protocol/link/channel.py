@@ -11,7 +11,7 @@ from typing import NamedTuple
 import numpy as np
 
 from protocol.arrays import Floats, Int64s
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.compression import has_compressed_tree
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import MAX_ATTEMPTS, Modulation, Radio
@@ -225,7 +225,7 @@ def _offset_s(transmission: TransmissionKey, access: Access) -> float:
 
 
 def planned_round_s(experiment: Experiment, access: Access) -> float:
-    """Return the modelled seconds of a round that needs all attempts: computing, then superframes."""
+    """Return the simulated seconds of a round that needs all attempts: computing, then superframes."""
     round_s = planned_compute_s(experiment) + exchanges_s(experiment, access)
     if experiment.radio.duty_cycle == 1 or not access.num_slots:
         return round_s
@@ -233,7 +233,7 @@ def planned_round_s(experiment: Experiment, access: Access) -> float:
 
 
 def exchanges_s(experiment: Experiment, access: Access) -> float:
-    """Return the modelled seconds of all exchanges of a round that needs all attempts."""
+    """Return the simulated seconds of all exchanges of a round that needs all attempts."""
     return experiment.aggregation.gossip_steps * experiment.radio.attempts * access.attempt_s
 
 

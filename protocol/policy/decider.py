@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own, thaw
+from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, chosen
 from protocol.host.own_code import bind, load, locate_error, short

@@ -7,7 +7,7 @@ from typing import Self
 import numpy as np
 
 from protocol.arrays import Floats, Int64s
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.experiment import Experiment
 from protocol.link.access.medium_access import shares_band
 from protocol.radio.hardware import fleet

@@ -44,7 +44,7 @@ class Hardware:
     budget_j: float
     """Energy budget for the run: the smaller of the device's own budget and its share of the run's."""
     budget_air_s: float
-    """Modelled time by which the device must have finished."""
+    """Simulated time by which the device must have finished."""
     tx_circuit_power_w: float = 0.0
     amplifier_efficiency: float = 1.0
 
@@ -55,7 +55,7 @@ class Hardware:
         return self.tx_circuit_power_w + radiated_w / self.amplifier_efficiency
 
     def compute_air_s(self, cycles: float) -> float:
-        """Return the modelled seconds of processor cycles."""
+        """Return the simulated seconds of processor cycles."""
         return cycles / self.cpu_hz
 
     def compute_j(self, cycles: float) -> float:
@@ -69,7 +69,7 @@ class Hardware:
 
     @property
     def local_step_air_s(self) -> float:
-        """Modelled seconds of one local step."""
+        """Simulated seconds of one local step."""
         return self.compute_air_s(self.local_step_cycles)
 
     @property

@@ -12,7 +12,7 @@ import numpy as np
 
 from protocol.arrays import Floats
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import thaw
+from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.sections.radio import Modulation, Radio
 from protocol.host.own_code import call, short
 from protocol.radio.modulation import coded_bit_error_probability

@@ -17,7 +17,7 @@ from pydantic import (
 from protocol.errors import BadInput
 
 
-class Phase(BaseModel):
+class PrivacyPhase(BaseModel):
     """Private steps with one sampling rate and one noise multiplier."""
 
     model_config = ConfigDict(frozen=True)
@@ -36,7 +36,7 @@ class PrivacySpent(BaseModel):
     epsilon: NonNegativeFloat
     ended_in_round: NonNegativeInt | None = None
     """First round, counted from 0, in which the budget refused a step."""
-    phases: tuple[Phase, ...] = ()
+    phases: tuple[PrivacyPhase, ...] = ()
     """The steps in order; records of release 0.3 have only their number."""
 
     @model_validator(mode="after")

@@ -19,9 +19,9 @@ class Budget:
     """Budget of a device for all its rounds; inf: no limit."""
 
     energy_j: float = inf
-    """Modelled joules."""
+    """Simulated joules."""
     air_s: float = inf
-    """Modelled seconds."""
+    """Simulated seconds."""
 
 
 @dataclass(frozen=True, kw_only=True)

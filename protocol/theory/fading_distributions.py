@@ -55,10 +55,10 @@ class Fading(NamedTuple):
     """Kind of fading, and its shape: K of Rician fading, m of Nakagami fading, otherwise 0."""
 
     kind: FadingKind | str
-    """A built-in kind, or an own part."""
+    """A built-in kind, or a custom component."""
     shape: float = 0.0
     options: str = ""
-    """Options of an own part, as JSON."""
+    """Options of a custom component, as JSON."""
 
 
 def gains_of(fading: Fading, scatter: Complexes) -> Floats:

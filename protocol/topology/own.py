@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import thaw
+from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.experiment import Experiment
 from protocol.host.own_code import call, short
 from protocol.random_streams import Purpose, stream

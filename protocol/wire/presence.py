@@ -15,7 +15,7 @@ from protocol.wire.messages.from_device import Ready
 
 Counter: TypeAlias = Annotated[int, Field(ge=0, lt=2**31)]
 """Fits into a frame header, also after it was raised."""
-Phase: TypeAlias = Literal["waiting", "joining", "running", "done"]
+SitePhase: TypeAlias = Literal["waiting", "joining", "running", "done"]
 """`waiting`: for the start. `joining`: amid the run, and without the report of a round yet."""
 
 
@@ -64,7 +64,7 @@ class Presence(Message, Versioned):
 
     process: NonNegativeInt
     """Identifies the sender's process: the time of its start [ns]."""
-    phase: Phase
+    phase: SitePhase
     seen: NonNegativeInt = 0
     """The receiver's process whose introduction the sender has; 0: none."""
     introduction: Introduction | None = None

@@ -66,7 +66,7 @@ def test_both_names_in_a_file(write):
         load(write(OLD + "training.local_steps = 3"))
 
 
-def test_option_of_own_part_is_no_former_key(write, tmp_path, notes):
+def test_option_of_custom_component_is_no_former_key(write, tmp_path, notes):
     (tmp_path / "mine.py").write_text("def read(dataset): ...")
     own = write('data = {kind = "mine:read", dataset = "a"}')
     assert options_of(load(own), "data") == {"dataset": "a"}

@@ -22,7 +22,7 @@ HOST_DEPENDENT = {"run_id", "wall_s", "stages_wall_s", "bytes_sent"}
 """Bytes, since the number of clock messages depends on the host."""
 
 
-def modelled(run):
+def simulated(run):
     """Return (device, round) -> report without host-dependent values."""
     reports = run.events("report")
     return {
@@ -61,7 +61,7 @@ def test_suspended_devices_change_no_result(hold, hearsay, small, whole_run):
     assert summary["frames_missing_wall"] == summary["frames_dropped"] == 0
     assert 0 < summary["stale_rounds_mean"] < 2
     assert summary["air_s"] == undisturbed.summary["air_s"]
-    assert modelled(run) == modelled(undisturbed)
+    assert simulated(run) == simulated(undisturbed)
     ours, theirs = run.parameters(), undisturbed.parameters()
     assert len(ours) == 4
     assert all((ours[name] == theirs[name]).all() for name in ours)

@@ -14,7 +14,7 @@ from pydantic import BaseModel
 from coordinator.commands.doctor import gpu_runs
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.resources.gpus import Gpu, Seen
-from protocol.experiment.base.own_part import OwnPart, is_own
+from protocol.experiment.base.custom_component import CustomComponent, is_own
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.horizon import depends_on_rounds
@@ -159,13 +159,13 @@ def compare_with_cpu(host, shell, case):
 
 
 @pytest.mark.processes
-def test_own_parts_on_gpus_match_cpu(host, gpu_shell):
-    compare_with_cpu(host, gpu_shell, CASES["own parts"])
+def test_custom_components_on_gpus_match_cpu(host, gpu_shell):
+    compare_with_cpu(host, gpu_shell, CASES["custom components"])
 
 
 @pytest.mark.long
 @pytest.mark.processes
-@pytest.mark.parametrize("name", [name for name in CASES if name != "own parts"])
+@pytest.mark.parametrize("name", [name for name in CASES if name != "custom components"])
 def test_run_on_gpus_matches_cpu(stocked_shell, name):
     compare_with_cpu(*stocked_shell, CASES[name])
 
@@ -200,7 +200,7 @@ def test_auto_leaves_gpus_that_fail_their_trial(host, start, monkeypatch):
 
 def choices(annotation):
     """Return the values that a setting can have, if they are few; "own" for a part of the user."""
-    if annotation == OwnPart:
+    if annotation == CustomComponent:
         return {"own"}
     if annotation is bool:
         return {False, True}

@@ -239,7 +239,7 @@ def test_interval_of_checkpoints():
 
 
 def test_paced_clock_continues():
-    """After 5 modelled seconds, which took 5000 s, it waits no more for them."""
+    """After 5 simulated seconds, which took 5000 s, it waits no more for them."""
     clock = RealTimeClock(Runtime(clock="paced", time_scale=1000), 5.0)
     clock.wait_until(5.0, membership=None)
     assert clock.missed() == 0

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from coordinator.control.roster import Phase, Roster
+from coordinator.control.roster import Roster, RunPhase
 from coordinator.launch.local import LocalProcesses
 from coordinator.launch.takeover import state_file
 from coordinator.network.network import lay_out
@@ -230,7 +230,7 @@ def told(replies):
 
 @pytest.mark.parametrize(
     ("died", "left", "phase"),
-    [((0, 1, 2), (), Phase.RUNNING), ((0, 1, 2, 3), (), Phase.OVER), ((0, 1, 2), (3,), Phase.OVER)],
+    [((0, 1, 2), (), RunPhase.RUNNING), ((0, 1, 2, 3), (), RunPhase.OVER), ((0, 1, 2), (3,), RunPhase.OVER)],
 )
 def test_no_device_was_left_before(died, left, phase):
     """None could return without a neighbour."""
@@ -239,11 +239,11 @@ def test_no_device_was_left_before(died, left, phase):
     assert roster.phase is phase
 
 
-@pytest.mark.parametrize(("rejoins", "phase"), [(True, Phase.RUNNING), (False, Phase.OVER)])
+@pytest.mark.parametrize(("rejoins", "phase"), [(True, RunPhase.RUNNING), (False, RunPhase.OVER)])
 def test_all_devices_were_only_silent(rejoins, phase):
     roster = taken_over(0, 1, 2, 3, loss=taken_over().silence)
     roster.end_if_none_rejoins(roster.silence_timeout_s)
-    assert roster.phase is Phase.RUNNING
+    assert roster.phase is RunPhase.RUNNING
     if rejoins:
         roster.receive(b"new", rejoin(1), roster.silence_timeout_s)
     roster.end_if_none_rejoins(roster.silence_timeout_s + 1)

@@ -1,6 +1,6 @@
 """Invited sites, their coordinator and a relay, each on a machine of its own that sees only its own folder.
 
-The test sets the pace: a site that is held shows signs of life, as if it were training. So a run outlasts its
+The test sets the pace: a site that is held sends heartbeats, as if it were training. So a run outlasts its
 faults on any host, and they still meet it amid its rounds.
 """
 

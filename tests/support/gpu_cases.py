@@ -27,7 +27,7 @@ CASES = {
     "table": "data.kind=table data.file=iris.csv data.label=species model.kind=mlp training.momentum=0.5 "
     "aggregation.correction=exact_diffusion training.calibration_rounds=1 codec.kind=int8 "
     "radio.arq=selective_repeat radio.tx_power_dbm=-5 codec.packet_bytes=64",
-    "own parts": "devices=3 data.kind=parts:items model.kind=parts:model task.kind=parts:Counting "
+    "custom components": "devices=3 data.kind=parts:items model.kind=parts:model task.kind=parts:Counting "
     'model.local=["0.bias"] training.optimiser=optimiser:SignSGD aggregation.rule=mixing_rule:trimmed_mean '
     "aggregation.correction=correction:OuterMomentum codec.kind=compressor:Companded "
     "codec.parameters=random_part:random_part",
@@ -167,7 +167,7 @@ class Careless(Counting):
 
 
 def write_files(folder):
-    """Write the experiment, and the data and own parts that the cases name."""
+    """Write the experiment, and the data and custom components that the cases name."""
     (folder / "common.toml").write_text(COMMON)
     (folder / "parts.py").write_text(PARTS)
     examples = ROOT / "examples"

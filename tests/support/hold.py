@@ -1,7 +1,7 @@
 """Holds devices before a round, so that a test can disturb a short run without racing it.
 
 Held devices obey their coordinator, as under the fault `slow`, and their results stay the same. A device
-that is held alone shows signs of life, so its neighbours wait for it however long the test takes. Only
+that is held alone sends heartbeats, so its neighbours wait for it however long the test takes. Only
 devices that come from `preloaded.py` can be held.
 """
 

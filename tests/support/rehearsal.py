@@ -13,7 +13,7 @@ from threading import get_ident
 
 import pytest
 
-from coordinator.control.roster import Phase, Roster
+from coordinator.control.roster import Roster, RunPhase
 from coordinator.network.network import lay_out
 from coordinator.results.folder.resume_point import ResumePoint, find_resume_point
 from coordinator.results.history.energy_totals import joules_of
@@ -247,9 +247,9 @@ def rehearse(experiment, *, seed=0, lets_through=None, script=None, checkpoint_e
             yield ports[int(name)]
 
         patch.setattr("node.connecting.ZmqTransport.open", opened)
-        # Own parts stay in their files: there is no run folder with copies.
-        patch.setattr("node.assembly.with_own_parts_from_disk", lambda welcome, _: welcome)
-        patch.setattr("node.script.device.with_own_parts_from_disk", lambda welcome, _: welcome)
+        # Custom components stay in their files: there is no run folder with copies.
+        patch.setattr("node.assembly.with_custom_components_from_disk", lambda welcome, _: welcome)
+        patch.setattr("node.script.device.with_custom_components_from_disk", lambda welcome, _: welcome)
         # Devices share a process, and so the data; any other count of operations only feeds a warning.
         patch.setattr("node.assembly.forget_data", lambda: None)
         patch.setattr("node.assembly.return_free_memory", lambda: None)
@@ -278,7 +278,7 @@ def rehearse(experiment, *, seed=0, lets_through=None, script=None, checkpoint_e
             ether.run({device: program(device) for device in range(experiment.devices)})
         finally:
             forget_data()
-        if desk.roster.phase is not Phase.OVER:
+        if desk.roster.phase is not RunPhase.OVER:
             raise RunError(f"{desk.roster.phase}")
         it = desk.rehearsal
         it.said = {port._device: port.said for port in ports}

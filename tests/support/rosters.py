@@ -1,6 +1,6 @@
 """A roster that has started, and its messages."""
 
-from coordinator.control.roster import Phase, Roster
+from coordinator.control.roster import Roster, RunPhase
 from coordinator.network.network import lay_out
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.graph import Graph
@@ -24,7 +24,7 @@ def started(devices=4, kind="ring", **sections):
         it.receive(b"%d" % device, Hello(pid=100 + device, host="h", rank=device), 0.0)
     for device in range(devices):
         it.receive(b"%d" % device, make_ready(device), 0.0)
-    assert it.phase is Phase.RUNNING
+    assert it.phase is RunPhase.RUNNING
     return it
 
 

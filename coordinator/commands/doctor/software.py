@@ -7,7 +7,7 @@ from coordinator.launch.resources.gpus import Seen
 from coordinator.launch.resources.placement import candidates, need_of, place
 from coordinator.launch.resources.workers import on_this_host
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.workers import worker_size
 from protocol.host.extras import install_command

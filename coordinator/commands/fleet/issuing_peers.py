@@ -17,13 +17,13 @@ from coordinator.commands.fleet.issuing import (
 from coordinator.launch.describe import schema_of_sites
 from coordinator.launch.invited import COORDINATOR_KEY
 from coordinator.launch.launcher import require_zmq
+from coordinator.network.custom_components import custom_components_of
 from coordinator.network.network import links_of
-from coordinator.network.own_parts import own_parts_of
 from protocol.data.class_weights import class_weights
 from protocol.data.given_schema import read_given_schema
 from protocol.data.schema import Schema
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import with_values
@@ -167,7 +167,7 @@ def _check_addresses(experiment: Experiment, addresses: Mapping[int, str], relay
             "--no-coordinator: needs the addresses of the sites that are reachable, as --peer N=HOST:PORT, "
             "or --relay HOST:PORT"
         )
-    with own_parts_of(experiment, "graph", "radio"):
+    with custom_components_of(experiment, "graph", "radio"):
         graph, _ = links_of(experiment)
     for one, other in sorted(map(sorted, graph.edges)):
         if one not in addresses and other not in addresses:

@@ -20,21 +20,21 @@ FOOT = """
 def commented(text: str) -> str:
     """Return an experiment file with a comment above the first use of each key."""
     lines, section, explained = list[str](), list[str](), set[tuple[str, ...]]()
-    has_own_part = False
+    has_custom_component = False
     for line in text.splitlines():
         if title := re.match(r"\[+([\w.]+)\]", line):
-            section, has_own_part = [part for part in title[1].split(".") if part != "stage"], False
+            section, has_custom_component = [part for part in title[1].split(".") if part != "stage"], False
         elif (name := re.match(r"([\w.]+) = ", line)) and (
             key := (*section, *name[1].split("."))
         ) not in explained:
             explained.add(key)
             is_own = bool(re.search(r'= \[?"\w+:\w+"', line))
-            # Beside an own part, a key such as `width` may be its option.
-            words = "" if has_own_part and not is_own else _help(key)
+            # Beside a custom component, a key such as `width` may be its option.
+            words = "" if has_custom_component and not is_own else _help(key)
             if words and lines and lines[-1] and not lines[-1].startswith("["):
                 lines.append("")
             lines += textwrap.wrap(words, WIDTH, initial_indent="# ", subsequent_indent="# ")
-            has_own_part |= is_own
+            has_custom_component |= is_own
         lines.append(line)
     return "\n".join(lines) + "\n" + FOOT
 

@@ -2,7 +2,7 @@
 
 This module has no model of its own: codec, channel, ARQ, airtime and energy are those of the devices. The
 link is alone. So a device never waits for a slot, a retransmission follows its acknowledgement at once, and
-all modelled time is airtime.
+all simulated time is airtime.
 """
 
 from collections.abc import Callable

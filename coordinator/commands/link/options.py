@@ -9,7 +9,7 @@ from typing import NamedTuple
 from coordinator.commands.link.bench import MAX_FRAME_BYTES, SENDER, Bench
 from coordinator.commands.link.point import fading_text, modulation_text
 from coordinator.commands.link.sweep import LinkCurve, Number, Sweep
-from coordinator.network.own_parts import own_parts_of
+from coordinator.network.custom_components import custom_components_of
 from coordinator.sweep.points.ranges import parse_range
 from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
@@ -102,7 +102,7 @@ def set_up(options: LinkOptions) -> Sweep:
     # Every point has its own seed; otherwise an unusual fade would affect all of them.
     points = [usual | {"seed": usual["seed"] + k} | {swept: value} for k, value in enumerate(values)]
     curves = []
-    with own_parts_of(base, "radio"):
+    with custom_components_of(base, "radio"):
         for modulation in modulations:
             for fade in fades:
                 radio: Table = {"modulation": modulation, "fading": fade.kind, "rate": "fixed"}

@@ -67,7 +67,7 @@ class LinkPoint(BaseModel):
     delivered_bits: int
     """Bits of the numbers in the packets that arrived."""
     airtime_s: float
-    """Modelled airtime of packets, headers, bitmaps and acknowledgements."""
+    """Simulated airtime of packets, headers, bitmaps and acknowledgements."""
     airtime_s_theory: float | None
     goodput_bps: float
     """delivered_bits / airtime_s."""

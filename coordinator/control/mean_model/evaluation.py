@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from coordinator.control.mean_model.files import ModelFiles, remove_model_files
 from coordinator.control.mean_model.gatherer import Gatherer
 from coordinator.control.member import Member, OutgoingMessage
-from coordinator.control.roster import Phase, Roster
+from coordinator.control.roster import Roster, RunPhase
 from coordinator.results.folder.run_folder import RunFolder
 from coordinator.results.log.events import MeanEvaluated
 from protocol.experiment.evaluation import honest_devices
@@ -99,7 +99,7 @@ class MeanEvaluation:
         messages = []
         with self._using_files():
             self._gatherer.close_rounds()
-            if self._roster.phase is Phase.OVER and not (self._roster.stopped or self._roster.failure):
+            if self._roster.phase is RunPhase.OVER and not (self._roster.stopped or self._roster.failure):
                 self._gatherer.finish()
         while self._gatherer.skipped:
             self._warn(f"some parameters of round {self._gatherer.skipped.pop(0) + 1} did not arrive")
@@ -107,7 +107,7 @@ class MeanEvaluation:
             if not self._gatherer.is_too_far_ahead(piece):
                 del self._held[peer]
                 messages.append(OutgoingMessage(peer, Receipt(piece=piece)))
-            elif now_s - told_s > self._roster.experiment.runtime.life_sign_wall_s / 2:
+            elif now_s - told_s > self._roster.experiment.runtime.heartbeat_wall_s / 2:
                 self._held[peer] = piece, now_s
                 messages.append(OutgoingMessage(peer, Receipt(piece=piece, must_wait=True)))
         return messages + self._hand_over(now_s)

@@ -9,7 +9,7 @@ from protocol.wire.messages.base import Working
 
 @dataclass
 class SlowWork:
-    """Signs of life of all devices, of which each device hears one per round and interval."""
+    """Heartbeats of all devices, of which each device hears one per round and interval."""
 
     interval_s: float
     heard_s: float = float("-inf")
@@ -17,7 +17,7 @@ class SlowWork:
     _passed_s: dict[int, float] = field(default_factory=dict)
 
     def pass_on(self, working: Working, members: Sequence[Member], now_s: float) -> list[OutgoingMessage]:
-        """Return the messages for a sign of life."""
+        """Return the messages for a heartbeat."""
         self.heard_s = now_s
         self._passed_s = {k: at_s for k, at_s in self._passed_s.items() if now_s - at_s < self.interval_s}
         if any(round_ <= working.round for round_ in self._passed_s):

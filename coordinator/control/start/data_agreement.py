@@ -10,7 +10,7 @@ from protocol.data.schema import DataSummary, Schema, agree
 from protocol.data.schema_fit import check_fit
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
 from protocol.host.own_code import short

@@ -40,7 +40,7 @@ class LateScripts:
 
     def heartbeats(self, now_s: float) -> list[OutgoingMessage]:
         """Return the messages that keep the other devices waiting."""
-        if now_s - self._heartbeat_s < self.experiment.runtime.life_sign_wall_s:
+        if now_s - self._heartbeat_s < self.experiment.runtime.heartbeat_wall_s:
             return []
         self._heartbeat_s = now_s
         return self.members.to_active(Working(round=0))

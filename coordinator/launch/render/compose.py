@@ -27,12 +27,12 @@ from coordinator.launch.resources.footprint import MIB, footprint
 from coordinator.launch.scripts.launcher import defaults_of_script, variables_of
 from coordinator.launch.scripts.user_script import UserScript, require_command
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import PART_KEYS
+from protocol.experiment.base.custom_component import PART_KEYS
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import value_of
 from protocol.experiment.files.overrides import FILE_KEYS
-from protocol.experiment.files.own_options import device_parts, own_parts
+from protocol.experiment.files.own_options import custom_components, device_parts
 from protocol.experiment.files.toml_file import files_copied, files_imported, files_read, with_files
 from protocol.experiment.workers import with_worker_size, worker_size
 from protocol.host.notes import note
@@ -178,7 +178,7 @@ def _in_container(override: str, mounted: Experiment) -> str:
 
 
 def _files(experiment: Experiment) -> dict[str, Path]:
-    """Return the files that containers need, with the folder in which file names of own parts start."""
+    """Return the files that containers need, with the folder in which file names of components start."""
     folder = {"folder": Path(experiment.folder)} if experiment.folder else {}
     return files_read(experiment) | folder
 
@@ -234,8 +234,8 @@ def _site_files(experiment: Experiment, device: int) -> dict[Path, Path]:
 
 
 def _code(experiment: Experiment) -> list[Path]:
-    """Return the Python files that own parts may import: those in their folder, and in its packages."""
-    if not own_parts(experiment):
+    """Return the Python files that components may import: those in their folder, and in its packages."""
+    if not custom_components(experiment):
         return []
     folder = Path(experiment.folder)
     packages = [init.parent for init in folder.glob("*/__init__.py")]
@@ -257,7 +257,9 @@ def _device_mounts(experiment: Experiment, group: Group, source: ComposeInput) -
             "key:/key:ro",
             *(one for seen_as, file in files for one in _bind(file, seen_as, source)),
         ]
-    reads_beside = source.script or own_parts(experiment) or read.keys() - files_copied(experiment).keys()
+    reads_beside = (
+        source.script or custom_components(experiment) or read.keys() - files_copied(experiment).keys()
+    )
     return [
         "./runs:/runs",
         "./data:/data:ro",

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import note
 

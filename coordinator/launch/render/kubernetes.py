@@ -25,7 +25,7 @@ from protocol.errors import BadInput
 from protocol.experiment.base.site_files import is_per_device, moved_name
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import own_parts
+from protocol.experiment.files.own_options import custom_components
 from protocol.experiment.files.toml_file import dump, files_copied, files_imported, files_read, with_files
 from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.experiment.workers import with_worker_size, worker_size
@@ -160,7 +160,7 @@ class _Objects:
             key: f"/{'experiment' if file.name in self._files else 'data'}/{moved_name(file)}"
             for key, file in files_read(self._experiment).items()
         }
-        if own_parts(self._experiment):
+        if custom_components(self._experiment):
             names["folder"] = "/experiment"
         runtime = self._experiment.runtime
         patient = runtime.model_copy(update={"join_wall_s": max(runtime.join_wall_s, PULL_WALL_S)})

@@ -13,8 +13,8 @@ from coordinator.launch.resources.workers import (
     on_this_host,
     worker_descriptors,
 )
+from coordinator.network.custom_components import custom_components_of
 from coordinator.network.network import links_of
-from coordinator.network.own_parts import own_parts_of
 from coordinator.network.traces.measured import replay_of
 from protocol.experiment.checks.changing import has_link_memories
 from protocol.experiment.checks.compression import has_compressed_tree
@@ -177,7 +177,7 @@ def _degrees(experiment: Experiment, *, all_possible: bool = False) -> list[int]
 
     Memories of codecs are kept for all possible ones.
     """
-    with own_parts_of(experiment, "graph"):
+    with custom_components_of(experiment, "graph"):
         graph, rounds = links_of(experiment)
     if rounds is None or all_possible or experiment.codec.has_memory:
         return [graph.degree[device] for device in range(experiment.devices)]

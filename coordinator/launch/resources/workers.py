@@ -3,8 +3,8 @@
 from collections import Counter
 from pathlib import Path
 
+from coordinator.network.custom_components import custom_components_of
 from coordinator.network.network import links_of
-from coordinator.network.own_parts import own_parts_of
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.workers import why_own_processes, with_worker_size, worker_size
@@ -47,7 +47,7 @@ def worker_descriptors(experiment: Experiment) -> int:
     size = worker_size(experiment)
     if size == experiment.devices:
         return WORKER_DESCRIPTORS + size * DESCRIPTORS_ALONE
-    with own_parts_of(experiment, "graph"):
+    with custom_components_of(experiment, "graph"):
         graph, _ = links_of(experiment)
     ends = Counter(end // size for link in graph.edges for end in link if link[0] // size != link[1] // size)
     return (

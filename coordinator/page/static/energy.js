@@ -23,10 +23,10 @@ export function drawEnergy(run, view) {
     );
   };
   const isCut = devices.length > FEW_ROWS && !view.hasAllRows;
-  const isModelled = devices.length > 0;
+  const isSimulated = devices.length > 0;
   fill(
     card.querySelector("table"),
-    isModelled
+    isSimulated
       ? [
         html(
           "thead",
@@ -39,10 +39,10 @@ export function drawEnergy(run, view) {
   );
   write(
     card.querySelector(".note"),
-    isModelled ? `${isCut ? `top ${FEW_ROWS}, ` : ""}whole run` : "",
+    isSimulated ? `${isCut ? `top ${FEW_ROWS}, ` : ""}whole run` : "",
   );
   fill(
     card.querySelector(".key"),
-    isModelled && Object.entries(PARTS).map(([kind, name]) => keyOf(kind, name)),
+    isSimulated && Object.entries(PARTS).map(([kind, name]) => keyOf(kind, name)),
   );
 }

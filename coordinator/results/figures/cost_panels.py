@@ -32,7 +32,7 @@ MAX_NAMED_LINKS = 32
 NO_CLOCK = "not simulated (runtime.clock = wall)"
 
 
-def draw_modelled_time(axes: Axes, run: History) -> None:
+def draw_simulated_time(axes: Axes, run: History) -> None:
     """Draw how each device spent its simulated time: computing, sending, waiting for slots and for others."""
     dress(axes, "simulated time", "device", "simulated time [s]", aside="whole run")
     clocks = np.array([device.air_s for device in run.devices])

@@ -16,7 +16,7 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter, MaxNLocator
 
-from coordinator.results.figures.cost_panels import draw_energy, draw_energy_per_link, draw_modelled_time
+from coordinator.results.figures.cost_panels import draw_energy, draw_energy_per_link, draw_simulated_time
 from coordinator.results.figures.drawing import (
     COMPUTING,
     INK,
@@ -109,7 +109,7 @@ def draw_report(runs: Mapping[str, History], *, title: str) -> Figure:
     draw_packet_loss(packets, run)
     draw_graph(graph, run)
     draw_stages(stages, run)
-    draw_modelled_time(time, run)
+    draw_simulated_time(time, run)
     draw_energy(energy, run)
     draw_energy_per_link(links, run)
     return figure

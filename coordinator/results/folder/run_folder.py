@@ -21,7 +21,7 @@ from protocol.data.stored import DATA, StoredData, read_data
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat
-from protocol.experiment.files.own_options import own_parts
+from protocol.experiment.files.own_options import custom_components
 from protocol.experiment.files.stages import last_stage
 from protocol.experiment.files.toml_file import (
     by_content,
@@ -258,7 +258,7 @@ def store_experiment(path: Path, experiment: Experiment, run_id: str) -> Experim
     Raises OSError or RunError.
     """
     comments = [f"hearsay {version('hearsay')}, git {git_revision()}", f"run {run_id}"]
-    if own := own_parts(experiment):
+    if own := custom_components(experiment):
         comments.append(f"own parts: hash {code_hash(own)}")
     files = files_copied(experiment)
     copies = _names_of_copies(files)
@@ -384,7 +384,7 @@ def owes_models(path: Path) -> bool:
 
 
 def _names_of_copies(files: Mapping[str, Path]) -> dict[str, str]:
-    """Return a name for the copy of each file; own parts of one name get numbers."""
+    """Return a name for the copy of each file; custom components of one name get numbers."""
     names: dict[str, str] = {}
     owners: dict[str, Path] = {}
     for key, file in files.items():

@@ -1,7 +1,7 @@
 """Tables of a run as pandas DataFrames: one row per device and round, per device, or per directed link.
 
-Columns have the names and units of `summary.json`. Without modelled time (`runtime.clock = "wall"`), modelled
-seconds and joules are NaN.
+Columns have the names and units of `summary.json`. Without simulated time (`runtime.clock = "wall"`),
+simulated seconds and joules are NaN.
 """
 
 from collections.abc import Iterable
@@ -89,7 +89,7 @@ def rounds(run: History) -> pd.DataFrame:
     table["consensus_distance"] = table["round"].map(distances)
     for name in sorted(run.mean_model_curves):
         table[MEAN_MODEL + name] = table["round"].map({k: one.get(name, nan) for k, one in of_mean.items()})
-    return _modelled(run, table, ("air_s", "joules"))
+    return _simulated(run, table, ("air_s", "joules"))
 
 
 def _decisions(choices: dict[int, Choice]) -> pd.DataFrame:
@@ -155,7 +155,7 @@ def devices(run: History) -> pd.DataFrame:
         table = table.join(decided.rename(columns=lambda name: _policy_column(name, run)))
     if traffic := real_traffic(run):
         table = table.merge(pd.DataFrame([one.model_dump() for one in traffic.devices]), on="device")
-    return _modelled(run, table, ("air_s", *JOULES))
+    return _simulated(run, table, ("air_s", *JOULES))
 
 
 def links(run: History) -> pd.DataFrame:
@@ -185,7 +185,7 @@ def links(run: History) -> pd.DataFrame:
         real = pd.DataFrame([one.model_dump() for one in traffic.links])
         real = real.astype({"throughput_bytes_per_s": float, "round_trip_wall_s": float})
         table = table.merge(real, how="outer", on=["sender", "receiver"])
-    return _modelled(run, table, ("tx_air_s", "joules"))
+    return _simulated(run, table, ("tx_air_s", "joules"))
 
 
 def _traffic(sent: LinkTotals, received: LinkTotals) -> dict[str, float]:
@@ -202,6 +202,6 @@ def _traffic(sent: LinkTotals, received: LinkTotals) -> dict[str, float]:
     }
 
 
-def _modelled(run: History, frame: pd.DataFrame, columns: Iterable[str]) -> pd.DataFrame:
-    """Replace modelled costs by NaN if the run had no modelled time."""
+def _simulated(run: History, frame: pd.DataFrame, columns: Iterable[str]) -> pd.DataFrame:
+    """Replace simulated costs by NaN if the run had no simulated time."""
     return frame.assign(**dict.fromkeys(columns, nan)) if run.started.clock == "wall" else frame

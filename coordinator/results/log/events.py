@@ -58,7 +58,7 @@ class Started(Message):
     radio: Literal["ideal", "digital", "analog"] = "digital"
     """Kind of radio."""
     clock: Literal["virtual", "paced", "wall"] = "virtual"
-    """Modelled time: computed without waiting (virtual), waited for (paced) or not computed (wall)."""
+    """Simulated time: computed without waiting (virtual), waited for (paced) or not computed (wall)."""
     positions_m: tuple[tuple[float, float], ...]
     edges: tuple[Edge, ...]
     has_measured_links: bool = False
@@ -100,7 +100,7 @@ class Scheduled(Message):
     idle_joules: float = 0.0
     """Part of `joules` for idling, from when a device is ready until it has finished."""
     air_s: float
-    """Expected modelled seconds of one aggregation."""
+    """Expected simulated seconds of one aggregation."""
     alternatives_j: dict[str, float]
     """Expected energy in joules along a tree, along a ring and by gossip, where links allow it."""
     snrs_db: dict[int, dict[int, float]] = Field(default_factory=dict)

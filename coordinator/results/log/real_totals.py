@@ -71,7 +71,7 @@ class CoordinatorBytes:
 
 
 @dataclass
-class Outage:
+class LoggedOutage:
     """Consecutive rounds in which a device had neighbours, and the host delivered a frame of none."""
 
     first_round: int
@@ -88,7 +88,7 @@ class RealTotals:
 
     links: dict[int, RealLinkTotals] = field(default_factory=dict)
     # A thinned log keeps the reports with silent neighbours, so it does not store outages.
-    outages: Annotated[list[Outage], Field(exclude=True)] = field(default_factory=list)
+    outages: Annotated[list[LoggedOutage], Field(exclude=True)] = field(default_factory=list)
     is_cut_off: Annotated[bool, Field(exclude=True)] = False
     """Whether the last outage has not ended."""
 
@@ -105,7 +105,7 @@ class RealTotals:
             if not self.is_cut_off:
                 if len(self.outages) == MAX_OUTAGES:
                     self.outages.remove(min(self.outages, key=lambda one: one.last_round - one.first_round))
-                self.outages.append(Outage(first_round, last_round))
+                self.outages.append(LoggedOutage(first_round, last_round))
             self.is_cut_off, outage = True, self.outages[-1]
             outage.last_round = last_round
             for neighbour, reasons in missing.items():

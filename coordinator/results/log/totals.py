@@ -109,7 +109,7 @@ class DeviceTotals:
     classes: ClassReport | None = None
     """The classes in its last evaluation."""
     air_s: float = 0.0
-    """Its modelled clock."""
+    """Its simulated clock."""
     compute_air_s: float = 0.0
     slot_wait_air_s: float = 0.0
     compute_j: float = 0.0

@@ -12,27 +12,27 @@ from protocol.wire.link_counts import LinkCounts
 from protocol.wire.messages.from_device import Score, Way
 
 
-class Modelled(BaseModel):
-    """Modelled time and energy: what the run would take on real devices. Part of its summary."""
+class SimulatedCosts(BaseModel):
+    """Simulated time and energy: what the run would take on real devices. Part of its summary."""
 
     model_config = ConfigDict(
         frozen=True, extra="forbid", use_attribute_docstrings=True, ser_json_inf_nan="strings"
     )
 
     clock: Literal["virtual", "paced", "wall"]
-    """Modelled time: computed without waiting (virtual), waited for (paced) or not computed (wall)."""
+    """Simulated time: computed without waiting (virtual), waited for (paced) or not computed (wall)."""
     deadlines_missed: int
     """With a paced clock: deadlines that the host missed."""
     air_s: float | None
-    """Modelled seconds of the run, by the clock of the slowest surviving device; None with the wall clock."""
+    """Simulated seconds of the run, by the slowest surviving device's clock; None with the wall clock."""
     compute_air_s: float | None
-    """Modelled seconds of computing, mean over devices."""
+    """Simulated seconds of computing, mean over devices."""
     tx_air_s: float | None
-    """Modelled seconds of sending, sum over devices; a broadcast counts once."""
+    """Simulated seconds of sending, sum over devices; a broadcast counts once."""
     slot_wait_air_s: float | None
-    """Modelled seconds of waiting for the slot while ready to send, mean over devices."""
+    """Simulated seconds of waiting for the slot while ready to send, mean over devices."""
     joules: float | None
-    """Modelled energy of all devices, with that of lost devices; None with the wall clock."""
+    """Simulated energy of all devices, with that of lost devices; None with the wall clock."""
     joules_compute: float | None
     """Part of `joules` for computing."""
     joules_tx: float | None
@@ -47,7 +47,7 @@ class Modelled(BaseModel):
     """Energy in joules for sending and receiving at both ends of each link, by "a-b"."""
 
 
-class SummaryFields(LinkCounts, Modelled):
+class SummaryFields(LinkCounts, SimulatedCosts):
     """The results of a run; units are in the names."""
 
     run_id: str
@@ -134,7 +134,7 @@ class SummaryFields(LinkCounts, Modelled):
     values_out_of_range: int = 0
     """Finite values that the codec could not represent, counted in each frame that was encoded."""
     frames_missing_air: int
-    """Frames that missed the modelled deadline of the round."""
+    """Frames that missed the simulated deadline of the round."""
     frames_missing_wall: int
     """Frames that the host did not deliver in time; 0 unless something is wrong."""
     frames_missing_dead: int

@@ -8,7 +8,7 @@ from math import isfinite
 
 from coordinator.results.history.history import History
 from coordinator.results.log.events import Died
-from coordinator.results.log.real_totals import Outage, RealLinkTotals
+from coordinator.results.log.real_totals import LoggedOutage, RealLinkTotals
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.outages import is_planned, long_outage_rounds
 from protocol.host.loss import Cause
@@ -116,7 +116,7 @@ def _cut_off(run: History, experiment: Experiment) -> Iterator[tuple[int, str]]:
                 yield device, f"after round {death.rounds}{until} (or {other_cause})"
 
 
-def _unreachable(run: History, experiment: Experiment, device: int, outage: Outage) -> list[int]:
+def _unreachable(run: History, experiment: Experiment, device: int, outage: LoggedOutage) -> list[int]:
     """Return the neighbours on other hosts that were missing for long in an outage, and not by plan."""
     vanished, long_rounds = _vanished(run, experiment), _long_rounds(run)
     return [

@@ -8,7 +8,7 @@ from coordinator.results.models import Strict
 from coordinator.results.summary.outages import REMEDY, some
 from coordinator.results.summary.separation import MEETINGS, MIN_FAILURES, Cause, Link, Separation
 from coordinator.results.summary.unused_updates import unused_updates_of_run
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import ROBUST_RULES, neighbours_needed
 from protocol.host.own_code import short

@@ -17,7 +17,7 @@ from scipy.sparse.csgraph import connected_components
 from coordinator.results.history.history import History
 from coordinator.results.log.totals import LinkTotals
 from coordinator.results.summary.outages import is_down
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.outages import is_planned, long_outage_rounds
 

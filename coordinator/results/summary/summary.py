@@ -13,7 +13,7 @@ from coordinator.results.history.history import LOSS, History
 from coordinator.results.history.means import mean_over_devices, with_pooled
 from coordinator.results.history.real_traffic import real_traffic
 from coordinator.results.summary.choices import run_choices
-from coordinator.results.summary.fields import Modelled, SummaryFields
+from coordinator.results.summary.fields import SimulatedCosts, SummaryFields
 from coordinator.results.summary.majority import majority_baseline
 from coordinator.results.summary.notebook import as_html
 from coordinator.results.summary.policy import policy_summary
@@ -128,7 +128,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         frames_dropped=sum(device.frames_dropped for device in run.devices),
         stale_rounds_mean=_mean_stale_rounds(run, experiment),
         policy=policy_summary(run.devices, has_server=experiment.aggregation.kind == "server"),
-        **_modelled(run, experiment).model_dump(),
+        **_simulated(run, experiment).model_dump(),
         epsilon=max((one.epsilon for one in spent), default=None),
         epsilon_caveats=caveats_of_run(run, experiment, run_dir),
         epsilon_per_device=tuple(one.epsilon for one in spent),
@@ -151,8 +151,8 @@ def _mean_model_metrics(run: History, rounds: int) -> dict[str, float]:
     return dict(sorted(last.metrics.items())) if last and is_current else {}
 
 
-def _modelled(run: History, experiment: Experiment) -> Modelled:
-    """Return the modelled time and energy of a run."""
+def _simulated(run: History, experiment: Experiment) -> SimulatedCosts:
+    """Return the simulated time and energy of a run."""
     clock = experiment.runtime.clock
     kept = clock != "wall"
     devices = by_device(run.devices) if kept else []
@@ -164,7 +164,7 @@ def _modelled(run: History, experiment: Experiment) -> Modelled:
     def mean(seconds: Iterable[float]) -> float | None:
         return fsum(seconds) / run.num_devices if kept else None
 
-    return Modelled(
+    return SimulatedCosts(
         clock=clock,
         deadlines_missed=run.deadlines_missed,
         air_s=max((run.devices[device].air_s for device in run.survivors), default=0.0) if kept else None,

@@ -86,7 +86,7 @@ def _runs(folder: Path) -> Iterator[tuple[Path, Settings]]:
 
 
 def _settings(folder: Path) -> dict[str, JsonValue]:
-    """Return the settings of a run by key, as its file has them, without the folder of own parts.
+    """Return the settings of a run by key, as its file has them, without the folder of custom components.
 
     An earlier run beside this one has only its name: the same stages of several runs are alike.
     """

@@ -49,5 +49,5 @@ def costs_to(target: float, folder: Path) -> ToTarget | None:
         elif isinstance(event, Thinned) and event.totals.last_round < num_rounds:
             num_bytes += event.totals.bytes_sent
             joules.append(joules_of(event.totals))
-    is_modelled = run.started.clock != "wall"
-    return ToTarget(num_rounds, num_bytes, *((air_s, fsum(joules)) if is_modelled else (None, None)))
+    is_simulated = run.started.clock != "wall"
+    return ToTarget(num_rounds, num_bytes, *((air_s, fsum(joules)) if is_simulated else (None, None)))

@@ -6,7 +6,7 @@ from math import prod
 
 from coordinator.sweep.points.ranges import parse_range
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import PART_KEYS
+from protocol.experiment.base.custom_component import PART_KEYS
 
 MAX_POINTS = 10_000
 SEED = "seed"

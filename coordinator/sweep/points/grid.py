@@ -135,7 +135,7 @@ def _point(file: TomlSource, overrides: Sequence[str], texts: Mapping[str, str])
 
 
 def _key(experiment: Experiment, typed: str) -> str:
-    """Return the current name of a key; an option of an own part may be called like a former key."""
+    """Return the current name of a key; an option of a custom component may be called like a former key."""
     section, _, name = typed.partition(".")
     is_former = typed in RENAMED_KEYS and name not in options_of(experiment, section)
     return RENAMED_KEYS[typed] if is_former else typed

@@ -12,7 +12,7 @@ from typing import TypeAlias
 from coordinator.launch.scripts.user_script import UserScript
 from coordinator.results.folder.run_folder import SUMMARY, write_whole
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import by_section, options_of, own_parts
+from protocol.experiment.files.own_options import by_section, custom_components, options_of
 from protocol.experiment.files.stages import last_stage
 from protocol.experiment.files.toml_file import files_read
 from protocol.host.notes import note
@@ -30,7 +30,7 @@ Stamps: TypeAlias = tuple[tuple[Path, int, int, int], ...]
 
 def find_inputs(experiment: Experiment, script: UserScript | None, folder: Path) -> dict[str, Path]:
     """Return what the point in a folder may read, by setting or argument; data have their own hashes."""
-    own = own_parts(experiment)
+    own = custom_components(experiment)
     found = {key: file for key, file in files_read(experiment).items() if key in MODELS}
     modules = {key: name.rpartition(":")[0] for key, name in own.items() if not file_of(name)}
     guessed = {key: unimported_file(module) for key, module in modules.items()}

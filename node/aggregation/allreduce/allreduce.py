@@ -56,7 +56,7 @@ class Allreduce(ProgramRunner):
         self._grid = self._radio.scheduled_grid(largest, links, turns, slowest)
         self._first_part = aggregation.gossip_steps
         self._deadline_s = aggregation.round_deadline_air_s
-        """Modelled time allowed for each hop of a partial mean [s]. The complete mean has no deadline."""
+        """Simulated time allowed for each hop of a partial mean [s]. The complete mean has no deadline."""
         self._x = torch.empty(0)
         self._round = 0
         self._stats = DeviceStats()

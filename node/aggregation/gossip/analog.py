@@ -163,7 +163,7 @@ class AnalogExchange:
         return not self._open and self._summed
 
     def end(self) -> float:
-        """Return the modelled end of the last sum that this device takes part in [s]."""
+        """Return the simulated end of the last sum that this device takes part in [s]."""
         refresh = self._refreshing
         return self._link.end_air_s if refresh is None else refresh.end()
 

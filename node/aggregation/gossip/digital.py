@@ -178,7 +178,7 @@ class DigitalExchange:
         return not (self._inbounds or self._only_sent_to)
 
     def end(self) -> float:
-        """Return the modelled time at which the last frame sent or awaited here has ended [s]."""
+        """Return the simulated time at which the last frame sent or awaited here has ended [s]."""
         return self._link_layer.end_air_s
 
     def _clear_for(self, gossip_step: int) -> None:

@@ -72,7 +72,7 @@ class IdealExchange(DigitalExchange):
         return not awaited
 
     def end(self) -> float:
-        """Return the modelled time at which the last neighbour has sent [s]."""
+        """Return the simulated time at which the last neighbour has sent [s]."""
         return self._end_air_s
 
     def _add(self, device: int, frame: Frame) -> None:

@@ -79,7 +79,7 @@ class Refresh:
         return not self._awaited
 
     def end(self) -> float:
-        """Return the modelled time at which the last frame sent or awaited here has ended [s]."""
+        """Return the simulated time at which the last frame sent or awaited here has ended [s]."""
         return self._end_air_s
 
     def _replace(self) -> None:

@@ -8,7 +8,7 @@ import torch
 from node.aggregation.methods.custom import OwnMethod
 from node.aggregation.methods.method import Method, MethodInputs
 from node.aggregation.robust.methods import Attacker
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.wire.codecs.codec import Layout

@@ -10,8 +10,8 @@ import torch
 
 from node.aggregation.methods.method import Answers, GossipStep, Message, MessageSpec, Method
 from protocol.errors import BadInput
+from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.base.method_specs import DeclaredMethod
-from protocol.experiment.base.own_part import is_own, thaw
 from protocol.experiment.checks.traits import find_unmet_declarations
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sized import with_method

@@ -16,7 +16,7 @@ import torch
 from node.aggregation.mixing import WeightedSum
 from node.aggregation.programs import Program
 from node.aggregation.server.global_model import GlobalModel
-from node.aggregation.server.phases import Gather, Phase, Round, Route
+from node.aggregation.server.phases import Gather, Round, RoundPhase, Route
 from node.peers.neighbours import Stamp
 from node.radio.analog_link import AnalogLink
 from node.radio.radio import RadioState, SlotTiming
@@ -25,7 +25,7 @@ from protocol.link.budgets.max_energy import analog_uplink_j
 from protocol.wire.frame import Kind
 
 
-class AnalogUpload(Phase):
+class AnalogUpload(RoundPhase):
     """A client sends its update as amplitudes."""
 
     sends = True

@@ -15,7 +15,16 @@ import torch
 
 from node.aggregation.programs import Program
 from node.aggregation.server.links import ServerLinks
-from node.aggregation.server.phases import Broadcast, Combiner, Gather, Overwrite, Phase, Round, Route, Upload
+from node.aggregation.server.phases import (
+    Broadcast,
+    Combiner,
+    Gather,
+    Overwrite,
+    Round,
+    RoundPhase,
+    Route,
+    Upload,
+)
 from node.host.checkpoint import State
 from node.host.processor import bring
 from node.radio.differences import (
@@ -41,14 +50,16 @@ from protocol.wire.frame import Header
 
 def client_phases(
     experiment: Experiment, route: Route, update: Callable[[Round], torch.Tensor | None], x: torch.Tensor
-) -> list[Phase]:
+) -> list[RoundPhase]:
     """Return the phases of a client; update: returns what it sends in a round."""
     route.links.acknowledged = True
     cycles = coding_cycles(experiment, route.frame_format.layout, 1)
     return [CompressedUpload(route, update, cycles), CompressedOverwrite(route, x)]
 
 
-def server_phases(experiment: Experiment, route: Route, method: Combiner, x: torch.Tensor) -> list[Phase]:
+def server_phases(
+    experiment: Experiment, route: Route, method: Combiner, x: torch.Tensor
+) -> list[RoundPhase]:
     """Return the phases of a server; method: applies the updates to x."""
     route.links.acknowledged = True
     cycles = coding_cycles(experiment, route.frame_format.layout, 1)

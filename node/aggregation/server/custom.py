@@ -14,7 +14,7 @@ from node.aggregation.methods.method import Answers, GossipStep, create_accumula
 from node.aggregation.mixing import mixing_step
 from node.aggregation.programs import Program
 from node.aggregation.server.global_model import GlobalModel
-from node.aggregation.server.phases import Phase, Round, Route
+from node.aggregation.server.phases import Round, RoundPhase, Route
 from node.host.checkpoint import State
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
@@ -22,7 +22,7 @@ from protocol.wire.codecs.codec import Layout
 from protocol.wire.frame import Kind
 
 
-class CustomMessage(Phase):
+class CustomMessage(RoundPhase):
     """Replaces the update of a round by the method's message; it precedes the uplink, and uses no link."""
 
     sends = True

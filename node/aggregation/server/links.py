@@ -1,7 +1,7 @@
 """Runs the program of a round on the links between servers and clients.
 
 In every round each vector has one frame up and one down on every link. Where the radio stays silent, the
-frame is void: it costs nothing, and keeps processes and modelled clocks in step.
+frame is void: it costs nothing, and keeps processes and simulated clocks in step.
 """
 
 from dataclasses import replace

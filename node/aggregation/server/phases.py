@@ -38,7 +38,7 @@ class Round:
     update: torch.Tensor | None
     """The change of x in the local steps; None if this device has none."""
     ready_air_s: float
-    """Modelled time at which the earlier phases have received their frames [s]."""
+    """Simulated time at which the earlier phases have received their frames [s]."""
     deadline_air_s: float = inf
     """Frames that arrive later are not used [s]."""
     busy_until_air_s: dict[int, float] = field(default_factory=dict)
@@ -87,7 +87,7 @@ class Combiner(ABC):
         """Apply the result."""
 
 
-class Phase(ABC):
+class RoundPhase(ABC):
     """One step of a round, for as long as the run lasts."""
 
     sends = False
@@ -155,7 +155,7 @@ class Phase(ABC):
         self._peers.send_void(devices, Kind.PARAMETERS, Stamp(air_s, self.part))
 
 
-class Upload(Phase):
+class Upload(RoundPhase):
     """A client sends a vector to its server."""
 
     sends = True
@@ -176,7 +176,7 @@ class Upload(Phase):
         yield lambda: self._links.is_pending(sent) and self._may_answer(star.server)
 
 
-class Gather(Phase):
+class Gather(RoundPhase):
     """A server receives a vector from each client, and lets a method combine them."""
 
     def __init__(self, route: Route, method: Combiner) -> None:
@@ -219,13 +219,13 @@ class Gather(Phase):
         self._method.step_(round_.number)
 
 
-class Broadcast(Phase):
+class Broadcast(RoundPhase):
     """A server sends a vector to the clients that have a downlink."""
 
     sends = True
 
     def __init__(self, route: Route, vector: torch.Tensor, *, is_last: bool) -> None:
-        """is_last: whether it ends the round, and so gives the other clients the modelled time.
+        """is_last: whether it ends the round, and so gives the other clients the simulated time.
 
         In an earlier phase, that time would depend on which later frames have arrived on the host.
         """
@@ -252,7 +252,7 @@ class Broadcast(Phase):
         return not (is_busy or self._peers.inbox.has_ended(device))
 
 
-class Overwrite(Phase):
+class Overwrite(RoundPhase):
     """A client replaces a vector by its server's; it keeps its older values for packets that it misses."""
 
     def __init__(self, route: Route, vector: torch.Tensor) -> None:

@@ -10,7 +10,7 @@ from node.aggregation.exchange_loop import ExchangeLoop
 from node.aggregation.programs import Program
 from node.aggregation.server.custom import CustomMessage
 from node.aggregation.server.links import ServerLinks
-from node.aggregation.server.phases import Phase, Round
+from node.aggregation.server.phases import Round, RoundPhase
 from node.aggregation.server.scaffold import Scaffold
 from node.host.checkpoint import State
 from node.peers.frame_filter import PartFormat
@@ -32,7 +32,7 @@ class Role:
         loop: ExchangeLoop,
         x: torch.Tensor,
         scaffold: Scaffold | None,
-        phases: Sequence[Phase],
+        phases: Sequence[RoundPhase],
     ) -> None:
         self._experiment, self._links, self._peers, self._loop = experiment, links, links.peers, loop
         self._x, self._scaffold, self._phases = x, scaffold, phases
@@ -113,7 +113,7 @@ class Role:
     def _part_formats(self) -> dict[int, PartFormat]:
         return {phase.part: self._part_format(phase) for phase in self._phases if not phase.sends}
 
-    def _part_format(self, receiving: Phase) -> PartFormat:
+    def _part_format(self, receiving: RoundPhase) -> PartFormat:
         """Return the format of all frames that this device receives in the part of a phase."""
         sizes = {k: n for p in self._phases if p.part == receiving.part for k, n in p.expected_bytes.items()}
         return PartFormat(sizes, receiving.layout, self._links.radio.grid.access.modulations)

@@ -26,11 +26,11 @@ from node.aggregation.server.compressed import client_phases, server_phases
 from node.aggregation.server.custom import CustomMessage, CustomModel
 from node.aggregation.server.global_model import GlobalModel
 from node.aggregation.server.links import ServerLinks
-from node.aggregation.server.phases import Broadcast, Gather, Overwrite, Phase, Round, Route, Upload
+from node.aggregation.server.phases import Broadcast, Gather, Overwrite, Round, RoundPhase, Route, Upload
 from node.aggregation.server.scaffold import ControlMean, Scaffold
 from node.aggregation.server.tiers import backhaul_phases
 from node.radio.phy import FrameFormat
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import max_links, server_of
@@ -65,7 +65,7 @@ def create_phases(
     star: Callable[[int], Star] | None = None,
     *,
     answer_part: int | None = None,
-) -> list[Phase]:
+) -> list[RoundPhase]:
     """Return the phases of a device in their order.
 
     star, answer_part: as in `Route`; by default the links are drawn from the seed.
@@ -88,7 +88,7 @@ def create_phases(
     return (_server if learner.device == server else _client)(learner, model, control)
 
 
-def _client(learner: Learner, model: Route, control: Route) -> list[Phase]:
+def _client(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
     update, is_analog = partial(_update, learner), learner.experiment.radio.kind == "analog"
     if learner.experiment.codec.has_memory:
         return client_phases(learner.experiment, model, update, learner.x)
@@ -100,7 +100,7 @@ def _client(learner: Learner, model: Route, control: Route) -> list[Phase]:
     return [up, own, down, Overwrite(control, scaffold.mean)]
 
 
-def _server(learner: Learner, model: Route, control: Route) -> list[Phase]:
+def _server(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
     scaffold, weights = learner.scaffold, _weights(learner)
     method = GlobalModel(
         learner.experiment,
@@ -124,7 +124,7 @@ def _server(learner: Learner, model: Route, control: Route) -> list[Phase]:
     return [up, down, Gather(control, mean), Broadcast(control, scaffold.mean, is_last=True)]
 
 
-def _custom(learner: Learner, model: Route, *, is_server: bool) -> list[Phase]:
+def _custom(learner: Learner, model: Route, *, is_server: bool) -> list[RoundPhase]:
     """Return the phases of a custom method, whose uplinks may have another size than the model."""
     experiment, x, is_analog = learner.experiment, learner.x, learner.experiment.radio.kind == "analog"
     layout = uplink_layout(experiment, model.frame_format.layout)

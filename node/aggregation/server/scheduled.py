@@ -22,7 +22,7 @@ import torch
 from node.aggregation.exchange_loop import ExchangeLoop
 from node.aggregation.programs import Program, Wait
 from node.aggregation.server.links import ServerLinks
-from node.aggregation.server.phases import Broadcast, Overwrite, Phase, Round
+from node.aggregation.server.phases import Broadcast, Overwrite, Round, RoundPhase
 from node.aggregation.server.role import Role
 from node.aggregation.server.roles import MODEL, Learner, create_phases
 from node.aggregation.server.scaffold import Scaffold
@@ -273,7 +273,7 @@ def _turns(devices: Iterable[int]) -> dict[int, Turn]:
     return {device: Turn(device) for device in devices}
 
 
-def _run(phases: Iterable[Phase], round_: Round) -> Program:
+def _run(phases: Iterable[RoundPhase], round_: Round) -> Program:
     """Let all phases listen, and return their programs one after the other."""
     return chain(*[phase.begin(round_) for phase in phases])
 

@@ -18,7 +18,16 @@ import numpy as np
 import torch
 
 from node.aggregation.mixing import WeightedSum
-from node.aggregation.server.phases import Broadcast, Combiner, Gather, Overwrite, Phase, Round, Route, Upload
+from node.aggregation.server.phases import (
+    Broadcast,
+    Combiner,
+    Gather,
+    Overwrite,
+    Round,
+    RoundPhase,
+    Route,
+    Upload,
+)
 from node.host.processor import bring
 from node.radio.link_layer import Inbound, accumulate_
 from node.radio.packets import spread
@@ -67,7 +76,7 @@ class ClusterMean(ClusterMix):
 
 def backhaul_phases(
     experiment: Experiment, cluster: Route, x: torch.Tensor, weights: Sequence[float]
-) -> list[Phase]:
+) -> list[RoundPhase]:
     """Return the phases between an edge server's uplinks and downlinks; weights: of all devices."""
     me, totals = cluster.links.peers.device, [sum(weights[d] for d in one) for one in clusters_of(experiment)]
     others = {d: link for d, link in cluster.links.peers.neighbours.items() if d < len(totals)}

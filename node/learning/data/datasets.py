@@ -39,7 +39,7 @@ from protocol.data.given_schema import read_given_schema
 from protocol.data.labels import LabelKind, add_counts
 from protocol.data.schema import DataSummary, Schema, agree, common_form
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Data, Model

@@ -12,7 +12,7 @@ from node.learning.model.flat_model import build
 from node.learning.model.modes import on_trial
 from protocol.data.precision import Moments
 from protocol.data.schema import LARGE_INTEGERS, Schema
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.sections.learning import Data, Model
 from protocol.partition import Indices
 

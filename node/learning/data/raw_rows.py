@@ -29,7 +29,7 @@ from node.learning.task import EVALUATION_BATCH
 from protocol.data.schema import SampleForm, Schema
 from protocol.data.spelling import shown
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.sections.learning import Data, Model
 from protocol.host.storage.decompression import check_size
 from protocol.host.storage.text_file import read_text

@@ -23,7 +23,7 @@ _set_by_import: dict[str, dict[str, Any]] = {}
 def seeded(seed: int, *, part: str = "") -> Iterator[None]:
     """Give the global generators a seed inside the context, and their former states after it.
 
-    part: the own part that is called. A seed that its file sets for numpy or Python on import still holds.
+    part: the component that is called. A seed that its file sets for numpy or Python on import still holds.
     """
     with _drawing:
         before = generator_states() | {"torch": torch.get_rng_state()}
@@ -36,7 +36,7 @@ def seeded(seed: int, *, part: str = "") -> Iterator[None]:
 
 
 def import_seeded(key: str, part: str, seed: int) -> None:
-    """Import the file of an own part, which may draw its data at that moment; raises BadInput."""
+    """Import the file of a custom component, which may draw its data at that moment; raises BadInput."""
     with seeded(seed):
         before = generator_states()
         load(key, part)

@@ -17,7 +17,7 @@ from node.learning.language.tasks import LanguageTask
 from node.learning.language.token_policy import TokenPolicy, has_tokenizer
 from node.learning.task import Samples
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.sections.learning import TaskSection
 from protocol.host.progress import advanced
 

@@ -26,7 +26,7 @@ from node.learning.model.roles import Roles, find_roles, is_variance, named_tens
 from node.learning.model.vit import Positions, vit
 from protocol.arrays import Bytes
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own, thaw
+from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.sections.learning import Model
 from protocol.host.own_code import call, short
 from protocol.random_streams import Purpose, sub_seed

@@ -98,7 +98,7 @@ def _download(model: Model) -> Path:
         require_memory(model, sum(file.file_size or 0 for file in files))
         if num_bytes := sum(file.file_size or 0 for file in files if file.will_download):
             say(f"{name}: downloading {num_bytes / 1e6:,.0f} MB")
-        # In this thread, whose progress is a sign of life. What breaks off has no configuration.
+        # In this thread, whose progress is a heartbeat. What breaks off has no configuration.
         for file in sorted(files, key=lambda file: file.filename == CONFIG):
             path = hf_hub_download(name, file.filename, revision=file.commit_hash, tqdm_class=progress)
     except HearsayError:

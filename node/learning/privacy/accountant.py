@@ -15,7 +15,7 @@ from node.learning.privacy.library import opacus
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Training
 from protocol.experiment.sections.privacy import Privacy
-from protocol.stored.privacy_spent import Phase, PrivacySpent
+from protocol.stored.privacy_spent import PrivacyPhase, PrivacySpent
 
 ORDERS = (*(1 + tenths / 10 for tenths in range(1, 100)), *range(12, 64), 128, 256, 512)
 """Those of Opacus, and three more, without which epsilon never is below 0.1."""
@@ -39,14 +39,14 @@ class Accountant:
         if spent and spent.steps and not spent.phases:
             self._earlier = (self._equivalent_phase(spent),)
 
-    def phases(self, num_steps: int) -> tuple[Phase, ...]:
+    def phases(self, num_steps: int) -> tuple[PrivacyPhase, ...]:
         """Return the earlier steps and so many further ones."""
         if not num_steps:
             return self._earlier
         noise, earlier = self._privacy.noise_multiplier, self._earlier
         if earlier and (earlier[-1].sampling_rate, earlier[-1].noise_multiplier) == (self._rate, noise):
             earlier, num_steps = earlier[:-1], earlier[-1].steps + num_steps
-        return (*earlier, Phase(sampling_rate=self._rate, noise_multiplier=noise, steps=num_steps))
+        return (*earlier, PrivacyPhase(sampling_rate=self._rate, noise_multiplier=noise, steps=num_steps))
 
     def epsilon(self, num_steps: int) -> float:
         """Return an upper bound of epsilon after so many further steps."""
@@ -68,15 +68,15 @@ class Accountant:
                 f"training.batch_size"
             )
 
-    def _equivalent_phase(self, spent: PrivacySpent) -> Phase:
+    def _equivalent_phase(self, spent: PrivacySpent) -> PrivacyPhase:
         """Return a phase with the steps and the epsilon of a record that does not name its sampling rate.
 
         Epsilon grows with the rate, so a root search finds it. If a rate of 1 is too low, the noise was less.
         """
 
-        def phase(load: float) -> Phase:
+        def phase(load: float) -> PrivacyPhase:
             noise = self._privacy.noise_multiplier / max(1, load)
-            return Phase(sampling_rate=min(1, load), noise_multiplier=noise, steps=spent.steps)
+            return PrivacyPhase(sampling_rate=min(1, load), noise_multiplier=noise, steps=spent.steps)
 
         def excess(log_load: float) -> float:
             return _epsilon([phase(exp(log_load))], self._privacy.delta) - spent.epsilon
@@ -91,7 +91,7 @@ class Accountant:
         return phase(exp(brentq(excess, low, high, xtol=LOG_TOLERANCE) + LOG_TOLERANCE))
 
 
-def _epsilon(phases: Sequence[Phase], delta: float) -> float:
+def _epsilon(phases: Sequence[PrivacyPhase], delta: float) -> float:
     if not phases:
         return 0.0
     total = sum(one.steps * _divergences(one.sampling_rate, one.noise_multiplier) for one in phases)

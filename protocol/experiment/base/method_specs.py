@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from pydantic import BaseModel, PositiveInt
 
-from protocol.experiment.base.own_part import OWN
+from protocol.experiment.base.custom_component import OWN
 from protocol.experiment.base.trait import Reason, Trait
 
 

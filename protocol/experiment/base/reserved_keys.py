@@ -1,6 +1,6 @@
-"""Keys that are never the option of an own part just because that part has a parameter of their name.
+"""Keys that are never the option of a custom component just because that part has a parameter of their name.
 
-These are the keys that sections had when own parts were introduced, so this list never grows. A later key
+These are the keys that sections had when components were introduced, so this list never grows. A later key
 gives way to such a parameter: otherwise each new key could take an option away from a user's function.
 """
 
@@ -31,5 +31,5 @@ _RESERVED = {
 
 
 def is_reserved(section: str, name: str) -> bool:
-    """Say whether a key keeps its meaning beside an own part with a parameter of this name."""
+    """Say whether a key keeps its meaning beside a custom component with a parameter of this name."""
     return name in _RESERVED.get(section, "").split()

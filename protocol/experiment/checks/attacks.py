@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Iterator
 
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.sections.attacks import Attack
 from protocol.experiment.unchecked import UncheckedExperiment
 

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from math import isfinite
 
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.base.per_device import PerDevice
 from protocol.experiment.base.refusal import Refusal
 from protocol.experiment.checks.attacks import check_attacks

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.unchecked import UncheckedExperiment
 

@@ -10,8 +10,8 @@ from math import inf
 from operator import attrgetter
 from typing import NamedTuple
 
+from protocol.experiment.base.custom_component import OWN, is_own
 from protocol.experiment.base.method_specs import CORRECTION_SPECS, METHOD_SPECS, DeclaredMethod, MethodSpec
-from protocol.experiment.base.own_part import OWN, is_own
 from protocol.experiment.base.refusal import Refusal
 from protocol.experiment.base.trait import Reason, Trait
 from protocol.experiment.checks.changing import has_link_memories

@@ -70,7 +70,7 @@ def rename_in_file_(table: Table, source: str) -> list[str]:
 def rename_(table: Table, own: Collection[str]) -> list[str]:
     """Replace former keys and values in nested tables, and return a phrase for each.
 
-    own: sections with own parts. A former key is left alone there, since it is an option of such a part.
+    own: sections with components. A former key is left alone there, since it is an option of such a part.
     """
     phrases = []
     for key, section, name in _settings(table, own):

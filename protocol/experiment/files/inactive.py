@@ -9,7 +9,7 @@ from typing import TypeAlias
 
 from pydantic import BaseModel
 
-from protocol.experiment.base.own_part import OWN, PART_KEYS, PARTS, is_own
+from protocol.experiment.base.custom_component import OWN, PART_KEYS, PARTS, is_own
 from protocol.experiment.base.section import Section
 from protocol.experiment.base.trait import Reason
 from protocol.experiment.checks.script import LOOP, SCRIPT, why_replaced
@@ -62,7 +62,7 @@ _FADES_CHANGE: Condition = {"radio.doppler_hz": Not(0.0)}
 _BURSTS: Condition = {"radio.burst_packets": Not(0.0)}
 _CSMA: Condition = {"radio.access": ("csma",)}
 _UNICAST: Condition = {"radio.cast": ("unicast",), "aggregation.kind": ("server",)}
-_MODELLED: Condition = {"runtime.clock": Not("wall")}
+_SIMULATED: Condition = {"runtime.clock": Not("wall")}
 _CHOSEN_BY_ENERGY: Condition = {"aggregation.kind": ("auto",)}
 _SLEEPS: Condition = {"graph.sleep_share": Not(0.0)}
 _PACED: Condition = {"runtime.clock": ("paced",)}
@@ -250,19 +250,19 @@ NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
     "trace.contacts": {"graph.kind": ("contacts",)},
     **{f"trace.{key}": {"mobility.kind": ("trace",)} for key in ("positions", "presence")},
     **{f"trace.{key}": _LINK_TRACE for key in ("links", "channels", "missing_rows", "min_delivery")},
-    "device.frequency": _MODELLED,
+    "device.frequency": _SIMULATED,
     "device.cpu_min_hz": {"device.frequency": ("deadline",)},
     "device.cycles_per_sample": {"device.compute": ("modelled",), **_CHOSEN_BY_ENERGY},
     "device.flops_per_cycle": {"device.cycles_per_sample": ("auto",)},
-    "device.switched_capacitance": _MODELLED,
-    "device.compute": _MODELLED,
+    "device.switched_capacitance": _SIMULATED,
+    "device.compute": _SIMULATED,
     **dict.fromkeys(
         ("device.tx_circuit_power_w", "device.amplifier_efficiency"),
-        ({"radio.kind": ("digital",)}, {**_MODELLED, "aggregation.kind": ("tree", "ring", "auto")}),
+        ({"radio.kind": ("digital",)}, {**_SIMULATED, "aggregation.kind": ("tree", "ring", "auto")}),
     ),
-    "device.rx_power_w": (_ON_AIR, {**_MODELLED, "aggregation.kind": ("tree", "ring", "auto")}),
-    "device.idle_power_w": {**_MODELLED, **_CHOSEN_BY_ENERGY},
-    "device.sleep_power_w": (_SLEEPS, _MODELLED),
+    "device.rx_power_w": (_ON_AIR, {**_SIMULATED, "aggregation.kind": ("tree", "ring", "auto")}),
+    "device.idle_power_w": {**_SIMULATED, **_CHOSEN_BY_ENERGY},
+    "device.sleep_power_w": (_SLEEPS, _SIMULATED),
     "theory": _ADAPTIVE,
     "transport.shared_memory": ({"transport.kind": ("zmq", "gloo")}, _EXCHANGES),
     "transport.queue_bytes": ({"transport.kind": ("zmq", "memory")}, _EXCHANGES),

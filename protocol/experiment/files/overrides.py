@@ -6,7 +6,7 @@ from os.path import isdir, isfile
 from pathlib import Path
 
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import PART_KEYS, is_own
+from protocol.experiment.base.custom_component import PART_KEYS, is_own
 from protocol.experiment.checks.script import LOOP, SCRIPT, why_replaced
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
@@ -63,7 +63,7 @@ def with_overrides(
 ) -> Experiment:
     """Build an experiment from a table, changed by `section.key=value` overrides; raises BadInput.
 
-    folder: where the files of own parts are. tell: gets notes on former names, and warnings.
+    folder: where the files of custom components are. tell: gets notes on former names, and warnings.
     shows_method: whether the name of a method or a profile gets a note also if it is the file's own.
     for_script: whether the devices are scripts, also if no setting says so.
     """
@@ -172,7 +172,7 @@ def names_folder(name: str, beside: Path) -> bool:
 
 
 def _own_sections(table: Table, overrides: Sequence[str]) -> list[str]:
-    """Return the sections that have own parts after all overrides."""
+    """Return the sections that have custom components after all overrides."""
     table = deepcopy(table)
     for one in overrides:
         _apply_override(table, one)

@@ -1,10 +1,10 @@
-"""Own parts in experiment files: the options of a user's function stand beside its name, like other keys."""
+"""Custom components in experiment files: a function's options stand beside its name, like other keys."""
 
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TypeAlias
 
-from protocol.experiment.base.own_part import OWN, PART_KEYS, PARTS, Options, is_own, thaw
+from protocol.experiment.base.custom_component import OWN, PART_KEYS, PARTS, Options, is_own, thaw
 from protocol.experiment.base.reserved_keys import is_reserved
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.explain import fields_in
@@ -16,11 +16,11 @@ Value: TypeAlias = "str | int | float | bool | list[str | int | float | bool] | 
 Table: TypeAlias = dict[str, Value]
 
 COORDINATOR_ONLY = ("graph", "log")
-"""Sections whose own parts no device loads, unless a graph changes."""
+"""Sections whose custom components no device loads, unless a graph changes."""
 
 
-def own_parts(experiment: Experiment) -> dict[str, str]:
-    """Return the own parts of an experiment by key, as in `model.kind` -> `net:build`.
+def custom_components(experiment: Experiment) -> dict[str, str]:
+    """Return the custom components of an experiment by key, as in `model.kind` -> `net:build`.
 
     An item of a list has its index in the key, as in `log.sinks.0`.
     """
@@ -35,20 +35,20 @@ def own_parts(experiment: Experiment) -> dict[str, str]:
 
 
 def device_parts(experiment: Experiment) -> dict[str, str]:
-    """Return the own parts that devices load."""
-    own = own_parts(experiment)
+    """Return the custom components that devices load."""
+    own = custom_components(experiment)
     unloaded = set(COORDINATOR_ONLY) - ({"graph"} if experiment.graph.changes else set())
     return {key: name for key, name in own.items() if key.partition(".")[0] not in unloaded}
 
 
 def object_files(experiment: Experiment) -> dict[str, Path]:
-    """Return the files of the own parts that the Python API got as objects, by key."""
-    files = {key: file_of(name) for key, name in own_parts(experiment).items()}
+    """Return the files of the custom components that the Python API got as objects, by key."""
+    files = {key: file_of(name) for key, name in custom_components(experiment).items()}
     return {key: file for key, file in files.items() if file and is_object(file)}
 
 
 def by_section(own: Mapping[str, str]) -> dict[str, dict[str, str]]:
-    """Return the own parts of each section that has any."""
+    """Return the custom components of each section that has any."""
     sections: dict[str, dict[str, str]] = {}
     for key, name in own.items():
         sections.setdefault(key.partition(".")[0], {})[key] = name
@@ -56,18 +56,18 @@ def by_section(own: Mapping[str, str]) -> dict[str, dict[str, str]]:
 
 
 def options_of(experiment: Experiment, section: str) -> dict[str, object]:
-    """Return the options of the own parts in a section; none for a section or key without own parts."""
+    """Return the options of the components in a section; none for a section or key without components."""
     options: Options = getattr(getattr(experiment, section), "options", ())
     return thaw(options)
 
 
 def gather_options(table: Table, written: Sequence[str] | None = None, folder: Path = Path()) -> None:
-    """Move the options of own parts in nested tables to `options`, in place.
+    """Move the options of custom components in nested tables to `options`, in place.
 
     An option is a key that the section does not have, that only belongs to its built-in parts, or that gives
     way to a parameter. written: dotted keys to consider; None: all. folder: that of the experiment file.
     """
-    for name, section, own in _with_own_parts(table):
+    for name, section, own in _with_custom_components(table):
         parts = named_parts(table)[name].values()
         taken = {one for part in parts for one in read_keywords(part, folder)}
         moved = {
@@ -83,8 +83,8 @@ def gather_options(table: Table, written: Sequence[str] | None = None, folder: P
 
 
 def spread_options(table: Table) -> None:
-    """Move options back beside the names of own parts, in place; drop what only built-in parts have."""
-    for name, section, own in _with_own_parts(table):
+    """Move options back beside the names of components, in place; drop what only built-in parts have."""
+    for name, section, own in _with_custom_components(table):
         options = section.pop("options", {})
         assert isinstance(options, dict)
         usual = Experiment.model_fields[name].default.model_dump()
@@ -99,9 +99,9 @@ def spread_options(table: Table) -> None:
 
 
 def drop_options(table: Table, before: Mapping[str, Mapping[str, str]], folder: Path) -> None:
-    """Remove the options of own parts that other settings have replaced, in place.
+    """Remove the options of custom components that other settings have replaced, in place.
 
-    An option stays if one of the other own parts of its section takes it. before: what `named_parts`
+    An option stays if one of the other custom components of its section takes it. before: what `named_parts`
     returned. folder: that of the experiment file.
     """
     now = named_parts(table)
@@ -118,17 +118,17 @@ def drop_options(table: Table, before: Mapping[str, Mapping[str, str]], folder: 
 
 
 def named_parts(table: Table) -> dict[str, dict[str, str]]:
-    """Return the own parts in each section that has any: name without the folder of its file -> name."""
+    """Return the components in each section that has any: name without the folder of its file -> name."""
     found: dict[str, dict[str, str]] = {}
-    for name, section, own in _with_own_parts(table):
+    for name, section, own in _with_custom_components(table):
         values = [section[key.rpartition(".")[2]] for key in own]
         every = [one for value in values for one in (value if isinstance(value, list) else [value])]
         found[name] = {short(str(one)): str(one) for one in every if is_own(one)}
     return found
 
 
-def _with_own_parts(table: Table) -> list[tuple[str, Table, list[str]]]:
-    """Return name, table and keys of own parts for each section that has any."""
+def _with_custom_components(table: Table) -> list[tuple[str, Table, list[str]]]:
+    """Return name, table and keys of custom components for each section that has any."""
     found = []
     for name, keys in PARTS.items():
         section = table.get(name)
@@ -140,7 +140,7 @@ def _with_own_parts(table: Table) -> list[tuple[str, Table, list[str]]]:
 
 
 def _is_option(key: str, own: Sequence[str]) -> bool:
-    """Say whether a key is an option of a section's own parts, whose keys are `own`."""
+    """Say whether a key is an option of a section's custom components, whose keys are `own`."""
     section, _, name = key.partition(".")
     if name == "options" or name in PARTS[section]:
         return False

@@ -16,9 +16,9 @@ from protocol.experiment.files import methods
 from protocol.experiment.files.inactive import value_of, without_inactive
 from protocol.experiment.files.overrides import names_folder, with_overrides
 from protocol.experiment.files.own_options import (
+    custom_components,
     device_parts,
     object_files,
-    own_parts,
     spread_options,
 )
 from protocol.experiment.files.profiles import catalogue
@@ -69,7 +69,7 @@ def load(
     files = {key: _beside(path, key, file) for key, file in _files(experiment).items()}
     if names_folder(experiment.model.name, path.parent):
         files["model.name"] = _beside(path, "model.name", experiment.model.name)
-    own = {key: find_own(name, path.parent, key) for key, name in own_parts(experiment).items()}
+    own = {key: find_own(name, path.parent, key) for key, name in custom_components(experiment).items()}
     if own:
         # File names in objects start where these were made.
         usual = str(Path.cwd()) if own.keys() == object_files(experiment).keys() else "."
@@ -107,7 +107,7 @@ def _files(experiment: Experiment) -> dict[str, str]:
 
 
 def files_read(experiment: Experiment) -> dict[str, Path]:
-    """Return the files that the experiment reads, by the key that names each; own parts among them."""
+    """Return the files that the experiment reads, by the key that names each; components among them."""
     reads = {
         "data.file": experiment.data.kind in (*IN_FILES, "text"),
         "data.test_file": experiment.data.kind in IN_FILES and experiment.data.test_file != "",
@@ -119,7 +119,7 @@ def files_read(experiment: Experiment) -> dict[str, Path]:
         "radio.snr_file": experiment.radio.snr == "matrix",
         **{key: key == trace_key(experiment) for key in TRACE_KINDS},
     }
-    own = {key: file for key, name in own_parts(experiment).items() if (file := file_of(name))}
+    own = {key: file for key, name in custom_components(experiment).items() if (file := file_of(name))}
     return {key: Path(file) for key, file in _files(experiment).items() if reads[key]} | own
 
 
@@ -129,11 +129,11 @@ def files_copied(experiment: Experiment) -> dict[str, Path]:
 
 
 def files_imported(experiment: Experiment) -> dict[str, Path]:
-    """Return the user's files that own parts import, by their paths beside the copies of these parts.
+    """Return the user's files that custom components import, by their paths beside the copies of these parts.
 
     Raises BadInput if two would have the same path.
     """
-    parts = {key: file for key, name in own_parts(experiment).items() if (file := file_of(name))}
+    parts = {key: file for key, name in custom_components(experiment).items() if (file := file_of(name))}
     owners, found = {file.name: file for file in reversed(parts.values())}, {}
     for key, part in parts.items():
         for name, file in imported_files(part).items():
@@ -145,7 +145,7 @@ def files_imported(experiment: Experiment) -> dict[str, Path]:
 
 def with_files(experiment: Experiment, files: Mapping[str, str]) -> Experiment:
     """Return the experiment with other names of files; files: key -> file."""
-    own = own_parts(experiment)
+    own = custom_components(experiment)
     return with_values(
         experiment,
         {key: f"{file}:{own[key].rpartition(':')[2]}" if key in own else file for key, file in files.items()},
@@ -153,7 +153,7 @@ def with_files(experiment: Experiment, files: Mapping[str, str]) -> Experiment:
 
 
 def with_parts_in(experiment: Experiment, folder: Path, device: int = 0) -> Experiment:
-    """Return the experiment with the files of devices in another folder, where own parts then work.
+    """Return the experiment with the files of devices in another folder, where custom components then work.
 
     Data and earlier models stay where they are if the folder has none of their names. Raises BadInput for a
     part that has no file there.
@@ -233,7 +233,7 @@ def dump(experiment: Experiment, *, comments: Iterable[str] = ()) -> str:
     head = "".join(f"# {line}\n" for comment in comments for line in comment.splitlines())
     table = without_inactive(experiment).model_dump(mode="python", exclude_none=True)
     spread_options(table)
-    if not own_parts(experiment):
+    if not custom_components(experiment):
         del table["folder"]
     return head + tomli_w.dumps(_for_script(table) if experiment.has_script else table)
 

@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING, Annotated, Literal, TypeAlias, get_args
 
 from pydantic import Field
 
+from protocol.experiment.base.custom_component import OWN, Options, OrOwn
 from protocol.experiment.base.limits import MAX_DEVICES
 from protocol.experiment.base.method_specs import CORRECTION_SPECS, METHOD_SPECS, MethodSpec
-from protocol.experiment.base.own_part import OWN, Options, OrOwn
 from protocol.experiment.base.section import OrAuto, Section
 
 RobustRule: TypeAlias = Literal["trimmed_mean", "median", "krum", "clipping", "nearest_neighbours"]

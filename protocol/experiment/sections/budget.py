@@ -1,4 +1,4 @@
-"""Section `budget` of an experiment: limits of modelled joules and seconds."""
+"""Section `budget` of an experiment: limits of simulated joules and seconds."""
 
 from math import inf, isfinite
 from typing import Annotated

@@ -5,7 +5,7 @@ from typing import Annotated, Literal, get_args
 
 from pydantic import Field
 
-from protocol.experiment.base.own_part import Options, OrOwn, is_own
+from protocol.experiment.base.custom_component import Options, OrOwn, is_own
 from protocol.experiment.base.section import Section
 
 ChangingKind = Literal["in_range", "random_pairs", "exponential", "random_neighbours", "contacts"]

@@ -7,7 +7,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import Discriminator, Field, Tag
 
-from protocol.experiment.base.own_part import Options, OrOwn, is_own
+from protocol.experiment.base.custom_component import Options, OrOwn, is_own
 from protocol.experiment.base.section import NUMBER_OR_WORD, OrAuto, Section
 
 DECODING_VERSION = 2

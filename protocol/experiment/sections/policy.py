@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from protocol.experiment.base.own_part import Options, OrOwn
+from protocol.experiment.base.custom_component import Options, OrOwn
 from protocol.experiment.base.section import Section
 
 

@@ -10,7 +10,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import Field
 
-from protocol.experiment.base.own_part import Options, OrOwn, is_own, thaw
+from protocol.experiment.base.custom_component import Options, OrOwn, is_own, thaw
 from protocol.experiment.base.per_device import Each, PerDevice, least
 from protocol.experiment.base.section import Section
 from protocol.experiment.sections.contention import Contention

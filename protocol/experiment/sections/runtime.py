@@ -5,8 +5,8 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from protocol.experiment.base.custom_component import Options, OrOwn
 from protocol.experiment.base.limits import MAX_DEVICES
-from protocol.experiment.base.own_part import Options, OrOwn
 from protocol.experiment.base.section import OrAuto, Section
 
 
@@ -73,8 +73,8 @@ class Runtime(Section):
     missed."""
 
     @property
-    def life_sign_wall_s(self) -> float:
-        """Host seconds between two signs of life of a device in long work; it also notices a stop then."""
+    def heartbeat_wall_s(self) -> float:
+        """Host seconds between two heartbeats of a device in long work; it also notices a stop then."""
         return min(3.0, self.liveness_wall_s / 4, self.join_wall_s / 4)
 
 

@@ -1,6 +1,6 @@
 """Medium access: when each device may send.
 
-With `tdma` modelled time is divided into superframes of equal length, the same for all devices. A superframe
+With `tdma` simulated time is divided into superframes of equal length, the same for all devices. A superframe
 has one data slot per colour of the graph, then one acknowledgement slot per colour. Devices of one colour are
 at least three hops apart, so a device never receives from two neighbours at once, and never sends while a
 neighbour sends. A slot has one or more turns of one transmission each, as many as any device may need. A turn
@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from math import floor, inf
 
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Modulation, Radio
 from protocol.link.access.rhythm import (

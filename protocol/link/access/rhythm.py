@@ -87,12 +87,12 @@ class Computing(NamedTuple):
 
 @lru_cache(maxsize=8)
 def training_s(experiment: Experiment) -> tuple[float, ...]:
-    """Return the modelled seconds of one round's planned local training on each device."""
+    """Return the simulated seconds of one round's planned local training on each device."""
     return tuple(own.compute_air_s(own.local_step_cycles * own.local_steps) for own in fleet(experiment))
 
 
 def planned_compute_s(experiment: Experiment) -> float:
-    """Return the modelled seconds of one round's planned local training on the slowest device."""
+    """Return the simulated seconds of one round's planned local training on the slowest device."""
     return max(training_s(experiment))
 
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.experiment import Experiment
 from protocol.link.access.contention import Attempt, Medium
 from protocol.link.access.medium_access import Access, least_period_s, plan_turns

@@ -1,9 +1,9 @@
-"""Ledger of one device: modelled seconds and joules, in total and per link.
+"""Ledger of one device: simulated seconds and joules, in total and per link.
 
     computing     kappa f^2 per cycle, f cycles per second
     transmitting  P_tx T, once for a broadcast; its receivers' links share it equally
     receiving     P_rx T, with random access also for listening
-    idling        P_idle for the whole modelled time; the other powers are added to it
+    idling        P_idle for the whole simulated time; the other powers are added to it
 
 The energy of a link is what its two ends spent on it. Energy of computing and idling belongs to no link. So
 the energy of a run is the sum over its devices, and also the sum over its links plus computing and idling.
@@ -20,7 +20,7 @@ from typing import NamedTuple, TypeAlias
 from protocol.radio.hardware import Hardware
 
 Span: TypeAlias = tuple[float, float]
-"""Start and end, in modelled seconds."""
+"""Start and end, in simulated seconds."""
 
 
 class LinkAccount(NamedTuple):
@@ -113,7 +113,7 @@ class Ledger:
         self._waits.append((ready_air_s, start_air_s))
 
     def charge_idle(self, air_s: float) -> None:
-        """Charge the idle power for modelled time that has passed."""
+        """Charge the idle power for simulated time that has passed."""
         self.idle_j += self.hardware.idle_power_w * air_s
 
 

@@ -11,7 +11,7 @@ from protocol.theory.caps import Budget
 
 
 @dataclass(frozen=True, kw_only=True)
-class Exchange:
+class ChargedExchange:
     """Cost of one exchange for a device, idling included."""
 
     max_energy_j: float
@@ -19,7 +19,7 @@ class Exchange:
     expected_j: float
     """Expected joules, from the plan or from past exchanges."""
     expected_air_s: float
-    """Expected modelled seconds, waiting included."""
+    """Expected simulated seconds, waiting included."""
 
     def reserve(self, number: int) -> Budget:
         """Return the reserve for this number of consecutive exchanges."""

@@ -8,7 +8,7 @@ from math import isfinite, sqrt
 
 from protocol.experiment.experiment import Experiment
 from protocol.link.access.medium_access import waiting_power_w
-from protocol.link.budgets.reserve import Exchange, num_committed_exchanges, num_reserved_exchanges
+from protocol.link.budgets.reserve import ChargedExchange, num_committed_exchanges, num_reserved_exchanges
 from protocol.radio.hardware import Hardware
 from protocol.theory.bounds import Coefficients, coefficients
 from protocol.theory.caps import Budget, PlannedCosts, covered_steps
@@ -109,10 +109,10 @@ class StepRule:
         air_s = left.air_s / (self.experiment.rounds - round_) - self.exchange_air_s.reserve(1)
         return self.hardware.training_hz(self.experiment.device, num_local_steps=num_local_steps, air_s=air_s)
 
-    def _exchange(self, max_energy_j: float, number: int) -> Exchange:
+    def _exchange(self, max_energy_j: float, number: int) -> ChargedExchange:
         """Return the cost of each of so many exchanges."""
         waiting_w = waiting_power_w(self.experiment.radio, self.hardware)
-        return Exchange(
+        return ChargedExchange(
             max_energy_j=max_energy_j + waiting_w * self._reserved_air_s(1),
             expected_j=self.exchange_j.mean,
             expected_air_s=self._reserved_air_s(number),

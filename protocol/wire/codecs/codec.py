@@ -26,7 +26,7 @@ import numpy.typing as npt
 
 from protocol.arrays import Bytes, Float32s
 from protocol.errors import BadInput, FrameError
-from protocol.experiment.base.own_part import Options
+from protocol.experiment.base.custom_component import Options
 from protocol.wire.codecs import e4m3
 from protocol.wire.codecs.number_format import own_format
 

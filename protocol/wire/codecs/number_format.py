@@ -7,7 +7,7 @@ import numpy.typing as npt
 
 from protocol.arrays import Bytes, Float32s
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import Options, thaw
+from protocol.experiment.base.custom_component import Options, thaw
 from protocol.host.device_cache import device_cache
 from protocol.host.own_code import call, short
 

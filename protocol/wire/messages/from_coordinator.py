@@ -166,7 +166,7 @@ class Resume(Message):
     faults_from: NonNegativeInt = 0
     """First round whose planned faults have not happened yet."""
     air_s: float = 0.0
-    """Modelled time of the slowest device, at which a device continues that was lost earlier."""
+    """Simulated time of the slowest device, at which a device continues that was lost earlier."""
     spent_j: float = 0.0
     """Energy that the device has used, if that is more than its checkpoint says [J]."""
     joins: bool = False

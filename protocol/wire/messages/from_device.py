@@ -153,21 +153,21 @@ class LinkReport(Message, LinkCounts):
     tx_j: float
     rx_j: float
     missing: Literal["", "air", "wall", "dead"] = ""
-    """Why nothing was mixed. `air`: late by the modelled clock. `wall`: silent on the host's clock, or
+    """Why nothing was mixed. `air`: late by the simulated clock. `wall`: silent on the host's clock, or
     already in a later round. `dead`: the neighbour is dead."""
     stale_rounds: NonNegativeInt = 0
     """Age in rounds of the frame that was mixed (`aggregation.staleness_rounds`)."""
 
 
 class RoundCost(Message):
-    """Modelled clock of a device, and its costs of a round apart from its links (see `LinkReport`)."""
+    """Simulated clock of a device, and its costs of a round apart from its links (see `LinkReport`)."""
 
     air_s: float
-    """Modelled seconds from the start to the end of this round."""
+    """Simulated seconds from the start to the end of this round."""
     compute_air_s: float
-    """Modelled seconds of computing."""
+    """Simulated seconds of computing."""
     slot_wait_air_s: float
-    """Modelled seconds in which the device was ready to send and waited for its slot."""
+    """Simulated seconds in which the device was ready to send and waited for its slot."""
     compute_j: float
     idle_j: float
     """Energy at idle power, which is drawn all the time; computing, sending and receiving are added to it."""

@@ -10,7 +10,7 @@ from coordinator.calibration import NullView
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.membership import connection_watch
 from coordinator.control.membership.connection_watch import PROBE_WALL_S, RECONNECT_WALL_S
-from coordinator.control.roster import CLOSED, Phase
+from coordinator.control.roster import CLOSED, RunPhase
 from coordinator.control.server import Server, control_socket
 from coordinator.results.folder.run_folder import RunFolder
 from protocol.host.system import TcpState
@@ -33,7 +33,7 @@ class Served:
         self.server = Server(socket, self.roster, self.folder, NullView(), launched_s=monotonic())
         self.server._clock = lambda: self.now_s
         self.devices = [self.dial(b"%d" % k, Hello(pid=k, host="h", rank=k), make_ready(k)) for k in range(3)]
-        self.until(lambda: self.roster.phase is Phase.RUNNING)
+        self.until(lambda: self.roster.phase is RunPhase.RUNNING)
 
     def dial(self, name, *messages):
         dealer = self.stack.enter_context(self.context.socket(zmq.DEALER))

@@ -6,7 +6,7 @@ from itertools import permutations
 import pytest
 from pydantic import ValidationError
 
-from coordinator.control.roster import Phase
+from coordinator.control.roster import RunPhase
 from protocol.data.columns import ColumnCounts
 from protocol.data.labels import LabelCounts
 from protocol.data.schema import DataSummary, SampleForm
@@ -55,7 +55,7 @@ def running():
         say(it, device, read(content))
     for device, content in enumerate("xyz"):
         say(it, device, ready(device, content))
-    assert it.phase is Phase.RUNNING
+    assert it.phase is RunPhase.RUNNING
     return it
 
 
@@ -96,7 +96,7 @@ def test_device_returns_only_with_its_data():
     say(it, 1)
     [answer] = say(it, 1, read("other"))
     assert answer.message == Stop(failure=it.notices[0].partition("; the run continues")[0], bad_input=True)
-    assert (it.phase, it.of(1).active) == (Phase.RUNNING, False)
+    assert (it.phase, it.of(1).active) == (RunPhase.RUNNING, False)
     say(it, 1)
     assert sent(say(it, 1, read("y"))) == [(b"1", DataAgreed)]
     assert (b"1", Start) in sent(say(it, 1, ready(1, "y")))

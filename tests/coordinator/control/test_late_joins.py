@@ -7,7 +7,7 @@ import pytest
 
 from coordinator.calibration import NullView
 from coordinator.control.recorder import Recorder
-from coordinator.control.roster import ENDED, Phase, Roster
+from coordinator.control.roster import ENDED, Roster, RunPhase
 from coordinator.network.network import lay_out
 from coordinator.results.folder.resume_point import ResumePoint
 from coordinator.results.folder.run_folder import RunFolder
@@ -68,7 +68,7 @@ class Fleet:
 
     def say(self, device, message, now_s=0.0):
         answers = self.roster.receive(b"%d" % device, message, now_s)
-        if self.roster.phase is Phase.RUNNING and not self.recorder.has_started:
+        if self.roster.phase is RunPhase.RUNNING and not self.recorder.has_started:
             self.recorder.started()
         while self.roster.changed:
             member = self.roster.changed.pop(0)
@@ -133,7 +133,7 @@ def test_run_ends_without_a_device_that_never_comes(tmp_path):
         assert it.roster.overdue(1e6) == [0, 2]
         it.say(0, done(0))
         it.say(2, done(2))
-        assert it.roster.phase is Phase.OVER
+        assert it.roster.phase is RunPhase.OVER
         assert [event.kind for event in it.events()] == ["started"]
 
 
@@ -281,7 +281,7 @@ def test_bad_input_of_an_invited_site_amid_the_run_loses_only_that_one(tmp_path)
     with invited(tmp_path) as it:
         it.start(0, 1, 2)
         assert (b"0", DeviceDied) in sent(it.say(1, Failed(reason="sample 7: unreadable", bad_input=True)))
-        assert (it.roster.phase, it.roster.of(1).lost.reason) == (Phase.RUNNING, "sample 7: unreadable")
+        assert (it.roster.phase, it.roster.of(1).lost.reason) == (RunPhase.RUNNING, "sample 7: unreadable")
 
 
 def test_site_that_is_still_loading_learns_of_the_end(tmp_path):

@@ -378,7 +378,7 @@ def remote_devices(commands, run, *access):
 
 
 @pytest.mark.processes
-def test_own_parts_of_remote_devices(commands, hearsay, tmp_path):
+def test_custom_components_of_remote_devices(commands, hearsay, tmp_path):
     """They are in another folder there, and coordinator and devices derive their keys from a secret."""
     for folder in ("here", "there"):
         (tmp_path / folder).mkdir()

@@ -7,7 +7,7 @@ import pytest
 
 from coordinator.control.member import OutgoingMessage
 from coordinator.control.membership.hang_detector import ANSWER_WALL_S
-from coordinator.control.roster import TOO_LATE, Phase
+from coordinator.control.roster import TOO_LATE, RunPhase
 from protocol.errors import BadInput, RunError
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.experiment.sections.runtime import Runtime
@@ -38,7 +38,7 @@ def test_refused_run_is_not_running():
     it.receive(b"0", make_ready(0), 0.0)
     with pytest.raises(BadInput, match="budget"):
         it.receive(b"1", make_ready(1), 0.0)
-    assert it.phase is Phase.GATHERING
+    assert it.phase is RunPhase.GATHERING
 
 
 def test_process_restarted_before_the_start():
@@ -64,7 +64,7 @@ def test_loopback_address_is_replaced():
     it.receive(b"0", make_ready(0, address="tcp://127.0.1.1:5", host="127.0.1.1", network="a"), 0.0)
     there = make_ready(1, address="tcp://10.0.0.2:6", host="10.0.0.2", network="b")
     assert it.receive(b"1", there, 0.0) == [OutgoingMessage(b"0", ChangeAddress(towards="10.0.0.2"))]
-    assert it.phase is Phase.GATHERING
+    assert it.phase is RunPhase.GATHERING
     first, second = it.receive(
         b"0", make_ready(0, address="tcp://10.0.0.1:7", host="10.0.0.1", network="a"), 0.0
     )
@@ -278,7 +278,7 @@ def test_neighbours_in_start():
     replies = it.receive(b"4", make_ready(4), 0.0)
     assert [[n.device for n in t.message.neighbours] for t in replies] == [[1, 2, 3, 4], [0], [0], [0], [0]]
     alone = started(5, "star", aggregation={"kind": "none"})
-    assert alone.phase is Phase.RUNNING
+    assert alone.phase is RunPhase.RUNNING
 
 
 def test_refused_devices():
@@ -328,7 +328,7 @@ def test_end_of_a_run():
     it.lose(2, Loss("killed"))
     replies = it.receive(b"1", done(1), 1.0)
     assert sent(replies) == [(b"0", Bye), (b"1", Bye)]
-    assert it.phase is Phase.OVER
+    assert it.phase is RunPhase.OVER
 
 
 def test_failure_during_the_run():
@@ -340,7 +340,7 @@ def test_failure_during_the_run():
     assert it.members[1].lost.reason == "out of memory"
     it.lose(0, Loss("x"))
     it.lose(2, Loss("x"))
-    assert it.phase is Phase.OVER
+    assert it.phase is RunPhase.OVER
 
 
 def test_early_end_of_a_device():
@@ -360,7 +360,7 @@ def test_no_liveness_check_before_the_start():
     assert it.overdue(100.0) == []
     it.receive(b"1", Hello(pid=2, host="h"), 100.0)
     it.receive(b"1", make_ready(1), 100.0)
-    assert it.phase is Phase.RUNNING
+    assert it.phase is RunPhase.RUNNING
     assert it.overdue(101.0) == []  # waiting for others does not count as silence
 
 
@@ -439,7 +439,7 @@ def test_lockstep_run_ends_with_a_lost_device():
     assert [(reply.peer, reply.message) for reply in replies] == [
         (peer, Stop(failure=failure)) for peer in (b"0", b"1", b"3")
     ]
-    assert (it.phase, it.failure) == (Phase.OVER, failure)
+    assert (it.phase, it.failure) == (RunPhase.OVER, failure)
     assert it.receive(b"1", Failed(reason="device 2 has gone"), 1.0) == []  # already known
     assert it.failure == failure
 
@@ -470,7 +470,7 @@ def test_lockstep_hung_device():
     assert it.overdue(15.0 + ANSWER_WALL_S) == []
     assert it.overdue(15.1 + ANSWER_WALL_S) == [1]
     assert sent(it.lose(1, it.silence)) == []
-    assert it.phase is Phase.OVER
+    assert it.phase is RunPhase.OVER
     assert it.failure.startswith(f"device 1: does not respond ({failure}); over gloo")
 
 
@@ -487,7 +487,7 @@ def test_lockstep_training_device_is_not_hung():
     late_s = 11.6 + ANSWER_WALL_S
     assert it.overdue(late_s) == it.end_search(late_s - 1) == []
     assert sent(it.end_search(late_s)) == [(b"0", Stop)]
-    assert (it.phase, it.failure) == (Phase.OVER, failure)
+    assert (it.phase, it.failure) == (RunPhase.OVER, failure)
     assert not any(member.lost for member in it.members)
     assert it.end_search(late_s + 1) == []
 
@@ -495,9 +495,9 @@ def test_lockstep_training_device_is_not_hung():
 def test_lockstep_finished_device_ends_the_search():
     it, failure = searching(3)
     it.receive(b"1", Failed(reason=failure, was_stopped=True), 11.5)
-    assert it.phase is Phase.RUNNING
+    assert it.phase is RunPhase.RUNNING
     it.receive(b"0", done(0), 12.0)
-    assert (it.phase, it.failure) == (Phase.OVER, failure)
+    assert (it.phase, it.failure) == (RunPhase.OVER, failure)
 
 
 def test_lockstep_missing_device_after_stop():
@@ -508,7 +508,7 @@ def test_lockstep_missing_device_after_stop():
         (b"0", Bye),
         (b"1", Bye),
     ]
-    assert (it.phase, it.failure) == (Phase.OVER, "")
+    assert (it.phase, it.failure) == (RunPhase.OVER, "")
 
 
 def test_lockstep_join_time():
@@ -520,9 +520,9 @@ def test_lockstep_join_time():
 def test_lockstep_slow_device():
     it, failure = searching(3)
     for peer in (b"0", b"1"):
-        assert it.phase is Phase.RUNNING
+        assert it.phase is RunPhase.RUNNING
         it.receive(peer, Failed(reason=failure, was_stopped=True), 11.5)
-    assert it.phase is Phase.OVER
+    assert it.phase is RunPhase.OVER
     assert it.failure == failure
     assert not any(member.lost for member in it.members)
 
@@ -537,7 +537,7 @@ def test_lockstep_failure_of_the_last_device():
     it = started(2, transport={"kind": "gloo"})
     it.receive(b"1", done(1), 1.0)
     assert it.receive(b"0", Failed(reason="device 1 has gone", missed=(1,)), 2.0) == []
-    assert it.phase is Phase.OVER
+    assert it.phase is RunPhase.OVER
     assert it.failure == "device 0: device 1 has gone"
 
 

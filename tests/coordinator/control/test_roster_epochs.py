@@ -4,7 +4,7 @@ from itertools import permutations
 
 import pytest
 
-from coordinator.control.roster import Phase
+from coordinator.control.roster import RunPhase
 from protocol.host.loss import Loss
 from protocol.wire.messages.from_coordinator import Bye, DeviceDied, Schedule, TreePosition
 from protocol.wire.messages.from_device import Done, Gains, Hello
@@ -165,4 +165,4 @@ def test_all_devices_leave():
     assert (it.members[0].left, it.members[0].lost) == ("0.1 J of its 1 J are left", None)
     assert it.receive(b"2", done(2), 2.0) == []
     assert sent(it.receive(b"1", left(1), 2.0)) == [(b"0", Bye), (b"1", Bye), (b"2", Bye)]
-    assert it.phase is Phase.OVER
+    assert it.phase is RunPhase.OVER

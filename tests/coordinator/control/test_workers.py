@@ -2,7 +2,7 @@
 
 import pytest
 
-from coordinator.control.roster import Phase
+from coordinator.control.roster import RunPhase
 from protocol.errors import BadInput
 from protocol.experiment.files.resolve import parse
 from protocol.host.loss import Loss
@@ -27,7 +27,7 @@ def running(devices):
         greet(it, b"%d" % device, pid=device // 3, rank=device)
     for device in range(devices):
         it.receive(b"%d" % device, make_ready(device), 0.0)
-    assert it.phase is Phase.RUNNING
+    assert it.phase is RunPhase.RUNNING
     return it
 
 

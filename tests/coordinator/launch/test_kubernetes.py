@@ -49,7 +49,7 @@ def test_unequal_devices_are_jobs():
 
 @pytest.mark.parametrize("claim", ["", "sets"])
 def test_files_travel(tmp_path, claim):
-    """Own parts and the radio's files do always; those of data lie on the volume, if there is one."""
+    """Custom components and the radio's files do always; those of data lie on the volume, if there is one."""
     files = {"own.py": b"def net(): ...\n", "snr.txt": b"0 9\n9 0\n", "t.csv": b"a,b\n\xff,1\n"}
     for name, content in files.items():
         (tmp_path / name).write_bytes(content)

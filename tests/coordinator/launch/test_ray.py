@@ -102,7 +102,7 @@ def test_wrong_address(monkeypatch):
 
 @pytest.fixture
 def study(tmp_path):
-    """Write the small experiment with data that an own part reads from a file."""
+    """Write the small experiment with data that a custom component reads from a file."""
     folder = tmp_path / "study"
     folder.mkdir()
     (folder / "lab.py").write_text(OWN_DATA)
@@ -119,7 +119,7 @@ def study(tmp_path):
 
 
 def test_files_travel(study, tmp_path):
-    """Devices on other hosts find data, own parts, and the files that these read."""
+    """Devices on other hosts find data, custom components, and the files that these read."""
     (tmp_path / "table.csv").write_text("1,2,0")
     (tmp_path / "links").mkdir()
     experiment = load(study, (f"task.teacher={tmp_path}/table.csv", "task.kind=distillation"))

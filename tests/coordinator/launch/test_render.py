@@ -141,7 +141,7 @@ def test_devices_see_tables_beside_the_experiment(tmp_path):
         render(tmp_path, {**ALIKE, "data": {**data, "file": "/t.csv"}})
 
 
-def test_paths_of_own_parts(tmp_path):
+def test_paths_of_custom_components(tmp_path):
     """Containers see the folder of the experiment file as /experiments."""
     for name in ("e.toml", "own.py"):
         (tmp_path / name).touch()

@@ -86,12 +86,12 @@ def test_links_that_were_only_possible_are_left_out(tmp_path):
     assert (shown(tmp_path)["links"]["a"], shown(tmp_path)["links"]["b"]) == ([1], [2])
 
 
-def test_own_part_need_not_be_installed(tmp_path):
+def test_custom_component_need_not_be_installed(tmp_path):
     write_run(tmp_path, [STARTED, *rounds_of([0])], model={"kind": "absent.nets:build"})
     assert shown(tmp_path)["rounds"] == 1
 
 
-def test_package_of_an_own_part_is_not_imported(tmp_path, monkeypatch):
+def test_package_of_a_custom_component_is_not_imported(tmp_path, monkeypatch):
     """Its parameters are read all the same: `profile` is an option here."""
     (tmp_path / "site" / "lab_radios").mkdir(parents=True)
     (tmp_path / "site" / "lab_radios" / "__init__.py").write_text("raise RuntimeError('imported')")
@@ -130,7 +130,7 @@ def test_divergence(tmp_path):
     assert (document["curves"]["loss"]["mean"], document["devices"][0]["diverged"]) == ([1e300, None], 2)
 
 
-def test_sample_and_run_without_modelled_clock(tmp_path):
+def test_sample_and_run_without_simulated_clock(tmp_path):
     events = [STARTED.model_copy(update={"clock": "wall"}), *rounds_of([0])]
     write_run(tmp_path, events, runtime={"clock": "wall"})
     (tmp_path / "sample.txt").write_bytes(b"to be\xff")

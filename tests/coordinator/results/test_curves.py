@@ -103,11 +103,11 @@ def test_labels_name_what_differs(write, settings, title, labels):
 
 
 def test_missing_values_are_refused(write, tmp_path):
-    modelled, wall = write("", *reports(0.1)), write("", *reports(0.1), clock="wall")
+    simulated, wall = write("", *reports(0.1)), write("", *reports(0.1), clock="wall")
     for folder, x, y, band, error in (
-        (modelled, "round", "acuracy", "seed", "expected one of: accuracy, bytes_sent, .*, loss"),
-        (modelled, "round", "consensus", "seed", "no finite value"),
-        (modelled, "round", "consensus", "device", "use --band seed"),
+        (simulated, "round", "acuracy", "seed", "expected one of: accuracy, bytes_sent, .*, loss"),
+        (simulated, "round", "consensus", "seed", "no finite value"),
+        (simulated, "round", "consensus", "device", "use --band seed"),
         (wall, "joules", "loss", "seed", "use --x round or --x wall_s"),
         (tmp_path, "round", "loss", "seed", "not the folder of a run or a sweep"),
     ):

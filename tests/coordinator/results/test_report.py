@@ -15,7 +15,7 @@ from coordinator.results.figures.cost_panels import (
     MAX_NAMED_LINKS,
     draw_energy,
     draw_energy_per_link,
-    draw_modelled_time,
+    draw_simulated_time,
 )
 from coordinator.results.figures.report import (
     AMBER,
@@ -614,11 +614,11 @@ def test_stages_panel_without_rounds():
     assert texts_of(panel(draw_stages, run_of(2))) == ["no round was completed"]
 
 
-# Modelled time and energy
+# Simulated time and energy
 
 
 def cost(device, round_, **changes):
-    """Return a report with modelled times and energies that depend on the device."""
+    """Return a report with simulated times and energies that depend on the device."""
     usual = {
         "cost": make_cost(
             air_s=4.0 * (round_ + 1) + device,
@@ -640,8 +640,8 @@ def costs(num_rounds=2):
     return run_of(3, edges=edges, reports=[cost(d, r) for r in range(num_rounds) for d in range(3)])
 
 
-def test_modelled_time_panel():
-    axes = panel(draw_modelled_time, costs())
+def test_simulated_time_panel():
+    axes = panel(draw_simulated_time, costs())
     layers = layers_of(axes)
     assert list(layers) == ["computing", "slot wait", "sending", "receiving, waiting"]
     assert layers["computing"] == pytest.approx([2, 2, 2])
@@ -655,16 +655,16 @@ def test_modelled_time_panel():
 def test_sending_has_one_colour():
     colours = [
         patch.get_facecolor()
-        for draw_panel in (draw_stages, draw_modelled_time, draw_energy)
+        for draw_panel in (draw_stages, draw_simulated_time, draw_energy)
         for patch in panel(draw_panel, costs()).patches
         if patch.get_label() in ("send", "sending")
     ]
     assert colours == 3 * colours[:1]
 
 
-def test_modelled_time_of_parallel_links():
+def test_simulated_time_of_parallel_links():
     busy = cost(0, 0, links={1: make_link(tx_air_s=3.0), 2: make_link(tx_air_s=3.0)})
-    layers = layers_of(panel(draw_modelled_time, run_of(3, reports=[busy])))
+    layers = layers_of(panel(draw_simulated_time, run_of(3, reports=[busy])))
     assert layers["sending"][0] == 6.0
     assert layers["receiving, waiting"][0] == 0.0
 
@@ -703,7 +703,7 @@ def test_energy_per_link_panel_of_many_links():
     assert len(named.get_xticklabels()) == MAX_NAMED_LINKS
 
 
-COSTS = pytest.mark.parametrize("draw_panel", [draw_modelled_time, draw_energy, draw_energy_per_link])
+COSTS = pytest.mark.parametrize("draw_panel", [draw_simulated_time, draw_energy, draw_energy_per_link])
 
 
 @COSTS
@@ -721,7 +721,7 @@ def test_cost_panels_without_rounds(draw_panel):
 
 def test_cost_panels_without_costs():
     free = run_of(1, reports=[report(0, 0)])
-    assert texts_of(panel(draw_modelled_time, free)) == ["no simulated time has passed"]
+    assert texts_of(panel(draw_simulated_time, free)) == ["no simulated time has passed"]
     assert texts_of(panel(draw_energy, free)) == ["no energy was used"]
 
 

@@ -8,7 +8,7 @@ import torch
 
 from coordinator.results import interim_report
 from coordinator.sweep.points import runner
-from node.control.run_files import SharedFolder
+from node.control.run_files import SharedRunFolder
 from node.records.outputs import save_parameters
 from protocol.errors import RunError
 from protocol.experiment.experiment import Experiment
@@ -34,7 +34,7 @@ def test_finished_point_is_kept(tmp_path, monkeypatch):
 def test_unwritable_parameters(tmp_path, capsys):
     model = SimpleNamespace(state=lambda: {"x": torch.zeros(3)})
     welcome = SimpleNamespace(run_dir=str(tmp_path / "gone"), device=2, run_id="a")
-    assert save_parameters(model, welcome, SharedFolder(tmp_path / "gone")) == ""
+    assert save_parameters(model, welcome, SharedRunFolder(tmp_path / "gone")) == ""
     assert "device-2.safetensors: cannot be written" in capsys.readouterr().err
 
 

@@ -114,7 +114,7 @@ COST = [
 ]
 
 
-def test_modelled_time_and_energy():
+def test_simulated_time_and_energy():
     summary = summary_of(*COST)
     assert (summary.clock, summary.valid, summary.invalid_reason) == ("virtual", True, "")
     assert summary.air_s == 12.0  # the slowest clock
@@ -163,7 +163,7 @@ def test_run_without_rounds():
     assert summary.joules_per_link == {}
 
 
-def test_wall_clock_has_no_modelled_cost():
+def test_wall_clock_has_no_simulated_cost():
     summary = summary_of(*COST, runtime={"clock": "wall"})
     nothing = (None,) * 4
     assert (summary.air_s, summary.compute_air_s, summary.tx_air_s, summary.slot_wait_air_s) == nothing
@@ -330,7 +330,7 @@ def test_table_shows_validity():
     assert paced(100, 2).all_invalid_reasons() == ""
 
 
-def test_table_shows_energy_and_modelled_time():
+def test_table_shows_energy_and_simulated_time():
     lines = printed(summary_of(*COST))
     assert "simulated time (s) 12.00" in lines
     assert "airtime, all devices (s) 3.75" in lines

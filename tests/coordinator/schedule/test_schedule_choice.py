@@ -7,7 +7,7 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from coordinator.schedule.kind_choice import Channel, Gossip, choose
+from coordinator.schedule.kind_choice import Channel, GossipAlternative, choose
 from coordinator.schedule.pricing.cost_model import CostModel
 from coordinator.schedule.routes.energy_tree import min_energy_tree
 from coordinator.schedule.routes.ring import ring_order
@@ -18,7 +18,7 @@ N = 10
 NOW = drop(np.random.default_rng(1), N, area_m=1500, rayleigh=True)
 MEAN = drop(np.random.default_rng(1), N, area_m=1500)
 ALL_PAIRS = tuple(combinations(range(N), 2))
-COSTLY_GOSSIP = Gossip(ALL_PAIRS, gossip_steps=66, averages=True, cast="unicast")
+COSTLY_GOSSIP = GossipAlternative(ALL_PAIRS, gossip_steps=66, averages=True, cast="unicast")
 
 
 @dataclass(frozen=True, eq=False)
@@ -86,11 +86,15 @@ def test_gossip_is_chosen_if_cheapest():
     costs = timed(np.ones((N, N)), np.zeros((N, N)), np.ones((N, N)), "parallel")
     costs.tx_j[np.abs(np.subtract.outer(range(N), range(N))) == 1] = 0.1
     chain = tuple((i, i + 1) for i in range(N - 1))
-    one_gossip_step = choose(channel_of(mean=costs, now=costs), Gossip(chain, 1, True, "broadcast"))
+    one_gossip_step = choose(
+        channel_of(mean=costs, now=costs), GossipAlternative(chain, 1, True, "broadcast")
+    )
     assert one_gossip_step.kind == "gossip"
     assert one_gossip_step.costs["gossip"].total_j == pytest.approx(1.0)
     assert one_gossip_step.costs["tree"].total_j == pytest.approx(1.7)
-    two_gossip_steps = choose(channel_of(mean=costs, now=costs), Gossip(chain, 2, True, "broadcast"))
+    two_gossip_steps = choose(
+        channel_of(mean=costs, now=costs), GossipAlternative(chain, 2, True, "broadcast")
+    )
     assert two_gossip_steps.kind == "tree"
     assert two_gossip_steps.costs["gossip"].total_j == pytest.approx(2.0)
 
@@ -114,7 +118,7 @@ def test_chunks_shorten_tree_aggregation():
     for i in range(4):
         path[i, i + 1] = path[i + 1, i] = 1.0
     costs = timed(path, np.zeros((5, 5)), path, "parallel")
-    costly_gossip = Gossip(((0, 1),), 197, True, "unicast")
+    costly_gossip = GossipAlternative(((0, 1),), 197, True, "unicast")
     assert choose(channel_of(mean=costs, now=costs), costly_gossip).costs["tree"].air_s == 4.0
     quick = choose(channel_of(mean=costs, now=costs, chunks=8), costly_gossip)
     assert quick.costs["tree"].air_s == (4 + 7) / 8
@@ -124,7 +128,7 @@ def test_graph_without_ring():
     star = np.full((N, N), np.inf)
     star[0, 1:] = star[1:, 0] = 1.0
     costs = timed(star, np.zeros((N, N)), star, "parallel")
-    gossip = Gossip(tuple((0, i) for i in range(1, N)), 31, True, "broadcast")
+    gossip = GossipAlternative(tuple((0, i) for i in range(1, N)), 31, True, "broadcast")
     choice = choose(channel_of(mean=costs, now=costs), gossip)
     assert (choice.kind, choice.ring) == ("tree", None)
     assert set(choice.costs) == {"tree", "gossip"}
@@ -135,7 +139,7 @@ def test_graph_without_ring():
 
 def test_disconnected_devices_use_gossip():
     apart = uneven_links(np.random.default_rng(1), 4, density=0.0)
-    choice = choose(channel_of(mean=apart, now=apart), Gossip(((0, 1),), 1, False, "broadcast"))
+    choice = choose(channel_of(mean=apart, now=apart), GossipAlternative(((0, 1),), 1, False, "broadcast"))
     assert choice.kind == "gossip"
     assert choice.costs == {}
     assert choice.reason == (
@@ -145,7 +149,7 @@ def test_disconnected_devices_use_gossip():
 
 
 def test_gossip_without_consensus_is_excluded():
-    never = Gossip(ALL_PAIRS, 1, False, "broadcast")
+    never = GossipAlternative(ALL_PAIRS, 1, False, "broadcast")
     choice = choose(channel_of(mean=MEAN, now=NOW), never)
     assert "gossip" not in choice.costs
 
@@ -188,6 +192,8 @@ def test_costs_on_sparse_graph():
     for a, b in graph.edges:
         joules[a, b] = joules[b, a] = 1.0
     costs = timed(joules, np.zeros((6, 6)), joules, "tdma")
-    choice = choose(channel_of(mean=costs, now=costs), Gossip(tuple(graph.edges), 7, True, "broadcast"))
+    choice = choose(
+        channel_of(mean=costs, now=costs), GossipAlternative(tuple(graph.edges), 7, True, "broadcast")
+    )
     assert set(choice.costs) == {"tree", "ring", "gossip"}
     assert choice.costs["ring"].total_j == pytest.approx(2 * 5 / 6 * 6)

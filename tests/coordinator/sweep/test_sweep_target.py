@@ -48,7 +48,7 @@ def test_best_device_does_not_count(tmp_path):
     assert costs_to(0.95, write_log(tmp_path)) is None
 
 
-def test_error_as_score_without_modelled_time(tmp_path):
+def test_error_as_score_without_simulated_time(tmp_path):
     folder = write_log(tmp_path, score=Score(higher_is_better=False), clock="wall")
     assert costs_to(0.3, folder) == (1, 300, None, None)
 

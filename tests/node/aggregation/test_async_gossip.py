@@ -451,11 +451,11 @@ def test_leaving_is_reproducible():
             assert gone == sorted(gone)  # permanently
             assert not any(h.packets_sent for h, dead in zip(heard[1:], gone, strict=False) if dead)
         assert any(report.links[2].missing == "dead" for report in it.reports[0])
-        assert modelled(it) == modelled(runs[0])
+        assert simulated(it) == simulated(runs[0])
         assert all((it.parameters[name] == runs[0].parameters[name]).all() for name in it.parameters)
 
 
-def modelled(it):
+def simulated(it):
     """Return the reports without bytes: the number of clock messages depends on the host."""
     return {
         device: [report.model_copy(update={"bytes_sent": 0}) for report in reports]
@@ -495,4 +495,4 @@ def test_budgets_without_timeouts(shares, of, radio, idle_power_w, kind):
         for device in range(4):
             spent = it.joules(device) if of == "joules" else it.air_s(device)
             assert spent <= budget[device] * (1 + 1e-9)
-    assert modelled(runs[0]) == modelled(runs[1])
+    assert simulated(runs[0]) == simulated(runs[1])

@@ -1,4 +1,4 @@
-"""Modelled time and energy of an exchange, by hand, and the deadline in airtime.
+"""Simulated time and energy of an exchange, by hand, and the deadline in airtime.
 
 300 float32 numbers in packets of 64 bytes are 20 full packets of 512 bits. At 1 MHz, QPSK carries 2 Mbit/s
 and BPSK, which carries headers of 60 bytes and bitmaps of 20 bits, 1 Mbit/s.
@@ -291,7 +291,7 @@ def test_clock_over_rounds(radio):
         assert past.air_s == pytest.approx([round_s, 2 * round_s, 3 * round_s], abs=1e-15)
 
 
-# The deadline in modelled time
+# The deadline in simulated time
 
 DEADLINES = pytest.mark.parametrize("radio", [PARALLEL, ONE_SIDED], ids=["symmetric", "one-sided"])
 
@@ -402,7 +402,7 @@ def test_straggler():
     assert pasts[2].air_s[0] == pytest.approx(64 + FRAME_S + ACK_S)  # it learns that it was late
 
 
-def test_no_modelled_time_with_wall_clock():
+def test_no_simulated_time_with_wall_clock():
     experiment = experiment_of(ONE_SIDED, devices=2)
     experiment = experiment.model_copy(
         update={"runtime": experiment.runtime.model_copy(update={"clock": "wall"})}

@@ -193,7 +193,7 @@ def test_choco_misses_the_minimum():
 
 @pytest.mark.long
 def test_one_sided_losses_lead_exact_diffusion_astray(tmp_path):
-    """That is why the pair is refused; an own part gets past that."""
+    """That is why the pair is refused; a custom component gets past that."""
     (tmp_path / "unchecked.py").write_text("from node.aggregation.correction import ExactDiffusion")
     own = (f"aggregation.correction={tmp_path}/unchecked.py:ExactDiffusion", "aggregation.beta=0.5")
     apart = ("radio.fading=none", "radio.snr_db=10")  # also a fifth, but each direction by itself

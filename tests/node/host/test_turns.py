@@ -14,7 +14,7 @@ import hearsay
 from hearsay.objects.lending import Objects
 from node.host.turns import (
     Poller,
-    Scheduler,
+    TurnScheduler,
     current_turn,
     has_ended,
     of_worker,
@@ -43,7 +43,7 @@ def own_generator_of_numpy():
 
 
 def in_turns(*functions):
-    Scheduler().run(functions, DeviceGlobals)
+    TurnScheduler().run(functions, DeviceGlobals)
 
 
 def test_devices_that_never_wait_alternate():

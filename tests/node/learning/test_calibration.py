@@ -254,7 +254,7 @@ def test_interrupted_calibration(small, monkeypatch):
         run_calibration(load_experiment(small), 3, interrupt)
 
 
-def test_constants_from_run_with_own_parts(tmp_path, monkeypatch):
+def test_constants_from_run_with_custom_components(tmp_path, monkeypatch):
     """The run has a copy of their file, which is the same as long as its content is."""
     file = Path(shutil.copytree(ROOT / "examples", tmp_path / "examples")) / "har.toml"
     with RunFolder.create(load_experiment(file), tmp_path / "run"):

@@ -18,7 +18,7 @@ from torch.nn.utils import parameters_to_vector
 
 from coordinator.results.summary.validity import spent_budgets
 from node.commands.describe import describe
-from node.control.run_files import SharedFolder
+from node.control.run_files import SharedRunFolder
 from node.learning.data.source import InMemory
 from node.learning.global_state.seeded import seeded
 from node.learning.model.flat_model import flatten
@@ -159,7 +159,7 @@ def test_layer_with_several_rows_of_a_sample():
 
 
 def ledger_in(folder, rate=0.1, **settings):
-    return PrivacyLedger(Privacy(**ON | settings), steps_of(network(), rate), SharedFolder(folder), 3)
+    return PrivacyLedger(Privacy(**ON | settings), steps_of(network(), rate), SharedRunFolder(folder), 3)
 
 
 def epsilon_of_opacus(*history):

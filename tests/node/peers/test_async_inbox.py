@@ -147,7 +147,7 @@ def test_leaving_neighbour():
 
 
 def test_neighbour_that_leaves_later():
-    """The message has arrived already, but the neighbour leaves only at 6 s of modelled time."""
+    """The message has arrived already, but the neighbour leaves only at 6 s of simulated time."""
     inbox = async_inbox_at(ROUND)
     feed(inbox, frame(1, 3, 3.0), round_passed(1, 4, 6.0, leaves=True), *IN_TIME)
     assert inbox.settle(4.0, inf) == (4.0, True)
@@ -232,7 +232,7 @@ def test_invalid_frames_are_dropped(change, verdict):
     assert rounds_of(inbox.take(1)) == []  # not settled
 
 
-def test_rounds_without_modelled_time():
+def test_rounds_without_simulated_time():
     inbox = async_inbox_at(ROUND, keeps_time=False)
     feed(inbox, frame(1, 1, 3.0), frame(1, 2, 8.0), frame(1, 3, 9.0), frame(2, 1, 6.0))
     assert inbox.settle(0.0, inf) == (0.0, False)

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from node.control.life_signs import LifeSigns
+from node.control.heartbeats import Heartbeats
 from node.peers.changing_inbox import ChangingInbox
 from node.peers.frame_filter import Frame, FrameStatus
 from node.peers.neighbours import NOTHING
@@ -69,10 +69,10 @@ def test_a_new_process_is_awaited_at_the_first_meeting_once_it_has_answered():
 
 
 @pytest.mark.parametrize(("always", "num_signs"), [(False, 0), (True, 3)])
-def test_short_rounds_send_signs_of_life_for_those_far_ahead(monkeypatch, always, num_signs):
+def test_short_rounds_send_heartbeats_for_those_far_ahead(monkeypatch, always, num_signs):
     said, now_s = [], 0
-    monkeypatch.setattr("node.control.life_signs.monotonic", lambda: now_s)
-    signs = LifeSigns(SimpleNamespace(say_working=said.append, absent=False), Runtime(), always=always)
+    monkeypatch.setattr("node.control.heartbeats.monotonic", lambda: now_s)
+    signs = Heartbeats(SimpleNamespace(say_working=said.append, absent=False), Runtime(), always=always)
     for round_ in range(10):
         signs.begin(round_)
         now_s += 1

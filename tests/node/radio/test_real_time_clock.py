@@ -162,22 +162,22 @@ def test_paced_run_on_a_slow_host(whole_run):
         f"this host is too slow for runtime.time_scale = 1e-06, or the run was suspended"
     )
     assert run.table.endswith(f"hearsay: the results are not valid: {summary['invalid_reason']}\n")
-    assert summary["air_s"] == whole_run().summary["air_s"]  # modelled time does not depend on the host
+    assert summary["air_s"] == whole_run().summary["air_s"]  # simulated time does not depend on the host
 
 
 @pytest.mark.processes
 def test_wall_clock_run(whole_run):
     run = whole_run("runtime.clock=wall")
     summary = run.summary
-    modelled = {what: value for what, value in summary.items() if "air_s" in what or "joules" in what}
-    assert modelled.keys() == {
+    simulated = {what: value for what, value in summary.items() if "air_s" in what or "joules" in what}
+    assert simulated.keys() == {
         *(f"{what}air_s" for what in ("", "compute_", "tx_", "slot_wait_")),
         *(f"joules{what}" for what in ("", "_compute", "_tx", "_rx", "_idle", "_per_device", "_per_link")),
     }
-    assert modelled.pop("joules_per_device") == []
-    assert modelled.pop("joules_per_link") == {}
-    assert set(modelled.values()) == {None}
+    assert simulated.pop("joules_per_device") == []
+    assert simulated.pop("joules_per_link") == {}
+    assert set(simulated.values()) == {None}
     assert (summary["clock"], summary["valid"]) == ("wall", True)
-    assert run.events("started")[0]["clock"] == "wall"  # the report needs this to omit modelled time
+    assert run.events("started")[0]["clock"] == "wall"  # the report needs this to omit simulated time
     for name, x in whole_run().parameters().items():  # clocks do not affect the parameters
         assert (run.parameters()[name] == x).all()

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 import zmq
 
-from node.control import life_signs
-from node.host.turns import Scheduler
+from node.control import heartbeats
+from node.host.turns import TurnScheduler
 from node.transport.in_worker import WorkerTransport
 from node.transport.shared_memory import MIN_BYTES
 from node.transport.zmq import MIN_QUEUED_FRAMES
@@ -16,7 +16,7 @@ from protocol.experiment.sections.runtime import Runtime
 
 
 def in_a_worker(function):
-    Scheduler().run([function], lambda: SimpleNamespace(save=tuple, restore=tuple))
+    TurnScheduler().run([function], lambda: SimpleNamespace(save=tuple, restore=tuple))
 
 
 @pytest.mark.parametrize("num_bytes", [8, MIN_BYTES])
@@ -50,11 +50,11 @@ def test_mailboxes(num_bytes):
 
 def test_running_device_sends_heartbeats_for_those_that_wait(monkeypatch):
     now_s, rounds = [0.0], []
-    monkeypatch.setattr(life_signs, "monotonic", lambda: now_s[0])
+    monkeypatch.setattr(heartbeats, "monotonic", lambda: now_s[0])
     control = SimpleNamespace(absent=False, say_working=lambda working: rounds.append(working.round))
 
     def work():
-        waiting, running = (life_signs.LifeSigns(control, Runtime()) for _ in range(2))
+        waiting, running = (heartbeats.Heartbeats(control, Runtime()) for _ in range(2))
         waiting.begin(4)
         for now_s[0] in range(20):
             running.begin(5)

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 import zmq
 
-from node.transport.shared_folder import VARIABLE, SharedFolder
+from node.transport.shared_folder import VARIABLE, BufferFolder
 from node.transport.shared_memory import MIN_BYTES, TABLE_BYTES, OpenedBuffers, SharedBuffer
 from node.transport.zmq import ZmqTransport
 from protocol.errors import BadInput
@@ -35,7 +35,7 @@ def device(name, folder):
     with (
         zmq.Context() as context,
         ZmqTransport.open(
-            context, "tcp://127.0.0.1:*", name=name, folder=SharedFolder(folder), **options
+            context, "tcp://127.0.0.1:*", name=name, folder=BufferFolder(folder), **options
         ) as transport,
     ):
         yield transport
@@ -62,7 +62,7 @@ def deliver_twice(sender, receiver):
 def abandoned(folder):
     """Return the file of a killed device: the system has closed its descriptor, and no more."""
     before = set(folder.iterdir())
-    os.close(SharedFolder(folder).create(os.urandom(16), 100))
+    os.close(BufferFolder(folder).create(os.urandom(16), 100))
     [file] = set(folder.iterdir()) - before
     return file
 
@@ -132,22 +132,22 @@ def test_full_folder(two, folder, monkeypatch, capsys):
 @pytest.mark.parametrize("fault", ["link", "other user", "other folder", "other sender", ""])
 def test_which_files_are_read(folder, monkeypatch, fault):
     """The last case has no fault."""
-    sent = SharedBuffer(MIN_BYTES, (), SharedFolder(folder))
+    sent = SharedBuffer(MIN_BYTES, (), BufferFolder(folder))
     [file] = folder.iterdir()
     if fault == "link":
         file.symlink_to(file.rename(folder / "elsewhere"))
     if fault == "other user":
         monkeypatch.setattr(os, "geteuid", lambda: file.stat().st_uid + 1)
-    opened = OpenedBuffers(SharedFolder(folder / "other" if fault == "other folder" else folder))
+    opened = OpenedBuffers(BufferFolder(folder / "other" if fault == "other folder" else folder))
     opened.open("0", sent.reference(1))
     payload = opened.resolve("2" if fault == "other sender" else "0", sent.reference(1), EMPTY)
     assert len(payload) == (0 if fault else MIN_BYTES)
 
 
 def test_variable(tmp_path):
-    assert SharedFolder.named_in({}) is SharedFolder.named_in({VARIABLE: ""}) is None
-    assert SharedFolder.named_in({VARIABLE: str(tmp_path)}) is not None
+    assert BufferFolder.named_in({}) is BufferFolder.named_in({VARIABLE: ""}) is None
+    assert BufferFolder.named_in({VARIABLE: str(tmp_path)}) is not None
     (tmp_path / "file").touch(0o700)
     for name in ("nowhere", "file"):
         with pytest.raises(BadInput, match=f"^{VARIABLE} = .*{name}: is not a folder"):
-            SharedFolder.named_in({VARIABLE: str(tmp_path / name)})
+            BufferFolder.named_in({VARIABLE: str(tmp_path / name)})

@@ -10,7 +10,7 @@ from coordinator.commands.link.options import LinkOptions, set_up
 from coordinator.sweep.points.axes import parse_axes
 from coordinator.sweep.points.grid import lay_out_grid
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import OWN
+from protocol.experiment.base.custom_component import OWN
 from protocol.experiment.base.section import Section
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import (
@@ -292,7 +292,7 @@ def outcome(*settings):
 
 
 def results_of(experiment):
-    """Return all results of a run except wall times; with the wall clock also without modelled joules."""
+    """Return all results of a run except wall times; with the wall clock also without simulated joules."""
     run = rehearse(experiment)
     ledgers, scheduled = run.ledgers(), run.scheduled
     if experiment.runtime.clock == "wall":  # a summary has none either

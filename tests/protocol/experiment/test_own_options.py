@@ -1,4 +1,4 @@
-"""A key that came after own parts takes no option away from a user's function."""
+"""A key that came after custom components takes no option away from a user's function."""
 
 import pytest
 

@@ -144,7 +144,7 @@ def test_copy_of_a_built_in_profile_is_the_same(loaded, tmp_path, name):
     assert loaded("", "radio.profile=my.toml") == loaded("", f"radio.profile={name}")
 
 
-def test_profile_gives_way_to_an_option_of_an_own_part(loaded, tmp_path):
+def test_profile_gives_way_to_an_option_of_a_custom_component(loaded, tmp_path):
     (tmp_path / "law.py").write_text("def hills(distance_m, profile): ...\ndef flat(distance_m): ...")
     hills = loaded("[radio]\npath_loss = 'law:hills'\nprofile = 'steep'")
     assert options_of(hills, "radio") == {"profile": "steep"}

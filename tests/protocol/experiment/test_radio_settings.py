@@ -33,7 +33,7 @@ SECTIONS = {
 }
 
 OWN = {"options", "rule"}
-"""Keys that only parts of the user's own need."""
+"""Keys that only custom components need."""
 
 
 def fault(path, overrides=()):
@@ -380,7 +380,7 @@ CONTRADICTIONS = {
         "mobility.round_s = 5001: devices of up to 20 m/s would cross an area of 100 m more than 1,000 times "
         "between two rounds; lower it",
     ),
-    "a deadline without modelled time": (
+    "a deadline without simulated time": (
         ["runtime.clock=wall", "aggregation.round_deadline_air_s=1"],
         "runtime.clock = wall: has no simulated time, which aggregation.round_deadline_air_s needs; "
         "use virtual or paced",
@@ -429,7 +429,7 @@ CONTRADICTIONS = {
         "training.averaging = normalised: divides by the number of SGD steps, and "
         "training.optimiser = adamw; use plain",
     ),
-    "adaptive local steps without modelled time": (
+    "adaptive local steps without simulated time": (
         [
             "theory.smoothness=1",
             "theory.gradient_variance=1",

@@ -8,7 +8,7 @@ import pytest
 
 from coordinator.network.network import lay_out
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import OWN, PART_KEYS
+from protocol.experiment.base.custom_component import OWN, PART_KEYS
 from protocol.experiment.base.trait import Trait
 from protocol.experiment.checks import conflicts, traits
 from protocol.experiment.checks.traits import PARTS, Part

@@ -1,4 +1,4 @@
-"""Own parts in several files."""
+"""Custom components in several files."""
 
 import json
 

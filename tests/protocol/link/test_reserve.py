@@ -4,7 +4,7 @@ import pytest
 
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.link.budgets.reserve import (
-    Exchange,
+    ChargedExchange,
     num_committed_exchanges,
     num_reserved_exchanges,
     starts_epoch,
@@ -16,14 +16,16 @@ TREE = Aggregation(kind="tree", epoch_rounds=4)
 @pytest.mark.parametrize(("number", "energy_j"), [(0, 0), (1, 5), (2, 10), (3, 12), (6, 18)])
 def test_reserve_by_hand(number, energy_j):
     """Two exchanges count with their maximum energy, the others with the expected one."""
-    needed = Exchange(max_energy_j=5, expected_j=2, expected_air_s=0.5).reserve(number)
+    needed = ChargedExchange(max_energy_j=5, expected_j=2, expected_air_s=0.5).reserve(number)
     assert (needed.energy_j, needed.air_s) == (energy_j, 0.5 * number)
 
 
 @pytest.mark.parametrize(("max_energy_j", "kept_j"), [(5, 6), (2, 0), (1, 0)])
 def test_reserve_margin_by_hand(max_energy_j, kept_j):
     """The margin is twice the difference between maximum and expected energy."""
-    assert Exchange(max_energy_j=max_energy_j, expected_j=2, expected_air_s=1).reserve_margin_j == kept_j
+    assert (
+        ChargedExchange(max_energy_j=max_energy_j, expected_j=2, expected_air_s=1).reserve_margin_j == kept_j
+    )
 
 
 def test_committed_exchanges():

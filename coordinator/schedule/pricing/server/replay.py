@@ -14,7 +14,7 @@ from coordinator.schedule.pricing.server.contended import ContendedRounds
 from coordinator.schedule.pricing.server.tiers import TieredRounds
 from coordinator.schedule.pricing.simulation import Frames
 from protocol.arrays import Floats
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, chosen, client_ranks, max_links
 from protocol.link.access.server_turns import ServerTurns, uplink_layout

@@ -63,7 +63,7 @@ class AsyncExchange(Generic[InboxT]):
         self._buffers = peers.buffer_pool(layout.payload_bytes)
         self._copies: dict[int, NeighbourModel] = {}
         self._announced_air_s = dict.fromkeys(peers.neighbours, 0.0)
-        """Modelled time before which each neighbour expects no further frame of this device [s]."""
+        """Simulated time before which each neighbour expects no further frame of this device [s]."""
         self._sent_air_s = self._end_air_s = 0.0
         self._settled = False
 
@@ -117,7 +117,7 @@ class AsyncExchange(Generic[InboxT]):
         return True
 
     def end(self) -> float:
-        """Return the modelled end of the round [s]."""
+        """Return the simulated end of the round [s]."""
         return self._end_air_s
 
     @property

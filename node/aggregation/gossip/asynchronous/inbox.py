@@ -1,4 +1,4 @@
-"""The inbox of asynchronous gossip: keeps frames until they arrive by the modelled clock.
+"""The inbox of asynchronous gossip: keeps frames until they arrive by the simulated clock.
 
 It uses no sockets and no host clock. After a device has sent its own frame, its round lasts until it has a
 frame of each living neighbour that is at most `staleness_rounds` rounds older than its own. Which frames have
@@ -51,17 +51,17 @@ class AsyncSender(SenderState):
     """What an inbox of asynchronous gossip knows of a neighbour."""
 
     left_air_s: float = inf
-    """Modelled time at which its next frame would have arrived at the earliest, once it has left [s]."""
+    """Simulated time at which its next frame would have arrived at the earliest, once it has left [s]."""
     round: int = -1
     """Round of its newest frame; all devices start with parameters of round -1."""
     not_before_air_s: float = 0.0
-    """Earliest modelled time at which its next frame can arrive [s]."""
+    """Earliest simulated time at which its next frame can arrive [s]."""
     taken: int = -1
-    """Round of its newest frame that has arrived by the modelled clock."""
+    """Round of its newest frame that has arrived by the simulated clock."""
     repeated: int = -1
     """After an interruption: round up to which it repeats frames that had arrived before."""
     frames: deque[WholeFrame] = field(default_factory=deque)
-    """Newer frames, in order: received by the host, but not yet arrived by the modelled clock."""
+    """Newer frames, in order: received by the host, but not yet arrived by the simulated clock."""
     attempts: list[Frame] = field(default_factory=list)
     """With ARQ: attempts of its next frame, until it announces that they were all."""
 
@@ -78,7 +78,7 @@ class AsyncInbox:
         num_rounds: int,
         airtimes_s: Mapping[int, float] | None,
     ) -> None:
-        """airtimes_s: airtime of a frame for each modulation number [s]; None if no modelled time is kept."""
+        """airtimes_s: airtime of a frame for each modulation number [s]; None without simulated time."""
         self._expected = expected
         self._senders = {device: AsyncSender(incarnation) for device, incarnation in incarnations.items()}
         self._staleness_rounds = staleness_rounds
@@ -87,13 +87,13 @@ class AsyncInbox:
         self._shortest_s = min(airtimes_s.values()) if airtimes_s else 0.0
         self._round = 0
         self._air_s = 0.0
-        """Modelled end of the last settled round [s]."""
+        """Simulated end of the last settled round [s]."""
         self.waits_for: list[int] = []
         """Neighbours that must send another message before the round can be settled."""
         self.dropped: Counter[tuple[int, FrameStatus]] = Counter()
 
     def state_dict(self) -> State:
-        """Return what has arrived by the modelled clock; neighbours send all later frames again."""
+        """Return what has arrived by the simulated clock; neighbours send all later frames again."""
         arrived = {d: [sender.taken, sender.not_before_air_s] for d, sender in self._senders.items()}
         return {"arrived": arrived, "air_s": self._air_s}
 
@@ -142,7 +142,7 @@ class AsyncInbox:
         return sender is not None and header.round <= sender.repeated
 
     def settle(self, air_s: float, until_air_s: float) -> tuple[float, bool]:
-        """Return the earliest possible modelled end of this round [s], and whether it is final.
+        """Return the earliest possible simulated end of this round [s], and whether it is final.
 
         air_s: when this device's own frame was complete. until_air_s: when the round ends even if frames are
         missing.

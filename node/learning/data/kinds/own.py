@@ -20,7 +20,7 @@ from node.learning.pretrained.texts import TextReader
 from protocol.data.spelling import shown
 from protocol.dataset import Dataset
 from protocol.errors import BadInput
-from protocol.experiment.base.own_part import is_own, thaw
+from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.sections.learning import Data, Model
 from protocol.host.own_code import call, load, short
 

@@ -8,7 +8,7 @@ from typing import Literal, NamedTuple
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from protocol.errors import BadInput, nearest
-from protocol.experiment.base.own_part import is_own
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat, nested
 from protocol.experiment.files.resolve import Origins, names_key, resolve, settings_in

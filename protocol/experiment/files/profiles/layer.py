@@ -53,7 +53,7 @@ class Layered(NamedTuple):
 
 
 def take_name_(table: Table, folder: Path) -> "Value | None":
-    """Remove the name of the profile from nested tables and return it, unless it is an own part's option."""
+    """Remove the name of the profile from nested tables and return it, unless it is a component's option."""
     radio = table.get("radio")
     if not isinstance(radio, dict) or "profile" not in radio:
         return None

@@ -140,7 +140,7 @@ def test_units_are_the_same_in_all_files(file):
         read(file, lb).table.features(trained.columns)
 
 
-def test_parsing_is_a_sign_of_life(file):
+def test_parsing_is_a_heartbeat(file):
     signs = []
     with on_progress(lambda: signs.append(1)):
         read(file, TRAINING.replace("size", "slow"))

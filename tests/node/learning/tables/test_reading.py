@@ -288,7 +288,7 @@ def test_bzip2_of_each_level(file, level):
     assert read(file, f"BZh{level},b,y\n{BODY}").x.tolist() == X
 
 
-def test_each_column_gives_signs_of_life(tmp_path, monkeypatch):
+def test_each_column_gives_heartbeats(tmp_path, monkeypatch):
     monkeypatch.setattr("node.learning.tables.store.cache_folder", lambda: tmp_path)
     signs = []
     with on_progress(lambda: signs.append(1)):

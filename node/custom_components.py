@@ -18,8 +18,8 @@ from protocol.wire.codecs.number_format import own_format
 from protocol.wire.messages.from_coordinator import Welcome
 
 
-def with_own_parts_from_disk(welcome: Welcome, folder: Path | None = None) -> Welcome:
-    """Return the message with own parts from a folder of this host, by default the run folder.
+def with_custom_components_from_disk(welcome: Welcome, folder: Path | None = None) -> Welcome:
+    """Return the message with custom components from a folder of this host, by default the run folder.
 
     Without keys, messages are not authenticated: one that names `os:system` must not make a device call it.
     Raises BadInput if the run folder is not on this host, or for a part that is not in the other folder.

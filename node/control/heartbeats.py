@@ -13,16 +13,16 @@ class _Worker:
     """The devices of a worker, for which the running one sends heartbeats while they wait for their turn."""
 
     def __init__(self) -> None:
-        self.devices: set[LifeSigns] = set()
+        self.devices: set[Heartbeats] = set()
         self.checked_s = monotonic()
 
 
-class LifeSigns:
+class Heartbeats:
     """Turns the progress of one device into messages; short rounds send none."""
 
     def __init__(self, control: Supervisor, runtime: Runtime, *, always: bool = False) -> None:
         """Let short rounds send signs, too, if always: others may then wait many rounds ahead."""
-        self._control, self._interval_s, self._always = control, runtime.life_sign_wall_s, always
+        self._control, self._interval_s, self._always = control, runtime.heartbeat_wall_s, always
         self._round, self._said_s = 0, monotonic()
         self.tell_neighbours: Callable[[int], object] = lambda _: None
         """Sends a heartbeat for a round over the links, while no coordinator passes it on."""
@@ -54,7 +54,7 @@ class LifeSigns:
             if silent := [one for one in worker.devices if one._said_s <= latest_s]:
                 self._say(silent)
 
-    def _say(self, devices: "list[LifeSigns]") -> None:
+    def _say(self, devices: "list[Heartbeats]") -> None:
         if self._control.absent:
             for one in devices:
                 one.tell_neighbours(one._round)

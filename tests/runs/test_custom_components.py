@@ -1,4 +1,4 @@
-"""Parts of the user's own: found, called, checked, and run by real devices."""
+"""Custom components: found, called, checked, and run by real devices."""
 
 import json
 import shutil
@@ -11,11 +11,11 @@ from safetensors.torch import save_file
 
 from coordinator.sweep.points.axes import parse_axes
 from coordinator.sweep.points.grid import lay_out_grid
-from node.assembly import prepare_own_parts, with_own_parts_from_disk
+from node.assembly import prepare_custom_components, with_custom_components_from_disk
 from node.learning.trained import build_model, load_trained
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import own_parts
+from protocol.experiment.files.own_options import custom_components
 from protocol.experiment.files.toml_file import by_content, dump, load
 from protocol.host.storage.run_files import folder_id
 from protocol.wire.messages.from_coordinator import Welcome
@@ -106,7 +106,7 @@ def study(tmp_path):
 def test_options_stand_beside_the_name(study):
     experiment = load(study, ("model.drop=0.5",))
     assert dict(experiment.model.options) == {"width": 5, "drop": 0.5}
-    assert own_parts(experiment) == {
+    assert custom_components(experiment) == {
         key: f"{study.parent}/lab.py:{key[:-5]}" for key in ("data.kind", "model.kind")
     }
 
@@ -134,9 +134,9 @@ def test_messages_name_no_code(study, tmp_path):
     (tmp_path / "run").mkdir()
     (tmp_path / "run/experiment.toml").write_text(dump(load(study)))
     with pytest.raises(BadInput, match="does not see the folder of this run"):
-        with_own_parts_from_disk(welcome)
+        with_custom_components_from_disk(welcome)
     welcome = welcome.model_copy(update={"folder_id": folder_id(welcome.run_dir)})
-    assert with_own_parts_from_disk(welcome).experiment == load(study)
+    assert with_custom_components_from_disk(welcome).experiment == load(study)
 
 
 def test_folder_with_a_colon(study, tmp_path):
@@ -220,7 +220,7 @@ def test_parts_of_exchange_are_tried_before_the_start(study, monkeypatch, overri
     """By each device: the coordinator cannot try them for devices that are started elsewhere."""
     monkeypatch.chdir(study.parent)
     with pytest.raises(error):
-        prepare_own_parts(load(study, (override,)))
+        prepare_custom_components(load(study, (override,)))
 
 
 def test_saved_model_with_constant_buffers(study, tmp_path):
@@ -233,7 +233,7 @@ def test_saved_model_with_constant_buffers(study, tmp_path):
 
 
 @pytest.mark.processes
-def test_run_with_own_parts(shell, study, tmp_path):
+def test_run_with_custom_components(shell, study, tmp_path):
     settings = (
         "data.labels=numbers",
         "task.kind=lab:Absolute",
@@ -412,4 +412,7 @@ def test_files_of_one_name(shell, study, tmp_path):
     model = ("--set", "model.kind=other.lab:model", "--set", "rounds=1")
     code, _, stderr = shell("run", study, *model, "--no-figure", "--out", tmp_path / "run")
     assert code == 0, stderr
-    assert "width=9" in Path(own_parts(load(tmp_path / "run/experiment.toml"))["model.kind"][:-6]).read_text()
+    assert (
+        "width=9"
+        in Path(custom_components(load(tmp_path / "run/experiment.toml"))["model.kind"][:-6]).read_text()
+    )

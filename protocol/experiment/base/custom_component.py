@@ -1,4 +1,4 @@
-"""Own parts: `kind = "FILE:FUNCTION"` stands wherever an experiment names a built-in part.
+"""Custom components: `kind = "FILE:FUNCTION"` stands wherever an experiment names a built-in part.
 
 The function lies in the user's FILE.py beside the experiment file, or in an installed module FILE. Its
 options stand in the same table as its name.
@@ -11,7 +11,7 @@ from pydantic import BeforeValidator, Discriminator, Field, PlainSerializer, Tag
 from pydantic_core import PydanticCustomError
 
 OWN = "FILE:FUNCTION"
-"""Placeholder for any own part."""
+"""Placeholder for any custom component."""
 
 PARTS = {
     "data": ("kind", "partition"),
@@ -25,21 +25,21 @@ PARTS = {
     "codec": ("kind", "parameters"),
     "policy": ("kind",),
 }
-"""Section -> its keys that may name an own part."""
+"""Section -> its keys that may name a custom component."""
 PART_KEYS = tuple(f"{section}.{name}" for section, names in PARTS.items() for name in names)
 
 _BuiltIn = TypeVar("_BuiltIn")
 Value: TypeAlias = "str | bool | int | float | tuple[Value, ...]"
 
-OwnPart: TypeAlias = Annotated[str, Field(pattern=r"^.+:[A-Za-z_]\w*$"), Tag("own")]
-"""Name of an own part."""
+CustomComponent: TypeAlias = Annotated[str, Field(pattern=r"^.+:[A-Za-z_]\w*$"), Tag("own")]
+"""Name of a custom component."""
 _BY_COLON = Discriminator(lambda value: "own" if isinstance(value, str) and ":" in value else "built-in")
-OrOwn: TypeAlias = Annotated[Annotated[_BuiltIn, Tag("built-in")] | OwnPart, _BY_COLON]
+OrOwn: TypeAlias = Annotated[Annotated[_BuiltIn, Tag("built-in")] | CustomComponent, _BY_COLON]
 """A built-in part or an own one, with one error message, not one for each."""
 
 
 def is_own(kind: object) -> bool:
-    """Say whether a setting names an own part; a list does if one of its items does."""
+    """Say whether a setting names a custom component; a list does if one of its items does."""
     if isinstance(kind, list | tuple):
         return any(map(is_own, kind))
     return isinstance(kind, str) and ":" in kind
@@ -76,4 +76,4 @@ Options: TypeAlias = Annotated[
     BeforeValidator(_freeze),
     PlainSerializer(thaw, return_type=dict[str, object]),
 ]
-"""Options of the own parts of a section: name and value of each."""
+"""Options of the custom components of a section: name and value of each."""

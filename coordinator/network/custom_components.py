@@ -1,0 +1,18 @@
+"""Custom components that the coordinator calls itself: graph, path loss, fading and sinks."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.own_options import by_section, custom_components, options_of
+from protocol.host.own_code import called_by_coordinator, check_options
+
+
+@contextmanager
+def custom_components_of(experiment: Experiment, *sections: str) -> Iterator[None]:
+    """Load the custom components of some sections, and let the coordinator call them; raises BadInput."""
+    with called_by_coordinator(experiment.folder):
+        for section, parts in by_section(custom_components(experiment)).items():
+            if section in sections:
+                check_options(section, parts, options_of(experiment, section))
+        yield
