@@ -2,6 +2,7 @@
 
 Heavy imports stay inside the functions, since Python may restart first.
 """
+# See docs/decisions/0031-one-environment-for-every-python.md
 
 import os
 import sys

@@ -2,6 +2,7 @@
 
 `import hearsay` loads neither torch nor the coordinator: each name is imported on first use.
 """
+# See docs/decisions/0001-top-level-packages.md
 
 from importlib import import_module
 from importlib.util import find_spec

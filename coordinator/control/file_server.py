@@ -1,4 +1,5 @@
 """Writes and reads files in the run folder for devices that do not see it, such as those on other hosts."""
+# See docs/decisions/0046-the-coordinator-writes-files-of-remote-devices.md
 
 import os
 import re

@@ -1,4 +1,5 @@
 """Gives all devices of a tree or a ring the schedule of the next epoch, once all wait for it."""
+# See docs/decisions/0022-a-schedule-is-for-an-epoch.md
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -4,6 +4,7 @@ Importing torch costs two seconds and 200 MB; a forked process saves both. `torc
 since the first optimiser of a process imports it. CUDA is never initialised before the fork. Runs in several
 threads share the server.
 """
+# See docs/decisions/0007-devices-are-forked.md
 
 import multiprocessing
 import os

@@ -1,4 +1,5 @@
 """Devices that are replicas behind one host name: counts them, and refuses them if there is no run."""
+# See docs/decisions/0026-as-many-as-the-name-has-addresses.md
 
 import socket
 from contextlib import nullcontext, suppress

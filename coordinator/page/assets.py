@@ -1,4 +1,5 @@
 """The files of the page: our own, and the chart library."""
+# See docs/decisions/0072-charts-by-plotly.md
 
 from importlib.util import find_spec
 from pathlib import Path

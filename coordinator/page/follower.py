@@ -1,4 +1,5 @@
 """Keeps the record of one run up to date with its folder, in steps that take a given time at most."""
+# See docs/decisions/0071-the-page-follows-the-log.md
 
 from collections.abc import Generator
 from itertools import count, tee

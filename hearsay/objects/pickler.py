@@ -1,4 +1,5 @@
 """cloudpickle, adapted to objects that must outlive their process and stay as they are in it."""
+# See docs/decisions/0079-objects-become-object-files.md
 
 import copyreg
 import linecache

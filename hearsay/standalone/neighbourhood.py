@@ -8,6 +8,7 @@ It takes in the presences of the neighbours, and decides what a coordinator woul
   device itself, over a link that its admitted key has opened.
 - Corrections. Each fault raises the epoch, and the highest one spreads.
 """
+# See docs/decisions/0081-neighbours-take-the-coordinators-decisions.md
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field

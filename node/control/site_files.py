@@ -3,6 +3,7 @@
 With `runtime.site_files = "local"`, the coordinator gets only the privacy record, and a placeholder of each
 checkpoint. It chooses and removes placeholders like checkpoints, and the device follows it.
 """
+# See docs/decisions/0076-a-site-owns-its-files.md
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress

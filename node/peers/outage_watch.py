@@ -1,4 +1,5 @@
-"""Lets a site that has lost all neighbours wait for them (docs/decisions/0083)."""
+"""Lets a site that has lost all neighbours wait for them."""
+# See docs/decisions/0083-a-site-waits-for-lost-neighbours.md
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

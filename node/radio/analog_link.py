@@ -6,6 +6,7 @@ noise, and answers each sender with the share of power that each block was given
 
 Running statistics are no amplitudes: they follow the energies as side information, and arrive exactly.
 """
+# See docs/decisions/0018-analog-receivers-answer.md
 
 from collections.abc import Iterable, Mapping
 from math import isnan, sqrt

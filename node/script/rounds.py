@@ -1,4 +1,5 @@
 """The rounds of a device whose local steps are a user's script: `ScriptRounds.step`."""
+# See docs/decisions/0080-a-script-runs-the-same-round.md
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext

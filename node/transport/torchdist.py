@@ -13,6 +13,7 @@ reports at once that a neighbour has gone; nccl does not.
 
 A link ends in order with a last envelope each way. If it closes without one, the run fails.
 """
+# See docs/decisions/0025-ranks-go-in-step.md
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterator

@@ -1,4 +1,5 @@
 """How the columns of a table become features: it follows from counts and sums of each site."""
+# See docs/decisions/0051-tables-are-encoded-from-counts.md
 
 import re
 from collections import Counter

@@ -1,4 +1,5 @@
 """Optional packages: the command that installs an extra, and the error without it."""
+# See docs/decisions/0011-dependencies.md
 
 import json
 import shlex

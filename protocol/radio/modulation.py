@@ -3,6 +3,7 @@
 Legend: snr instantaneous Es/N0 (energy per symbol over noise density, linear), mean_snr its mean over fading,
 ber bit-error probability.
 """
+# See docs/decisions/0033-no-more-than-the-channel-carries.md
 
 from dataclasses import dataclass
 from functools import cache

@@ -2,6 +2,7 @@
 
 Legend: snr instantaneous Es/N0 (energy per symbol over noise density, linear).
 """
+# See docs/decisions/0037-slots-fit-the-rates-of-their-links.md
 
 import numpy as np
 import numpy.typing as npt

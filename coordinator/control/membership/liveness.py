@@ -1,4 +1,5 @@
 """Timeouts of a run: which devices count as lost because they are silent or hang."""
+# See docs/decisions/0009-deadlines.md
 
 from dataclasses import dataclass
 

@@ -1,4 +1,5 @@
 """How devices agree on the encoding of their data, and keep to the data with which the run began."""
+# See docs/decisions/0052-devices-agree-on-data-through-the-coordinator.md
 
 from contextlib import suppress
 from dataclasses import dataclass, field

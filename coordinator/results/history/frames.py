@@ -3,6 +3,7 @@
 Columns have the names and units of `summary.json`. Without simulated time (`runtime.clock = "wall"`),
 simulated seconds and joules are NaN.
 """
+# See docs/decisions/0041-results-as-pandas-tables.md
 
 from collections.abc import Iterable
 from math import fsum, nan

@@ -4,6 +4,7 @@ The set of devices that can have influenced a device is an integer with one bit 
 device's own bit, and mixing adds the sender's set as it was when it sent. Sets only grow, which also covers
 what codecs, corrections and optimisers remember. See decision 0100.
 """
+# See docs/decisions/0100-a-run-is-judged-by-what-was-mixed.md
 
 from bisect import bisect_left
 from collections import defaultdict, deque

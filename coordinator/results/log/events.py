@@ -2,6 +2,7 @@
 
 A device's `Report` is stored as it was sent (protocol/wire/messages/); the coordinator creates the others.
 """
+# See docs/decisions/0006-the-report-is-the-log-line.md
 
 from collections import Counter
 from collections.abc import Iterable, Mapping

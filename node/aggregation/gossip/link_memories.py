@@ -4,6 +4,7 @@ No set of neighbours hears all frames of a device, so they cannot share a memory
 each neighbour the difference to what that one has received before, and both ends mix the difference of their
 two proposals. protocol/link/memory.py has the rules of one memory.
 """
+# See docs/decisions/0062-a-packet-names-its-memory.md
 
 from dataclasses import dataclass
 

@@ -1,4 +1,5 @@
 """Sources, from which a trainer draws batches: tensors in memory, or samples that are read on demand."""
+# See docs/decisions/0053-batches-come-from-a-source.md
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace

@@ -1,4 +1,5 @@
 """The cache of unpacked image sets: one file per machine, mapped into memory by all devices."""
+# See docs/decisions/0021-images-once-per-machine.md
 
 from collections.abc import Mapping
 from hashlib import blake2b

@@ -1,4 +1,5 @@
 """Settings without effect: those that need another value of some other setting."""
+# See docs/decisions/0038-settings-without-effect-are-refused.md
 
 from collections.abc import Mapping
 from dataclasses import dataclass

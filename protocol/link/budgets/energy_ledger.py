@@ -11,6 +11,7 @@ the energy of a run is the sum over its devices, and also the sum over its links
 Source of the computing model: Burd and Brodersen, "Processor design for portable systems", J. VLSI Signal
 Processing 13, 1996.
 """
+# See docs/decisions/0016-idle-power-is-a-base-load.md
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
