@@ -115,6 +115,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
           - papers/deepseek-v3.md
           - papers/deepseek-r1.md
   - Developers:
+      - developers/architecture.md
       - developers/wire.md
       - developers/simulation.md
       - developers/inputs.md

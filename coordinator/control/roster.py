@@ -2,6 +2,15 @@
 
 It takes in messages of devices and returns the messages to send. A run gathers until enough devices are
 ready, continues with the devices that are left, and is over when each device is done or lost.
+
+Invariants (docs/developers/architecture.md has the states):
+
+- The phase only advances. From the start on, each device has one `Member`; an absent one counts as lost.
+- A member stands for one process. A new one gets a higher incarnation, and the old one is no longer heard.
+- Each loss is announced to all active neighbours, or ends the run if no device can continue without it.
+- Corrections are reset after each loss, and again once all devices are in step after a return or an outage.
+- A device that waits for parameters has an active donor; if none is left, it is lost again.
+- A finished device gets Bye only when none is active, since a neighbour may still need its frames.
 """
 
 from collections.abc import Sequence

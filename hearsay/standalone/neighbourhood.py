@@ -7,6 +7,15 @@ It takes in the presences of the neighbours, and decides what a coordinator woul
 - Death and return. Each device judges its own neighbours. Address and key for frames are taken only from the
   device itself, over a link that its admitted key has opened.
 - Corrections. Each fault raises the epoch, and the highest one spreads.
+
+Invariants (docs/developers/architecture.md has the states):
+
+- The phase only advances, `beginning` is set once, and the epoch never falls.
+- At most one process of a neighbour counts as living; a newer one replaces it.
+- An admitted neighbour is living. After the beginning, each change of the admitted ones is in `news`.
+- Losing an admitted neighbour raises the epoch, unless it or this device is done.
+- After `advance`, the donor is a running neighbour whose link works in both directions, or None.
+- A presence is the whole state of its sender, so the next one makes up for one that was lost.
 """
 # See docs/decisions/0081-neighbours-take-the-coordinators-decisions.md
 

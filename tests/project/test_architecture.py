@@ -1,0 +1,18 @@
+"""The source, the architecture page and the decision records refer to each other."""
+
+import re
+
+from tests.support import ROOT
+
+
+def test_modules_link_to_all_decisions_and_to_no_missing_one():
+    packages = ("protocol", "node", "coordinator", "hearsay")
+    source = "".join(file.read_text("utf-8") for name in packages for file in (ROOT / name).rglob("*.py"))
+    linked = set(re.findall(r"docs/decisions/([\w-]+(?:\.md)?)", source))
+    assert linked == {page.name for page in (ROOT / "docs/decisions").glob("0*.md")}
+
+
+def test_the_architecture_page_names_existing_modules():
+    named = re.findall(r"`([\w/]+\.py)`", (ROOT / "docs/developers/architecture.md").read_text("utf-8"))
+    assert named
+    assert [name for name in named if not (ROOT / name).is_file()] == []
