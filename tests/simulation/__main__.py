@@ -1,0 +1,53 @@
+"""Runs seeded fault plans in one process; see docs/developers/simulation.md."""
+
+# ruff: noqa: T201
+
+import argparse
+import gc
+import sys
+import traceback
+from time import process_time
+
+from tests.simulation.invariants import applied
+from tests.simulation.runner import FLEETS, draw, simulate
+
+
+def main(arguments=None):
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
+    parser.add_argument("--plans", type=int, default=100, help="number of seeds (default: %(default)s)")
+    parser.add_argument("--first-seed", type=int, default=0)
+    parser.add_argument("--mode", choices=FLEETS, nargs="+", default=FLEETS, help="skip the other plans")
+    parser.add_argument("--stop", action="store_true", help="stop at the first failure")
+    parser.add_argument("--verbose", action="store_true", help="print the transcript of each plan")
+    args = parser.parse_args(arguments)
+    began_s, num_plans, num_failed = process_time(), 0, 0
+
+    def report():
+        print(f"{num_plans} plans, {num_failed} failed, {process_time() - began_s:.0f} CPU s", dict(applied))
+
+    for seed in range(args.first_seed, args.first_seed + args.plans):
+        if (plan := draw(seed)).mode not in args.mode:
+            continue
+        num_plans += 1
+        try:
+            with simulate(plan) as fleet:
+                if args.verbose:
+                    print(f"{fleet.world.transcript}\n{plan}")
+        except Exception as error:  # noqa: BLE001  # the other plans still run
+            num_failed += 1
+            if args.verbose:
+                traceback.print_exc(file=sys.stdout)
+            print(f"seed {seed}: {traceback.format_exception_only(error)[0].splitlines()[0]}\n  {plan}")
+            print(f"  replay: {parser.prog} --first-seed {seed} --plans 1 --verbose")
+            if args.stop:
+                break
+        if num_plans % 250 == 0 and num_plans < args.plans:
+            report()
+    report()
+    return int(num_failed > 0)
+
+
+if __name__ == "__main__":
+    sys.stdout.reconfigure(line_buffering=True)
+    gc.freeze()  # collections would walk through all objects of torch
+    sys.exit(main())

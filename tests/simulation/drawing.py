@@ -1,0 +1,54 @@
+"""Draws the plan of a seed."""
+
+from math import inf
+from random import Random
+
+from tests.simulation.plan import ALL, COORDINATOR, Fault, Plan, merged
+
+METHODS = (
+    {},
+    {"aggregation": {"correction": "exact_diffusion"}, "rounds": 16},
+    {"aggregation": {"correction": "exact_diffusion"}, "rounds": 16},
+    {"aggregation": {"method": "gradient_tracking"}, "rounds": 16},
+    {"aggregation": {"staleness_rounds": 2}},
+    {"aggregation": {"kind": "tree", "epoch_rounds": 3}},
+    {"aggregation": {"kind": "server"}, "graph": {"kind": "star"}},
+    {"aggregation": {"kind": "server", "correction": "scaffold"}, "graph": {"kind": "star"}},
+    {"codec": {"kind": "rotated"}},
+    {},
+)
+KINDS = {
+    "local": ("kill", "kill", "kill", "terminate", "pause", "pause", "full_disk"),
+    "sites": ("kill", "kill", "terminate", "power_off", "pause", "partition", "partition", "full_disk"),
+}
+DURATIONS_S = (0.2, 1.0, 3.0, 6.0, 15.0)
+"""On both sides of the timeouts of neighbours, coordinator, TCP and outages."""
+
+
+def draw_coordinated(seed, mode):
+    random = Random(seed)
+    settings = merged({"devices": random.choice((2, 3, 3, 4)), "rounds": 8}, random.choice(METHODS))
+    runtime, devices = {}, range(settings["devices"])
+    step_s = random.choice((0.05, 0.4, 0.8))
+    faults, round_ = [], random.randrange(-1, 8)
+    for _ in range(random.choice((1, 2, 2, 3))):
+        kind = random.choice(KINDS[mode])
+        target = COORDINATOR if random.random() < 0.3 else random.choice(devices)
+        if kind in ("kill", "power_off") and random.random() < 0.1:
+            target = ALL
+        may_last = target in devices and kind in ("kill", "terminate", "power_off")
+        lasts_s = random.choice(DURATIONS_S + (inf,) * may_last) * random.uniform(0.7, 1.3)
+        others = [one for one in (*devices, COORDINATOR) if one != target and random.random() < 0.4]
+        others = tuple(others) if kind == "partition" else ()
+        delay_s = random.uniform(0, 1.3 * step_s)
+        faults.append(Fault(kind, target, round_, round(lasts_s, 2), round(delay_s, 3), others))
+        round_ = min(round_ + random.choice((0, 0, 1, 2, 4)), settings["rounds"] - 1)
+    if mode == "local" and random.random() < 0.3:
+        runtime["restarts"] = 0
+    if mode == "sites" and random.random() < 0.25:
+        runtime["site_files"] = "local"
+    has_server = settings.get("aggregation", {}).get("kind") == "server"
+    if mode == "sites" and len(devices) > 2 and not has_server and random.random() < 0.25:
+        runtime["start_devices"] = len(devices) - 1
+        faults.append(Fault("late", random.choice(devices), random.randrange(6)))
+    return Plan(mode, tuple(faults), settings | ({"runtime": runtime} if runtime else {}), step_s, seed)

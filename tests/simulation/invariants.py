@@ -1,0 +1,160 @@
+"""What must hold after every plan. Each check compares results of the run with what truth.py has observed.
+
+That the run ends is checked by `World.run`.
+"""
+
+from collections import Counter
+from itertools import permutations
+
+import networkx as nx
+import numpy as np
+from safetensors.numpy import load_file
+
+from protocol.errors import EXIT_ALONE, EXIT_FAILED
+from protocol.experiment.outages import long_outage_rounds
+from protocol.host.storage.run_files import parameters_file
+from tests.simulation.plan import ALL, COORDINATOR
+
+CALM_ROUNDS = 5
+"""Rounds in step within which a reset is requested, has spread, and has taken effect."""
+applied = Counter()
+"""How often the checks with a precondition had something to check."""
+
+
+def check_with_coordinator(fleet):
+    no_process_crashes(fleet)
+    assert fleet.is_finished, "resuming does not finish the run"
+    summary = fleet.summary
+    gone = {*summary.devices_lost, *summary.devices_absent}
+    stayed = {device: life for device, life in finishers(fleet).items() if device not in gone}
+    assert {*stayed, *gone} == {*fleet.devices}, "a device counts as finished, and is not"
+    healthy_devices_finish(fleet, stayed)
+    rounds_are_logged_once(fleet, fleet.events, stayed)
+    corrections_are_balanced(fleet)
+    sites_keep_their_models(fleet)
+    run_folder_has_the_models(fleet, stayed)
+    exit_codes_tell_who_was_alone(fleet)
+    verdict_agrees_with_reach(fleet, summary, stayed)
+    if (last := fleet.coordinators[-1]) not in fleet.struck:
+        assert last.exit_code == (0 if summary.valid else EXIT_FAILED), "the exit code is not the verdict"
+
+
+def finishers(fleet):
+    """Return the newest life of each device that has completed the last round."""
+    return {life.device: life for life in fleet.truth.lives if fleet.experiment.rounds - 1 in life.rounds}
+
+
+def no_process_crashes(fleet):
+    for process in fleet.world.processes.values():
+        assert "Traceback" not in process.output, f"{process.name} has crashed"
+
+
+def healthy_devices_finish(fleet, stayed):
+    """No fault of others costs a device its run."""
+    hit = {one for _, fault in fleet.applied for one in (fault.target, *fault.others)}
+    hit |= {d for d in fleet.devices if fleet.processes.get(d) in fleet.struck}
+    is_cut = any(
+        f.kind == "partition" and (f.target == COORDINATOR or f.others[1:]) for _, f in fleet.applied
+    )
+    if ALL not in hit and not is_cut and not fleet.plan.settings.get("resources"):
+        began = {life.device for life in fleet.truth.lives if 0 in life.rounds}
+        assert began - hit <= {*stayed}, "a device without a fault has not finished"
+
+
+def rounds_are_logged_once(fleet, events, stayed):
+    reports = Counter((event.device, event.round) for event in events if event.kind == "report")
+    assert set(reports.values()) <= {1}, "a report is logged twice"
+    real = {(life.device, round_) for life in fleet.truth.lives for round_ in life.rounds}
+    assert reports.keys() <= real, "a round is logged that no device has completed"
+    for device, life in stayed.items():
+        missing = [round_ for round_ in life.rounds if (device, round_) not in reports]
+        assert not missing or life.process in fleet.struck, (
+            f"the log lacks rounds: {missing} of device {device}"
+        )
+    measured = [event.round for event in events if event.kind == "consensus"]
+    assert len(measured) == len(set(measured)), "a round is measured twice"
+
+
+def corrections_are_balanced(fleet):
+    """Once the devices that are left are in step again, their corrections sum to zero."""
+    lives, last = finishers(fleet), fleet.experiment.rounds - 1
+    if not fleet.plan.has_corrections or len(lives) < 2:
+        return
+    calm = range(last + 1 - CALM_ROUNDS, last + 1)
+    for life in lives.values():
+        neighbours = sorted(life.averager.peers.neighbours.keys() & lives.keys())
+        if not all(r in life.rounds and (life.rounds[r].newest[neighbours] == r).all() for r in calm):
+            return
+    if min(life.rounds[calm[0]].ended_s for life in lives.values()) < fleet.settled_s():
+        return
+    applied["corrections"] += 1
+    drifts = np.array([life.rounds[last].drift for life in lives.values()])
+    assert abs(drifts.sum(axis=0)).max() < 1e-5, "corrections do not sum to zero"
+
+
+def _holds(folder, life):
+    file = folder / parameters_file(life.device)
+    stored = np.concatenate([x.ravel() for x in load_file(file).values()]) if file.is_file() else []
+    return np.array_equal(np.sort(stored), np.sort(life.model))
+
+
+def sites_keep_their_models(fleet):
+    for device, life in finishers(fleet).items():
+        if (folder := fleet.site_folder(device)) and life.process not in fleet.struck:
+            is_elsewhere = life.process.exit_code == EXIT_FAILED and _holds(fleet.folder, life)
+            is_repeated = any(one.rounds for one in fleet.truth.after(life))
+            assert _holds(folder, life) or is_elsewhere or is_repeated, f"a site has lost its model: {device}"
+
+
+def run_folder_has_the_models(fleet, stayed):
+    for device, life in stayed.items():
+        site = fleet.site_folder(device)
+        if not _holds(fleet.folder, life):
+            is_local = site and fleet.experiment.runtime.site_files == "local"
+            is_said = any(parameters_file(device) in line for line in fleet.summary.warnings)
+            assert is_local or is_said, f"the run folder lacks a model without a warning: {device}"
+            assert site, f"a finished model is lost: {device}"
+
+
+def exit_codes_tell_who_was_alone(fleet):
+    """A site exits with 0 only after an exchange in the last rounds, and with 4 only without one."""
+    total, staleness = fleet.experiment.rounds, fleet.experiment.aggregation.staleness_rounds
+    first = total - long_outage_rounds(total)
+    for life in fleet.truth.lives:
+        if not fleet.site_folder(life.device) or life.process in fleet.struck or not fleet.plan.is_traced:
+            continue
+        if {*range(first - staleness, total)} <= life.rounds.keys():
+            last = max((round_ for round_, one in life.rounds.items() if one.has_mixed), default=-1)
+            if last < first - staleness:
+                applied["alone"] += 1
+                assert life.process.exit_code != 0, f"a site was alone, and exits with 0: {life.device}"
+            elif last >= first:
+                assert life.process.exit_code != EXIT_ALONE, (
+                    f"a site has mixed, and exits with 4: {life.device}"
+                )
+
+
+def verdict_agrees_with_reach(fleet, summary, stayed):
+    """Reach bounds what is in the models; separated devices get a warning, and connected ones get none."""
+    if not fleet.plan.is_traced or not stayed:
+        return
+    for device, life in stayed.items():
+        assert summary.reach.devices[device] >= len(fleet.truth.reach(life)), f"reach is too small: {device}"
+    total, staleness = fleet.experiment.rounds, fleet.experiment.aggregation.staleness_rounds
+    first = total - long_outage_rounds(total)
+
+    def are_connected(since):
+        graph = nx.empty_graph(stayed, nx.DiGraph)
+        graph.add_edges_from(
+            (a, b) for a, b in permutations(stayed, 2) if stayed[b].rounds[total - 1].newest[a] >= since
+        )
+        return nx.is_strongly_connected(graph)
+
+    if not are_connected(first - 1 - staleness):
+        applied["separated"] += 1
+        assert summary.reach.warnings or not summary.valid, "devices are separated without a warning"
+    elif are_connected(total - 1) and len(stayed) == len(fleet.devices):
+        applied["connected"] += 1
+        assert summary.valid, f"connected devices count as invalid: {summary.invalid_reason}"
+        if all(len(fleet.truth.reach(life)) == len(stayed) for life in stayed.values()):
+            assert not summary.reach.warnings, f"connected devices get a warning: {summary.reach.warnings}"

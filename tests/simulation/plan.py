@@ -1,0 +1,68 @@
+"""A plan: an experiment, how its devices are started, and the faults that it meets."""
+
+from dataclasses import dataclass, field
+from math import inf
+
+from protocol.experiment.files.resolve import parse
+
+COORDINATOR, ALL = "coordinator", "all"
+LIVENESS_S = 2.0
+SMALL = {
+    "devices": 3,
+    "rounds": 10,
+    "graph": {"kind": "ring"},
+    "radio": {"kind": "ideal"},
+    "data": {"kind": "synthetic", "num_samples": 150, "num_features": 40, "num_classes": 3},
+    "model": {"kind": "mlp", "hidden": []},
+    "training": {"local_steps": 1, "evaluate_every": 0},
+    "runtime": {"liveness_wall_s": LIVENESS_S, "join_wall_s": 40, "outage_wall_s": 10, "checkpoint_every": 4},
+}
+
+
+@dataclass(frozen=True)
+class Fault:
+    """A fault that begins `delay_s` after a device has begun a round, or after the launch for round -1.
+
+    kill, terminate, power_off: of a process; after `lasts_s` it is started again, unless a launcher does that.
+    pause, full_disk: of a process, or its host. late: a site starts only now.
+    partition: between the target and the `others`; by default all.
+    """
+
+    kind: str
+    target: int | str
+    """A device, COORDINATOR or ALL."""
+    round: int
+    lasts_s: float = inf
+    delay_s: float = 0.0
+    others: tuple[int | str, ...] = ()
+
+
+@dataclass(frozen=True)
+class Plan:
+    """Its `repr` is the code that creates it."""
+
+    mode: str
+    """local: `hearsay run` starts the devices. sites: they run `hearsay join`. standalone: no coordinator."""
+    faults: tuple[Fault, ...] = ()
+    settings: dict = field(default_factory=dict)
+    """Merged into the sections of SMALL."""
+    step_s: float = 0.5
+    """Mean duration of the local steps of a round."""
+    seed: int = 0
+
+    @property
+    def is_traced(self):
+        """Whether tracers show exactly what was mixed; a lossy codec adds noise to them."""
+        return "codec" not in self.settings
+
+    @property
+    def has_corrections(self):
+        chosen = self.settings.get("aggregation", {}).values()
+        return self.is_traced and ("exact_diffusion" in chosen or "gradient_tracking" in chosen)
+
+    def experiment(self):
+        return parse(merged(SMALL, self.settings), source="the plan")
+
+
+def merged(settings, changes):
+    return settings | {k: settings.get(k, {}) | v if isinstance(v, dict) else v for k, v in changes.items()}

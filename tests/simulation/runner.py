@@ -1,0 +1,23 @@
+"""Runs plans, and checks the invariants."""
+
+from contextlib import contextmanager
+from functools import partial
+
+from tests.simulation.coordinated import Local, Sites
+from tests.simulation.drawing import draw_coordinated
+
+FLEETS = {"local": Local, "sites": Sites}
+DRAW = (partial(draw_coordinated, mode="local"), partial(draw_coordinated, mode="sites"))
+"""Seeds use these in turn."""
+
+
+def draw(seed):
+    return DRAW[seed % len(DRAW)](seed)
+
+
+@contextmanager
+def simulate(plan):
+    """Run a plan, check all invariants, and yield its fleet for further checks."""
+    with FLEETS[plan.mode].run(plan) as fleet:
+        fleet.check()
+        yield fleet

@@ -1,0 +1,105 @@
+"""What really happens on the devices, observed in their models and not in their reports.
+
+The first values of each model are tracers, which start at 0 and are not trained. A device raises one of them
+when it trains, and another one for each round. Only mixing can carry them into the models of other devices.
+"""
+
+from dataclasses import dataclass, field
+
+import numpy as np
+
+from node.averager import Averager, create_averager
+from tests.simulation.kernel import Process, running
+
+_begin_round, _end_round = Averager.begin_round, Averager.end_round
+
+
+@dataclass
+class Round:
+    """One round of one device."""
+
+    ended_s: float
+    newest: np.ndarray
+    """For each device: its newest round that has reached this model; -1 if none has."""
+    has_mixed: bool
+    """Whether something new of another device has arrived."""
+    drift: np.ndarray
+    """What mixing and corrections have added to the model; balanced ones sum to zero over the devices."""
+
+
+@dataclass
+class Life:
+    """One device in one process."""
+
+    device: int
+    process: Process
+    averager: Averager
+    began_s: float
+    rounds: dict[int, Round] = field(default_factory=dict)
+    model: np.ndarray | None = None
+    """After its newest round."""
+
+    @property
+    def values(self):
+        return self.averager.model.x.detach().numpy()
+
+
+class Truth:
+    """Observes all devices, and gives their local steps a duration."""
+
+    def __init__(self, num_devices, num_rounds, step_s, on_round):
+        self.lives = []
+        self._num_devices, self._num_rounds = num_devices, num_rounds
+        self._num_tracers = num_devices * (1 + num_rounds)
+        self._step_s, self._on_round = step_s, on_round
+        self._lives, self._before = {}, {}
+        self.substitutes = {
+            create_averager: self._create,
+            (Averager, "begin_round"): self._begin_round,
+            (Averager, "end_round"): self._end_round,
+        }
+
+    def after(self, life):
+        """Return the later lives of the same device."""
+        return [one for one in self.lives if one.device == life.device and one.began_s > life.began_s]
+
+    def reach(self, life):
+        """Return the devices whose training is in a model."""
+        return set(np.flatnonzero(life.model[: self._num_devices]).tolist())
+
+    def _newest(self, values):
+        tracers = values[self._num_devices : self._num_tracers].reshape(self._num_devices, -1)
+        return ((tracers != 0) * np.arange(1, self._num_rounds + 1)).max(axis=1) - 1
+
+    def _create(self, control, welcome, *arguments, **options):
+        averager, thread = create_averager(control, welcome, *arguments, **options), running.thread
+        life = self._lives[id(averager)] = Life(welcome.device, thread.process, averager, thread.world.now_s)
+        assert len(life.values) > self._num_tracers, "raise data.num_features for so many devices and rounds"
+        life.values[: self._num_tracers] = 0
+        self.lives.append(life)
+        return averager
+
+    def _begin_round(self, averager, round_):
+        life = self._lives[id(averager)]
+        self._on_round(round_)
+        newest = self._newest(life.values)
+        goes_on = _begin_round(averager, round_)
+        self._before[id(averager)] = newest, life.values[: self._num_tracers].copy()
+        return goes_on
+
+    def _end_round(self, averager, round_, learned):
+        life, thread = self._lives[id(averager)], running.thread
+        values, random = life.values, thread.world.random
+        known, values[: self._num_tracers] = self._before[id(averager)]
+        values[self._num_devices + life.device * self._num_rounds + round_] += random.uniform(0.01, 0.02)
+        if learned.trained and learned.trained.local_steps:
+            values[life.device] += random.uniform(0.01, 0.02)
+            thread.compute(self._step_s * random.uniform(0.8, 1.2))
+        trained = values.copy()
+        outcome = _end_round(averager, round_, learned)
+        life.model, newest = values.copy(), self._newest(values)
+        known[life.device] = self._num_rounds
+        drift = values - trained if averager.bias is None else averager.bias.numpy().copy()
+        life.rounds[round_] = Round(thread.world.now_s, newest, bool((newest > known).any()), drift)
+        thread.world.note(f"device {life.device}", f"[round {round_}: has {newest.tolist()}]")
+        return outcome
