@@ -25,7 +25,7 @@ from coordinator.results.summary.summary import Summary
 from coordinator.results.summary.table import print_summary
 from coordinator.terminal.live_view import LiveView
 from node.__main__ import main
-from protocol.experiment.files.toml_file import dump
+from protocol.experiment.files.toml_file import load
 from protocol.experiment.workers import worker_of
 from protocol.host.loss import UNKNOWN_EXIT
 from protocol.host.system import has_output_in
@@ -73,6 +73,7 @@ class Coordinated(Fleet):
         self.substitutes |= {
             LiveView: lambda *_: nullcontext(view),
             print_summary: nothing,
+            load: self._load,
             relay_of_run: lambda *_: nullcontext(),
             query_gpus: lambda *_: Seen(),
             fork_server.warm_up: nothing,
@@ -92,7 +93,7 @@ class Coordinated(Fleet):
     def prepare(self):
         disk = self.host(COORDINATOR).disk
         self.folder, self.file = disk / "run", disk / "plan.toml"
-        self.file.write_text(dump(self.experiment))
+        self.file.touch()
 
     def program(self, target):
         try:
@@ -121,6 +122,10 @@ class Coordinated(Fleet):
         else:
             shutil.rmtree(self.folder, ignore_errors=True)
             run(self.file, out=self.folder, figure=False)
+
+    def _load(self, file, *_, **__):
+        """Return the experiment without parsing it again, which would take a fifth of the time."""
+        return self.experiment
 
     def _show(self, event):
         if event.kind in ("died", "returned", "joined", "resumed", "ended"):
@@ -186,7 +191,7 @@ class Sites(Coordinated):
             self.world.after(RESTART_S, self.start, target)
 
     def has_ended(self):
-        """A site that waits for the next run has ended."""
+        """Count a site that waits for the next run as ended."""
         return not (self.processes[COORDINATOR].is_alive or any(one.is_alive for one in self._admitted))
 
     def _become_node(self, _python, command):

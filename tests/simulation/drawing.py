@@ -26,7 +26,7 @@ DURATIONS_S = (0.2, 1.0, 3.0, 6.0, 15.0)
 
 
 def draw_coordinated(seed, mode):
-    random = Random(seed)
+    random = Random(seed)  # noqa: S311
     settings = merged({"devices": random.choice((2, 3, 3, 4)), "rounds": 8}, random.choice(METHODS))
     runtime, devices = {}, range(settings["devices"])
     step_s = random.choice((0.05, 0.4, 0.8))

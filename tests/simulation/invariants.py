@@ -117,7 +117,7 @@ def run_folder_has_the_models(fleet, stayed):
 
 
 def exit_codes_tell_who_was_alone(fleet):
-    """A site exits with 0 only after an exchange in the last rounds, and with 4 only without one."""
+    """Exit code 0 needs an exchange in the last rounds, and 4 needs the lack of one."""
     total, staleness = fleet.experiment.rounds, fleet.experiment.aggregation.staleness_rounds
     first = total - long_outage_rounds(total)
     for life in fleet.truth.lives:

@@ -42,7 +42,7 @@ class World:
     """The clock, the queue of events, and the hosts."""
 
     def __init__(self, seed, folder):
-        self.random = Random(seed)
+        self.random = Random(seed)  # noqa: S311
         self.folder = folder
         self.now_s = 0.0
         self.hosts = {}
@@ -67,7 +67,7 @@ class World:
         if delay_s < inf:
             heappush(self._events, (self.now_s + delay_s, next(self.numbers), action, arguments))
 
-    def run(self, until, limit_s=600.0):
+    def run(self, until, limit_s=400.0):
         """Advance until a condition holds; raises Hang with the stacks of all threads."""
         events, end_s = self._events, self.now_s + limit_s
         while not until():

@@ -23,7 +23,7 @@ SMALL = {
 class Fault:
     """A fault that begins `delay_s` after a device has begun a round, or after the launch for round -1.
 
-    kill, terminate, power_off: of a process; after `lasts_s` it is started again, unless a launcher does that.
+    kill, terminate, power_off: of a process; after `lasts_s` it starts again, unless it has a launcher.
     pause, full_disk: of a process, or its host. late: a site starts only now.
     partition: between the target and the `others`; by default all.
     """

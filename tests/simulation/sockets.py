@@ -35,6 +35,8 @@ def poll(watched, timeout_ms=None):
 
 
 class Closing:
+    """A context manager that calls `close`."""
+
     def __enter__(self):
         return self
 
@@ -43,6 +45,8 @@ class Closing:
 
 
 class Context(Closing):
+    """The sockets of a process; they close when it ends."""
+
     def __init__(self):
         self.process = running.thread.process
         self.inproc = {}
@@ -71,6 +75,8 @@ class Context(Closing):
 
 
 class Frame:
+    """A part of a received message."""
+
     def __init__(self, data, more, session):
         self.bytes, self.buffer, self.more, self._session = data, memoryview(data), more, session
 
@@ -100,6 +106,8 @@ class Session(End):
 
 
 class Socket(Closing):
+    """What all kinds of sockets share: options, reading and monitoring."""
+
     def __init__(self, context):
         self.context, self.process = context, context.process
         self.host, self.world = self.process.host, self.process.world
@@ -195,6 +203,8 @@ class Socket(Closing):
 
 
 class Pair(Socket):
+    """A socket between the threads of a process."""
+
     routing_id = None
 
     def __init__(self, context):
@@ -213,6 +223,8 @@ class Pair(Socket):
 
 
 class Router(Socket):
+    """A socket that listens, and admits peers by their keys."""
+
     def __init__(self, context):
         super().__init__(context)
         self.keys = self.port = None
@@ -280,6 +292,8 @@ class Router(Socket):
 
 
 class Dealer(Socket):
+    """A socket that dials one address until it is closed."""
+
     routing_id = user = descriptor = None
 
     def __init__(self, context):

@@ -58,6 +58,8 @@ def nothing(*_):
 
 
 class Lock:
+    """A lock between simulated threads."""
+
     def __init__(self):
         self._is_held = False
 
@@ -100,6 +102,8 @@ class Executor(Closing):
 
 
 class Selector(selectors.SelectSelector):
+    """A selector for simulated descriptors."""
+
     def select(self, timeout=None):
         keys = self.get_map()
         ready = poll([(one, 1) for one in keys], None if timeout is None else max(0.0, 1000 * timeout))
