@@ -28,7 +28,8 @@ This page lists every setting of an [experiment file](experiment.md). The settin
 
 - The name of a quantity ends in its unit. `_air_s` is simulated time and `_wall_s` is wall-clock time, both
   in seconds.
-- A description that begins with "With" names the values of other settings to which the setting applies.
+- "Applies if" names the values of other settings that a setting or a section needs to have an effect. These
+  settings must apply, too. A name without a dot is in the same section.
 - `{OWN}` names a [custom component](components.md), whose options are written in the same section.
 - A setting marked *per device* takes one number for all devices, a list with one number for each device, or
   a range `{{ low = 1, high = 2 }}`, from which each device draws its number uniformly.

@@ -23,8 +23,13 @@ class Documented(BaseModel, defer_build=True):
         super().__pydantic_init_subclass__(**kwargs)
         docstrings = _attribute_docstrings(cls.__module__)
         for name, field in cls.model_fields.items():
-            field.description = field.description or docstrings.get((cls.__qualname__, name))
+            field.description = field.description or cls._help(name, docstrings.get((cls.__qualname__, name)))
         cls.model_rebuild(raise_errors=False)
+
+    @classmethod
+    def _help(cls, name: str, docstring: str | None) -> str | None:
+        """Return the description of a field."""
+        return docstring
 
 
 @cache

@@ -4,6 +4,7 @@ from typing import Annotated
 
 from pydantic import Field
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.limits import MAX_DEVICES, MAX_ROUNDS
 from protocol.experiment.base.section import Section
 from protocol.experiment.sections.aggregation import Aggregation, Codec
@@ -41,17 +42,17 @@ class UncheckedExperiment(Section):
     model: Model = Model()
     task: TaskSection = TaskSection()
     training: Training = Training()
-    privacy: Privacy = Privacy()
-    codec: Codec = Codec()
-    aggregation: Aggregation = Aggregation()
-    graph: Graph = Graph()
-    radio: Radio = Radio()
+    privacy: Annotated[Privacy, When("privacy.noise_multiplier != 0")] = Privacy()
+    codec: Annotated[Codec, When("aggregation.kind != none")] = Codec()
+    aggregation: Annotated[Aggregation, When("aggregation.kind != none")] = Aggregation()
+    graph: Annotated[Graph, When("aggregation.kind != none")] = Graph()
+    radio: Annotated[Radio, When("radio.kind != ideal")] = Radio()
     policy: PolicySection = PolicySection()
-    mobility: Mobility = Mobility()
-    trace: Trace = Trace()
+    mobility: Annotated[Mobility, When("mobility.kind = random_waypoint")] = Mobility()
+    trace: Annotated[Trace, When("graph.kind = trace|contacts or mobility.kind = trace")] = Trace()
     device: Device = Device()
     budget: Budget = Budget()
-    theory: Theory = Theory()
+    theory: Annotated[Theory, When("training.local_steps = adaptive")] = Theory()
     transport: Transport = Transport()
     runtime: Runtime = Runtime()
     resources: Resources = Resources()

@@ -14,6 +14,7 @@ from pydantic import (
 from pydantic_core import PydanticCustomError
 
 from protocol.documented import Documented
+from protocol.experiment.base.condition import When, is_wanted
 from protocol.experiment.base.refusal import Refusal, Refused
 
 NUMBER_OR_WORD = Discriminator(lambda value: "word" if isinstance(value, str) else "number")
@@ -28,6 +29,23 @@ class Section(Documented):
     """One section of an experiment; the docstrings of its attributes are the help texts of its settings."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", ser_json_inf_nan="strings")
+
+    @classmethod
+    def when(cls, name: str) -> When | None:
+        """Return the conditions that a setting declares for having an effect."""
+        return next((one for one in cls.model_fields[name].metadata if isinstance(one, When)), None)
+
+    @classmethod
+    def _help(cls, name: str, docstring: str | None) -> str | None:
+        return f"{docstring or ''} {when.help(name)}".lstrip() if (when := cls.when(name)) else docstring
+
+    def _without_effect(self) -> Iterator[str]:
+        """Yield the changed settings without effect, for a table whose conditions name only its own keys."""
+        for name, field in type(self).model_fields.items():
+            if getattr(self, name) != field.default and (when := self.when(name)):
+                for one in when.conditions():
+                    if not any(is_wanted(getattr(self, key), wanted) for key, wanted in one.items()):
+                        yield name
 
     @field_validator("*", mode="before")
     @classmethod

@@ -1,281 +1,40 @@
 """Settings without effect: those that need another value of some other setting."""
 # See docs/decisions/0038-settings-without-effect-are-refused.md
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import cache
-from math import inf
 from types import MappingProxyType
 from typing import TypeAlias
 
 from pydantic import BaseModel
 
-from protocol.experiment.base.custom_component import OWN, PART_KEYS, PARTS, is_own
+from protocol.experiment.base.condition import Condition, Not, Unless, Wanted, When, comparison, is_wanted
+from protocol.experiment.base.custom_component import OWN, PART_KEYS, PARTS
 from protocol.experiment.base.section import Section
 from protocol.experiment.base.trait import Reason
 from protocol.experiment.checks.script import LOOP, SCRIPT, why_replaced
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.sections.aggregation import ROBUST_RULES
-from protocol.experiment.sections.graph import DIRECTED_KINDS
-from protocol.experiment.sections.learning import IN_FILES
 
-
-@dataclass(frozen=True)
-class Not:
-    """Condition: any value but this one."""
-
-    value: str | float
-
-
-class Unless(Not):
-    """Condition: any value but this one, also if the setting itself has no effect."""
-
-
-Wanted: TypeAlias = tuple[str | float, ...] | Not
-Condition: TypeAlias = Mapping[str, Wanted]
-"""Settings, one of which must have a wanted value, and an effect itself."""
 Settings: TypeAlias = Mapping[str, object]
 """Values by dotted key, as in `radio.snr_db`."""
 
-_SPLIT_UNEVENLY: Condition = {"data.partition": ("dirichlet", "quantity")}
-_TABLE: Condition = {"data.kind": ("table",)}
-_SYNTHETIC: Condition = {"data.kind": ("synthetic",)}
-_SUMS: Condition = {"data.kind": ("sums",)}
-_DEEPSEEK: Condition = {"model.kind": ("deepseek",)}
-_PRETRAINED: Condition = {"model.kind": ("pretrained",)}
-_LORA: Condition = {"model.train": ("lora",)}
-_PROBLEMS: Condition = {"task.kind": ("solutions", "grpo", "distillation")}
-_GRPO: Condition = {"task.kind": ("grpo",)}
-_VIT: Condition = {"model.kind": ("vit",)}
-_ADAPTIVE: Condition = {"training.local_steps": ("adaptive",)}
-_EXCHANGES: Condition = {"aggregation.kind": Not("none")}
-_NO_SERVER: Condition = {"aggregation.kind": Not("server")}
-_ON_AIR: Condition = {"radio.kind": Not("ideal")}
-_PACKETS: Condition = {"radio.kind": ("digital",), "radio.analog.refresh_rounds": Not(0)}
-_TEXTBOOK: Condition = {"radio.phy.kind": ("textbook",)}
-_CONSTELLATION: Condition = {"radio.phy.kind": ("textbook", "ofdm")}
-_NOT_SHANNON: Condition = {"radio.modulation": Unless("shannon")}
-_PLACED: Condition = {"radio.snr": ("geometry",)}
-_NOT_MEASURED: Condition = {"radio.snr": Not("trace")}
-_LINK_TRACE: Condition = {"graph.kind": ("trace",)}
-_FADES: Condition = {"radio.fading": Not("none")}
-_FADES_CHANGE: Condition = {"radio.doppler_hz": Not(0.0)}
-_BURSTS: Condition = {"radio.burst_packets": Not(0.0)}
-_CSMA: Condition = {"radio.access": ("csma",)}
-_UNICAST: Condition = {"radio.cast": ("unicast",), "aggregation.kind": ("server",)}
-_SIMULATED: Condition = {"runtime.clock": Not("wall")}
-_CHOSEN_BY_ENERGY: Condition = {"aggregation.kind": ("auto",)}
-_SLEEPS: Condition = {"graph.sleep_share": Not(0.0)}
-_PACED: Condition = {"runtime.clock": ("paced",)}
 
-NEEDS: Mapping[str, Condition | tuple[Condition, ...]] = {
-    "folder": dict.fromkeys(PART_KEYS, (OWN,)),
-    **{f"{name}.options": {f"{name}.{key}": (OWN,) for key in keys} for name, keys in PARTS.items()},
-    **dict.fromkeys(("data.label", "data.test", "data.ignore", "data.standardise"), _TABLE),
-    **dict.fromkeys(("data.categories", "data.missing", "data.match_case", "data.header"), _TABLE),
-    **dict.fromkeys(("data.columns", "data.sheet", "data.decimal", "data.date_format"), _TABLE),
-    **dict.fromkeys(("data.quoting", "data.classes", "data.schema_from"), _TABLE),
-    **dict.fromkeys(("data.separator", "data.decoding_version"), _TABLE),
-    "data.standardise_integers": {"data.kind": ("table", OWN)},
-    "data.group": {"data.kind": ("table", "problems")},
-    "data.file": {"data.kind": (*IN_FILES, "text")},
-    "data.test_file": {"data.kind": IN_FILES},
-    "data.text": (_TABLE, _PRETRAINED),
-    "data.image_size": ({"data.kind": ("image_folder",)}, {"model.kind": Not("pretrained")}),
-    "data.image_range": {"data.kind": ("image_folder", OWN)},
-    "data.image_background": {"data.kind": ("image_folder", OWN)},
-    "data.test_by": {"data.kind": ("table", "leaf", "problems", OWN)},
-    "data.context": {"data.kind": ("python", "shakespeare", "text")},
-    "data.terms": _SUMS,
-    "data.shown": _SUMS,
-    "data.test_fraction": (
-        {"data.kind": ("digits", "synthetic", "image_folder", "leaf", "problems", OWN), "data.test": ("",)},
-        {"data.kind": ("digits", "synthetic", OWN), "data.test_file": ("",)},
-    ),
-    "data.dirichlet_alpha": _SPLIT_UNEVENLY,
-    "data.shards_per_device": {"data.partition": ("shards",)},
-    "data.num_samples": {"data.kind": ("synthetic", "quadratic", "sums")},
-    "data.num_features": {"data.kind": ("synthetic", "quadratic")},
-    "data.num_classes": _SYNTHETIC,
-    "model.norm": {"model.kind": ("cnn", "mlp", "resnet20")},
-    "model.channels": {"model.kind": ("cnn",)},
-    "model.hidden": {"model.kind": ("mlp",)},
-    "model.patch_size": _VIT,
-    "model.width": _VIT,
-    "model.depth": _VIT,
-    "model.heads": _VIT,
-    **dict.fromkeys(("model.name", "model.revision", "model.train"), _PRETRAINED),
-    **dict.fromkeys(("model.image_size", "model.max_tokens"), _PRETRAINED),
-    **dict.fromkeys(("model.lora_rank", "model.lora_alpha", "model.lora_layers"), (_PRETRAINED, _LORA)),
-    "model.size": _DEEPSEEK,
-    "model.multi_token": _DEEPSEEK,
-    "model.balance_step": _DEEPSEEK,
-    "model.balance_loss": (_DEEPSEEK, {"model.size": ("tiny", "small", "50m")}),
-    "model.query_latent": _DEEPSEEK,
-    "task.class_weights": {"task.kind": ("classification",)},
-    "task.teacher": {"task.kind": ("distillation",)},
-    "task.reward": _PROBLEMS,
-    "task.max_tokens": _PROBLEMS,
-    "task.chat_template": (_PROBLEMS, {"model.kind": ("pretrained", OWN)}),
-    **dict.fromkeys(("task.prompts", "task.completions", "task.mean_over", "task.kl_penalty"), _GRPO),
-    "training.local_steps": {"training.local_epochs": (0,)},
-    "training.averaging": _ADAPTIVE,
-    "training.device_weights": _EXCHANGES,
-    "training.decay_rounds": {"training.schedule": ("step", "inverse_time")},
-    "training.decay_factor": {"training.schedule": ("step",)},
-    "training.adamw_betas": {"training.optimiser": ("adamw",)},
-    "training.reset_momentum": (
-        {"training.momentum": Not(0.0)},
-        {"training.optimiser": ("sgd",)},
-        {"training.local_steps": Not("adaptive"), "training.averaging": ("plain",)},
-    ),
-    "training.proximal": {"training.local_epochs": Not(0), "training.local_steps": Not(1)},
-    "privacy": {"privacy.noise_multiplier": Not(0.0)},
-    "codec": _EXCHANGES,
-    "codec.bits": {"codec.kind": ("rotated",)},
-    "codec.share": {"codec.kind": ("top_k", "random_k")},
-    "codec.turns": {"codec.parameters": ("turns",)},
-    "codec.in_turns": {"codec.parameters": ("turns",)},
-    "aggregation": _EXCHANGES,
-    "aggregation.rule": ({"aggregation.kind": ("gossip", "server")}, {"radio.kind": ("digital", "ideal")}),
-    "aggregation.tolerated": {"aggregation.rule": ROBUST_RULES},
-    "aggregation.epoch_rounds": {"aggregation.kind": ("tree", "ring", "auto")},
-    "aggregation.participation": {"aggregation.kind": ("server",), "policy.kind": Not("none")},
-    "policy.inversion_snr_db": ({"policy.power": ("channel_inversion",)}, _ON_AIR, _NOT_MEASURED),
-    "aggregation.clusters": {"aggregation.kind": ("server",)},
-    "aggregation.cluster_rounds": {"aggregation.clusters": Not(1)},
-    **dict.fromkeys(("aggregation.gossip_steps", "graph.sleep_share"), _NO_SERVER),
-    "graph.kind": {**_NO_SERVER, "aggregation.clusters": Not(1)},
-    "graph.weights": (
-        _NO_SERVER,
-        *({"graph.kind": Not(kind)} for kind in ("random_pairs", *DIRECTED_KINDS)),
-    ),
-    "aggregation.chunks": {"aggregation.kind": ("tree", "auto")},
-    "aggregation.correction_step": {"aggregation.correction": ("exact_diffusion",)},
-    "aggregation.correction_scale": (
-        {"aggregation.correction": ("exact_diffusion",)},
-        {"training.local_epochs": Not(0)},
-    ),
-    "aggregation.quasi_global_momentum": {"aggregation.correction": ("quasi_global",)},
-    **{
-        f"aggregation.outer_{key}": {"aggregation.correction": ("outer",)}
-        for key in ("momentum", "rate", "adam")
-    },
-    "aggregation.outer_nesterov": (
-        {"aggregation.correction": ("outer",)},
-        {"aggregation.outer_adam": Not(True)},
-    ),
-    "aggregation.step_exponent": {"aggregation.step_decay_rounds": Not(inf)},
-    "graph": _EXCHANGES,
-    "graph.area_m": {"graph.kind": ("geometric", "in_range", OWN), **_PLACED},
-    "graph.radius_m": {"graph.kind": ("geometric",)},
-    "graph.probability": {"graph.kind": ("erdos_renyi", "watts_strogatz")},
-    "graph.degree": {"graph.kind": ("watts_strogatz", "expander")},
-    "graph.range_m": {"graph.kind": ("in_range",)},
-    "graph.fanout": {"graph.kind": ("random_neighbours",)},
-    "graph.changes": {"graph.kind": (OWN,)},
-    "graph.directed": {"graph.changes": (True,)},
-    "graph.sleep_rounds": _SLEEPS,
-    "graph.rows": {"graph.kind": ("torus",)},
-    "graph.file": {"graph.kind": ("edges",)},
-    "radio.kind": _EXCHANGES,
-    "radio": _ON_AIR,
-    "radio.noise_density_dbm_hz": _PLACED,
-    "radio.noise_figure_db": _PLACED,
-    "radio.tx_antenna_gain_dbi": _PLACED,
-    "radio.rx_antenna_gain_dbi": _PLACED,
-    "radio.snr_db": {"radio.snr": ("given",)},
-    "radio.snr_file": {"radio.snr": ("matrix",)},
-    "radio.path_loss": _PLACED,
-    "radio.path_loss_exponent": {"radio.path_loss": ("log_distance",)},
-    "radio.reference_loss_db": {"radio.path_loss": ("log_distance",)},
-    "radio.carrier_hz": {"radio.path_loss": ("free_space", OWN)},
-    "radio.shadowing_std_db": _PLACED,
-    "radio.fading": _NOT_MEASURED,
-    "radio.rician_k": {"radio.fading": ("rician",)},
-    "radio.nakagami_m": {"radio.fading": ("nakagami",)},
-    "radio.coherence_packets": (
-        {**_FADES, "radio.kind": ("analog",)},
-        {**_FADES_CHANGE, "radio.kind": ("analog",)},
-    ),
-    "radio.coherence_rounds": (_FADES, _FADES_CHANGE),
-    "radio.doppler_hz": _FADES,
-    "radio.modulation": (  # or the downlink that follows an analog uplink
-        {"radio.rate": ("fixed",), "radio.kind": ("analog",)},
-        {"radio.rate": ("fixed",), "aggregation.kind": ("server",)},
-    ),
-    "radio.rate": (_PACKETS, _CONSTELLATION),
-    "radio.spectral_efficiency": {"radio.modulation": ("shannon",)},
-    "radio.target_packet_loss": ({"radio.rate": ("adaptive",)}, _NOT_SHANNON),
-    "radio.code_rate": (_PACKETS, _CONSTELLATION, _NOT_SHANNON),
-    "radio.coding_gain_db": (_PACKETS, _NOT_MEASURED, _TEXTBOOK, _NOT_SHANNON),
-    "radio.packet_errors": (_PACKETS, _NOT_MEASURED, _TEXTBOOK),
-    "radio.phy.kind": _PACKETS,
-    "radio.phy": {"radio.phy.kind": Not("textbook")},
-    "radio.phy.spreading_factor": {"radio.phy.kind": ("chirp",)},
-    "radio.burst_packets": (_PACKETS, _NOT_MEASURED),
-    "radio.burst_share": _BURSTS,
-    "radio.burst_ber": _BURSTS,
-    "radio.arq": _PACKETS,
-    "radio.max_attempts": {"radio.arq": ("selective_repeat",)},
-    "radio.bad_packets": (_PACKETS, _NOT_MEASURED),
-    "radio.max_abs_value": {"radio.bad_packets": ("accept",)},
-    "radio.symmetric": ({"radio.kind": ("digital",)}, _NO_SERVER),
-    "radio.grid": (
-        {"radio.access": ("tdma",)},
-        {"aggregation.staleness_rounds": (0,)},
-        {"training.local_steps": Not("adaptive"), "training.local_epochs": Not(0)},
-        {"device.frequency": ("fixed",)},
-        {"device.compute": ("modelled",)},
-    ),
-    "radio.contention": {"radio.access": ("csma", "aloha")},
-    "radio.contention.send_probability": {"radio.access": ("aloha",)},
-    **{f"radio.contention.{key}": _CSMA for key in ("slot_s", "idle_s", "window_min")},
-    "radio.contention.window_max": (_CSMA, _UNICAST),
-    **dict.fromkeys(("radio.contention.ack_s", "radio.contention.max_repeats"), _UNICAST),
-    "radio.shared_bandwidth": {"radio.access": ("parallel",)},
-    "radio.interference": (
-        _PLACED,
-        {"radio.access": ("tdma",), "radio.shared_bandwidth": Not(False)},
-        _NO_SERVER,
-    ),
-    "radio.interference_margin_db": {"radio.interference": ("avoid",)},
-    "radio.cast": _PACKETS,
-    "radio.analog": {"radio.kind": ("analog",)},
-    "radio.analog.gain_threshold": _FADES,
-    "radio.analog.refresh_rounds": {"radio.analog.payload": ("differences",)},
-    "policy.min_band_share": ({"policy.kind": (OWN,)}, {"radio.kind": ("digital",)}),
-    "mobility.kind": {**_ON_AIR, "graph.kind": ("in_range", OWN)},
-    "mobility": {"mobility.kind": ("random_waypoint",)},
-    "trace": {"graph.kind": ("trace", "contacts"), "mobility.kind": ("trace",)},
-    "trace.contacts": {"graph.kind": ("contacts",)},
-    **{f"trace.{key}": {"mobility.kind": ("trace",)} for key in ("positions", "presence")},
-    **{f"trace.{key}": _LINK_TRACE for key in ("links", "channels", "missing_rows", "min_delivery")},
-    "device.frequency": _SIMULATED,
-    "device.cpu_min_hz": {"device.frequency": ("deadline",)},
-    "device.cycles_per_sample": {"device.compute": ("modelled",), **_CHOSEN_BY_ENERGY},
-    "device.flops_per_cycle": {"device.cycles_per_sample": ("auto",)},
-    "device.switched_capacitance": _SIMULATED,
-    "device.compute": _SIMULATED,
-    **dict.fromkeys(
-        ("device.tx_circuit_power_w", "device.amplifier_efficiency"),
-        ({"radio.kind": ("digital",)}, {**_SIMULATED, "aggregation.kind": ("tree", "ring", "auto")}),
-    ),
-    "device.rx_power_w": (_ON_AIR, {**_SIMULATED, "aggregation.kind": ("tree", "ring", "auto")}),
-    "device.idle_power_w": {**_SIMULATED, **_CHOSEN_BY_ENERGY},
-    "device.sleep_power_w": (_SLEEPS, _SIMULATED),
-    "theory": _ADAPTIVE,
-    "transport.shared_memory": ({"transport.kind": ("zmq", "gloo")}, _EXCHANGES),
-    "transport.queue_bytes": ({"transport.kind": ("zmq", "memory")}, _EXCHANGES),
-    "runtime.round_deadline_wall_s": ({"transport.kind": ("zmq", "memory")}, _EXCHANGES),
-    "runtime.time_scale": _PACED,
-    "runtime.deadline_slack_wall_s": _PACED,
-    "resources.devices_per_gpu": {"resources.gpus": Not("none")},
+def _declared(section: type[Section], prefix: str = "") -> Iterator[tuple[str, str, When]]:
+    """Yield the prefix, the name and the conditions of each setting or section that declares some."""
+    for name, field in section.model_fields.items():
+        if when := section.when(name):
+            yield prefix, name, when
+        if isinstance(field.default, Section):
+            yield from _declared(type(field.default), f"{prefix}{name}.")
+
+
+NEEDS: Mapping[str, tuple[Condition, ...]] = {
+    "folder": (dict.fromkeys(PART_KEYS, (OWN,)),),
+    **{f"{name}.options": ({f"{name}.{key}": (OWN,) for key in keys},) for name, keys in PARTS.items()},
+    **{prefix + name: when.conditions(prefix) for prefix, name, when in _declared(Experiment)},
 }
-"""Key, or section for all its keys -> condition, or several that must all hold for the key to have an
-effect."""
-
-
+"""Key, or section for all its keys -> the conditions that must all hold for it to have an effect."""
 NOT_IMPLIED = (
     "data.kind",
     "radio.access",
@@ -292,7 +51,7 @@ ALSO_IMPLIED: Mapping[str, dict[str, str | int]] = {
 }
 """Settings that follow from a key, although it has an effect without them, as with an ideal radio."""
 IMPLIED_UNLESS: Mapping[str, tuple[dict[str, str | float], str, Wanted]] = {
-    "aggregation.participation": ({"aggregation.kind": "server"}, "policy.kind", Not("none")),
+    "aggregation.participation": ({"aggregation.kind": "server"}, "policy.kind", Not(("none",))),
     **dict.fromkeys(
         ("radio.contention.ack_s", "radio.contention.max_repeats", "radio.contention.window_max"),
         ({"radio.cast": "unicast"}, "aggregation.kind", ("server",)),
@@ -300,9 +59,9 @@ IMPLIED_UNLESS: Mapping[str, tuple[dict[str, str | float], str, Wanted]] = {
 }
 """Key -> what it implies, unless this other setting has a value with which the key has an effect."""
 ALSO_ACTIVE: Mapping[str, tuple[str | bool, str, Wanted]] = {
-    "mobility.kind": ("trace", "graph.kind", ("geometric",)),
-    "graph.directed": (True, "graph.kind", ("edges", OWN)),
-    "radio.modulation": ("shannon", "radio.rate", ("adaptive",)),
+    prefix + name: (when.also[0], *comparison(when.also[1], prefix))
+    for prefix, name, when in _declared(Experiment)
+    if when.also
 }
 """Key -> one of its values, and a setting with which this value has an effect although others have none."""
 _ONE_STAR = "aggregation.kind = server and aggregation.clusters = 1"
@@ -334,8 +93,7 @@ class Inactive:
 
 def conditions(key: str) -> tuple[Condition, ...]:
     """Return the conditions for a key itself or for a section, all of which must hold."""
-    needs = NEEDS.get(key, ())
-    return needs if isinstance(needs, tuple) else (needs,)
+    return NEEDS.get(key, ())
 
 
 def inactive(experiment: Experiment, key: str) -> Inactive | None:
@@ -368,7 +126,7 @@ def implied_by(key: str, written: Settings = MappingProxyType({})) -> dict[str, 
     """Return the settings that a key implies: it has no effect without them, and only one value would do."""
     if key in IMPLIED_UNLESS:
         implied, other, wanted = IMPLIED_UNLESS[key]
-        return {} if _is_wanted(written.get(other, defaults()[other]), wanted) else implied
+        return {} if is_wanted(written.get(other, defaults()[other]), wanted) else implied
     if key.startswith("theory."):  # plans read them in any case
         return {}
     parts = key.split(".")
@@ -463,15 +221,9 @@ def _causes(settings: Settings, key: str) -> dict[str, Wanted]:
 
 def _causes_one(settings: Settings, key: str, wanted: Wanted) -> dict[str, Wanted]:
     """Return the setting if it does not have a wanted value, else the settings that disable it."""
-    if not _is_wanted(settings[key], wanted):
+    if not is_wanted(settings[key], wanted):
         return {key: wanted}
     return {} if isinstance(wanted, Unless) or _is_replaced(settings, key) else _causes(settings, key)
-
-
-def _is_wanted(value: object, wanted: Wanted) -> bool:
-    if isinstance(wanted, Not):
-        return value != wanted.value
-    return value in wanted or (OWN in wanted and is_own(value))
 
 
 def _is_replaced(settings: Settings, key: str) -> bool:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Annotated, Literal, TypeAlias, get_args
 
 from pydantic import Field
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.custom_component import OWN, Options, OrOwn
 from protocol.experiment.base.limits import MAX_DEVICES
 from protocol.experiment.base.method_specs import CORRECTION_SPECS, METHOD_SPECS, MethodSpec
@@ -12,6 +13,7 @@ from protocol.experiment.base.section import OrAuto, Section
 
 RobustRule: TypeAlias = Literal["trimmed_mean", "median", "krum", "clipping", "nearest_neighbours"]
 ROBUST_RULES: tuple[str, ...] = get_args(RobustRule)
+IS_ROBUST = f"aggregation.rule = {'|'.join(ROBUST_RULES)}"
 
 
 def neighbours_needed(rule: str, tolerated: int) -> int:
@@ -38,19 +40,19 @@ class Codec(Section):
     (E4M3) quantise with unbiased stochastic rounding, with one scale per packet or per 128 values,
     respectively. `rotated` (quantisation after a random rotation), `top_k` and `random_k` (sparsification)
     use difference compression with error feedback."""
-    bits: Literal[1, 2, 4] = 2
-    """With `kind = "rotated"`: bits per parameter."""
-    share: Annotated[float, Field(ge=0.001, le=1)] = 0.1
-    """With `kind = "top_k"` or `"random_k"`: fraction of the parameters that a frame carries."""
+    bits: Annotated[Literal[1, 2, 4], When("kind = rotated")] = 2
+    """Bits per parameter."""
+    share: Annotated[float, Field(ge=0.001, le=1), When("kind = top_k|random_k")] = 0.1
+    """Fraction of the parameters that a frame carries."""
     packet_bytes: Annotated[int, Field(ge=16, le=65_536)] = 512
     """Size of a radio packet in bytes, including its checksum and scale."""
     parameters: OrOwn[Literal["all", "turns"]] = "all"
     """Parameters that are exchanged in a round: `all`, or with `turns` a different subset in each round."""
-    turns: Annotated[int, Field(ge=2, le=1000)] = 4
-    """With `parameters = "turns"`: number of rounds in which each parameter is exchanged once."""
-    in_turns: Annotated[tuple[str, ...], Field(min_length=1)] = ("*",)
-    """With `parameters = "turns"`: name patterns of the parameters that take turns, such as `*.experts.*`.
-    The others are in every frame."""
+    turns: Annotated[int, Field(ge=2, le=1000), When("parameters = turns")] = 4
+    """Number of rounds in which each parameter is exchanged once."""
+    in_turns: Annotated[tuple[str, ...], Field(min_length=1), When("parameters = turns")] = ("*",)
+    """Name patterns of the parameters that take turns, such as `*.experts.*`. The others are in every
+    frame."""
     options: Options = ()
     """Options of custom components; a file has them beside the components' names."""
 
@@ -67,23 +69,21 @@ class Aggregation(Section):
     """Aggregation scheme. `gossip`: each device mixes with its neighbours. `tree`, `ring`: all-reduce of the
     exact mean. `auto`: whichever of these three needs the least energy and ends in time. `server`: FedAvg,
     with the server on device 0. `none`: no exchange, as a baseline."""
-    participation: Annotated[float, Field(gt=0, le=1)] = 1.0
-    """With `kind = "server"` or a policy: fraction of the devices that are chosen in each round, and at least
-    one device. With `staleness_rounds` all devices train, and this is the size of the server's buffer."""
-    clusters: Annotated[int, Field(ge=1, le=256)] = 1
-    """With `kind = "server"`: number of clusters of hierarchical FedAvg. The first devices are their edge
-    servers, which `graph.kind` links. With `star` they average at a further server on device 0 (HierFAVG),
-    and with any other graph by gossip."""
-    cluster_rounds: Annotated[int, Field(ge=1, le=1000)] = 5
-    """With several `clusters`: number of rounds after which the edge servers average their models."""
-    epoch_rounds: Annotated[int, Field(ge=1, le=1_000_000)] = 10
-    """With `kind = "tree"`, `"ring"` or `"auto"`: number of rounds after which a new schedule is planned."""
-    chunks: Annotated[int, Field(ge=1, le=4096)] = 8
-    """With `kind = "tree"` or `"auto"`: number of chunks into which the parameters are split, to pipeline
-    them up and down the tree."""
-    gossip_steps: Annotated[int, Field(ge=1, le=1000)] = 1
-    """Number of gossip steps per round, each an exchange with the neighbours followed by mixing. It does not
-    apply to a server."""
+    participation: Annotated[float, Field(gt=0, le=1), When("kind = server or policy.kind != none")] = 1.0
+    """Fraction of the devices that are chosen in each round, and at least one device. With `staleness_rounds`
+    all devices train, and this is the size of the server's buffer."""
+    clusters: Annotated[int, Field(ge=1, le=256), When("kind = server")] = 1
+    """Number of clusters of hierarchical FedAvg. The first devices are their edge servers, which `graph.kind`
+    links. With `star` they average at a further server on device 0 (HierFAVG), and with any other graph by
+    gossip."""
+    cluster_rounds: Annotated[int, Field(ge=1, le=1000), When("clusters != 1")] = 5
+    """Number of rounds after which the edge servers average their models."""
+    epoch_rounds: Annotated[int, Field(ge=1, le=1_000_000), When("kind = tree|ring|auto")] = 10
+    """Number of rounds after which a new schedule is planned."""
+    chunks: Annotated[int, Field(ge=1, le=4096), When("kind = tree|auto")] = 8
+    """Number of chunks into which the parameters are split, to pipeline them up and down the tree."""
+    gossip_steps: Annotated[int, Field(ge=1, le=1000), When("kind != server")] = 1
+    """Number of gossip steps per round, each an exchange with the neighbours followed by mixing."""
     staleness_rounds: Annotated[int, Field(ge=0, le=1000)] = 0
     """Staleness bound in rounds; 0 is synchronous. In asynchronous gossip, a device does not wait for a
     straggler whose latest parameters are at most this old. A server buffers asynchronous updates (FedBuff),
@@ -95,36 +95,41 @@ class Aggregation(Section):
     method: OrOwn[MethodName] = "mixing"
     """Gossip algorithm. `mixing` sends the parameters, and combines them by `rule`. `gradient_tracking` also
     sends their change in the local steps. `push_sum` sends shares of the parameters and of a mass."""
-    rule: OrOwn[Literal["weighted_mean", RobustRule]] = "weighted_mean"
-    """With `kind = "gossip"` or `"server"`, and a digital or ideal radio: rule that combines a device's
-    parameters with those of its neighbours, or the updates at the server. `weighted_mean` uses the mixing
-    matrix. The other built-in rules are Byzantine-robust; see docs/robustness.md."""
-    tolerated: Annotated[int, Field(ge=0, lt=MAX_DEVICES)] = 1
-    """With a robust `rule`: number f of Byzantine neighbours or clients that it tolerates."""
+    rule: Annotated[
+        OrOwn[Literal["weighted_mean", RobustRule]],
+        When("kind = gossip|server", "radio.kind = digital|ideal"),
+    ] = "weighted_mean"
+    """Rule that combines a device's parameters with those of its neighbours, or the updates at the server.
+    `weighted_mean` uses the mixing matrix. The other built-in rules are Byzantine-robust; see
+    docs/robustness.md."""
+    tolerated: Annotated[int, Field(ge=0, lt=MAX_DEVICES), When(IS_ROBUST)] = 1
+    """Number f of Byzantine neighbours or clients that a robust rule tolerates."""
     correction: OrOwn[CorrectionName] = "auto"
     """Correction after mixing. `exact_diffusion` removes the bias of gossip under non-IID data (client
     drift). `auto` chooses it where its assumptions hold, and `none` otherwise. `quasi_global`: quasi-global
     momentum. `outer`: an outer optimiser step, as in DiLoCo, or on a server as in FedAvgM. `scaffold`:
     control variates, which need a server."""
-    correction_step: OrAuto[Annotated[float, Field(gt=0, le=1)]] = "auto"
-    """With `correction = "exact_diffusion"`: its step size beta. `auto` is 0.5, or less if the graph, the
-    momentum or the codec requires it."""
-    correction_scale: Literal["own", "common"] = "own"
-    """With `correction = "exact_diffusion"` and `training.local_epochs`: weight of a device in the objective.
-    `own`: proportional to its local steps, as without a correction. `common`: given by
-    `training.device_weights` alone."""
-    quasi_global_momentum: Annotated[float, Field(gt=0, lt=1)] = 0.9
-    """With `correction = "quasi_global"`: momentum beta, which makes steps 1 / (1 - beta) times as long."""
-    outer_momentum: Annotated[float, Field(ge=0, lt=1)] = 0.5
-    """With `correction = "outer"`: momentum mu of the outer optimiser."""
-    outer_rate: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 0.7
-    """With `correction = "outer"`: learning rate of the outer optimiser, which multiplies the update of a
-    round."""
-    outer_nesterov: bool = False
-    """With `correction = "outer"`: whether to use Nesterov momentum, as in DiLoCo."""
-    outer_adam: bool = False
-    """With `correction = "outer"` and a server: whether the outer optimiser is Adam instead of SGD, as in
-    FedAdam. `outer_momentum` is then beta 1, and `outer_rate` about the largest change of a parameter."""
+    correction_step: Annotated[
+        OrAuto[Annotated[float, Field(gt=0, le=1)]], When("correction = exact_diffusion")
+    ] = "auto"
+    """Step size beta of exact diffusion. `auto` is 0.5, or less if the graph, the momentum or the codec
+    requires it."""
+    correction_scale: Annotated[
+        Literal["own", "common"], When("correction = exact_diffusion", "training.local_epochs != 0")
+    ] = "own"
+    """Weight of a device in the objective. `own`: proportional to its local steps, as without a correction.
+    `common`: given by `training.device_weights` alone."""
+    quasi_global_momentum: Annotated[float, Field(gt=0, lt=1), When("correction = quasi_global")] = 0.9
+    """Momentum beta, which makes steps 1 / (1 - beta) times as long."""
+    outer_momentum: Annotated[float, Field(ge=0, lt=1), When("correction = outer")] = 0.5
+    """Momentum mu of the outer optimiser."""
+    outer_rate: Annotated[float, Field(gt=0, allow_inf_nan=False), When("correction = outer")] = 0.7
+    """Learning rate of the outer optimiser, which multiplies the update of a round."""
+    outer_nesterov: Annotated[bool, When("correction = outer", "outer_adam != true")] = False
+    """Whether to use Nesterov momentum, as in DiLoCo."""
+    outer_adam: Annotated[bool, When("correction = outer")] = False
+    """Whether a server's outer optimiser is Adam instead of SGD, as in FedAdam. `outer_momentum` is then beta
+    1, and `outer_rate` about the largest change of a parameter."""
     options: Options = ()
     """Options of a custom method, rule or correction; a file has them beside its name."""
     step: Annotated[float, Field(gt=0, le=1)] = 1.0
@@ -132,9 +137,9 @@ class Aggregation(Section):
     step_decay_rounds: Annotated[float, Field(gt=0)] = inf
     """Time constant of the decay of `step`, in rounds: g_k = step / (1 + k / step_decay_rounds) ^
     step_exponent. `inf` keeps the step size constant."""
-    step_exponent: Annotated[float, Field(ge=0, le=1)] = 0.75
-    """With a finite `step_decay_rounds`: exponent of the decay. Above 0.5, the effect of noise of constant
-    power vanishes; up to 1, gossip still reaches consensus."""
+    step_exponent: Annotated[float, Field(ge=0, le=1), When("step_decay_rounds != inf")] = 0.75
+    """Exponent of the decay. Above 0.5, the effect of noise of constant power vanishes; up to 1, gossip still
+    reaches consensus."""
 
     @property
     def method_spec(self) -> MethodSpec:

@@ -5,6 +5,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import Field
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.section import OrAuto, Section
 from protocol.experiment.sections.faults import DeviceNumber
 
@@ -28,9 +29,8 @@ class Attack(Section):
     devices: Annotated[tuple[DeviceNumber, ...], Field(min_length=1)]
     """Numbers of the Byzantine devices, counted from 0. A device may be in only one attack, and at least one
     device must be honest."""
-    strength: OrAuto[Annotated[float, Field(gt=0, le=1e30)]] = "auto"
-    """The factor s, which `label_flip` does not have. `auto` is 4 for `sign_flip`, 0.5 for `ipm`, 1.5 for
-    `alie` and 20 for `noise`."""
+    strength: Annotated[OrAuto[Annotated[float, Field(gt=0, le=1e30)]], When("kind != label_flip")] = "auto"
+    """The factor s. `auto` is 4 for `sign_flip`, 0.5 for `ipm`, 1.5 for `alie` and 20 for `noise`."""
 
     @property
     def lies(self) -> bool:
@@ -48,5 +48,5 @@ class Attack(Section):
         return STRENGTHS[self.kind] if self.strength == "auto" else self.strength
 
     def _conflicts(self) -> Iterator[str]:
-        if not self.lies and self.strength != "auto":
-            yield f"attack.strength: has no effect with kind = {self.kind}; leave it out"
+        for name in self._without_effect():
+            yield f"attack.{name}: has no effect with kind = {self.kind}; leave it out"

@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.section import Section
 
 DeviceNumber = Annotated[int, Field(ge=0)]
@@ -22,22 +23,15 @@ class Fault(Section):
     """Numbers of the affected devices, counted from 0."""
     round: Annotated[int, Field(ge=0)]
     """First round with the fault, counted from 0."""
-    rounds: Annotated[int, Field(ge=1)] = 1
-    """Number of rounds with the fault. It does not apply to `kill` and `pause`."""
-    wall_s: Annotated[float, Field(gt=0, le=86_400)] = 1.0
-    """With `kind = "pause"` or `"slow"`: the delay in wall-clock seconds."""
-    neighbours: tuple[DeviceNumber, ...] = ()
-    """With `kind = "mute"` or `"corrupt"`: the affected receivers. If empty, all are affected."""
+    rounds: Annotated[int, Field(ge=1), When("kind != kill|pause")] = 1
+    """Number of rounds with the fault."""
+    wall_s: Annotated[float, Field(gt=0, le=86_400), When("kind = pause|slow")] = 1.0
+    """The delay in wall-clock seconds."""
+    neighbours: Annotated[tuple[DeviceNumber, ...], When("kind = mute|corrupt")] = ()
+    """The affected receivers. If empty, all are affected."""
 
     def _conflicts(self) -> Iterator[str]:
-        effects = {
-            "rounds": self.kind not in ("kill", "pause"),
-            "wall_s": self.kind in ("pause", "slow"),
-            "neighbours": self.kind in ("mute", "corrupt"),
-        }
-        for key, has_effect in effects.items():
-            if not has_effect and getattr(self, key) != type(self).model_fields[key].default:
-                yield f"{key}: has no effect with kind = {self.kind}"
+        return (f"{name}: has no effect with kind = {self.kind}" for name in self._without_effect())
 
     def holds(self, round_: int) -> bool:
         """Say whether a round has the fault."""

@@ -5,6 +5,7 @@ from typing import Annotated, Literal, get_args
 
 from pydantic import Field
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.custom_component import Options, OrOwn, is_own
 from protocol.experiment.base.section import Section
 
@@ -31,42 +32,49 @@ GraphKind = Literal[
 class Graph(Section):
     """The communication graph (topology), and the positions of the devices; see docs/topology.md."""
 
-    kind: OrOwn[Literal[GraphKind, ChangingKind]] = "ring"
+    kind: Annotated[
+        OrOwn[Literal[GraphKind, ChangingKind]],
+        When("aggregation.kind != server or aggregation.clusters != 1"),
+    ] = "ring"
     """Topology. `geometric` links devices within `radius_m`, `edges` reads `file`, and `trace` follows
     `trace.links`. `in_range`, `random_pairs`, `exponential`, `random_neighbours` and `contacts` are
     time-varying: their links change in each round."""
-    area_m: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 100.0
+    area_m: Annotated[
+        float,
+        Field(gt=0, allow_inf_nan=False),
+        When("kind = geometric|in_range|custom or radio.snr = geometry"),
+    ] = 100.0
     """Side in metres of the square in which the devices are placed at random."""
-    radius_m: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 60.0
-    """With `kind = "geometric"`: maximum distance between neighbours, in metres."""
-    probability: Annotated[float, Field(gt=0, le=1)] = 0.3
-    """With `kind = "erdos_renyi"`: probability of each edge. With `"watts_strogatz"`: probability of rewiring
-    each edge."""
-    degree: Annotated[int, Field(ge=2)] = 4
-    """With `kind = "watts_strogatz"` or `"expander"`: number of neighbours per device."""
-    rows: Annotated[int, Field(ge=0)] = 0
-    """With `kind = "torus"`: number of rows. 0 makes the grid as square as possible."""
-    file: str = ""
-    """With `kind = "edges"`: file with the edge list. Each line has two device numbers, and with
-    `weights = "given"` a weight; the file may then also be the mixing matrix."""
-    weights: Literal["metropolis", "max_degree", "uniform", "given"] = "metropolis"
+    radius_m: Annotated[float, Field(gt=0, allow_inf_nan=False), When("kind = geometric")] = 60.0
+    """Maximum distance between neighbours, in metres."""
+    probability: Annotated[float, Field(gt=0, le=1), When("kind = erdos_renyi|watts_strogatz")] = 0.3
+    """Probability of each edge (`erdos_renyi`), or of rewiring each edge (`watts_strogatz`)."""
+    degree: Annotated[int, Field(ge=2), When("kind = watts_strogatz|expander")] = 4
+    """Number of neighbours per device."""
+    rows: Annotated[int, Field(ge=0), When("kind = torus")] = 0
+    """Number of rows. 0 makes the grid as square as possible."""
+    file: Annotated[str, When("kind = edges")] = ""
+    """File with the edge list. Each line has two device numbers, and with `weights = "given"` a weight; the
+    file may then also be the mixing matrix."""
+    weights: Annotated[
+        Literal["metropolis", "max_degree", "uniform", "given"],
+        When("aggregation.kind != server", f"kind != random_pairs|{'|'.join(DIRECTED_KINDS)}"),
+    ] = "metropolis"
     """Weights of the mixing matrix. `metropolis`: 1 / (1 + the larger degree of the two devices).
     `max_degree`: 1 / (1 + the largest degree in the graph). `uniform`: 1 / (1 + degree), which needs a
-    regular graph. `given`: the edge weights of a custom graph or a file, which may be negative. It does not
-    apply to `random_pairs`, `exponential` and `random_neighbours`."""
-    range_m: Annotated[float, Field(gt=0, le=1e9)] = 40.0
-    """With `kind = "in_range"`: maximum distance between the neighbours of a round, in metres."""
-    fanout: Annotated[int, Field(ge=1)] = 2
-    """With `kind = "random_neighbours"`: number of devices to which each device sends in a round."""
-    changes: bool = False
-    """With a custom `kind`: whether the function returns the edges of each round instead of a fixed graph."""
-    directed: bool = False
-    """With a custom `kind` or `kind = "edges"`: whether an edge (a, b) carries parameters only from a to
-    b."""
-    sleep_share: Annotated[float, Field(ge=0, lt=1)] = 0.0
+    regular graph. `given`: the edge weights of a custom graph or a file, which may be negative."""
+    range_m: Annotated[float, Field(gt=0, le=1e9), When("kind = in_range")] = 40.0
+    """Maximum distance between the neighbours of a round, in metres."""
+    fanout: Annotated[int, Field(ge=1), When("kind = random_neighbours")] = 2
+    """Number of devices to which each device sends in a round."""
+    changes: Annotated[bool, When("kind = custom")] = False
+    """Whether the function returns the edges of each round instead of a fixed graph."""
+    directed: Annotated[bool, When("changes = true", also=(True, "kind = edges|custom"))] = False
+    """Whether an edge (a, b) carries parameters only from a to b."""
+    sleep_share: Annotated[float, Field(ge=0, lt=1), When("aggregation.kind != server")] = 0.0
     """Probability that a device sleeps in a round. It then neither trains nor communicates."""
-    sleep_rounds: Annotated[int, Field(ge=1, le=10_000_000)] = 1
-    """With `sleep_share` above 0: number of rounds after which the sleeping devices are drawn again."""
+    sleep_rounds: Annotated[int, Field(ge=1, le=10_000_000), When("sleep_share != 0")] = 1
+    """Number of rounds after which the sleeping devices are drawn again."""
     options: Options = ()
     """Options of a custom graph; a file has them beside `kind`."""
 

@@ -7,6 +7,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import Discriminator, Field, Tag
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.custom_component import Options, OrOwn, is_own
 from protocol.experiment.base.section import NUMBER_OR_WORD, OrAuto, Section
 
@@ -20,6 +21,7 @@ IN_FILES = ("table", "image_folder", "leaf", "problems")
 EQUAL_REWARDS = "equal_rewards"
 """Metric of GRPO: share of the groups so far in which all completions had the same reward."""
 
+_PROBLEMS = "kind = solutions|grpo|distillation"
 _LIST_OR_WORD = Discriminator(lambda value: "list" if isinstance(value, list | tuple) else "word")
 Names: TypeAlias = Annotated[
     Annotated[str, Tag("word")] | Annotated[tuple[str, ...], Tag("list")], _LIST_OR_WORD
@@ -50,94 +52,97 @@ class Data(Section):
     `cifar10` and `quadratic` (losses with a known minimum). Your files: `table`, `image_folder` and `leaf`.
     For language models: `python` (its documentation), `shakespeare`, `sums` (arithmetic problems), and your
     own `text` or `problems`."""
-    file: str = ""
-    """With `kind = "table"`: a CSV, xlsx, Parquet or npz file. With `"image_folder"` or `"leaf"`: a folder.
-    With `"text"`: any file. With `"problems"`: JSON Lines of prompts and answers. If the path contains
-    `{device}`, each device has its own data; otherwise it must exist on every host."""
-    test_file: str = ""
-    """With `kind = "table"`, `"image_folder"`, `"leaf"` or `"problems"`: the test set. If the path contains
-    `{device}`, each device has its own."""
-    image_size: Annotated[int, Field(ge=5, le=4096)] = 32
-    """With `kind = "image_folder"` and a model that is not pretrained: side in pixels to which the centre
-    crop of each image is resized."""
-    image_range: tuple[Annotated[float, Field(ge=-1e38, le=1e38)], ...] = ()
-    """With `kind = "image_folder"` or PIL images: the two pixel values that are mapped to 0 and 1, such as
-    `[0, 4095]`. If empty, they follow from the bit depth and the values of all images."""
-    image_background: OrAuto[Annotated[int, Field(ge=0, le=255)]] = "auto"
-    """With `kind = "image_folder"` or PIL images: grey level of transparent pixels. `auto` is white, unless
-    that would hide shapes."""
-    context: Annotated[int, Field(ge=2, le=65_536)] = 128
-    """With `kind = "python"`, `"shakespeare"` or `"text"`: context length, the number of bytes predicted in a
-    sample."""
-    terms: Annotated[int, Field(ge=2, le=100)] = 5
-    """With `kind = "sums"`: number of digits that a problem adds up."""
-    shown: Annotated[float, Field(ge=0, le=1)] = 0.4
-    """With `kind = "sums"`: fraction of the solutions that show the running totals."""
-    label: Names = ""
-    """With `kind = "table"`: column or array of the labels, or a list of columns. If empty, `label` or `y` is
-    used."""
-    text: Names = "text"
-    """With `kind = "table"` and a pretrained text classifier: column of the texts, or a list of two
-    columns."""
-    group: str = ""
-    """With `kind = "table"` or `"problems"`: column, array or field with the group of each sample, such as a
-    person, for `partition = "groups"`."""
-    test: str = ""
-    """With `kind = "table"`: column or array that marks the test set, with `test` and `train`, or 1 and 0."""
-    ignore: tuple[str, ...] = ()
-    """With `kind = "table"`: columns to ignore."""
-    categories: tuple[str, ...] = ()
-    """With `kind = "table"`: columns whose values are taken literally as categories or classes, even numbers
-    and `NA`."""
-    classes: tuple[Annotated[str, Field(coerce_numbers_to_str=True, min_length=1)], ...] = ()
-    """With `kind = "table"`: all classes, including those that only later sites or rows have. If empty, the
-    classes are those present at the start."""
-    schema_from: str = ""
-    """With a table on each device: `data.json` of an earlier run, whose columns, categories, classes and
+    file: Annotated[str, When("kind = table|image_folder|leaf|problems|text")] = ""
+    """A CSV, xlsx, Parquet or npz file for `table`, a folder for `image_folder` and `leaf`, any file for
+    `text`, or JSON Lines of prompts and answers for `problems`. If the path contains `{device}`, each device
+    has its own data; otherwise it must exist on every host."""
+    test_file: Annotated[str, When("kind = table|image_folder|leaf|problems")] = ""
+    """The test set. If the path contains `{device}`, each device has its own."""
+    image_size: Annotated[
+        int, Field(ge=5, le=4096), When("kind = image_folder", "model.kind != pretrained")
+    ] = 32
+    """Side in pixels to which the centre crop of each image is resized."""
+    image_range: Annotated[
+        tuple[Annotated[float, Field(ge=-1e38, le=1e38)], ...], When("kind = image_folder|custom")
+    ] = ()
+    """The two pixel values of image files or PIL images that are mapped to 0 and 1, such as `[0, 4095]`. If
+    empty, they follow from the bit depth and the values of all images."""
+    image_background: Annotated[
+        OrAuto[Annotated[int, Field(ge=0, le=255)]], When("kind = image_folder|custom")
+    ] = "auto"
+    """Grey level of transparent pixels. `auto` is white, unless that would hide shapes."""
+    context: Annotated[int, Field(ge=2, le=65_536), When("kind = python|shakespeare|text")] = 128
+    """Context length, the number of bytes predicted in a sample."""
+    terms: Annotated[int, Field(ge=2, le=100), When("kind = sums")] = 5
+    """Number of digits that a problem adds up."""
+    shown: Annotated[float, Field(ge=0, le=1), When("kind = sums")] = 0.4
+    """Fraction of the solutions that show the running totals."""
+    label: Annotated[Names, When("kind = table")] = ""
+    """Column or array of the labels, or a list of columns. If empty, `label` or `y` is used."""
+    text: Annotated[Names, When("kind = table", "model.kind = pretrained")] = "text"
+    """Column of the texts for a text classifier, or a list of two columns."""
+    group: Annotated[str, When("kind = table|problems")] = ""
+    """Column, array or field with the group of each sample, such as a person, for `partition = "groups"`."""
+    test: Annotated[str, When("kind = table")] = ""
+    """Column or array that marks the test set, with `test` and `train`, or 1 and 0."""
+    ignore: Annotated[tuple[str, ...], When("kind = table")] = ()
+    """Columns to ignore."""
+    categories: Annotated[tuple[str, ...], When("kind = table")] = ()
+    """Columns whose values are taken literally as categories or classes, even numbers and `NA`."""
+    classes: Annotated[
+        tuple[Annotated[str, Field(coerce_numbers_to_str=True, min_length=1)], ...], When("kind = table")
+    ] = ()
+    """All classes, including those that only later sites or rows have. If empty, the classes are those
+    present at the start."""
+    schema_from: Annotated[str, When("kind = table")] = ""
+    """For a table on each device, `data.json` of an earlier run, whose columns, categories, classes and
     scaling are reused. If empty, the first devices agree on them."""
     allow_new_rows: bool = False
     """With data on each device: whether a restarted or resumed device may continue with changed data, which
     it encodes with the schema of the run."""
-    missing: tuple[Annotated[str, Field(coerce_numbers_to_str=True)], ...] = ()
-    """With `kind = "table"`: additional words or numbers that mean a missing value, such as -999."""
-    match_case: bool = False
-    """With `kind = "table"`: whether categories and classes are case-sensitive."""
-    header: OrAuto[Annotated[int, Field(ge=0)]] = "auto"
-    """With `kind = "table"`: number of the line with the column names, counted from 1. 0 means that there is
-    no header."""
-    columns: tuple[str, ...] = ()
-    """With a table without a header: the column names. If empty, they are `column 1`, `column 2` and so
-    on."""
-    sheet: str = ""
-    """With a workbook: name of the sheet. If empty, the sheet that has the labels is used."""
-    separator: str = "auto"
-    """With `kind = "table"`: the character between the cells of a text file, or `tab`. `auto` detects commas,
-    semicolons, tabs, bars and spaces."""
-    decimal: Literal["auto", ".", ","] = "auto"
-    """With `kind = "table"`: the decimal separator, `.` or `,`; the other one then separates thousands.
-    `auto` detects it."""
-    quoting: Literal["auto", "csv", "none"] = "auto"
-    """With `kind = "table"`: meaning of quotation marks. `csv`: they enclose cells. `none`: they are text, as
-    in most TSV files. `auto` detects this."""
-    date_format: str = ""
-    """With `kind = "table"`: format of dates, such as `%d/%m/%Y`. If empty, it is detected for each
-    column."""
-    standardise: bool = True
-    """With `kind = "table"`: whether each numeric column is scaled to mean 0 and standard deviation 1 over
-    the training samples."""
-    standardise_integers: bool = False
-    """With an npz file or a custom data function: whether samples of integers, such as int16 waveforms,
-    become floats with mean 0 and standard deviation 1. They always do for a custom model that fails on
-    integers."""
-    decoding_version: Annotated[int, Field(ge=1, le=DECODING_VERSION)] = DECODING_VERSION
-    """With `kind = "table"`: version of the rules for reading it. 1, as up to release 0.4, leaves out unequal
-    and nested lists, and keeps a row's final semicolon. A stored run keeps its version."""
-    test_fraction: Annotated[float, Field(gt=0, lt=1)] = 0.2
-    """With `kind = "digits"`, `"synthetic"` or your own data without a test set: fraction of the samples held
-    out as the common test set."""
-    test_by: Literal["samples", "groups"] = "samples"
-    """With your own data without a test set: whether single `samples` or whole `groups` are held out. It does
-    not apply to image folders."""
+    missing: Annotated[
+        tuple[Annotated[str, Field(coerce_numbers_to_str=True)], ...], When("kind = table")
+    ] = ()
+    """Additional words or numbers that mean a missing value, such as -999."""
+    match_case: Annotated[bool, When("kind = table")] = False
+    """Whether categories and classes are case-sensitive."""
+    header: Annotated[OrAuto[Annotated[int, Field(ge=0)]], When("kind = table")] = "auto"
+    """Number of the line with the column names, counted from 1. 0 means that there is no header."""
+    columns: Annotated[tuple[str, ...], When("kind = table")] = ()
+    """Column names of a table without a header. If empty, they are `column 1`, `column 2` and so on."""
+    sheet: Annotated[str, When("kind = table")] = ""
+    """Name of the sheet in a workbook. If empty, the sheet that has the labels is used."""
+    separator: Annotated[str, When("kind = table")] = "auto"
+    """The character between the cells of a text file, or `tab`. `auto` detects commas, semicolons, tabs, bars
+    and spaces."""
+    decimal: Annotated[Literal["auto", ".", ","], When("kind = table")] = "auto"
+    """The decimal separator, `.` or `,`; the other one then separates thousands. `auto` detects it."""
+    quoting: Annotated[Literal["auto", "csv", "none"], When("kind = table")] = "auto"
+    """Meaning of quotation marks. `csv`: they enclose cells. `none`: they are text, as in most TSV files.
+    `auto` detects this."""
+    date_format: Annotated[str, When("kind = table")] = ""
+    """Format of dates, such as `%d/%m/%Y`. If empty, it is detected for each column."""
+    standardise: Annotated[bool, When("kind = table")] = True
+    """Whether each numeric column is scaled to mean 0 and standard deviation 1 over the training samples."""
+    standardise_integers: Annotated[bool, When("kind = table|custom")] = False
+    """Whether integer samples from an npz file or a data function, such as int16 waveforms, become floats
+    with mean 0 and standard deviation 1. They always do for a custom model that fails on integers."""
+    decoding_version: Annotated[int, Field(ge=1, le=DECODING_VERSION), When("kind = table")] = (
+        DECODING_VERSION
+    )
+    """Version of the rules for reading a table. 1, as up to release 0.4, leaves out unequal and nested lists,
+    and keeps a row's final semicolon. A stored run keeps its version."""
+    test_fraction: Annotated[
+        float,
+        Field(gt=0, lt=1),
+        When(
+            'kind = digits|synthetic|image_folder|leaf|problems|custom or test = ""',
+            'kind = digits|synthetic|custom or test_file = ""',
+        ),
+    ] = 0.2
+    """Fraction of the samples held out as the common test set."""
+    test_by: Annotated[Literal["samples", "groups"], When("kind = table|leaf|problems|custom")] = "samples"
+    """Whether single `samples` or whole `groups` are held out from data without a test set."""
     max_samples: Annotated[int, Field(ge=0)] = 0
     """Maximum number of training samples of all devices together, drawn at random. 0 means no limit."""
     max_test_samples: Annotated[int, Field(ge=0)] = 0
@@ -146,20 +151,18 @@ class Data(Section):
     """Partition of the training samples over the devices. `iid`: equal random shares. The others are non-IID.
     `dirichlet`: label skew. `shards`: shards of the data sorted by label. `quantity`: unequal amounts.
     `groups`: by the groups of the data set, such as persons."""
-    dirichlet_alpha: Annotated[float, Field(gt=0, le=1e6)] = 0.5
-    """With `partition = "dirichlet"` or `"quantity"`: concentration of the Dirichlet distribution. Smaller
-    values give more skew."""
-    shards_per_device: Annotated[int, Field(ge=1)] = 2
-    """With `partition = "shards"`: number of shards per device."""
+    dirichlet_alpha: Annotated[float, Field(gt=0, le=1e6), When("partition = dirichlet|quantity")] = 0.5
+    """Concentration of the Dirichlet distribution. Smaller values give more skew."""
+    shards_per_device: Annotated[int, Field(ge=1), When("partition = shards")] = 2
+    """Number of shards per device."""
     min_samples_per_device: Annotated[int, Field(ge=1)] = 8
     """Minimum number of training samples of a device."""
-    num_samples: Annotated[int, Field(ge=1, le=10_000_000)] = 2000
-    """With `kind = "synthetic"`: number of samples, including the test set. With `"quadratic"`: number of
-    losses. With `"sums"`: number of training problems."""
-    num_features: Annotated[int, Field(ge=1, le=100_000)] = 64
-    """With `kind = "synthetic"`: number of features per sample. With `"quadratic"`: number of parameters."""
-    num_classes: Annotated[int, Field(ge=2, le=1000)] = 10
-    """With `kind = "synthetic"`: number of classes."""
+    num_samples: Annotated[int, Field(ge=1, le=10_000_000), When("kind = synthetic|quadratic|sums")] = 2000
+    """Number of synthetic samples including the test set, of quadratic losses, or of training problems."""
+    num_features: Annotated[int, Field(ge=1, le=100_000), When("kind = synthetic|quadratic")] = 64
+    """Number of features per synthetic sample, or of parameters of a quadratic loss."""
+    num_classes: Annotated[int, Field(ge=2, le=1000), When("kind = synthetic")] = 10
+    """Number of classes."""
     options: Options = ()
     """Options of custom components; a file has them beside `kind`."""
 
@@ -215,44 +218,43 @@ class Model(Section):
     """Architecture: `cnn` (convolutional network), `mlp` (multilayer perceptron), `resnet20`, `vit` (vision
     transformer), `vector` (plain parameters, for quadratic losses), `deepseek` (byte-level language model),
     or `pretrained` (a model of transformers)."""
-    name: str = ""
-    """With `kind = "pretrained"`: a model of the Hugging Face Hub, or a folder that exists on every host."""
-    revision: str = ""
-    """With a model of the Hugging Face Hub: commit, tag or branch. If empty, it is the newest at the time
-    when the host first downloaded the model."""
-    train: Literal["lora", "head", "all"] = "lora"
-    """With `kind = "pretrained"`: the weights that are fine-tuned and sent. `lora`: LoRA adapters and the
-    head of a classifier. `head`: only the head. `all`: all weights."""
-    lora_rank: Annotated[int, Field(ge=1, le=4096)] = 8
-    """With `train = "lora"`: rank of each adapter."""
-    lora_alpha: Annotated[int, Field(ge=1)] = 16
-    """With `train = "lora"`: each adapter is scaled by `lora_alpha / lora_rank`."""
-    lora_layers: tuple[str, ...] = ()
-    """With `train = "lora"`: name suffixes of the layers that get adapters, or `*` for all. If empty, these
-    are the query and value projections, or all layers of a model without attention."""
-    image_size: Annotated[int, Field(ge=0, le=4096)] = 0
-    """With a pretrained image classifier: side in pixels to which images are resized. 0 uses the model's own
-    size."""
-    max_tokens: Annotated[int, Field(ge=0)] = 0
-    """With a pretrained text classifier: number of tokens after which texts are truncated. 0 uses the model's
-    own limit."""
-    channels: Annotated[tuple[Annotated[int, Field(ge=1, le=4096)], ...], Field(min_length=1)] = (16, 32)
-    """With `kind = "cnn"`: output channels of each convolution block. Each block except the first halves the
-    image size, and a linear layer follows the last."""
-    hidden: tuple[Annotated[int, Field(ge=1, le=100_000)], ...] = (64,)
-    """With `kind = "mlp"`: width of each hidden layer. `[]` gives a linear model, such as softmax
-    regression."""
-    norm: Literal["group", "none"] = "group"
-    """With `kind = "cnn"`, `"mlp"` or `"resnet20"`: `group` for GroupNorm after each layer, or `none`. There
-    are 4 groups, or 1 if the channels are not a multiple of 4 or the layer has fewer than 16 values."""
-    patch_size: Annotated[int, Field(ge=1, le=1024)] = 4
-    """With `kind = "vit"`: side in pixels of the square patches. It must divide the side of an image."""
-    width: Annotated[int, Field(ge=1, le=4096)] = 128
-    """With `kind = "vit"`: embedding dimension."""
-    depth: Annotated[int, Field(ge=1, le=100)] = 6
-    """With `kind = "vit"`: number of transformer blocks."""
-    heads: Annotated[int, Field(ge=1, le=256)] = 4
-    """With `kind = "vit"`: number of attention heads per block. It must divide `width`."""
+    name: Annotated[str, When("kind = pretrained")] = ""
+    """A model of the Hugging Face Hub, or a folder that exists on every host."""
+    revision: Annotated[str, When("kind = pretrained")] = ""
+    """Commit, tag or branch on the Hugging Face Hub. If empty, it is the newest at the time when the host
+    first downloaded the model."""
+    train: Annotated[Literal["lora", "head", "all"], When("kind = pretrained")] = "lora"
+    """The weights that are fine-tuned and sent. `lora`: LoRA adapters and the head of a classifier. `head`:
+    only the head. `all`: all weights."""
+    lora_rank: Annotated[int, Field(ge=1, le=4096), When("kind = pretrained", "train = lora")] = 8
+    """Rank of each adapter."""
+    lora_alpha: Annotated[int, Field(ge=1), When("kind = pretrained", "train = lora")] = 16
+    """Each adapter is scaled by `lora_alpha / lora_rank`."""
+    lora_layers: Annotated[tuple[str, ...], When("kind = pretrained", "train = lora")] = ()
+    """Name suffixes of the layers that get adapters, or `*` for all. If empty, these are the query and value
+    projections, or all layers of a model without attention."""
+    image_size: Annotated[int, Field(ge=0, le=4096), When("kind = pretrained")] = 0
+    """Side in pixels to which images are resized for an image classifier. 0 uses the model's own size."""
+    max_tokens: Annotated[int, Field(ge=0), When("kind = pretrained")] = 0
+    """Number of tokens after which a text classifier truncates texts. 0 uses the model's own limit."""
+    channels: Annotated[
+        tuple[Annotated[int, Field(ge=1, le=4096)], ...], Field(min_length=1), When("kind = cnn")
+    ] = (16, 32)
+    """Output channels of each convolution block. Each block except the first halves the image size, and a
+    linear layer follows the last."""
+    hidden: Annotated[tuple[Annotated[int, Field(ge=1, le=100_000)], ...], When("kind = mlp")] = (64,)
+    """Width of each hidden layer. `[]` gives a linear model, such as softmax regression."""
+    norm: Annotated[Literal["group", "none"], When("kind = cnn|mlp|resnet20")] = "group"
+    """`group` for GroupNorm after each layer, or `none`. There are 4 groups, or 1 if the channels are not a
+    multiple of 4 or the layer has fewer than 16 values."""
+    patch_size: Annotated[int, Field(ge=1, le=1024), When("kind = vit")] = 4
+    """Side in pixels of the square patches. It must divide the side of an image."""
+    width: Annotated[int, Field(ge=1, le=4096), When("kind = vit")] = 128
+    """Embedding dimension."""
+    depth: Annotated[int, Field(ge=1, le=100), When("kind = vit")] = 6
+    """Number of transformer blocks."""
+    heads: Annotated[int, Field(ge=1, le=256), When("kind = vit")] = 4
+    """Number of attention heads per block. It must divide `width`."""
     start_from: str = ""
     """Run folder or `.safetensors` file with the initial parameters. From a run, each device takes those of
     the device with the same number; from a run with a server and without `model.local`, all take the global
@@ -264,21 +266,18 @@ class Model(Section):
     shared: tuple[str, ...] = ()
     """Parts that are averaged although they start without a gradient, because your code changes or unfreezes
     them later. Patterns are as in `local`."""
-    size: Literal["pocket", "tiny", "small", "50m"] = "tiny"
-    """With `kind = "deepseek"`: model size. `pocket`, `tiny`, `small` and `50m` have 62,000, 133,000, 818,000
-    and 55 million parameters."""
-    multi_token: bool = False
-    """With `kind = "deepseek"`: whether to use multi-token prediction, in which an extra layer also predicts
-    the byte after the next."""
-    balance_step: Annotated[float, Field(ge=0, le=1)] = 0.01
-    """With `kind = "deepseek"`: step by which the routing bias of an expert is moved against its load, after
-    each local step."""
-    balance_loss: Annotated[float, Field(ge=0, le=1)] = 0.0
-    """With `kind = "deepseek"` and a size above `pocket`: weight of the experts' sequence-wise balance loss.
-    DeepSeek-V3 uses 0.0001."""
-    query_latent: Annotated[int, Field(ge=0, le=4096)] = 0
-    """With `kind = "deepseek"`: latent dimension to which queries are compressed, as in DeepSeek-V3. 0
-    disables the compression."""
+    size: Annotated[Literal["pocket", "tiny", "small", "50m"], When("kind = deepseek")] = "tiny"
+    """Model size. `pocket`, `tiny`, `small` and `50m` have 62,000, 133,000, 818,000 and 55 million
+    parameters."""
+    multi_token: Annotated[bool, When("kind = deepseek")] = False
+    """Whether to use multi-token prediction, in which an extra layer also predicts the byte after the
+    next."""
+    balance_step: Annotated[float, Field(ge=0, le=1), When("kind = deepseek")] = 0.01
+    """Step by which the routing bias of an expert is moved against its load, after each local step."""
+    balance_loss: Annotated[float, Field(ge=0, le=1), When("kind = deepseek", "size = tiny|small|50m")] = 0.0
+    """Weight of the experts' sequence-wise balance loss. DeepSeek-V3 uses 0.0001."""
+    query_latent: Annotated[int, Field(ge=0, le=4096), When("kind = deepseek")] = 0
+    """Latent dimension to which queries are compressed, as in DeepSeek-V3. 0 disables the compression."""
     options: Options = ()
     """Options of a custom model; a file has them beside `kind`."""
 
@@ -321,32 +320,30 @@ class TaskSection(Section):
         Annotated[Literal["none", "balanced"], Tag("word")]
         | Annotated[tuple[Annotated[float, Field(ge=1e-6, le=1e6)], ...], Tag("list")],
         _LIST_OR_WORD,
+        When("kind = classification"),
     ] = "none"
-    """With `kind = "classification"`: factors on the training loss of each class, for imbalanced data.
-    `balanced`: inversely proportional to the frequency of the class over all devices. A list has a weight for
-    each class, in sorted order."""
-    teacher: str = ""
-    """With `kind = "distillation"`: the teacher's run folder, or the name of an earlier stage. Each device
-    learns from the device with the same number."""
-    reward: OrOwn[Literal["sums", "exact", "number"]] = "sums"
-    """With `kind = "solutions"`, `"grpo"` or `"distillation"`: reward of a completion, which is at least 1 if
-    it is correct. `exact`: it equals the answer. `number`: its last number does. `sums`: 1 for the answer and
-    0.1 for the format of a sum, otherwise as `exact`. The mean of a custom reward becomes the score."""
-    max_tokens: Annotated[int, Field(ge=0, le=65_536)] = 0
-    """With `kind = "solutions"`, `"grpo"` or `"distillation"`: maximum number of tokens in a completion. 0
-    means 256, or the rest of the line for sums and other lines of bytes."""
-    chat_template: bool = True
-    """With `kind = "solutions"`, `"grpo"` or `"distillation"`, and a pretrained or custom model: whether a
-    prompt is formatted as the user's turn of a chat, if the tokenizer has a chat template."""
-    prompts: Annotated[int, Field(ge=1, le=10_000)] = 8
-    """With `kind = "grpo"`: number of prompts per round."""
-    completions: Annotated[int, Field(ge=2, le=1024)] = 8
-    """With `kind = "grpo"`: number of completions per prompt, which are compared as a group."""
-    mean_over: Literal["tokens", "completions"] = "tokens"
-    """With `kind = "grpo"`: whether the objective weights all `tokens` equally, or all `completions`, as in
-    DeepSeekMath."""
-    kl_penalty: Annotated[float, Field(ge=0, allow_inf_nan=False)] = 0.0
-    """With `kind = "grpo"`: weight of the KL divergence from the initial model. DeepSeekMath uses 0.04."""
+    """Factors on the training loss of each class, for imbalanced data. `balanced`: inversely proportional to
+    the frequency of the class over all devices. A list has a weight for each class, in sorted order."""
+    teacher: Annotated[str, When("kind = distillation")] = ""
+    """The teacher's run folder, or the name of an earlier stage. Each device learns from the device with the
+    same number."""
+    reward: Annotated[OrOwn[Literal["sums", "exact", "number"]], When(_PROBLEMS)] = "sums"
+    """Reward of a completion, which is at least 1 if it is correct. `exact`: it equals the answer. `number`:
+    its last number does. `sums`: 1 for the answer and 0.1 for the format of a sum, otherwise as `exact`. The
+    mean of a custom reward becomes the score."""
+    max_tokens: Annotated[int, Field(ge=0, le=65_536), When(_PROBLEMS)] = 0
+    """Maximum number of tokens in a completion. 0 means 256, or the rest of the line for sums and other lines
+    of bytes."""
+    chat_template: Annotated[bool, When(_PROBLEMS, "model.kind = pretrained|custom")] = True
+    """Whether a prompt is formatted as the user's turn of a chat, if the tokenizer has a chat template."""
+    prompts: Annotated[int, Field(ge=1, le=10_000), When("kind = grpo")] = 8
+    """Number of prompts per round."""
+    completions: Annotated[int, Field(ge=2, le=1024), When("kind = grpo")] = 8
+    """Number of completions per prompt, which are compared as a group."""
+    mean_over: Annotated[Literal["tokens", "completions"], When("kind = grpo")] = "tokens"
+    """Whether the objective weights all `tokens` equally, or all `completions`, as in DeepSeekMath."""
+    kl_penalty: Annotated[float, Field(ge=0, allow_inf_nan=False), When("kind = grpo")] = 0.0
+    """Weight of the KL divergence from the initial model. DeepSeekMath uses 0.04."""
     options: Options = ()
     """Options of custom components; a file has them beside the components' names."""
 
@@ -373,15 +370,15 @@ class Training(Section):
     loop: Literal["built_in", "script"] = "built_in"
     """`built_in`: Hearsay trains the model of this file. `script`: each device is a training script that
     calls `hearsay.join`. `hearsay launch` sets `script`."""
-    local_steps: LocalSteps = 5
+    local_steps: Annotated[LocalSteps, When("local_epochs = 0")] = 5
     """Number of local (minibatch) steps per device and round. With `adaptive`, each device chooses the number
     within its budgets."""
     local_epochs: Annotated[int, Field(ge=0, le=10_000)] = 0
     """Number of passes over a device's samples per round, instead of `local_steps`. The last batch of a pass
     may be incomplete. 0 uses `local_steps`."""
-    averaging: Literal["normalised", "plain"] = "normalised"
-    """With `local_steps = "adaptive"`: whether updates are `normalised` by the number of local steps before
-    mixing, or `plain` parameters are mixed."""
+    averaging: Annotated[Literal["normalised", "plain"], When("local_steps = adaptive")] = "normalised"
+    """Whether updates are `normalised` by the number of local steps before mixing, or `plain` parameters are
+    mixed."""
     batch_size: Annotated[int, Field(ge=1)] = 32
     """Number of samples per local step; a device with fewer samples uses all of them. For a training script,
     it only sets the simulated cost of steps whose samples are not counted."""
@@ -390,28 +387,28 @@ class Training(Section):
     learning_rate: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 0.1
     """Learning rate eta. AdamW needs a much smaller one than SGD, such as 0.001."""
     momentum: Annotated[float, Field(ge=0, lt=1)] = 0.0
-    """With `optimiser = "sgd"`: momentum. Its buffer stays on the device."""
-    reset_momentum: bool = False
-    """With `optimiser = "sgd"` and momentum: whether the momentum buffer is reset in each round, as in
-    DFedAvgM."""
+    """Momentum of `sgd`. Its buffer stays on the device."""
+    reset_momentum: Annotated[
+        bool, When("momentum != 0", "optimiser = sgd", "local_steps != adaptive or averaging = plain")
+    ] = False
+    """Whether the momentum buffer is reset in each round, as in DFedAvgM."""
     sam_radius: Annotated[float, Field(ge=0, allow_inf_nan=False)] = 0.0
     """Radius rho of sharpness-aware minimisation (SAM), as in DFedSAM; 0 disables it. A step uses the
     gradient at x + rho g / ||g||, and costs twice as much. Only its first pass updates BatchNorm
     statistics."""
-    adamw_betas: tuple[Annotated[float, Field(ge=0, lt=1)], Annotated[float, Field(ge=0, lt=1)]] = (
-        0.9,
-        0.999,
-    )
-    """With `optimiser = "adamw"`: decay rates of the first and second moment."""
+    adamw_betas: Annotated[
+        tuple[Annotated[float, Field(ge=0, lt=1)], Annotated[float, Field(ge=0, lt=1)]],
+        When("optimiser = adamw"),
+    ] = (0.9, 0.999)
+    """Decay rates of the first and second moment."""
     schedule: OrOwn[Literal["constant", "linear", "cosine", "step", "inverse_time"]] = "constant"
     """Learning-rate schedule. `linear` and `cosine` decay to a tenth over all local steps of the run. In
     round t, `step` multiplies the rate by decay_factor ^ floor(t / decay_rounds), and `inverse_time` by
     1 / (1 + t / decay_rounds)."""
-    decay_rounds: Annotated[int, Field(ge=1, le=10**9)] = 10
-    """With `schedule = "step"`: number of rounds between two decays. With `"inverse_time"`: number of rounds
-    after which the rate has halved."""
-    decay_factor: Annotated[float, Field(gt=0, le=1)] = 0.5
-    """With `schedule = "step"`: factor on the learning rate at each decay."""
+    decay_rounds: Annotated[int, Field(ge=1, le=10**9), When("schedule = step|inverse_time")] = 10
+    """Number of rounds between two decays of `step`, or after which `inverse_time` has halved the rate."""
+    decay_factor: Annotated[float, Field(gt=0, le=1), When("schedule = step")] = 0.5
+    """Factor on the learning rate at each decay."""
     warmup_steps: Annotated[int, Field(ge=0)] = 0
     """Number of initial local steps in which the learning rate rises from zero."""
     clip_norm: Annotated[float, Field(gt=0)] = inf
@@ -419,10 +416,12 @@ class Training(Section):
     weight_decay: Annotated[float, Field(ge=0, allow_inf_nan=False)] = 0.0
     """Weight decay. With `optimiser = "sgd"` it is an L2 penalty, which adds weight_decay * x to the
     gradient. With `"adamw"` it is decoupled: each step subtracts learning_rate * weight_decay * x."""
-    proximal: Annotated[float, Field(ge=0, allow_inf_nan=False)] = 0.0
+    proximal: Annotated[
+        float, Field(ge=0, allow_inf_nan=False), When("local_epochs != 0 or local_steps != 1")
+    ] = 0.0
     """Weight mu of FedProx's proximal term mu / 2 ||x - x_0||^2, where x_0 are the parameters at the start of
     the round. It limits client drift. Reported losses exclude it."""
-    device_weights: Literal["equal", "samples"] = "equal"
+    device_weights: Annotated[Literal["equal", "samples"], When("aggregation.kind != none")] = "equal"
     """Weight of each device in the objective: `equal`, or proportional to its number of `samples`."""
     allow_divergence: bool = False
     """Whether to accept settings that are known to diverge, and to count a run with non-finite parameters or

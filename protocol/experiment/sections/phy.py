@@ -4,6 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.section import Section
 
 OFDM_CODE_RATES = (1 / 2, 2 / 3, 3 / 4)
@@ -12,12 +13,12 @@ CODE_RATE_TOLERANCE = 0.005
 
 
 class PhySection(Section):
-    """The physical layer of a real radio, which `radio.profile` sets; see docs/profiles.md.
+    """The physical layer of a real radio, which `radio.profile` sets; see docs/profiles.md."""
 
-    The settings after `kind` do not apply to `textbook`.
-    """
-
-    kind: Literal["textbook", "oqpsk", "gfsk", "ofdm", "chirp"] = "textbook"
+    kind: Annotated[
+        Literal["textbook", "oqpsk", "gfsk", "ofdm", "chirp"],
+        When("radio.kind = digital or radio.analog.refresh_rounds != 0"),
+    ] = "textbook"
     """Physical layer, which determines the bit rate and the error curve. `textbook`: `radio.modulation`
     without preambles and gaps. `oqpsk`: IEEE 802.15.4. `gfsk`: Bluetooth LE. `ofdm`: IEEE 802.11a. `chirp`:
     LoRa."""
@@ -30,9 +31,8 @@ class PhySection(Section):
     on the air."""
     gap_s: Annotated[float, Field(ge=0, le=10)] = 0.0
     """Pause after each packet in seconds, during which both radios stay on."""
-    spreading_factor: Annotated[int, Field(ge=7, le=12)] = 7
-    """With `kind = "chirp"`: spreading factor SF, the bits per symbol. A symbol lasts 2^SF /
-    `radio.bandwidth_hz` seconds."""
+    spreading_factor: Annotated[int, Field(ge=7, le=12), When("kind = chirp")] = 7
+    """Spreading factor SF, the bits per symbol. A symbol lasts 2^SF / `radio.bandwidth_hz` seconds."""
 
 
 def ofdm_code_rate(code_rate: float) -> float | None:

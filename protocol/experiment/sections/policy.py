@@ -4,6 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.custom_component import Options, OrOwn
 from protocol.experiment.base.section import Section
 
@@ -19,11 +20,17 @@ class PolicySection(Section):
     power: Literal["max", "channel_inversion"] = "max"
     """Power control. `max`: `radio.tx_power_dbm`, or what a custom policy sets. `channel_inversion`: at most
     that, and no more than a sender needs to reach `inversion_snr_db` in this round's fade."""
-    inversion_snr_db: Annotated[float, Field(ge=-50, le=100)] = 20.0
-    """With `power = "channel_inversion"`: the target SNR (Es/N0) at the receiver, in dB."""
-    min_band_share: Annotated[float, Field(ge=1e-6, le=1)] = 1.0
-    """With a custom policy: the share of `radio.bandwidth_hz` that a sender has unless the policy gives it
-    more. Plans and budgets assume it. With `radio.shared_bandwidth` it is at most the equal share."""
+    inversion_snr_db: Annotated[
+        float,
+        Field(ge=-50, le=100),
+        When("power = channel_inversion", "radio.kind != ideal", "radio.snr != trace"),
+    ] = 20.0
+    """The target SNR (Es/N0) at the receiver, in dB."""
+    min_band_share: Annotated[float, Field(ge=1e-6, le=1), When("kind = custom", "radio.kind = digital")] = (
+        1.0
+    )
+    """The share of `radio.bandwidth_hz` that a sender has unless the policy gives it more. Plans and budgets
+    assume it. With `radio.shared_bandwidth` it is at most the equal share."""
     options: Options = ()
     """Options of a custom policy; a file has them beside its name."""
 

@@ -10,6 +10,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import Field
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.custom_component import Options, OrOwn, is_own, thaw
 from protocol.experiment.base.per_device import Each, PerDevice, least
 from protocol.experiment.base.section import Section
@@ -31,35 +32,36 @@ DOPPLER_MAX_HZ = 1e12
 MIN_SEND_PROBABILITY = 1e-6
 """Lowest probability of transmitting; a truncation threshold with a lower one is refused."""
 
+_PACKETS = "kind = digital or radio.analog.refresh_rounds != 0"
+_TEXTBOOK = "radio.phy.kind = textbook"
+_CONSTELLATION = "radio.phy.kind = textbook|ofdm"
+_NOT_SHANNON = "unless modulation = shannon"
+_PRICED = "runtime.clock != wall or aggregation.kind = tree|ring|auto"
+
 
 class Analog(Section):
-    """The analog radio (`radio.kind = "analog"`), which sends parameters uncoded, as symbol amplitudes."""
+    """The analog radio, which sends parameters uncoded, as symbol amplitudes."""
 
     superposition: Literal["over_the_air", "orthogonal"] = "over_the_air"
     """`over_the_air`: all neighbours send at once, so a receiver gets their sum with one noise term.
     `orthogonal`: they send one after another, each with its own scale and noise."""
-    gain_threshold: Annotated[float, Field(ge=0, le=100)] = 0.1
-    """With fading: threshold g_th of truncated channel inversion. A sender whose power gain (mean 1) is below
-    it stays silent, which counts in `packets_lost`."""
+    gain_threshold: Annotated[float, Field(ge=0, le=100), When("radio.fading != none")] = 0.1
+    """Threshold g_th of truncated channel inversion. A sender whose power gain (mean 1) is below it stays
+    silent, which counts in `packets_lost`."""
     gain_error_variance: Annotated[float, Field(ge=0, le=1)] = 0.0
     """Variance v of the relative channel-estimation error. A signal s arrives as (1 + eps) s, with a complex
     eps ~ CN(0, v) for each sender and block."""
     payload: Literal["models", "differences"] = "models"
     """What is sent: the parameters (`models`), or their `differences` from the copy that the receiver
     holds."""
-    refresh_rounds: Annotated[int, Field(ge=0)] = 10
-    """With `payload = "differences"`: number of rounds between digital refreshes of the copies. 0 disables
-    them."""
+    refresh_rounds: Annotated[int, Field(ge=0), When("payload = differences")] = 10
+    """Number of rounds between digital refreshes of the copies. 0 disables them."""
 
 
 class Radio(Section):
-    """The channel and the packets (see docs/radio.md), and medium access (see docs/access.md).
+    """The channel and the packets (see docs/radio.md), and medium access (see docs/access.md)."""
 
-    An ideal radio uses only `kind`. `cast` and the settings from `modulation` to `max_abs_value` apply to the
-    digital radio, and to the digital refreshes of an analog one.
-    """
-
-    kind: Literal["ideal", "digital", "analog"] = "digital"
+    kind: Annotated[Literal["ideal", "digital", "analog"], When("aggregation.kind != none")] = "digital"
     """`ideal`: no losses, no airtime and no radio energy. `digital`: modulated packets with bit errors.
     `analog`: over-the-air computation, in which amplitudes add up at the receiver."""
 
@@ -67,121 +69,139 @@ class Radio(Section):
     """Transmit power P in dBm."""
     bandwidth_hz: Annotated[float, Field(ge=1, le=1e12)] = 1e6
     """Bandwidth B of a link in Hz, which equals its symbol rate."""
-    noise_density_dbm_hz: Annotated[float, Field(ge=-250, le=0)] = -174.0
-    """With `snr = "geometry"`: noise power density N0 in dBm/Hz. The default is thermal noise at 290 K."""
-    noise_figure_db: Annotated[float, Field(ge=0, le=50)] = 7.0
-    """With `snr = "geometry"`: noise figure F of the receiver in dB."""
-    tx_antenna_gain_dbi: Annotated[float, Field(ge=-30, le=60)] = 0.0
-    """With `snr = "geometry"`: gain of the sender's antenna in dBi, in every direction."""
-    rx_antenna_gain_dbi: Annotated[float, Field(ge=-30, le=60)] = 0.0
-    """With `snr = "geometry"`: gain of the receiver's antenna in dBi, in every direction."""
+    noise_density_dbm_hz: Annotated[float, Field(ge=-250, le=0), When("snr = geometry")] = -174.0
+    """Noise power density N0 in dBm/Hz. The default is thermal noise at 290 K."""
+    noise_figure_db: Annotated[float, Field(ge=0, le=50), When("snr = geometry")] = 7.0
+    """Noise figure F of the receiver in dB."""
+    tx_antenna_gain_dbi: Annotated[float, Field(ge=-30, le=60), When("snr = geometry")] = 0.0
+    """Gain of the sender's antenna in dBi, in every direction."""
+    rx_antenna_gain_dbi: Annotated[float, Field(ge=-30, le=60), When("snr = geometry")] = 0.0
+    """Gain of the receiver's antenna in dBi, in every direction."""
 
     snr: Literal["geometry", "given", "matrix", "trace"] = "geometry"
     """Source of each link's mean signal-to-noise ratio (SNR). `geometry`: positions and path loss. `given`:
     `snr_db`. `matrix`: `snr_file`. `trace`: the measured delivery ratios of `trace.links` instead, which
     include all fading."""
-    snr_db: Annotated[float, Field(ge=SNR_MIN_DB, le=SNR_MAX_DB)] = 20.0
-    """With `snr = "given"`: mean SNR (Es/N0) of every link in dB, averaged over fading."""
-    snr_file: str = ""
-    """With `snr = "matrix"`: file of mean SNRs (Es/N0) in dB, with a row for each sender and a column for
-    each receiver. The path is relative to the experiment file."""
-    path_loss: OrOwn[Literal["log_distance", "free_space", "3gpp"]] = "log_distance"
-    """With `snr = "geometry"`: path-loss model. `log_distance`, `free_space` (Friis), or `3gpp`, which is
-    128.1 + 37.6 log10(d / 1 km) dB."""
-    path_loss_exponent: Annotated[float, Field(ge=1, le=8)] = 3.0
-    """With `path_loss = "log_distance"`: path-loss exponent n; 2 is free space."""
-    reference_loss_db: Annotated[float, Field(ge=0, le=200)] = 40.0
-    """With `path_loss = "log_distance"`: path loss at 1 m in dB. Free space at 2.4 GHz has 40.05 dB."""
-    carrier_hz: Annotated[float, Field(ge=1e6, le=1e12)] = 2.4e9
-    """With `path_loss = "free_space"` or a custom path loss: carrier frequency in Hz."""
-    shadowing_std_db: Annotated[float, Field(ge=0, le=30)] = 0.0
-    """With `snr = "geometry"`: standard deviation of log-normal shadowing in dB. Both directions of a link
-    have the same shadowing."""
+    snr_db: Annotated[float, Field(ge=SNR_MIN_DB, le=SNR_MAX_DB), When("snr = given")] = 20.0
+    """Mean SNR (Es/N0) of every link in dB, averaged over fading."""
+    snr_file: Annotated[str, When("snr = matrix")] = ""
+    """File of mean SNRs (Es/N0) in dB, with a row for each sender and a column for each receiver. The path is
+    relative to the experiment file."""
+    path_loss: Annotated[OrOwn[Literal["log_distance", "free_space", "3gpp"]], When("snr = geometry")] = (
+        "log_distance"
+    )
+    """Path-loss model. `log_distance`, `free_space` (Friis), or `3gpp`, which is 128.1 + 37.6 log10(d / 1 km)
+    dB."""
+    path_loss_exponent: Annotated[float, Field(ge=1, le=8), When("path_loss = log_distance")] = 3.0
+    """Path-loss exponent n; 2 is free space."""
+    reference_loss_db: Annotated[float, Field(ge=0, le=200), When("path_loss = log_distance")] = 40.0
+    """Path loss at 1 m in dB. Free space at 2.4 GHz has 40.05 dB."""
+    carrier_hz: Annotated[float, Field(ge=1e6, le=1e12), When("path_loss = free_space|custom")] = 2.4e9
+    """Carrier frequency in Hz."""
+    shadowing_std_db: Annotated[float, Field(ge=0, le=30), When("snr = geometry")] = 0.0
+    """Standard deviation of log-normal shadowing in dB. Both directions of a link have the same shadowing."""
 
-    fading: OrOwn[FadingKind] = "rayleigh"
+    fading: Annotated[OrOwn[FadingKind], When("snr != trace")] = "rayleigh"
     """Small-scale fading of each link, with a mean power gain of 1."""
-    rician_k: Annotated[float, Field(ge=0, le=1e4)] = 6.0
-    """With `fading = "rician"`: K-factor, the power of the direct path divided by that of the scattered
-    paths. It is linear (6 is 7.8 dB), and 0 is Rayleigh fading."""
-    nakagami_m: Annotated[float, Field(ge=0.5, le=1e3)] = 2.0
-    """With `fading = "nakagami"`: shape parameter m. 1 is Rayleigh fading, and 0.5 is the most severe
-    fading."""
-    coherence_packets: Annotated[int, Field(ge=0)] = 0
+    rician_k: Annotated[float, Field(ge=0, le=1e4), When("fading = rician")] = 6.0
+    """K-factor, the power of the direct path divided by that of the scattered paths. It is linear (6 is 7.8
+    dB), and 0 is Rayleigh fading."""
+    nakagami_m: Annotated[float, Field(ge=0.5, le=1e3), When("fading = nakagami")] = 2.0
+    """Shape parameter m. 1 is Rayleigh fading, and 0.5 is the most severe fading."""
+    coherence_packets: Annotated[
+        int, Field(ge=0), When("fading != none or kind = analog", "doppler_hz != 0 or kind = analog")
+    ] = 0
     """Coherence time of block fading, in packets. 0 makes a block last for whole rounds."""
-    coherence_rounds: Annotated[int, Field(ge=1)] = 1
-    """With `coherence_packets = 0`: coherence time of block fading, in rounds."""
-    doppler_hz: Annotated[float, Field(ge=0)] = inf
-    """With fading: maximum Doppler shift f in Hz, at most 1e12. Fades t seconds apart have the correlation
-    J0(2 pi f t). `inf` gives independent blocks, and 0 one fade for the whole run."""
+    coherence_rounds: Annotated[int, Field(ge=1), When("fading != none", "doppler_hz != 0")] = 1
+    """Coherence time of block fading, in rounds. It needs `coherence_packets = 0`."""
+    doppler_hz: Annotated[float, Field(ge=0), When("fading != none")] = inf
+    """Maximum Doppler shift f in Hz, at most 1e12. Fades t seconds apart have the correlation J0(2 pi f t).
+    `inf` gives independent blocks, and 0 one fade for the whole run."""
 
-    modulation: Modulation = "qpsk"
-    """With `rate = "fixed"`, and for the downlink of an analog server: the constellation, with Gray
-    mapping. With either rate, `shannon` is an ideal code, which loses a packet only in outage: if the
-    capacity log2(1 + SNR) of its fade is below `spectral_efficiency`."""
-    spectral_efficiency: Annotated[float, Field(ge=1e-3, le=20)] = 2.0
-    """With `modulation = "shannon"`: the fixed rate, or the lowest adaptive rate, in bit/s/Hz. Slots and
-    budgets are planned for it."""
-    rate: Literal["fixed", "adaptive"] = "fixed"
+    modulation: Annotated[
+        Modulation,
+        When(
+            "rate = fixed or kind = analog",
+            "rate = fixed or aggregation.kind = server",
+            also=("shannon", "rate = adaptive"),
+        ),
+    ] = "qpsk"
+    """The constellation, with Gray mapping. `shannon` is an ideal code, which loses a packet only in outage:
+    if the capacity log2(1 + SNR) of its fade is below `spectral_efficiency`."""
+    spectral_efficiency: Annotated[float, Field(ge=1e-3, le=20), When("modulation = shannon")] = 2.0
+    """The fixed rate, or the lowest adaptive rate, in bit/s/Hz. Slots and budgets are planned for it."""
+    rate: Annotated[Literal["fixed", "adaptive"], When(_PACKETS, _CONSTELLATION)] = "fixed"
     """`fixed`: always use `modulation`. `adaptive`: for each frame, use the fastest modulation that meets
     `target_packet_loss`; with `modulation = "shannon"`, send at the capacity of the fade."""
-    target_packet_loss: Share = 0.1
-    """With `rate = "adaptive"`: maximum expected packet loss of the chosen modulation."""
-    code_rate: Annotated[float, Field(gt=0, le=1)] = 1.0
-    """Code rate R of forward error correction: information bits per coded bit. Like `modulation` and `rate`,
-    it applies only to `radio.phy.kind = "textbook"` or `"ofdm"`."""
-    coding_gain_db: Annotated[float, Field(ge=0, le=20)] = 0.0
-    """With `radio.phy.kind = "textbook"`: coding gain G in dB, the reduction of the required Eb/N0 at an
-    equal bit-error rate."""
-    packet_errors: Literal["formula", "sionna"] = "formula"
-    """With `radio.phy.kind = "textbook"`: error model. `formula`: closed-form bit-error rates. `sionna`:
-    packet-error tables of simulated 5G LDPC codes, which need the extra `phy`."""
-    burst_packets: Annotated[float, Field(ge=0, le=1e6)] = 0.0
+    target_packet_loss: Annotated[Share, When("rate = adaptive", _NOT_SHANNON)] = 0.1
+    """Maximum expected packet loss of the chosen modulation."""
+    code_rate: Annotated[float, Field(gt=0, le=1), When(_PACKETS, _CONSTELLATION, _NOT_SHANNON)] = 1.0
+    """Code rate R of forward error correction: information bits per coded bit."""
+    coding_gain_db: Annotated[
+        float, Field(ge=0, le=20), When(_PACKETS, "snr != trace", _TEXTBOOK, _NOT_SHANNON)
+    ] = 0.0
+    """Coding gain G in dB, the reduction of the required Eb/N0 at an equal bit-error rate."""
+    packet_errors: Annotated[Literal["formula", "sionna"], When(_PACKETS, "snr != trace", _TEXTBOOK)] = (
+        "formula"
+    )
+    """Error model. `formula`: closed-form bit-error rates. `sionna`: packet-error tables of simulated 5G LDPC
+    codes, which need the extra `phy`."""
+    burst_packets: Annotated[float, Field(ge=0, le=1e6), When(_PACKETS, "snr != trace")] = 0.0
     """Mean length in packets of interference bursts (Gilbert-Elliott model), at least 1. 0 disables
     bursts."""
-    burst_share: Share = 0.1
-    """With bursts: fraction of the packets that are in a burst."""
-    burst_ber: Annotated[float, Field(gt=0, le=0.5)] = 0.5
-    """With bursts: minimum bit-error probability during a burst."""
-    arq: Literal["none", "selective_repeat"] = "none"
+    burst_share: Annotated[Share, When("burst_packets != 0")] = 0.1
+    """Fraction of the packets that are in a burst."""
+    burst_ber: Annotated[float, Field(gt=0, le=0.5), When("burst_packets != 0")] = 0.5
+    """Minimum bit-error probability during a burst."""
+    arq: Annotated[Literal["none", "selective_repeat"], When(_PACKETS)] = "none"
     """Automatic repeat request: `selective_repeat` retransmits packets that fail their CRC, and `none` does
     not."""
-    max_attempts: Annotated[int, Field(ge=1, le=MAX_ATTEMPTS)] = 4
-    """With `arq = "selective_repeat"`: maximum number of transmissions of a packet."""
-    bad_packets: Literal["erase", "accept"] = "erase"
+    max_attempts: Annotated[int, Field(ge=1, le=MAX_ATTEMPTS), When("arq = selective_repeat")] = 4
+    """Maximum number of transmissions of a packet."""
+    bad_packets: Annotated[Literal["erase", "accept"], When(_PACKETS, "snr != trace")] = "erase"
     """Handling of a packet that is still corrupted after its last attempt: `erase` it, or `accept` it with
     its bit errors."""
-    max_abs_value: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 1e3
-    """With `bad_packets = "accept"`: values with a larger magnitude, and non-finite values, are still
-    erased."""
-    symmetric: bool = True
-    """With `kind = "digital"` and no server: whether a packet is used only if it arrived in both directions
-    of its link. This symmetric mixing preserves the mean of the parameters."""
+    max_abs_value: Annotated[float, Field(gt=0, allow_inf_nan=False), When("bad_packets = accept")] = 1e3
+    """Values with a larger magnitude, and non-finite values, are still erased."""
+    symmetric: Annotated[bool, When("kind = digital", "aggregation.kind != server")] = True
+    """Whether a packet is used only if it arrived in both directions of its link. This symmetric mixing
+    preserves the mean of the parameters."""
 
     access: Literal["tdma", "parallel", "aloha", "csma"] = "tdma"
     """Medium access (MAC). `tdma`: time slots from a graph colouring. `parallel`: orthogonal links that
     transmit simultaneously. `aloha`, `csma`: slotted ALOHA and CSMA/CA, in which packets can collide."""
-    grid: Literal["continuous", "fitted"] = "continuous"
-    """With `access = "tdma"`: timing of superframes. `continuous`: they follow each other without gaps, so a
-    device waits for the next one after computing. `fitted`: they leave room for computing."""
+    grid: Annotated[
+        Literal["continuous", "fitted"],
+        When(
+            "access = tdma",
+            "aggregation.staleness_rounds = 0",
+            "training.local_steps != adaptive or training.local_epochs != 0",
+            "device.frequency = fixed",
+            "device.compute = modelled",
+        ),
+    ] = "continuous"
+    """Timing of superframes. `continuous`: they follow each other without gaps, so a device waits for the
+    next one after computing. `fitted`: they leave room for computing."""
     duty_cycle: Annotated[float, Field(ge=1e-6, le=1)] = 1.0
     """Maximum fraction of the time in which a device may transmit. It must be 1 with `access =
     "parallel"`."""
-    shared_bandwidth: bool = False
-    """With `access = "parallel"` and a digital radio: whether simultaneous transmissions divide
-    `bandwidth_hz`. Otherwise each link has all of it."""
-    interference: Literal["avoid", "add", "none"] = "avoid"
-    """With `snr = "geometry"`: interference between devices that share a slot or a part of the band. `avoid`:
-    they share only if no link loses more than `interference_margin_db`. `add`: the graph alone decides who
-    shares, and interference adds to the noise. `none`: it is ignored."""
-    interference_margin_db: Annotated[float, Field(ge=0, le=100)] = 1.0
-    """With `interference = "avoid"`: maximum reduction of a mean SNR by interference, in dB. With 0, nothing
-    is shared."""
-    cast: Literal["broadcast", "unicast"] = "broadcast"
+    shared_bandwidth: Annotated[bool, When("access = parallel")] = False
+    """Whether simultaneous digital transmissions divide `bandwidth_hz`. Otherwise each link has all of it."""
+    interference: Annotated[
+        Literal["avoid", "add", "none"],
+        When("snr = geometry", "access = tdma or shared_bandwidth != false", "aggregation.kind != server"),
+    ] = "avoid"
+    """Interference between devices that share a slot or a part of the band. `avoid`: they share only if no
+    link loses more than `interference_margin_db`. `add`: the graph alone decides who shares, and interference
+    adds to the noise. `none`: it is ignored."""
+    interference_margin_db: Annotated[float, Field(ge=0, le=100), When("interference = avoid")] = 1.0
+    """Maximum reduction of a mean SNR by interference, in dB. With 0, nothing is shared."""
+    cast: Annotated[Literal["broadcast", "unicast"], When(_PACKETS)] = "broadcast"
     """`broadcast`: one transmission for all neighbours, at the rate of the worst link. `unicast`: one
     transmission for each neighbour."""
-    phy: PhySection = PhySection()
-    analog: Analog = Analog()
-    contention: Contention = Contention()
+    phy: Annotated[PhySection, When("radio.phy.kind != textbook")] = PhySection()
+    analog: Annotated[Analog, When("radio.kind = analog")] = Analog()
+    contention: Annotated[Contention, When("radio.access = csma|aloha")] = Contention()
     options: Options = ()
     """Options of a custom path loss or fading; a file has them beside its name."""
 
@@ -320,19 +340,21 @@ class Radio(Section):
 class Mobility(Section):
     """Movement of the devices, which changes SNRs, and with `graph.kind = "in_range"` the links."""
 
-    kind: Literal["none", "random_waypoint", "trace"] = "none"
+    kind: Annotated[
+        Literal["none", "random_waypoint", "trace"],
+        When("radio.kind != ideal or graph.kind = in_range|custom", also=("trace", "graph.kind = geometric")),
+    ] = "none"
     """`none`: devices are static. `random_waypoint`: they move between random points of the area. `trace`:
     they follow `trace.positions`. Movement needs `radio.snr = "geometry"`, or links that depend on the
     positions."""
     speed_min_m_s: Annotated[float, Field(gt=0, le=1000)] = 0.5
-    """With `kind = "random_waypoint"`: minimum speed in m/s."""
+    """Minimum speed in m/s."""
     speed_max_m_s: Annotated[float, Field(gt=0, le=1000)] = 2.0
-    """With `kind = "random_waypoint"`: maximum speed in m/s."""
+    """Maximum speed in m/s."""
     pause_s: Annotated[float, Field(ge=0, le=1e6)] = 0.0
-    """With `kind = "random_waypoint"`: pause at each waypoint in seconds."""
+    """Pause at each waypoint in seconds."""
     round_s: Annotated[float, Field(gt=0, le=1e6)] = 1.0
-    """With `kind = "random_waypoint"`: seconds of movement between two rounds, independent of the simulated
-    clock."""
+    """Seconds of movement between two rounds, independent of the simulated clock."""
 
     def _conflicts(self) -> Iterator[str]:
         if self.speed_min_m_s > self.speed_max_m_s:
@@ -350,35 +372,41 @@ class Device(Section):
 
     cpu_hz: Annotated[PerDevice, Each(ge=1, le=1e12)] = 1e9
     """Clock frequency f of the processor in Hz."""
-    frequency: Literal["fixed", "deadline"] = "fixed"
+    frequency: Annotated[Literal["fixed", "deadline"], When("runtime.clock != wall")] = "fixed"
     """Frequency scaling. `fixed`: always `cpu_hz`. `deadline`: f = tau c b / T, the lowest frequency at which
     tau local steps of b samples with c cycles each fit into the T seconds of a time budget. This multiplies
     the computing energy by (f / `cpu_hz`)^2, and needs `compute = "modelled"`."""
-    cpu_min_hz: Annotated[float, Field(ge=1, le=1e12)] = 1e8
-    """With `frequency = "deadline"`: minimum clock frequency in Hz, at most the smallest `cpu_hz`."""
-    cycles_per_sample: Annotated[PerDevice | Literal["auto"], Each(ge=0, le=1e15, word="auto")] = USUAL_CYCLES
+    cpu_min_hz: Annotated[float, Field(ge=1, le=1e12), When("frequency = deadline")] = 1e8
+    """Minimum clock frequency in Hz, at most the smallest `cpu_hz`."""
+    cycles_per_sample: Annotated[
+        PerDevice | Literal["auto"],
+        Each(ge=0, le=1e15, word="auto"),
+        When("compute = modelled or aggregation.kind = auto"),
+    ] = USUAL_CYCLES
     """Processor cycles per sample and local step. `auto` derives them from the floating-point operations that
     PyTorch counts."""
-    flops_per_cycle: Annotated[float, Field(ge=1e-3, le=1e9)] = 1.0
-    """With `cycles_per_sample = "auto"`: floating-point operations per processor cycle."""
-    switched_capacitance: Annotated[PerDevice, Each(ge=0, le=1e-15)] = 1e-28
+    flops_per_cycle: Annotated[float, Field(ge=1e-3, le=1e9), When("cycles_per_sample = auto")] = 1.0
+    """Floating-point operations per processor cycle."""
+    switched_capacitance: Annotated[PerDevice, Each(ge=0, le=1e-15), When("runtime.clock != wall")] = 1e-28
     """Effective switched capacitance kappa: a cycle at the frequency f costs kappa f^2 joules."""
-    compute: Literal["modelled", "measured"] = "modelled"
+    compute: Annotated[Literal["modelled", "measured"], When("runtime.clock != wall")] = "modelled"
     """Source of the computing time. `modelled`: cycles divided by frequency. `measured`: processor time on
     this host, which needs one PyTorch thread and differs between runs."""
-    tx_circuit_power_w: Annotated[float, Field(ge=0, le=1000)] = 0.0
-    """With a digital radio: circuit power P_c in watts while transmitting, in addition to the amplifier and
-    `idle_power_w`."""
-    amplifier_efficiency: Annotated[float, Field(ge=0.001, le=1)] = 1.0
-    """With a digital radio: efficiency eta of the amplifier, the radiated power divided by the power
-    drawn."""
-    rx_power_w: Annotated[float, Field(ge=0, le=1000)] = 0.05
+    tx_circuit_power_w: Annotated[float, Field(ge=0, le=1000), When("radio.kind = digital", _PRICED)] = 0.0
+    """Circuit power P_c in watts while transmitting, in addition to the amplifier and `idle_power_w`."""
+    amplifier_efficiency: Annotated[float, Field(ge=0.001, le=1), When("radio.kind = digital", _PRICED)] = 1.0
+    """Efficiency eta of the amplifier, the radiated power divided by the power drawn."""
+    rx_power_w: Annotated[float, Field(ge=0, le=1000), When("radio.kind != ideal", _PRICED)] = 0.05
     """Power P_rx in watts while receiving, in addition to `idle_power_w`."""
-    idle_power_w: Annotated[float, Field(ge=0, le=1000)] = 0.01
+    idle_power_w: Annotated[
+        float, Field(ge=0, le=1000), When("runtime.clock != wall or aggregation.kind = auto")
+    ] = 0.01
     """Base power P_idle in watts, which is drawn all the time. Computing, transmitting and receiving add to
     it."""
-    sleep_power_w: Annotated[float, Field(ge=0, le=1000)] = 0.0
-    """With `graph.sleep_share` above 0: power in watts that replaces `idle_power_w` while a device sleeps."""
+    sleep_power_w: Annotated[
+        float, Field(ge=0, le=1000), When("graph.sleep_share != 0", "runtime.clock != wall")
+    ] = 0.0
+    """Power in watts that replaces `idle_power_w` while a device sleeps."""
 
     def _conflicts(self) -> Iterator[str]:
         if self.frequency == "fixed":

@@ -4,6 +4,7 @@ from typing import Annotated, Literal
 
 from pydantic import Discriminator, Field, Tag
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.limits import MAX_DEVICES
 from protocol.experiment.base.section import OrAuto, Section
 
@@ -26,7 +27,7 @@ class Resources(Section):
     ] = "auto"
     """GPUs that devices may use. `auto`: GPUs if all devices fit, otherwise the CPU. `all`: GPUs, with an
     error unless all devices fit. `none`: the CPU. A list selects GPUs by number."""
-    devices_per_gpu: Annotated[int, Field(ge=0, le=4096)] = 0
+    devices_per_gpu: Annotated[int, Field(ge=0, le=4096), When("gpus != none")] = 0
     """Maximum number of devices that share a GPU. 0 allows as many as fit into its memory."""
     devices_per_process: OrAuto[Annotated[int, Field(ge=1, le=MAX_DEVICES)]] = 1
     """Number of devices that take turns in one worker process, where they share data and frozen weights.

@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.custom_component import Options, OrOwn
 from protocol.experiment.base.limits import MAX_DEVICES
 from protocol.experiment.base.section import OrAuto, Section
@@ -17,13 +18,14 @@ class Transport(Section):
     """`zmq`: ZeroMQ over TCP between processes. `memory`: all devices take turns in one worker process.
     `gloo`, `nccl`: `torch.distributed`, with one rank per device; no device can continue once another is
     lost. `nccl` needs one GPU per device."""
-    shared_memory: bool = True
-    """With `kind = "zmq"` or `"gloo"`: whether devices of the same host and user pass payloads of 64 KiB or
-    more through shared memory, which is faster than TCP. With `zmq`, this includes the containers of a
-    Compose file. Results do not change."""
-    queue_bytes: Annotated[int, Field(ge=65_536, le=2**40)] = 32 * 2**20
-    """With `kind = "zmq"` or `"memory"`: size in bytes of the queue at each end of a link. It always holds at
-    least four frames, and four for each round of `aggregation.staleness_rounds`."""
+    shared_memory: Annotated[bool, When("kind = zmq|gloo", "aggregation.kind != none")] = True
+    """Whether devices of the same host and user pass payloads of 64 KiB or more through shared memory, which
+    is faster than TCP. With `zmq`, this includes the containers of a Compose file. Results do not change."""
+    queue_bytes: Annotated[
+        int, Field(ge=65_536, le=2**40), When("kind = zmq|memory", "aggregation.kind != none")
+    ] = 32 * 2**20
+    """Size in bytes of the queue at each end of a link. It always holds at least four frames, and four for
+    each round of `aggregation.staleness_rounds`."""
 
     @property
     def in_step(self) -> bool:
@@ -40,9 +42,11 @@ class Runtime(Section):
     outage_wall_s: Annotated[float, Field(ge=0)] = 600.0
     """Wall-clock seconds for which a site that has lost all neighbours waits for them, once per outage,
     before it continues alone. Only devices with an invitation or `--folder` wait."""
-    round_deadline_wall_s: Annotated[float, Field(gt=0)] = inf
-    """With `transport.kind = "zmq"` or `"memory"`: wall-clock seconds after which a gossip step continues
-    without stragglers, even if their bytes are still arriving."""
+    round_deadline_wall_s: Annotated[
+        float, Field(gt=0), When("transport.kind = zmq|memory", "aggregation.kind != none")
+    ] = inf
+    """Wall-clock seconds after which a gossip step continues without stragglers, even if their bytes are
+    still arriving."""
     coordinator_grace_s: Annotated[float, Field(ge=0)] = inf
     """Wall-clock seconds for which a device continues without the coordinator; `inf` means to the end of the
     run. Before the first round, the limit is at most 5 seconds."""
@@ -66,11 +70,10 @@ class Runtime(Section):
     clock: Literal["virtual", "paced", "wall"] = "virtual"
     """`virtual`: simulated time passes without waiting. `paced`: devices wait for it in wall-clock time.
     `wall`: no simulated time, for benchmarks."""
-    time_scale: Annotated[float, Field(gt=0, le=1e6)] = 1.0
-    """With `clock = "paced"`: wall-clock seconds per simulated second."""
-    deadline_slack_wall_s: Annotated[float, Field(gt=0, le=60)] = 0.02
-    """With `clock = "paced"`: wall-clock seconds by which a deadline may be exceeded before it counts as
-    missed."""
+    time_scale: Annotated[float, Field(gt=0, le=1e6), When("clock = paced")] = 1.0
+    """Wall-clock seconds per simulated second."""
+    deadline_slack_wall_s: Annotated[float, Field(gt=0, le=60), When("clock = paced")] = 0.02
+    """Wall-clock seconds by which a deadline may be exceeded before it counts as missed."""
 
     @property
     def heartbeat_wall_s(self) -> float:

@@ -11,7 +11,7 @@ from protocol.theory.constants import Constants
 class Theory(Section):
     """Constants of the convergence bounds (see docs/theory.md), where an omitted value is unknown.
 
-    `hearsay plan` and adaptive local steps use them.
+    `hearsay plan` always uses them; the following condition is that of a run.
     """
 
     smoothness: Annotated[float | None, Field(gt=0, allow_inf_nan=False)] = None

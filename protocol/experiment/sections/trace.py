@@ -6,6 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from protocol.experiment.base.condition import When
 from protocol.experiment.base.section import Section
 
 Name = Annotated[str, Field(coerce_numbers_to_str=True)]
@@ -21,18 +22,18 @@ TRACE_KINDS = {
 class Trace(Section):
     """A measured network that the run replays; see docs/traces.md."""
 
-    links: str = ""
+    links: Annotated[str, When("graph.kind = trace")] = ""
     """Link trace in the k7 format, with delivery ratios over time. It implies `graph.kind = "trace"` and
     `radio.snr = "trace"`."""
-    contacts: str = ""
+    contacts: Annotated[str, When("graph.kind = contacts")] = ""
     """Contact trace with lines `t i j`, intervals, or events of the ONE simulator. Devices that meet during a
     round are neighbours in it. It implies `graph.kind = "contacts"` and `radio.snr = "given"`."""
-    positions: str = ""
+    positions: Annotated[str, When("mobility.kind = trace")] = ""
     """Mobility trace: a table of time, device, x and y in seconds and metres, BonnMotion movements, or SUMO
     floating-car data. It implies `mobility.kind = "trace"`."""
-    presence: Literal["auto", "recorded", "always"] = "auto"
-    """With `positions`: when a device has links. `recorded`: from its first row to its last. `always`: it is
-    static before and after them. `auto`: `recorded` for vehicle traces, such as those of SUMO."""
+    presence: Annotated[Literal["auto", "recorded", "always"], When("mobility.kind = trace")] = "auto"
+    """When a device has links. `recorded`: from its first row to its last. `always`: it is static before and
+    after them. `auto`: `recorded` for vehicle traces, such as those of SUMO."""
     date_format: str = ""
     """Format of times: a pattern such as `%d/%m/%Y %H:%M`, `excel` for serial dates, or `seconds`. If empty,
     it is detected."""
@@ -43,16 +44,15 @@ class Trace(Section):
     devices: tuple[Name, ...] = ()
     """Names in the trace of devices 0, 1 and so on; other names are ignored. If empty, all are used in
     ascending order."""
-    channels: tuple[Name, ...] = ()
-    """With `links`: the channels over which packets hop, with equal probability. If empty, all channels of
-    the trace are used."""
-    missing_rows: Literal["auto", "lost", "unchanged"] = "auto"
-    """With `links`: meaning of a missing row while other devices receive the sender. `lost`: nothing arrived.
-    `unchanged`: the link keeps its ratio. `auto`: `lost`, unless some row has a ratio of 0; a note reports
-    the choice."""
-    min_delivery: Annotated[float, Field(ge=0, lt=1)] = 0.0
-    """With `links`: two devices are neighbours if their mean delivery ratio over the whole trace exceeds this
-    in both directions."""
+    channels: Annotated[tuple[Name, ...], When("graph.kind = trace")] = ()
+    """The channels over which packets hop, with equal probability. If empty, all channels of the trace are
+    used."""
+    missing_rows: Annotated[Literal["auto", "lost", "unchanged"], When("graph.kind = trace")] = "auto"
+    """Meaning of a missing row while other devices receive the sender. `lost`: nothing arrived. `unchanged`:
+    the link keeps its ratio. `auto`: `lost`, unless some row has a ratio of 0; a note reports the choice."""
+    min_delivery: Annotated[float, Field(ge=0, lt=1), When("graph.kind = trace")] = 0.0
+    """Two devices are neighbours if their mean delivery ratio over the whole trace exceeds this in both
+    directions."""
 
     def _conflicts(self) -> Iterator[str]:
         for key, names in (("devices", self.devices), ("channels", self.channels)):

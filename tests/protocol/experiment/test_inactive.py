@@ -10,13 +10,12 @@ from coordinator.commands.link.options import LinkOptions, set_up
 from coordinator.sweep.points.axes import parse_axes
 from coordinator.sweep.points.grid import lay_out_grid
 from protocol.errors import BadInput
+from protocol.experiment.base.condition import Not, Unless
 from protocol.experiment.base.custom_component import OWN
 from protocol.experiment.base.section import Section
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import (
     NEEDS,
-    Not,
-    Unless,
     conditions,
     find_inactive,
     flat,
@@ -456,12 +455,18 @@ def helps(section, prefix=""):
             yield f"{prefix}{name}", field.description
 
 
-def test_keys_of_one_kind_have_needs():
-    """Their help starts with "With"; the exceptions are refused or have a meaning with other kinds."""
-    others = {"training.momentum"}
-    conditional = {k for k, text in helps(Experiment()) if text.startswith("With `")}
-    by_section = {k for k in conditional if k.startswith("mobility.")}
-    assert conditional - by_section - NEEDS.keys() == others
+def test_conditions_are_declared_and_not_written_into_the_help():
+    assert [key for key, text in helps(Experiment()) if text.startswith("With `")] == []
+
+
+def test_help_ends_with_the_declared_conditions():
+    found = dict(helps(Experiment()))
+    assert found["aggregation.rule"].endswith(
+        "docs/robustness.md. Applies if `kind` is `gossip` or `server`, and if `radio.kind` is `digital` or "
+        "`ideal`."
+    )
+    assert found["aggregation.participation"].endswith("`kind` is `server` or `policy.kind` is not `none`.")
+    assert found["graph.directed"].endswith("`true` also applies if `kind` is `edges` or custom.")
 
 
 @pytest.fixture
