@@ -28,7 +28,8 @@ from protocol.host.notes import name_program, note
 if TYPE_CHECKING:  # a script that runs alone loads none of these
     import torch
 
-    from node.script.device import Session
+    from node.connecting import Session
+    from node.control.supervisor import Supervisor
     from node.script.rounds import ScriptRounds
 
 NODE_VARIABLE = "HEARSAY_NODE"
@@ -226,8 +227,8 @@ def join(
             shown = Score(name=score, higher_is_better=higher_is_better)
             peer._rounds = stack.enter_context(run_script(session, model, optimiser, shown, terminated))
             peer._stack = stack.pop_all()
-    peer.device, peer.num_devices = session[1].device, session[1].experiment.devices
-    peer._is_site = session[3].is_site
+    peer.device, peer.num_devices = session.welcome.device, session.welcome.experiment.devices
+    peer._is_site = session.place.is_site
     if peer._is_site:
         atexit.register(peer._set_exit_code)  # handlers run in reverse order
     atexit.register(peer._close_at_exit)
@@ -241,7 +242,7 @@ def _find_run(
     secret: str | os.PathLike[str] | None,
     *,
     insecure: bool,
-) -> AbstractContextManager[Session] | None:
+) -> AbstractContextManager[Session[Supervisor]] | None:
     """Return the run that this process is started for; None if it runs alone."""
     if arguments := os.environ.get(NODE_VARIABLE):
         from node.script.session import with_coordinator

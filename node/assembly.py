@@ -1,31 +1,28 @@
-"""One device of a run, from Hello to Bye: builds its components and lets an `Agent` run the rounds."""
+"""A device with the built-in trainer: builds its components, and lets an `Agent` run the rounds."""
 
 from contextlib import closing, nullcontext
+from dataclasses import replace
 from functools import partial
 
 import torch
 
 from node.agent import Agent
 from node.aggregation.duties import Duties
-from node.aggregation.exchanged_part import exchanged_part, needs_statistics_apart
-from node.aggregation.methods.custom import with_declared_method
-from node.averager import create_averager
-from node.connecting import find_routes, get_ready, take_leave, ways_of
-from node.control.control import Control, Leave, Terminated
+from node.connecting import Session
+from node.control.control import Leave, Terminated
+from node.control.earlier_models import fetch_teacher, open_start_files
 from node.control.heartbeats import Heartbeats
-from node.control.site_files import open_run_files, open_start_files
-from node.control.supervisor import Supervisor
-from node.control.teacher import fetch_teacher
+from node.control.run_files import RunFiles
+from node.control.supervisor import Startup, Supervisor
 from node.custom_components import has_custom_exchange, try_averaging_parts, with_custom_components_from_disk
 from node.host.checkpoint import Stateful
-from node.host.process_info import ProcessInfo
 from node.host.processor import prepare_cuda, select_processor
 from node.host.turns import once, without_globals
 from node.learning.data.datasets import forget_data, open_data
 from node.learning.data.flipped import as_attacked
 from node.learning.global_state.device_globals import require_own_tensors, separate_variables
 from node.learning.global_state.seeded import seed_generators
-from node.learning.model.flat_model import as_begun
+from node.learning.model.flat_model import FlatModel, as_begun
 from node.learning.model.passes import advance_with
 from node.learning.privacy.steps import private_steps
 from node.learning.supervised import reports_progress
@@ -34,12 +31,11 @@ from node.learning.trained import build_model, find_custom_components
 from node.learning.training import Trainer
 from node.learning.trial import try_step
 from node.learning.unused_results import unused_results
+from node.life_cycle import require_exchange, take_part
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
-from node.records.outputs import Reporter, save_parameters, save_sample
+from node.records.outputs import save_sample
 from node.records.privacy_ledger import PrivacyLedger
-from node.records.site_end import keep_saving, lacks_model, limit_upload, require_exchange
-from node.transport.zmq import Context
 from protocol.data.schema import DataSummary, Schema, agree
 from protocol.data.stored import StoredData, as_decoded
 from protocol.errors import BadInput
@@ -48,35 +44,31 @@ from protocol.experiment.cycles import with_flops
 from protocol.experiment.evaluation import evaluates_mean, is_evaluated_throughout
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import device_parts
-from protocol.experiment.sized import method_of, with_sizes
-from protocol.host.notes import say, take_warnings, warn
-from protocol.host.own_code import code_hash
+from protocol.experiment.sized import with_sizes
+from protocol.host.notes import say, warn
 from protocol.host.progress import on_progress
 from protocol.host.system import return_free_memory
-from protocol.link.channel import frame_layout
 from protocol.random_streams import Purpose, sub_seed
 from protocol.wire.messages.from_coordinator import Welcome
-from protocol.wire.messages.from_device import Done, Ready
 
 
-def run_device(control: Supervisor, welcome: Welcome, context: Context, place: ProcessInfo) -> None:
+def run_device(session: Session[Supervisor]) -> None:
     """Run one device of a run: load data and model, complete the rounds, write the parameters, leave."""
-    signs = Heartbeats(control, welcome.experiment.runtime, always=welcome.experiment.links_change)
+    experiment = session.welcome.experiment
+    signs = Heartbeats(session.supervisor, experiment.runtime, always=experiment.links_change)
     with closing(signs), on_progress(signs.advance):
-        _run_device(control, welcome, context, place, signs)
+        _run_device(session, signs)
 
 
-def _run_device(
-    control: Supervisor, welcome: Welcome, context: Context, place: ProcessInfo, signs: Heartbeats
-) -> None:
-    device = welcome.device
-    welcome = with_custom_components_from_disk(welcome, place.parts)
-    experiment = welcome.experiment
+def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
+    control, coordinator, place = session.supervisor, session.coordinator, session.place
+    welcome = with_custom_components_from_disk(session.welcome, place.parts)
+    experiment, device = welcome.experiment, welcome.device
     prepare_cuda(welcome)
     prepare_custom_components(experiment)
     torch.set_num_threads(experiment.runtime.torch_threads)
     processor = select_processor(welcome, place.torchrun)
-    task = create_task(experiment.task, partial(fetch_teacher, control, welcome, place))
+    task = create_task(experiment.task, partial(fetch_teacher, coordinator, welcome, place))
     before = welcome.data_before
     encodes_pixels = before is None or before.encoding.pixels is not None
     data = open_data(as_decoded(experiment, before), task.label_kind, device, encodes_pixels=encodes_pixels)
@@ -91,7 +83,7 @@ def _run_device(
     is_untried = summary.is_local or (experiment.data.is_users and not device_parts(experiment))
     flops_per_sample = try_step(experiment, mine.train, schema, device, checks=is_untried)
     unused = unused_results(experiment, task, mine.train, schema) if device == 0 else ()
-    with open_start_files(control, welcome, place.folder) as earlier:
+    with open_start_files(coordinator, welcome, place.folder) as earlier:
         model = as_begun(build_model(experiment, schema, device, earlier), welcome.num_parameters)
     require_own_tensors(model)
     # A device keeps its share, and not those of the others. Building the model may still have read them.
@@ -116,50 +108,28 @@ def _run_device(
     )
     return_free_memory()  # of reading the data, and of the trial
     signs.advance()  # the devices of a worker load one after the other
-    apart = welcome.statistics_apart and needs_statistics_apart(experiment)
-    part = exchanged_part(model, experiment.codec, experiment.seed, statistics_apart=apart)
-    experiment = with_declared_method(experiment, len(part.values), part.num_statistics)
-    layout = frame_layout(experiment, len(part.values), part.num_statistics)
-    ready = Ready(
-        address="",
-        schema_hash=model.schema_hash + once(code_hash, device_parts(experiment)),
-        num_parameters=model.x.numel(),
-        unshared_bytes=model.num_bytes(model.roles.local + model.roles.frozen),
-        num_exchanged=len(part.values),
-        num_statistics=part.num_statistics,
-        method=method_of(experiment),
-        payload_bytes=layout.payload_bytes,
+    with take_part(
+        replace(session, welcome=welcome),
+        model,
+        model.schema_hash,
+        lambda declared, start: with_sizes(with_flops(declared, start.flops_per_sample), start.num_samples),
+        data=StoredData(is_local=summary.is_local, fingerprints=(), encoding=schema),
+        weight=mine.weight,
+        signs=signs,
         num_samples=len(mine.train),
         num_test=len(mine.test),
         fingerprint=summary.fingerprint,
         score=score_of(task),
         flops_per_sample=flops_per_sample,
         warnings=unused,
-    )
-    with (
-        open_run_files(control, welcome, place.folder) as files,
-        get_ready(control, welcome, context, place, ready) as (transport, start),
-    ):
-        files.begin(StoredData(is_local=summary.is_local, fingerprints=(), encoding=schema))
-        experiment = with_sizes(with_flops(experiment, start.flops_per_sample), start.num_samples)
-        welcome = welcome.model_copy(update={"experiment": experiment})
-        averager = create_averager(
-            control,
-            welcome,
-            start,
-            transport,
-            model=model,
-            part=part,
-            signs=signs,
-            num_samples=len(mine.train),
-            weight=mine.weight,
-            is_site=place.is_site,
-        )
+    ) as participant:
+        welcome, averager, files = participant.welcome, participant.averager, participant.files
+        experiment = welcome.experiment
         saved: dict[str, Stateful] = {"model": model, "trainer": trainer, **averager.stateful_parts}
         mean_model = None
-        if evaluates_mean(experiment) and isinstance(control, Control):
+        if evaluates_mean(experiment) and coordinator:
             mean_model = MeanModelClient(
-                experiment, device, control, model, trainer, averager.membership.wait
+                experiment, device, coordinator, model, trainer, averager.membership.wait
             )
         agent = Agent(
             experiment=experiment,
@@ -167,15 +137,7 @@ def _run_device(
             averager=averager,
             duties=Duties(experiment, device, has_own_test=has_own_test),
             checkpoints=Checkpoints(welcome, control, files, averager.watch, model.x.device, saved),
-            reporter=Reporter(
-                welcome,
-                control,
-                model,
-                averager.peers,
-                averager.radio,
-                averager.watch,
-                has_own_test=has_own_test,
-            ),
+            reporter=participant.create_reporter(has_own_test=has_own_test),
             privacy=PrivacyLedger(experiment.privacy, private, files, device) if private else None,
             mean_model=mean_model,
             evaluates_throughout=is_evaluated_throughout(experiment, device),
@@ -183,56 +145,48 @@ def _run_device(
             if place.worker and not has_custom_exchange(experiment)
             else nullcontext,
         )
-        if averager.outages and not isinstance(control, Control):
+        if averager.outages and not coordinator:
             agent.checkpoints.outage = averager.outages.outage
         own_seed = sub_seed(experiment.seed, Purpose.BATCHES, a=device)  # for dropout and draws of components
         seed_generators(own_seed)
         torch.cuda.manual_seed_all(own_seed)
-        if start.resume is not None:
-            agent.checkpoints.restore(start.resume)
-            agent.rounds_done = averager.resume(start.resume)
-            if place.folder and agent.rounds_done:
-                say(f"device {device} continues after round {agent.rounds_done}/{experiment.rounds}")
+        if participant.start.resume:
+            agent.checkpoints.restore(participant.start.resume)
+        agent.rounds_done = participant.resume()
+        if place.folder and agent.rounds_done:
+            say(f"device {device} continues after round {agent.rounds_done}/{experiment.rounds}")
         is_terminated = is_orphaned = False
         try:
-            find_routes(averager, transport, start, agent.rounds_done)
+            participant.find_routes(agent.rounds_done)
             agent.run()
         except Leave as reason:
             is_terminated, is_orphaned = isinstance(reason, Terminated), control.absent
-            transport.break_off()
+            participant.transport.break_off()
             if place.folder:  # a site, whose user does not see the output of a coordinator
                 say(f"device {device} ends after round {agent.rounds_done}/{experiment.rounds}: {reason}")
-        if (alone_after := averager.alone_after(agent.rounds_done)) is not None:
-            limit_upload(control, welcome)
-        parameters = save_parameters(model, welcome, files)
-        if device == 0 and model.is_finite:
-            save_sample(trainer, files)
-        if device == 0 and (name := model.thawed()):
-            warn(f"{name!r} was frozen at the start but has changed since; to average it, set model.shared")
-        files.finish()
-        done = Done(
-            run_id=welcome.run_id,
-            device=device,
-            rounds=agent.rounds_done,
-            parameters=parameters,
-            lacks_model=lacks_model(files),
-            alone_after=alone_after,
+        has_finished = bool(averager.planner.leave_reason) or agent.rounds_done == experiment.rounds
+        done = participant.finish(
+            agent.rounds_done,
+            has_finished=has_finished,
             why_early=averager.planner.leave_reason,
-            warnings=take_warnings(),
-            large_payload_bytes=ways_of(transport, experiment),
+            on_saved=partial(_inspect_model, model, trainer, files) if device == 0 else tuple,
+            attend=mean_model.evaluate_after_run if mean_model and has_finished else tuple,
         )
-        has_finished = bool(done.why_early) or done.rounds == experiment.rounds
-        attend = mean_model.evaluate_after_run if mean_model and has_finished else tuple
-        take_leave(control, transport, done, has_finished=has_finished, attend=attend)
-        if place.is_site and has_finished and done.lacks_model:
-            keep_saving(model, welcome, files, control, done)
     if place.is_site and not is_terminated:
         if is_orphaned:
             raise Leave(f"device {device} has not finished the run (runtime.coordinator_grace_s)")
         require_exchange(done, place.folder)
 
 
-def agree_on_data(control: Supervisor, welcome: Welcome, summary: DataSummary) -> Schema:
+def _inspect_model(model: FlatModel, trainer: Trainer, files: RunFiles) -> None:
+    """Write a sample of the final model, and warn of frozen tensors that have changed."""
+    if model.is_finite:
+        save_sample(trainer, files)
+    if name := model.thawed():
+        warn(f"{name!r} was frozen at the start but has changed since; to average it, set model.shared")
+
+
+def agree_on_data(control: Startup, welcome: Welcome, summary: DataSummary) -> Schema:
     """Return the schema of the run; for data of each device, the coordinator makes it of all summaries."""
     experiment = welcome.experiment
     if summary.is_local or welcome.device == 0 or experiment.has_late_devices:

@@ -14,13 +14,9 @@ from node.aggregation.aggregator import Aggregator, Outcome
 from node.aggregation.correction import Corrector, create_corrector
 from node.aggregation.create import OnConnected, create_aggregator
 from node.aggregation.exchanged_part import ExchangedPart
-from node.aggregation.gossip.gossip import Gossip
-from node.aggregation.methods.method import Method
-from node.aggregation.server.role import Role
 from node.aggregation.server.scaffold import create_scaffold
-from node.aggregation.server.scheduled import ScheduledRole
 from node.control.heartbeats import Heartbeats
-from node.control.supervisor import Supervisor
+from node.control.supervisor import NewsFeed, Supervisor
 from node.host.checkpoint import Stateful
 from node.host.faults import PlannedFaults
 from node.host.stopwatch import Stopwatch
@@ -45,13 +41,11 @@ from protocol.wire.messages.from_coordinator import Resume, Start, Welcome
 class Averager:
     """The components with which one device averages, for as long as the run lasts."""
 
-    control: Supervisor
+    control: NewsFeed
     model: FlatModel
     planner: Planner
     part: ExchangedPart
     aggregator: Aggregator
-    method: Method | None
-    """The method of gossip, or a custom one of a server; None with trees, rings and other servers."""
     corrector: Corrector
     radio: RadioState
     peers: Peers[Inbox]
@@ -80,9 +74,7 @@ class Averager:
             self.outages.begin_round(round_, self.radio.air_s, donate)
         self.watch.restart()
         self.control.check()
-        if (
-            current_turn()
-        ):  # after a stop, the devices of a worker would else each train before they notice it
+        if current_turn():  # or each device of a worker would train before it notices a stop
             self.membership.handle_news()
         self.faults_met = self.faults.meet(round_)
         self.membership.send_parameters(self.model.whole, round_, self.radio.air_s)
@@ -94,8 +86,7 @@ class Averager:
         self.radio.begin_round()
         if not self.planner.begin_round(round_, self.aggregator.max_energy_j):
             return False
-        if isinstance(self.aggregator, ScheduledRole):
-            self.aggregator.open_round(round_)
+        if self.aggregator.open_round(round_):
             self.model.keep_variances_positive_()
         self._before = self.corrector.copy_start(self.model.parameters)
         self._untrained = self.model.parameters.detach().clone() if self._measures_update else None
@@ -104,16 +95,14 @@ class Averager:
     @property
     def sits_out(self) -> bool:
         """Whether this device takes no local steps in this round, by its policy or its server."""
-        if self.radio.choice is not None and not self.radio.choice.trains:
-            return True
-        return isinstance(self.aggregator, Role) and self.aggregator.sits_out
+        return self.aggregator.sits_out or (self.radio.choice is not None and not self.radio.choice.trains)
 
     @property
     def bias(self) -> torch.Tensor | None:
         """The vector to add to every gradient of this round: that of the method, or of the correction."""
-        if self.method is None or self.method.bias is None:
+        if (method := self.aggregator.method) is None or method.bias is None:
             return self.corrector.bias
-        return self.method.bias[: len(self.model.parameters)]  # running statistics have no gradient
+        return method.bias[: len(self.model.parameters)]  # running statistics have no gradient
 
     def end_round(self, round_: int, learned: LocalUpdate) -> Outcome:
         """Average the parameters after the local steps, and correct them; raises as `begin_round`."""
@@ -138,7 +127,7 @@ class Averager:
         if self.radio.row.is_awake:
             self.corrector.correct_(model.parameters, before, trained)
         if not sources.has_effect:  # a correction may undo the mixing, and a method may act by its bias alone
-            has_bias = self.method is not None and self.method.bias is not None
+            has_bias = aggregator.method is not None and aggregator.method.bias is not None
             sources.observe(has_changed=has_bias or self._unmixed not in (mixed, sources.checksum(model.x)))
         self.watch.set_aside("wait", pass_turn())
         self.signs.begin(round_ + 1)
@@ -207,10 +196,10 @@ def create_averager(
     model: FlatModel,
     part: ExchangedPart,
     signs: Heartbeats,
-    num_samples: int = 1,
-    weight: float = 1.0,
-    is_site: bool = False,
-    on_connected: OnConnected = lambda _: None,
+    num_samples: int,
+    weight: float,
+    is_site: bool,
+    on_connected: OnConnected,
 ) -> Averager:
     """Return the averager of a device with so many samples and this weight, connected to its neighbours.
 
@@ -248,7 +237,6 @@ def create_averager(
         planner=planner,
         part=part,
         aggregator=aggregator,
-        method=aggregator.method if isinstance(aggregator, Gossip | Role) else None,
         corrector=corrector,
         radio=radio,
         peers=peers,

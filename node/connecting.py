@@ -1,20 +1,21 @@
-"""How a device connects to a run, and leaves it: its transport, Ready and Start, routes, Done and Bye."""
+"""How a device connects to a run: its session, its transport, and the wait for the start."""
 
 import os
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from dataclasses import dataclass, replace
 from functools import partial
 from math import isfinite
+from typing import Generic, TypeVar
 
-from node.averager import Averager
-from node.control.control import FLUSH_WALL_S, Leave
-from node.control.supervisor import Supervisor
+from node.control.control import Control, Leave
+from node.control.supervisor import NewsFeed, Supervisor
 from node.host.process_info import ProcessInfo
 from node.transport.in_worker import WorkerTransport
 from node.transport.shared_folder import BufferFolder
 from node.transport.torchdist import TorchTransport
 from node.transport.transport import Transport
-from node.transport.zmq import Context, ZmqTransport
+from node.transport.zmq import Context, Socket, ZmqTransport
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.host.network.addresses import is_local, tcp_url
@@ -23,20 +24,41 @@ from protocol.host.progress import advanced
 from protocol.host.system import network_namespace
 from protocol.wire.frame import PARAMETER_BYTES
 from protocol.wire.messages.from_coordinator import Start, Welcome
-from protocol.wire.messages.from_device import Done, Ready, Routes, Way
+from protocol.wire.messages.from_device import Ready
+
+SupervisorT_co = TypeVar("SupervisorT_co", bound=Supervisor, covariant=True)
+ZmqT = TypeVar("ZmqT", bound=ZmqTransport)
+
+
+@dataclass(frozen=True)
+class Session(Generic[SupervisorT_co]):
+    """All that a device is run from, with a coordinator or without."""
+
+    supervisor: SupervisorT_co
+    welcome: Welcome
+    context: Context
+    place: ProcessInfo
+    waker: Socket
+    """Is readable while the supervisor has news, so that it can end a wait for frames."""
+    coordinator: Control | None = None
+    """The connection for files and for the averaged model, which only a coordinator offers."""
+
+
+def session_of(control: Control, welcome: Welcome, context: Context, place: ProcessInfo) -> Session[Control]:
+    """Return the session of a device that has joined a coordinator."""
+    return Session(control, welcome, context, place, control.socket, control)
 
 
 @contextmanager
-def get_ready(
-    control: Supervisor, welcome: Welcome, context: Context, place: ProcessInfo, ready: Ready
-) -> Iterator[tuple[Transport, Start]]:
+def get_ready(session: Session[Supervisor], ready: Ready) -> Iterator[tuple[Transport, Start]]:
     """Send Ready with an address that all other devices reach; yield transport and Start once all are ready.
 
     If the coordinator asks for another address, the transport is opened again there. ready: the message to
     send, without address, host and network.
     """
+    control, welcome, place = session.supervisor, session.welcome, session.place
     while True:
-        with open_transport(control, welcome, context, place, ready) as transport:
+        with open_transport(replace(session, place=place), ready) as transport:
             here = {
                 "address": transport.address,
                 "public_key": transport.public_key,
@@ -57,10 +79,9 @@ def get_ready(
 
 
 @contextmanager
-def open_transport(
-    control: Supervisor, welcome: Welcome, context: Context, place: ProcessInfo, ready: Ready
-) -> Iterator[Transport]:
+def open_transport(session: Session[Supervisor], ready: Ready) -> Iterator[Transport]:
     """Open this device's transport for frames and models of the sizes in `ready`."""
+    control, welcome, place = session.supervisor, session.welcome, session.place
     experiment, frame_bytes = welcome.experiment, ready.payload_bytes
     if experiment.transport.in_step:
         if control.has_key and not is_local(place.listens_at):
@@ -80,80 +101,41 @@ def open_transport(
         return
     shares_memory = experiment.transport.kind == "zmq" and experiment.transport.shared_memory
     is_alone = place.worker == range(experiment.devices)  # no other process runs devices
-    with (WorkerTransport if place.worker else ZmqTransport).open(
-        context,
-        f"inproc://{welcome.run_id}/{welcome.device}"
-        if is_alone
-        else tcp_url(place.listens_at, place.port or "*"),
-        host=place.advertised,
-        name=str(welcome.device),
-        frame_bytes=frame_bytes,
-        model_bytes=PARAMETER_BYTES * ready.num_parameters + experiment.has_script * ready.unshared_bytes,
-        queue_bytes=experiment.transport.queue_bytes,
-        num_pieces=num_pieces(experiment),
-        shares_memory=shares_memory,
-        folder=BufferFolder.named_in(os.environ) if shares_memory else None,
-        keys=Keys(expected=control.expected_keys) if control.has_key and not is_alone else None,
-        relay=control.resolve(welcome.relay),
-        skips_congested=isfinite(experiment.runtime.round_deadline_wall_s),
-    ) as transport:
-        transport.wake_on(control.socket)
-        if isinstance(transport, WorkerTransport) and place.worker:
-            with transport.among(place.worker, welcome.device):
-                yield transport
-        else:
+
+    def open_as(kind: type[ZmqT]) -> AbstractContextManager[ZmqT]:
+        return kind.open(
+            session.context,
+            f"inproc://{welcome.run_id}/{welcome.device}"
+            if is_alone
+            else tcp_url(place.listens_at, place.port or "*"),
+            host=place.advertised,
+            name=str(welcome.device),
+            frame_bytes=frame_bytes,
+            model_bytes=PARAMETER_BYTES * ready.num_parameters + experiment.has_script * ready.unshared_bytes,
+            queue_bytes=experiment.transport.queue_bytes,
+            num_pieces=num_pieces(experiment),
+            shares_memory=shares_memory,
+            folder=BufferFolder.named_in(os.environ) if shares_memory else None,
+            keys=Keys(expected=control.expected_keys) if control.has_key and not is_alone else None,
+            relay=control.resolve(welcome.relay),
+            skips_congested=isfinite(experiment.runtime.round_deadline_wall_s),
+        )
+
+    if place.worker:
+        with open_as(WorkerTransport) as in_worker, in_worker.among(place.worker, welcome.device):
+            in_worker.wake_on(session.waker)
+            yield in_worker
+    else:
+        with open_as(ZmqTransport) as transport:
+            transport.wake_on(session.waker)
             yield transport
 
 
-def attend(control: Supervisor) -> bool:
+def attend(control: NewsFeed) -> bool:
     """Send the reports that are due while a rank waits; say whether a heartbeat has come."""
     with suppress(Leave):  # the device's own thread finds the reason after its wait
         control.keeps_waiting()
     return control.others_work()
-
-
-def find_routes(averager: Averager, transport: Transport, start: Start, round_: int) -> None:
-    """Find the routes of links to other hosts before the first round, and report them; raises Leave."""
-    if not (isinstance(transport, ZmqTransport) and transport.is_between_hosts):
-        return
-    averager.signs.tell_neighbours = transport.send_heartbeat
-    if start.links_change or (start.resume and start.resume.joins):  # links open as they are needed
-        return
-
-    def attend() -> None:
-        averager.membership.handle_news()
-        averager.signs.advance()
-
-    averager.signs.begin(round_)
-    averager.control.send(Routes(routes=transport.find_routes(attend)))
-
-
-def take_leave(
-    control: Supervisor,
-    transport: Transport,
-    done: Done,
-    *,
-    has_finished: bool,
-    attend: Callable[[], object] = tuple,
-) -> None:
-    """Send Done, and keep the links for as long as neighbours need them.
-
-    has_finished: the device was not stopped. attend: is called meanwhile.
-    """
-    if isinstance(transport, TorchTransport):
-        transport.leave()
-    serve_links = transport.serve_links if isinstance(transport, ZmqTransport) else tuple
-    control.wait_for_bye(done, lambda: (serve_links(), attend()))
-    if control.absent and has_finished:
-        transport.flush(FLUSH_WALL_S)  # without Bye, neighbours may still need the last frames
-
-
-def ways_of(transport: Transport, experiment: Experiment) -> dict[Way, int] | None:
-    """Return the bytes of large payloads by the way that they took, if the transport has a choice."""
-    has_choice = experiment.transport.kind in ("zmq", "gloo")
-    if has_choice and isinstance(transport, ZmqTransport | TorchTransport):
-        return transport.large_payload_bytes
-    return None
 
 
 def num_pieces(experiment: Experiment) -> int:

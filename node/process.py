@@ -11,6 +11,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from node.assembly import run_device
+from node.connecting import Session, session_of
 from node.control.control import Control, Leave, as_failed
 from node.control.supervisor import Supervisor
 from node.host.addresses import own_address
@@ -76,7 +77,7 @@ def serve(
                 own_address(urlsplit(url).hostname or ""), among, advertised, parts, port, folder
             )
             if worker_size(experiment) == 1:
-                return run_and_report(control, welcome, context, place)
+                return run_and_report(session_of(control, welcome, context, place))
         place = replace(place, worker=worker_of(experiment, welcome.device))
         return _Worker(open_control, connect_wall_s, context, place).run(control, welcome)
 
@@ -125,14 +126,15 @@ class _Worker:
         if place.port and place.worker:  # each device takes two
             place = replace(place, port=place.port + 2 * place.worker.index(welcome.device))
         try:
-            if run_and_report(control, welcome, self.context, place):
+            if run_and_report(session_of(control, welcome, self.context, place)):
                 raise _DeviceFailed
         except Leave as leave:
             self.left = leave
 
 
-def run_and_report(control: Supervisor, welcome: Welcome, context: Context, place: ProcessInfo) -> int:
+def run_and_report(session: Session[Supervisor]) -> int:
     """Run one device; if it fails, send the reason to its supervisor."""
+    control, welcome = session.supervisor, session.welcome
     try:
         if welcome.experiment.has_script:
             raise BadInput(
@@ -140,7 +142,7 @@ def run_and_report(control: Supervisor, welcome: Welcome, context: Context, plac
                 f"script; start your script, which calls hearsay.join, in its place"
             )
         with explaining_out_of_memory():
-            run_device(control, welcome, context, place)
+            run_device(session)
     except (Leave, EndedAlone):
         raise
     except OutOfMemory as error:

@@ -36,7 +36,7 @@ def run_site(arguments: list[str] | None = None) -> int:
             f"{str(args.invitation)!r})"
         )
     with open_session(replace(setup, wait_wall_s=args.wait_wall_s)) as session:
-        supervisor, welcome, _, place = session
+        supervisor, place = session.supervisor, session.place
         past, done = supervisor.past, supervisor.past.done
         if past.ended_alone:
             if past.saved_rounds == setup.experiment.rounds:
@@ -44,10 +44,10 @@ def run_site(arguments: list[str] | None = None) -> int:
         elif done and done.parameters and (done.why_early or done.rounds == setup.experiment.rounds):
             sys.stderr.write(f"hearsay: {setup.run_id} is finished; the model is in {place.folder}\n")
             return 0
-        progress = SiteProgress(welcome)
+        progress = SiteProgress(session.welcome)
         progress.joined()
         supervisor.on_report = progress.report
-        return run_and_report(*session) or terminated.exit_code
+        return run_and_report(session) or terminated.exit_code
 
 
 if __name__ == "__main__":

@@ -22,7 +22,9 @@ from coordinator.results.folder.run_folder import new_run_id
 from hearsay.standalone.differences import find_difference
 from hearsay.standalone.mesh import Contact
 from hearsay.standalone.rendezvous import Rendezvous
-from hearsay.standalone.session import Session, Setup, open_session
+from hearsay.standalone.session import Setup, open_session
+from hearsay.standalone.supervisor import Standalone
+from node.connecting import Session
 from node.host.addresses import own_address
 from node.host.process_info import ProcessInfo, TorchrunEnv, torchrun
 from node.transport.process_group import launcher_store
@@ -92,7 +94,7 @@ def find_ranks() -> Ranks:
 @contextmanager
 def among_ranks(
     file: Path, terminated: Event, *, folder: Path | None, secret: Path | None, insecure: bool
-) -> Iterator[Session]:
+) -> Iterator[Session[Standalone]]:
     """Find the other ranks, and open a session with them; raises BadInput, RunError or Terminated.
 
     folder: takes a new folder of this run, with one for each rank; None: runs.

@@ -4,7 +4,7 @@ import threading
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple, TypeAlias
+from typing import TypeAlias
 
 from hearsay.standalone.mesh import Contact, Mesh
 from hearsay.standalone.past import Past
@@ -12,9 +12,10 @@ from hearsay.standalone.presence_thread import PresenceThread
 from hearsay.standalone.site_log import SiteLog
 from hearsay.standalone.starts import StartPlanner
 from hearsay.standalone.supervisor import Standalone
+from node.connecting import Session
 from node.host.process_info import ProcessInfo
 from node.host.site_folder import SiteFolder
-from node.transport.zmq import Context, create_context
+from node.transport.zmq import create_context
 from protocol.data.schema import Schema
 from protocol.data.stored import StoredData, read_schema
 from protocol.experiment.experiment import Experiment
@@ -56,17 +57,8 @@ class Setup:
     """Is set from outside when the device should leave."""
 
 
-class Session(NamedTuple):
-    """The arguments from which a device is run."""
-
-    supervisor: Standalone
-    welcome: Welcome
-    context: Context
-    place: ProcessInfo
-
-
 @contextmanager
-def open_session(setup: Setup) -> Iterator[Session]:
+def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
     """Open the control port and the site's log; raises BadInput, as for settings that need a coordinator."""
     experiment, device = setup.experiment, setup.device
     require_standalone(experiment)
@@ -109,4 +101,4 @@ def open_session(setup: Setup) -> Iterator[Session]:
             terminated=setup.terminated,
             on_ready=setup.on_ready,
         )
-        yield Session(supervisor, welcome, context, place)
+        yield Session(supervisor, welcome, context, place, supervisor.thread.bell)

@@ -18,7 +18,6 @@ from hearsay.standalone.presence_thread import PresenceThread
 from hearsay.standalone.site_log import SiteLog
 from hearsay.standalone.starts import StartPlanner
 from node.control.control import SLICE_WALL_S, Terminated
-from node.transport.zmq import Socket
 from protocol.data.schema import DataSummary, Schema
 from protocol.data.schema_fit import check_fit
 from protocol.errors import BadInput, RunError
@@ -63,11 +62,6 @@ class Standalone:
     _num_reports: int = 0
     _balance: CorrectionBalance = field(default_factory=CorrectionBalance)
     _checkpoints: CheckpointSchedule = field(default_factory=lambda: CheckpointSchedule(is_automatic=True))
-
-    @property
-    def socket(self) -> Socket:
-        """A socket that is readable while news wait."""
-        return self.thread.bell
 
     @property
     def absent(self) -> bool:
@@ -225,7 +219,7 @@ class Standalone:
 
     def wait(self, wall_s: float) -> None:
         """Wait for news, at most for so long."""
-        self.socket.poll(ceil(1000 * wall_s))
+        self.thread.bell.poll(ceil(1000 * wall_s))
 
     def check(self) -> None:
         """Raise Terminated after a signal, or the error with which the device must end."""

@@ -13,6 +13,7 @@ from typing import NamedTuple, Protocol
 
 import torch
 
+from node.aggregation.methods.method import Method
 from node.host.checkpoint import Stateful
 from protocol.wire.device_stats import DeviceStats
 from protocol.wire.messages.from_device import Averaged
@@ -34,12 +35,21 @@ class Outcome(NamedTuple):
 class Aggregator(Stateful, Protocol):
     """Averages one device's parameters with those of other devices, throughout the run."""
 
+    method: Method | None = None
+    """The method of gossip, or a custom one of a server; None with trees, rings and other servers."""
+    sits_out: bool = False
+    """Whether this device takes no local steps in the next round, even if it is chosen."""
+
     @property
     def max_energy_j(self) -> float:
         """Maximum energy that one call of `average` can cost this device, idling excluded [J]."""
 
     def begin_round(self, round_: int) -> None:
         """Prepare a round. It may ask the coordinator for a schedule, and raises Leave as `average` does."""
+
+    def open_round(self, round_: int) -> bool:
+        """Once the budgets cover a round, exchange what precedes its local steps; False if nothing does."""
+        return False
 
     def average(
         self, x: torch.Tensor, round_: int, stats: DeviceStats, *, contributes: bool, is_last: bool

@@ -7,7 +7,7 @@ from time import monotonic
 from typing import Protocol
 
 from node.control.control import FLUSH_WALL_S, SLICE_WALL_S, Terminated
-from node.control.supervisor import Supervisor
+from node.control.supervisor import NewsFeed
 from node.host.stopwatch import Stopwatch
 from node.peers.inbox import Inbox
 from node.peers.membership import Membership
@@ -40,7 +40,7 @@ class ExchangeLoop:
         peers: Peers[Inbox],
         membership: Membership,
         radio: RadioState,
-        control: Supervisor,
+        control: NewsFeed,
         watch: Stopwatch,
         pacer: RealTimeClock,
         liveness_wall_s: float,

@@ -44,15 +44,23 @@ class UnknownDevice(ConnectionResetError):
 class RunFiles(Protocol):
     """Files in the folder of a run, named relative to it."""
 
+    lacks_model: bool = False
+    """Whether the device has a site folder, and this process has not written its final parameters to it."""
+    mirror: "RunFiles | None" = None
+    """Gets a copy of checkpoints and parameters, so it can take those for which this disk has no room."""
+
     @property
     def takes_checkpoints(self) -> bool:
         """Whether a checkpoint that is written now would soon be in the run folder."""
+        return True
 
     def begin(self, data: StoredData | None) -> None:
-        """Prepare the first round; raises RunError."""
+        """Store experiment and schema, unless only the coordinator does; raises RunError."""
+        return
 
     def finish(self) -> None:
         """Complete the exchange of files, after the last one is written."""
+        return
 
     def writing(self, name: str, *, is_checkpoint: bool = False) -> AbstractContextManager[Path]:
         """Yield a temporary file that is in the run folder afterwards, complete; raises OSError.
@@ -64,22 +72,15 @@ class RunFiles(Protocol):
         """Yield the path of a file, or of its copy; raises RunError."""
 
     def remove(self, name: str) -> None:
-        """Remove a checkpoint that no coordinator removes."""
+        """Remove a checkpoint that neither a coordinator nor a later checkpoint removes."""
+        return
 
 
-class SharedRunFolder:
+class SharedRunFolder(RunFiles):
     """The run folder, which this device sees."""
-
-    takes_checkpoints = True
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-
-    def begin(self, data: StoredData | None) -> None:
-        """Do nothing: the coordinator stores experiment and schema."""
-
-    def finish(self) -> None:
-        """Do nothing: the final parameters have arrived, and all files before them."""
 
     @contextmanager
     def writing(self, name: str, *, is_checkpoint: bool = False) -> Iterator[Path]:
@@ -100,7 +101,7 @@ class SharedRunFolder:
         (self._folder / name).unlink(missing_ok=True)
 
 
-class RemoteFolder:
+class RemoteFolder(RunFiles):
     """The run folder on the coordinator's host; a thread exchanges its files, so that rounds go on."""
 
     def __init__(self, control: Control, thread: ThreadPoolExecutor) -> None:
@@ -127,12 +128,6 @@ class RemoteFolder:
         """Whether the coordinator is there and answers."""
         is_idle = self._under_way is None or self._under_way.done()
         return not self._control.absent and (is_idle or not self._is_silent)
-
-    def begin(self, data: StoredData | None) -> None:
-        """Do nothing: the coordinator stores experiment and schema."""
-
-    def finish(self) -> None:
-        """Do nothing: the final parameters have arrived, and all files before them."""
 
     @property
     def _is_silent(self) -> bool:
@@ -191,9 +186,6 @@ class RemoteFolder:
             except OSError as error:
                 raise RunError(f"{name}: cannot be read from the coordinator ({error})") from error
             yield copy
-
-    def remove(self, name: str) -> None:
-        """Do nothing: the coordinator has the file, and removes it."""
 
     def _begin(self, exchange: Callable[[Ask], None], *, optional: str = "") -> Future[str | None]:
         """Exchange a file in the thread; optional: its name, if the run continues without it."""

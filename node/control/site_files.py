@@ -1,11 +1,11 @@
-"""The files of a device with a site folder: they are on its own disk first, and then reach the coordinator.
+"""The files of a device with a site folder: they are on its own disk first, and then reach any coordinator.
 
 With `runtime.site_files = "local"`, the coordinator gets only the privacy record, and a placeholder of each
 checkpoint. It chooses and removes placeholders like checkpoints, and the device follows it.
 """
 # See docs/decisions/0076-a-site-owns-its-files.md
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from io import BytesIO
@@ -13,16 +13,13 @@ from pathlib import Path
 from time import monotonic
 
 from node.control.control import REPORT_WALL_S, Control
-from node.control.local_files import LocalFiles
 from node.control.run_files import RemoteFolder, RunFiles, SharedRunFolder
-from node.control.supervisor import Supervisor
 from node.host.run_folder import sees_run_folder
-from node.host.site_folder import SiteFolder, find_earlier_model
+from node.host.site_folder import SiteFolder
 from node.host.turns import pause
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput, RunError
 from protocol.host.notes import say, warn
-from protocol.host.progress import advanced
 from protocol.host.storage.files import atomic_file, shared_lock
 from protocol.host.storage.run_files import (
     EXPERIMENT,
@@ -31,22 +28,24 @@ from protocol.host.storage.run_files import (
     parameters_file,
     privacy_file,
 )
-from protocol.stored.earlier_run import ModelFiles, start_files
 from protocol.stored.privacy_spent import read_privacy_spent
-from protocol.wire.file_transfer import PLACEHOLDER, START_FROM, StartFiles
+from protocol.wire.file_transfer import PLACEHOLDER
 from protocol.wire.messages.from_coordinator import Welcome
+
+KEPT_CHECKPOINTS = 2
+"""After a power failure at all sites, some may lack the checkpoint that others have just written."""
 
 
 @contextmanager
-def open_run_files(control: Supervisor, welcome: Welcome, named: Path | None = None) -> Iterator[RunFiles]:
-    """Choose where a device keeps its files; named: the value of --folder.
+def open_run_files(control: Control | None, welcome: Welcome, named: Path | None) -> Iterator[RunFiles]:
+    """Choose where a device keeps its files; control: its coordinator, if any. named: --folder.
 
     Raises BadInput for an unusable site folder, and at the end RunError if the model is not in it.
     """
-    if not isinstance(control, Control):
+    if control is None:
         local = LocalFiles(welcome, SiteFolder.create(welcome, named))
         yield local
-        if not local.has_model:
+        if local.lacks_model:
             raise RunError(
                 f"{local.path}: the model could not be written there; free disk space, and join again, "
                 "or copy the folder of a neighbour if the run is over"
@@ -68,63 +67,18 @@ def open_run_files(control: Supervisor, welcome: Welcome, named: Path | None = N
             warn(f"{error}; only the coordinator gets the model")
             files = None
         yield files or remote
-        if files and not files.has_model:
+        if files and files.lacks_model:
             raise RunError(
                 f"{files.path}: the model could not be written there; free disk space, and resume the run"
             )
 
 
-@contextmanager
-def open_start_files(control: Supervisor, welcome: Welcome, named: Path | None) -> Iterator[ModelFiles]:
-    """Yield the files of `model.start_from`: from this host, the coordinator, or an earlier site folder.
+class LocalFiles(RunFiles):
+    """A site folder; no file leaves it."""
 
-    named: the value of --folder. Raises BadInput if none of them has the model.
-    """
-    place, device = welcome.experiment.model.start_from, welcome.device
-    with ExitStack() as stack:
-        try:
-            files = start_files(place, device) if place else {}
-        except BadInput as not_here:
-            if not isinstance(control, Control):
-                raise
-            remote = stack.enter_context(RemoteFolder.open(control))
-            with remote.reading(START_FROM) as answer:
-                offer = StartFiles.model_validate_json(answer.read_bytes())
-            files = {
-                stack.enter_context(remote.reading(f"{START_FROM}/{index}", attend=advanced)): weight
-                for index, weight in enumerate(offer.weights)
-            }
-            if not files and (own := find_earlier_model(offer.run_id, device, named)):
-                files = {own: 1}
-            if not files and offer.run_id:
-                raise BadInput(
-                    f"model.start_from = {place}: neither the coordinator nor this host has the model of "
-                    f"device {device} in run {offer.run_id}; start the device with the --folder of that run"
-                ) from not_here
-            if not files:
-                raise
-        yield files
-
-
-class SiteFiles:
-    """A site folder, and what the coordinator gets of it."""
-
-    takes_checkpoints = True
-
-    def __init__(self, control: Control, welcome: Welcome, folder: SiteFolder, remote: RemoteFolder) -> None:
-        self.path = folder.path
-        self.has_model = False
-        """Whether this process has written its final parameters to the site folder."""
-        self._control, self._folder, self.remote = control, folder, remote
-        self._experiment, self._device = welcome.experiment, welcome.device
-        self.uploads = welcome.experiment.runtime.site_files != "local"
-        """Whether the coordinator gets checkpoints and parameters."""
-        self._privacy = privacy_file(welcome.device)
-        self._has_compared_privacy = False
-        self._newest = 0
-        """Rounds of the last checkpoint that this process has written."""
-        self._announced = set[int]()
-        """Rounds of the checkpoints whose placeholders the coordinator may have, and so may resume from."""
+    def __init__(self, welcome: Welcome, folder: SiteFolder) -> None:
+        self._experiment, self._device, self._folder = welcome.experiment, welcome.device, folder
+        self.path, self.lacks_model = folder.path, True
 
     def begin(self, data: StoredData | None) -> None:
         """Store experiment, schema and custom components; raises RunError."""
@@ -132,8 +86,6 @@ class SiteFiles:
             self._folder.begin(self._experiment, data)
         except OSError as error:
             raise RunError(f"{self.path}: cannot be written ({error})") from error
-        if not self.uploads:
-            self._announced = set(self._saved())
 
     @contextmanager
     def writing(self, name: str, *, is_checkpoint: bool = False) -> Iterator[Path]:
@@ -143,27 +95,76 @@ class SiteFiles:
         with atomic_file(file, flushed=True) as draft:
             yield draft
         if is_checkpoint:
-            self._newest = next(rounds for rounds in self._saved() if self._checkpoint(rounds) == file)
-            self._remove_old()
+            self._add_checkpoint(file)
         elif name == parameters_file(self._device):
-            self.has_model = True
+            self.lacks_model = False
             say(f"the model of device {self._device} is in {self.path}")
-        if name == self._privacy and self.uploads:
+
+    @contextmanager
+    def reading(self, name: str) -> Iterator[Path]:
+        """Yield the path of the file itself."""
+        yield self.path / name
+
+    def _add_checkpoint(self, file: Path) -> None:
+        self._keep_only(sorted(self._saved())[-KEPT_CHECKPOINTS:])
+
+    def _keep_only(self, kept: Iterable[int]) -> None:
+        for rounds in set(self._saved()).difference(kept):
+            with suppress(OSError):
+                self._checkpoint(rounds).unlink()
+
+    def _saved(self) -> list[int]:
+        return find_checkpoints(self.path).get(self._device, [])
+
+    def _checkpoint(self, rounds: int) -> Path:
+        return checkpoint_file(self.path, self._device, rounds)
+
+
+class SiteFiles(LocalFiles):
+    """A site folder, and what the coordinator gets of it."""
+
+    def __init__(self, control: Control, welcome: Welcome, folder: SiteFolder, remote: RemoteFolder) -> None:
+        super().__init__(welcome, folder)
+        self._control, self.remote = control, remote
+        self.mirror = remote if welcome.experiment.runtime.site_files != "local" else None
+        self._privacy = privacy_file(welcome.device)
+        self._has_compared_privacy = False
+        self._newest = 0
+        """Rounds of the last checkpoint that this process has written."""
+        self._announced = set[int]()
+        """Rounds of the checkpoints whose placeholders the coordinator may have, and so may resume from."""
+
+    def begin(self, data: StoredData | None) -> None:
+        """Store experiment, schema and custom components; raises RunError."""
+        super().begin(data)
+        if not self.mirror:
+            self._announced = set(self._saved())
+
+    @contextmanager
+    def writing(self, name: str, *, is_checkpoint: bool = False) -> Iterator[Path]:
+        """Yield a temporary file that is in the site folder afterwards, and then upload it."""
+        with super().writing(name, is_checkpoint=is_checkpoint) as draft:
+            yield draft
+        if name == self._privacy and self.mirror:
             # The run can be resumed from the coordinator's folder alone, which must know of every step.
-            self.remote.send(name, file.open("rb"), waits=True)
+            self.remote.send(name, (self.path / name).open("rb"), waits=True)
             return
         try:
             self._upload(name, is_checkpoint=is_checkpoint)
         except OSError as error:
             warn(f"{name}: did not reach the coordinator ({error})")
 
+    def _add_checkpoint(self, file: Path) -> None:
+        self._newest = next(rounds for rounds in self._saved() if self._checkpoint(rounds) == file)
+        self._keep_only({*self._announced, self._newest})
+
     def _upload(self, name: str, *, is_checkpoint: bool) -> None:
         remote, file = self.remote, self.path / name
-        if self.uploads and not is_checkpoint:
+        if self.mirror and not is_checkpoint:
             remote.send(name, file.open("rb"), waits=True)
         elif not remote.takes_checkpoints:
             return
-        elif self.uploads or name == self._privacy:
+        elif self.mirror or name == self._privacy:
             remote.send(name, file.open("rb"), waits=False)
         elif is_checkpoint:
             self._announce_newest()
@@ -180,7 +181,7 @@ class SiteFiles:
     def reading(self, name: str) -> Iterator[Path]:
         """Yield the path of a file; raises FileNotFoundError for a local checkpoint that is not here."""
         own = self.path / name
-        if not self.uploads and (name != self._privacy or self._has_compared_privacy):
+        if not self.mirror and (name != self._privacy or self._has_compared_privacy):
             if name != self._privacy and not own.is_file():
                 raise FileNotFoundError(own)
             yield own
@@ -199,12 +200,9 @@ class SiteFiles:
         self._has_compared_privacy = True
         yield own
 
-    def remove(self, name: str) -> None:
-        """Do nothing: each new checkpoint removes those that are no longer needed."""
-
     def finish(self) -> None:
         """With local files, wait a limited time for a coordinator, and tell it what it has missed."""
-        if self.uploads:
+        if self.mirror:
             return
         control, end_s = self._control, monotonic() + self._experiment.runtime.liveness_wall_s
         if control.absent:
@@ -224,15 +222,4 @@ class SiteFiles:
         except OSError as error:
             say(f"the last records did not reach the coordinator ({error})")
         else:
-            self._remove_old()
-
-    def _remove_old(self) -> None:
-        for rounds in set(self._saved()) - self._announced - {self._newest}:
-            with suppress(OSError):
-                self._checkpoint(rounds).unlink()
-
-    def _saved(self) -> list[int]:
-        return find_checkpoints(self.path).get(self._device, [])
-
-    def _checkpoint(self, rounds: int) -> Path:
-        return checkpoint_file(self.path, self._device, rounds)
+            self._keep_only({*self._announced, self._newest})

@@ -1,28 +1,20 @@
 """The interface through which a device starts, learns of other devices, and reports.
 
-`Control` implements it with a coordinator, and `hearsay.standalone` without one.
+`Control` implements it with a coordinator, and `hearsay.standalone` without one. `Control` documents the
+errors of each method.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from protocol.data.schema import DataSummary, Schema
 from protocol.wire.messages.base import Message, Working
 from protocol.wire.messages.from_coordinator import ChangeAddress, News, Schedule, Start, Welcome
 from protocol.wire.messages.from_device import Done, Failed, Gains, Ready, Report
 
-if TYPE_CHECKING:  # it loads torch, without which `python -m node` has to start
-    from node.transport.zmq import Socket
 
-
-class Supervisor(Protocol):
-    """What a device needs besides frames. `Control` documents the errors of each method."""
-
-    @property
-    def socket(self) -> Socket:
-        """A socket that is readable while news wait, so that it can end a wait for frames."""
+class Startup(Protocol):
+    """What a device needs before its first round."""
 
     @property
     def has_key(self) -> bool:
@@ -31,25 +23,6 @@ class Supervisor(Protocol):
     @property
     def expected_keys(self) -> dict[int, str | None]:
         """The keys of neighbours that may dial before their news are read; updated in place."""
-
-    @property
-    def absent(self) -> bool:
-        """Whether no news can arrive at present."""
-
-    @property
-    def has_reported(self) -> bool:
-        """Whether this process has sent the report of a round."""
-
-    @property
-    def checkpoint_every(self) -> int:
-        """Number of rounds between two checkpoints; 0: none."""
-
-    @property
-    def finished(self) -> Collection[int]:
-        """Devices that are known not to return; `say_cut_off` keeps this up to date."""
-
-    def say_cut_off(self) -> None:
-        """Send a heartbeat while this device waits for lost neighbours; no other device waits for it."""
 
     def resolve(self, url: str) -> str:
         """Return the relay's URL as this device dials it."""
@@ -66,6 +39,22 @@ class Supervisor(Protocol):
     def begin(self, welcome: Welcome, ready: Ready) -> None:
         """Note that the rounds begin."""
 
+
+class NewsFeed(Protocol):
+    """What a device learns of the run and of other devices."""
+
+    @property
+    def absent(self) -> bool:
+        """Whether no news can arrive at present."""
+
+    @property
+    def checkpoint_every(self) -> int:
+        """Number of rounds between two checkpoints; 0: none."""
+
+    @property
+    def finished(self) -> Collection[int]:
+        """Devices that are known not to return; `say_cut_off` keeps this up to date."""
+
     def news(self) -> list[News]:
         """Return what has happened to other devices since the last call; raises as `check`."""
 
@@ -81,11 +70,22 @@ class Supervisor(Protocol):
     def ask_for_schedule(self, gains: Gains, wait_wall_s: float) -> Schedule | None:
         """Return the tree or ring for the rounds from this one on; None: gossip."""
 
+    def others_work(self) -> bool:
+        """Say whether another device has sent a heartbeat."""
+
+
+class ReportSink(Protocol):
+    """Takes the heartbeats and results of a device."""
+
+    @property
+    def has_reported(self) -> bool:
+        """Whether this process has sent the report of a round."""
+
     def say_working(self, working: Working) -> None:
         """Send a heartbeat, so that devices that wait for this one keep waiting."""
 
-    def others_work(self) -> bool:
-        """Say whether another device has sent a heartbeat."""
+    def say_cut_off(self) -> None:
+        """Send a heartbeat while this device waits for lost neighbours; no other device waits for it."""
 
     def report(self, build: Callable[[], Report], sample: bytes, *, is_urgent: bool = False) -> None:
         """Record the report of a round, with its consensus sample; an urgent one waits for no other."""
@@ -98,3 +98,7 @@ class Supervisor(Protocol):
 
     def wait_for_bye(self, done: Done, attend: Callable[[], object] = tuple) -> None:
         """Pass on Done, and wait until no neighbour needs this device; attend: is called meanwhile."""
+
+
+class Supervisor(Startup, NewsFeed, ReportSink, Protocol):
+    """All that a device needs besides frames and files."""

@@ -6,7 +6,7 @@ from shutil import disk_usage
 import torch
 
 from node.control.run_files import RunFiles
-from node.control.supervisor import Supervisor
+from node.control.supervisor import NewsFeed
 from node.host.checkpoint import State, Stateful, read_checkpoint, write_checkpoint
 from node.host.stopwatch import Stopwatch
 from node.peers.outage import Outage
@@ -26,7 +26,7 @@ class Checkpoints:
     """The checkpoints of one device."""
 
     welcome: Welcome
-    control: Supervisor
+    control: NewsFeed
     files: RunFiles
     watch: Stopwatch
     processor: torch.device

@@ -10,8 +10,7 @@ from safetensors import SafetensorError
 
 from node.aggregation.aggregator import Outcome
 from node.control.run_files import RunFiles
-from node.control.site_files import SiteFiles
-from node.control.supervisor import Supervisor
+from node.control.supervisor import ReportSink
 from node.host.stopwatch import Stopwatch
 from node.learning.class_metrics import ClassMetrics
 from node.learning.model.flat_model import FlatModel
@@ -56,7 +55,7 @@ class Reporter:
     def __init__(
         self,
         welcome: Welcome,
-        control: Supervisor,
+        control: ReportSink,
         model: FlatModel,
         peers: Peers[Inbox],
         radio: RadioState,
@@ -168,9 +167,7 @@ def save_parameters(model: FlatModel, welcome: Welcome, files: RunFiles) -> str:
         return write_parameters(model, welcome, files)
     except (OSError, SafetensorError) as error:
         say(f"{parameters_file(welcome.device)}: cannot be written ({error})")
-        if isinstance(files, SiteFiles) and files.uploads:  # the coordinator's disk may still have room
-            return save_parameters(model, welcome, files.remote)
-        return ""
+        return save_parameters(model, welcome, files.mirror) if files.mirror else ""
 
 
 def write_parameters(model: FlatModel, welcome: Welcome, files: RunFiles) -> str:

@@ -8,13 +8,13 @@ from threading import Event
 from typing import NoReturn
 from urllib.parse import urlsplit
 
+from node.connecting import Session, session_of
 from node.control.control import Control
 from node.device_options import add_device_options, check_device_options, find_key
 from node.host.addresses import own_address
 from node.host.process_info import ProcessInfo, torchrun
 from node.host.site_folder import SiteFolder
 from node.host.site_progress import SiteProgress
-from node.script.device import Session
 from node.transport.zmq import create_context
 from protocol.errors import BadInput
 from protocol.host.notes import say
@@ -26,7 +26,9 @@ class _Parser(argparse.ArgumentParser):
 
 
 @contextmanager
-def with_coordinator(arguments: Sequence[str], terminated: Event, *, source: str) -> Iterator[Session]:
+def with_coordinator(
+    arguments: Sequence[str], terminated: Event, *, source: str
+) -> Iterator[Session[Control]]:
     """Join a run as `python -m node` would with these arguments; source: where they are from.
 
     Raises BadInput if no coordinator answers, or if it refuses the process.
@@ -51,4 +53,4 @@ def with_coordinator(arguments: Sequence[str], terminated: Event, *, source: str
             folder = folder or SiteFolder.create(welcome, None).path  # also on the coordinator's host
         host = own_address(coordinator_host)
         place = ProcessInfo(host, among, args.advertise, args.parts, args.port, folder and folder.absolute())
-        yield control, welcome, context, place
+        yield session_of(control, welcome, context, place)

@@ -46,7 +46,7 @@ from node.transport.lender import Lender
 from node.transport.payloads import SendBuffer
 from node.transport.process_group import ABORT_WALL_S, ENDLESS, ProcessGroup, launcher_store, open_store
 from node.transport.shared_memory import MIN_BYTES, OpenedBuffers
-from node.transport.transport import Awaited, Delivery, Outlook, PeerLost
+from node.transport.transport import Awaited, Delivery, PeerLost, Transport
 from node.transport.watchdog import Completed, Disconnected, Event, Transfer, Watchdog
 from node.transport.zmq import OVERSIZE_FACTOR
 from protocol.arrays import Bytes
@@ -57,7 +57,6 @@ from protocol.host.system import batch_scheduling
 from protocol.host.threads import start_thread
 from protocol.wire.messages.from_coordinator import Neighbour, Start
 from protocol.wire.messages.from_device import Way
-from protocol.wire.traffic import LinkTraffic
 
 BROADCAST_BYTES = 2**24
 """Size of the pieces of a broadcast; each has a deadline of its own."""
@@ -75,10 +74,8 @@ class _Exchange:
     done: bool = False
 
 
-class TorchTransport:
+class TorchTransport(Transport):
     """One rank of a process group."""
-
-    public_key = None
 
     def __init__(
         self,
@@ -93,7 +90,6 @@ class TorchTransport:
     ) -> None:
         self.address = tcp_url(place.advertised_host, store.port) if store is not None else ""
         self._place = place
-        self.bytes_sent = 0
         self._experiment = experiment
         self._rank = rank
         self._store: Store | None = store
@@ -121,7 +117,6 @@ class TorchTransport:
         shares_memory = experiment.transport.kind == "gloo" and experiment.transport.shared_memory
         self._lender, self._opened = Lender(MAX_LOANS, shares_memory=shares_memory), OpenedBuffers()
         self.large_payload_bytes: Counter[Way] = Counter()
-        """Bytes of the large payloads that were sent so far, by the way that they took over gloo."""
 
     @classmethod
     @contextmanager
@@ -187,12 +182,13 @@ class TorchTransport:
             rooms = [(n, torch.empty_like(one)) for n, one in ones]
             self._complete(self._begin(set(neighbours), lambda: self._links.pass_on_gpus(ones, rooms)))
 
-    def broadcast_(self, values: torch.Tensor, attend: Callable[[], object]) -> None:
-        """Overwrite a vector of bytes with that of rank 0; attend: is called meanwhile. Raises PeerLost."""
-        others = set(range(self._experiment.devices)) - {self._rank}
+    def broadcast(self, whole: Callable[[], torch.Tensor], attend: Callable[[], object]) -> Bytes:
+        """Return the bytes of rank 0, written over the result of `whole`; raises PeerLost."""
+        values, others = whole(), set(range(self._experiment.devices)) - {self._rank}
         for piece in torch.split(values, BROADCAST_BYTES) if self._group else ():
             attend()
             self._complete(self._begin(others, partial(self._links.broadcast, piece)))
+        return values.numpy()
 
     def allocate(self, num_bytes: int) -> SendBuffer:
         """Return a new payload buffer, in shared memory if it is large and that is possible."""
@@ -236,18 +232,6 @@ class TorchTransport:
                 with suppress(Empty):
                     self._handle(self._watchdog.events.get(timeout=timeout_s))
         return self._deliveries.popleft() if self._deliveries else None
-
-    def look(self, round_: int) -> Outlook:
-        """Report nothing: torch does not show its connections."""
-        return Outlook.QUIET
-
-    def lacks_route(self, device: int) -> bool:
-        """Return False: a lost connection ends the run."""
-        return False
-
-    def traffic(self) -> dict[int, LinkTraffic]:
-        """Return nothing, likewise."""
-        return {}
 
     def settle(self) -> None:
         """Wait until all payloads have been sent, and no transfer over nccl is under way; raises PeerLost.

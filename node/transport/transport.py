@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Protocol, TypeAlias
@@ -10,9 +10,12 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias
 from protocol.arrays import Bytes
 from protocol.errors import RunError
 from protocol.wire.messages.from_coordinator import Neighbour, Start
-from protocol.wire.traffic import LinkTraffic
+from protocol.wire.messages.from_device import Way
+from protocol.wire.traffic import LinkTraffic, Route
 
 if TYPE_CHECKING:  # it loads torch, and `python -m node` imports this module before it needs that
+    import torch
+
     from node.transport.payloads import SendBuffer
 
 Awaited: TypeAlias = Callable[[], Iterable[int]]
@@ -50,22 +53,32 @@ class PeerLost(RunError):
 
 
 class Transport(Protocol):
-    """One device's connections to its neighbours, for as long as the run lasts."""
+    """One device's connections to its neighbours; the defaults are for one that manages no routes itself."""
+
+    address: str = ""
+    """Address at which other devices reach this one; empty if they do not need it."""
+    public_key: str | None = None
+    """Key by which neighbours recognise this device; None if they do not need it."""
+    bytes_sent: int = 0
+    """Bytes of all frames sent so far, headers included."""
+    large_payload_bytes: Mapping[Way, int] | None = None
+    """Bytes of the large payloads that were sent so far, by the way that they took."""
 
     @property
-    def address(self) -> str:
-        """Address at which other devices reach this one; empty if they do not need it."""
-
-    @property
-    def public_key(self) -> str | None:
-        """Key by which neighbours recognise this device; None if they do not need it."""
-
-    @property
-    def bytes_sent(self) -> int:
-        """Bytes of all frames sent so far, headers included."""
+    def is_between_hosts(self) -> bool:
+        """Whether this device may have links to other hosts, for which routes have to be found."""
+        return False
 
     def meet(self, start: Start, awaited: Awaited) -> None:
         """Connect to all neighbours."""
+
+    def find_routes(self, attend: Callable[[], object]) -> dict[int, Route | None]:
+        """Wait for the routes of all links to other hosts, and return them; attend: is called meanwhile."""
+        return {}
+
+    def broadcast(self, whole: Callable[[], torch.Tensor], attend: Callable[[], object]) -> Bytes | None:
+        """Return the bytes that `whole` gives on device 0, calling `attend`; None without a broadcast."""
+        return None
 
     def allocate(self, num_bytes: int) -> SendBuffer:
         """Return a new payload buffer in the memory from which this transport sends fastest."""
@@ -81,12 +94,19 @@ class Transport(Protocol):
 
     def look(self, round_: int) -> Outlook:
         """Say what has happened on the connections since the last call, for a wait in a round."""
+        return Outlook.QUIET
+
+    def send_heartbeat(self, round_: int) -> None:
+        """Tell the devices on other hosts that this one makes progress towards the exchange of a round."""
+        return
 
     def lacks_route(self, device: int) -> bool:
         """Say whether the link to a neighbour on another host is down."""
+        return False
 
     def traffic(self) -> dict[int, LinkTraffic]:
         """Return the real traffic with each neighbour on another host since the last call."""
+        return {}
 
     def settle(self) -> None:
         """Send all queued frames at the end of an exchange."""
@@ -96,6 +116,14 @@ class Transport(Protocol):
 
     def readmit(self, neighbour: Neighbour) -> None:
         """Connect to the new process of a neighbour that died."""
+
+    def leave(self) -> None:
+        """Note that this device has sent its last frame; its links stay open."""
+        return
+
+    def serve_links(self) -> None:
+        """After `leave`, do a moment's work for the neighbours that still need this device."""
+        return
 
     def break_off(self) -> None:
         """Leave before the end of the run, so that no device waits for this one any more."""

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
 from math import ceil
 from time import monotonic
-from typing import TypeAlias
+from typing import Self, TypeAlias
 from urllib.parse import urlsplit
 
 import zmq
@@ -31,7 +31,7 @@ from node.transport.remote.links import UPDATE_WALL_S, RemoteLinks
 from node.transport.shared_folder import BufferFolder
 from node.transport.streams.incoming import IncomingStreams, Limits
 from node.transport.streams.outgoing import OutgoingStreams
-from node.transport.transport import Awaited, Delivery, Outlook
+from node.transport.transport import Awaited, Delivery, Outlook, Transport
 from node.transport.ways import MAX_PARTS, PayloadWays
 from protocol.errors import BadInput
 from protocol.host.network.addresses import is_remote, tcp_url
@@ -68,7 +68,7 @@ def create_context() -> Context:
     return context
 
 
-class ZmqTransport:
+class ZmqTransport(Transport):
     """One device's sockets for frames."""
 
     def __init__(
@@ -87,7 +87,6 @@ class ZmqTransport:
     ) -> None:
         self.address = router.get_string(zmq.LAST_ENDPOINT)
         self.public_key = keys.own.public if keys else None
-        self.bytes_sent = 0
         self._context = context
         self._router = router
         self._name = name
@@ -142,7 +141,7 @@ class ZmqTransport:
         keys: Keys | None = None,
         relay: str = "",
         skips_congested: bool = False,
-    ) -> "Iterator[ZmqTransport]":
+    ) -> Iterator[Self]:
         """Bind to an address (`tcp://HOST:*` lets the system choose the port); closes all sockets at the end.
 
         host: name or address at which neighbours reach this host, if it is not the address bound to. name:

@@ -19,9 +19,11 @@ from coordinator.results.folder.resume_point import ResumePoint, find_resume_poi
 from coordinator.results.history.energy_totals import joules_of
 from coordinator.results.log.events import Consensus, Left
 from node.assembly import run_device
+from node.connecting import session_of
 from node.control.control import Control
 from node.host.process_info import SHARED_PROCESS
 from node.learning.data.datasets import forget_data
+from node.transport.transport import Transport
 from protocol.errors import RunError
 from protocol.experiment.cycles import needs_flops
 from protocol.experiment.experiment import Experiment
@@ -177,11 +179,8 @@ class _Line(Control):
             self._ether.ask(self._device, SLICE_WALL_S, deaf=True)
 
 
-class _Wire(Port):
+class _Wire(Port, Transport):
     """A port with all methods that an agent needs."""
-
-    address = ""
-    public_key = None
 
     def wake_on(self, socket):
         pass
@@ -264,9 +263,9 @@ def rehearse(experiment, *, seed=0, lets_through=None, script=None, checkpoint_e
         def program(device):
             welcome = desk.letters[device].popleft()
             assert isinstance(welcome, Welcome)
-            session = _Line(desk, ether, device, checkpoint_every), welcome, None, SHARED_PROCESS
+            session = session_of(_Line(desk, ether, device, checkpoint_every), welcome, None, SHARED_PROCESS)
             if script is None:
-                return lambda: run_device(*session)
+                return lambda: run_device(session)
 
             def run():
                 sessions[get_ident()] = session

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import torch
 
-from node.aggregation.aggregator import Outcome
+from node.aggregation.aggregator import Aggregator, Outcome
 from node.aggregation.allreduce.allreduce import Allreduce
 from node.aggregation.allreduce.compressed_tree import CompressedTree, TreeMemories
 from node.aggregation.allreduce.partial_mean import PartialMean
@@ -24,7 +24,7 @@ from protocol.wire.messages.from_coordinator import RingPosition, Schedule, Tree
 from protocol.wire.messages.from_device import Gains
 
 
-class Scheduled:
+class Scheduled(Aggregator):
     """Averages along the tree or ring of an epoch, and by gossip once that is broken."""
 
     def __init__(

@@ -8,7 +8,7 @@ from typing import NamedTuple, Protocol, cast
 
 import torch
 
-from node.aggregation.aggregator import Outcome
+from node.aggregation.aggregator import Aggregator, Outcome
 from node.aggregation.exchange_loop import Exchange, ExchangeLoop
 from node.aggregation.methods.method import Answers, GossipStep, Message, Method, placeholder
 from node.aggregation.mixing import WeightedSum, mixing_step
@@ -69,7 +69,7 @@ class AddressedExchange(GossipExchange, Protocol):
         """Encode a message for each of some neighbours; own replaces impossible values that are received."""
 
 
-class Gossip:
+class Gossip(Aggregator):
     """Averages by gossip: `aggregation.gossip_steps` exchanges per round, each followed by mixing."""
 
     def __init__(
@@ -89,7 +89,7 @@ class Gossip:
         self._loop = loop
         self._exchange = exchange
         self._arrived = arrived
-        self.method = method
+        self.method: Method = method
         self._x = x
         self._epoch = peers.epoch.number
         self._aggregation = aggregation

@@ -6,7 +6,7 @@ from itertools import chain
 
 import torch
 
-from node.aggregation.aggregator import Outcome
+from node.aggregation.aggregator import Aggregator, Outcome
 from node.aggregation.exchange_loop import ExchangeLoop
 from node.aggregation.programs import Program
 from node.aggregation.server.custom import CustomMessage
@@ -20,11 +20,8 @@ from protocol.experiment.participation import SERVER, chosen
 from protocol.wire.device_stats import DeviceStats
 
 
-class Role:
+class Role(Aggregator):
     """A server or a client, depending on its phases; a server's device also trains when it is chosen."""
-
-    sits_out = False
-    """Whether this device takes no local steps in the next round, even if it is chosen."""
 
     def __init__(
         self,

@@ -70,7 +70,7 @@ class ScheduledRole(Role, ABC):
     def begin_round(self, round_: int) -> None:
         """Do nothing: the schedule is charged, so it waits until the budgets are known to cover the round."""
 
-    def open_round(self, round_: int) -> None:
+    def open_round(self, round_: int) -> bool:
         """Exchange the schedule and the model, and set this device's choice; raises BadInput."""
         self._loop.pace()
         self._radio.reserve(self.max_energy_j)
@@ -80,6 +80,7 @@ class ScheduledRole(Role, ABC):
         self._begin_training(round_, is_chosen=choice.trains)
         if self._scaffold is not None:
             self._scaffold.renew_bias()
+        return True
 
     @abstractmethod
     def _opening(self, round_: int) -> Program:

@@ -18,9 +18,9 @@ from coordinator.control.server import control_socket, new_keys
 from coordinator.network.network import lay_out
 from coordinator.results.folder.resume_point import ResumePoint
 from node.control.control import Control
+from node.control.earlier_models import fetch_teacher, open_start_files
 from node.control.run_files import RemoteFolder
-from node.control.site_files import open_run_files, open_start_files
-from node.control.teacher import fetch_teacher
+from node.control.site_files import open_run_files
 from node.host.process_info import SHARED_PROCESS
 from node.learning.trained import build_model
 from node.records.checkpoints import Checkpoints

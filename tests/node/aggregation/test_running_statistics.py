@@ -72,7 +72,7 @@ def run(monkeypatch, scales=SCALES, *, prepare=lambda module, device: None, **se
     monkeypatch.setattr(assembly, "build_model", build)
     monkeypatch.setattr(assembly, "try_step", lambda *_, **__: 0.0)
     monkeypatch.setattr(assembly, "prepare_custom_components", lambda _: None)
-    monkeypatch.setattr(assembly, "code_hash", lambda _: "")
+    monkeypatch.setattr("node.life_cycle.code_hash", lambda _: "")
     monkeypatch.setattr("protocol.wire.codecs.codec.own_format", lambda *_: Sixteenths())
     rehearsal = rehearse(three_devices(**sections))
     x = torch.stack([models[device].x for device in range(3)])

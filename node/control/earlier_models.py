@@ -1,0 +1,102 @@
+"""Gets the models of `model.start_from` and `task.teacher` to a device whose host lacks their runs."""
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from torch import nn
+
+from node.control.control import Control
+from node.control.run_files import RemoteFolder
+from node.host.process_info import ProcessInfo
+from node.host.site_folder import find_earlier_model
+from node.learning.trained import load_teacher, load_trained, with_global_model_
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.own_options import device_parts
+from protocol.experiment.files.toml_file import with_parts_in
+from protocol.experiment.sections.learning import TaskSection
+from protocol.host.progress import advanced
+from protocol.stored.earlier_run import ModelFiles, parameters_file, start_files
+from protocol.wire.file_transfer import START_FROM, TEACHER, StartFiles, TeacherFiles
+from protocol.wire.messages.from_coordinator import Welcome
+
+
+@contextmanager
+def open_start_files(control: Control | None, welcome: Welcome, named: Path | None) -> Iterator[ModelFiles]:
+    """Yield the files of `model.start_from`: from this host, the coordinator, or an earlier site folder.
+
+    named: the value of --folder. Raises BadInput if none of them has the model.
+    """
+    place, device = welcome.experiment.model.start_from, welcome.device
+    with ExitStack() as stack:
+        try:
+            files = start_files(place, device) if place else {}
+        except BadInput as not_here:
+            if control is None:
+                raise
+            remote = stack.enter_context(RemoteFolder.open(control))
+            with remote.reading(START_FROM) as answer:
+                offer = StartFiles.model_validate_json(answer.read_bytes())
+            files = _download(stack, remote, START_FROM, offer.weights)
+            if not files and (own := find_earlier_model(offer.run_id, device, named)):
+                files = {own: 1}
+            if not files and offer.run_id:
+                raise _not_found(f"model.start_from = {place}", device, offer.run_id) from not_here
+            if not files:
+                raise
+        yield files
+
+
+def fetch_teacher(
+    control: Control | None, welcome: Welcome, place: ProcessInfo
+) -> tuple[nn.Module, TaskSection]:
+    """Return model and task of the teacher: from this host, the coordinator, or an earlier site folder.
+
+    Raises BadInput if none of them has it.
+    """
+    name, device = welcome.experiment.task.teacher, welcome.device
+    try:
+        parameters_file("task.teacher", name, device)
+    except BadInput as not_here:
+        if control is None:
+            raise
+        with ExitStack() as stack:
+            remote = stack.enter_context(RemoteFolder.open(control))
+            with remote.reading(TEACHER) as answer:
+                offer = TeacherFiles.model_validate_json(answer.read_bytes())
+            if offer.experiment is not None:
+                experiment = _with_local_parts(offer.experiment, place.parts, device)
+                file, *_ = files = _download(stack, remote, TEACHER, offer.weights)
+                module = load_trained(experiment, file, offer.encoding)
+                return with_global_model_(module, files), experiment.task
+        if own := find_earlier_model(offer.run_id, device, place.folder):
+            return load_teacher(str(own), device)
+        if not offer.run_id:
+            raise
+        raise _not_found(f"task.teacher = {name}", device, offer.run_id) from not_here
+    return load_teacher(name, device)
+
+
+def _download(stack: ExitStack, remote: RemoteFolder, name: str, weights: Sequence[int]) -> ModelFiles:
+    """Return copies of the files that the coordinator has offered; they last as long as the stack."""
+    copies = (remote.reading(f"{name}/{index}", attend=advanced) for index in range(len(weights)))
+    return dict(zip(map(stack.enter_context, copies), weights, strict=True))
+
+
+def _not_found(setting: str, device: int, run_id: str) -> BadInput:
+    return BadInput(
+        f"{setting}: neither the coordinator nor this host has the model of device {device} in run {run_id}; "
+        "start the device with the --folder of that run"
+    )
+
+
+def _with_local_parts(experiment: Experiment, folder: Path | None, device: int) -> Experiment:
+    """Return the teacher's experiment with files of this host: no message may choose the code that runs."""
+    parts = device_parts(experiment)
+    if folder is None and parts:
+        raise BadInput(
+            f"task.teacher: needs its custom {', '.join(parts)}; start the device with --parts DIR, a folder "
+            f"with those files"
+        )
+    return experiment if folder is None else with_parts_in(experiment, folder.absolute(), device)

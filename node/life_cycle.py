@@ -1,0 +1,245 @@
+"""The life cycle of a device, from Ready to Bye. assembly.py and script/device.py run their loops in it.
+
+    with take_part(session, model, ...) as device:  # Ready, Start, links, first model
+        first_round = device.resume()
+        device.find_routes(first_round)
+        ...                                         # rounds with `device.averager`
+        done = device.finish(...)                   # parameters, Done, Bye
+    require_exchange(done, ...)
+
+For exit code 0, a site must have its model on its own disk, and an exchange near the end.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from math import inf
+from pathlib import Path
+from time import monotonic
+from typing import Any
+
+from safetensors import SafetensorError
+
+from node.aggregation.exchanged_part import exchanged_part, needs_statistics_apart
+from node.aggregation.methods.custom import with_declared_method
+from node.averager import Averager, create_averager
+from node.connecting import Session, get_ready
+from node.control.control import FLUSH_WALL_S, SLICE_WALL_S, Terminated
+from node.control.heartbeats import Heartbeats
+from node.control.run_files import RunFiles
+from node.control.site_files import open_run_files
+from node.control.supervisor import NewsFeed, Supervisor
+from node.host.turns import once, pause
+from node.learning.model.flat_model import FlatModel
+from node.peers.membership import Membership
+from node.records.outputs import Reporter, save_parameters, write_parameters
+from node.transport.transport import Transport
+from protocol.data.stored import StoredData
+from protocol.errors import EndedAlone, HearsayError
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.own_options import device_parts
+from protocol.experiment.sized import method_of
+from protocol.host.notes import say, take_warnings
+from protocol.host.own_code import code_hash
+from protocol.link.channel import frame_layout
+from protocol.wire.messages.from_coordinator import Start, Welcome
+from protocol.wire.messages.from_device import Done, Ready, Routes
+
+RETRY_FACTOR = 20
+"""The pause after a failed write in units of its duration, so that a large model keeps no disk busy."""
+
+
+@dataclass(frozen=True)
+class Participant:
+    """A device whose run has started."""
+
+    session: Session[Supervisor]
+    welcome: Welcome
+    """With the experiment on which all devices have agreed."""
+    start: Start
+    transport: Transport
+    files: RunFiles
+    averager: Averager
+
+    def create_reporter(self, *, has_own_test: bool = False) -> Reporter:
+        """Return the reporter of this device's rounds."""
+        parts = self.averager.model, self.averager.peers, self.averager.radio, self.averager.watch
+        return Reporter(self.welcome, self.session.supervisor, *parts, has_own_test=has_own_test)
+
+    def resume(self) -> int:
+        """Continue where the start says, after any checkpoint has been loaded; return the first round."""
+        return self.averager.resume(self.start.resume) if self.start.resume else 0
+
+    def find_routes(self, round_: int) -> None:
+        """Find the routes of links to other hosts before the first round, and report them; raises Leave."""
+        if not self.transport.is_between_hosts:
+            return
+        self.averager.signs.tell_neighbours = self.transport.send_heartbeat
+        if not (self.start.links_change or has_returned(self.start)):  # else links open as they are needed
+            self.averager.signs.begin(round_)
+            self.session.supervisor.send(Routes(routes=self.transport.find_routes(self._attend)))
+
+    def _attend(self) -> None:
+        self.averager.membership.handle_news()
+        self.averager.signs.advance()
+
+    def finish(
+        self,
+        rounds: int,
+        *,
+        has_finished: bool,
+        why_early: str = "",
+        on_saved: Callable[[], object] = tuple,
+        attend: Callable[[], object] = tuple,
+    ) -> Done:
+        """Write the parameters, send Done, and keep the links for as long as neighbours need them.
+
+        has_finished: the device was not stopped. on_saved: may write further files. attend: is called during
+        the wait for Bye.
+        """
+        control, welcome, transport = self.session.supervisor, self.welcome, self.transport
+        alone_after = self.averager.alone_after(rounds)
+        if alone_after is not None and (coordinator := self.session.coordinator):  # whose run may be over
+            coordinator.grace_s = min(coordinator.grace_s, welcome.experiment.runtime.liveness_wall_s)
+        parameters = save_parameters(self.averager.model, welcome, self.files)
+        on_saved()
+        self.files.finish()
+        has_choice = welcome.experiment.transport.kind in ("zmq", "gloo")
+        done = Done(
+            run_id=welcome.run_id,
+            device=welcome.device,
+            rounds=rounds,
+            parameters=parameters,
+            lacks_model=self.files.lacks_model,
+            alone_after=alone_after,
+            why_early=why_early,
+            warnings=take_warnings(),
+            large_payload_bytes=transport.large_payload_bytes if has_choice else None,
+        )
+
+        def serve() -> None:
+            transport.serve_links()
+            attend()
+
+        transport.leave()
+        control.wait_for_bye(done, serve)
+        if control.absent and has_finished:
+            transport.flush(FLUSH_WALL_S)  # without Bye, neighbours may still need the last frames
+        if self.session.place.is_site and has_finished and done.lacks_model:
+            _keep_saving(self.averager.model, welcome, self.files, control, done)
+        return done
+
+
+@contextmanager
+def take_part(
+    session: Session[Supervisor],
+    model: FlatModel,
+    model_hash: str,
+    agree: Callable[[Experiment, Start], Experiment],
+    *,
+    data: StoredData | None = None,
+    weight: float = 1.0,
+    signs: Heartbeats | None = None,
+    **announced: Any,  # noqa: ANN401  # Ready validates them
+) -> Iterator[Participant]:
+    """Send Ready, wait for the start, and yield the device once it is connected to its neighbours.
+
+    agree: returns the experiment with what the start has decided. data: for a site folder. signs: if the
+    device sends heartbeats already. announced: the fields of Ready that only the caller knows.
+    """
+    control, welcome, experiment = session.supervisor, session.welcome, session.welcome.experiment
+    apart = welcome.statistics_apart and needs_statistics_apart(experiment)
+    part = exchanged_part(model, experiment.codec, experiment.seed, statistics_apart=apart)
+    experiment = with_declared_method(experiment, len(part.values), part.num_statistics)
+    ready = Ready(
+        address="",
+        schema_hash=model_hash + once(code_hash, device_parts(experiment)),
+        num_parameters=model.x.numel(),
+        unshared_bytes=model.num_bytes(model.roles.local + model.roles.frozen),
+        num_exchanged=len(part.values),
+        num_statistics=part.num_statistics,
+        method=method_of(experiment),
+        payload_bytes=frame_layout(experiment, len(part.values), part.num_statistics).payload_bytes,
+        **announced,
+    )
+    with (
+        open_run_files(session.coordinator, welcome, session.place.folder) as files,
+        get_ready(session, ready) as (transport, start),
+    ):
+        files.begin(data)
+        welcome = welcome.model_copy(update={"experiment": agree(experiment, start)})
+        signs = signs or Heartbeats(control, experiment.runtime, always=experiment.links_change)
+
+        def take_first_model(membership: Membership) -> None:
+            """Give all devices the weights of the source: a script may have drawn its own without a seed."""
+            if not start.handover or has_returned(start):
+                return
+            # A broadcast has no limit on the size of a frame.
+            if (whole := transport.broadcast(model.whole, signs.advance)) is None:
+                source = None
+                if not start.handover.is_source and (frame := membership.receive_first_model(signs.advance)):
+                    model.load_whole_(frame.payload)
+                    source = frame.header.sender
+                membership.send_first_model(model.whole, source)
+            elif welcome.device != 0:
+                model.load_whole_(whole)
+            part.read_(model.x, 0)
+
+        averager = create_averager(
+            control,
+            welcome,
+            start,
+            transport,
+            model=model,
+            part=part,
+            signs=signs,
+            num_samples=ready.num_samples,
+            weight=weight,
+            is_site=session.place.is_site,
+            on_connected=take_first_model,
+        )
+        yield Participant(session, welcome, start, transport, files, averager)
+
+
+def has_returned(start: Start) -> bool:
+    """Say whether a device joins a run that is under way, and so takes the model of a neighbour."""
+    return start.resume is not None and start.resume.joins
+
+
+def _keep_saving(
+    model: FlatModel, welcome: Welcome, files: RunFiles, control: Supervisor, done: Done
+) -> None:
+    """Write the final parameters as soon as the disk takes them; a signal ends the attempts.
+
+    There is a deadline only if the coordinator has a copy, since the model would otherwise be lost.
+    """
+    limit_s = welcome.experiment.runtime.outage_wall_s if done.parameters else inf
+    end_s, next_s = monotonic() + limit_s, 0.0
+    until = f"for {limit_s:g} s (runtime.outage_wall_s)" if done.parameters else "until it is stopped"
+    say(f"device {done.device} keeps trying to store its model {until}; free disk space for its site folder")
+    files.mirror = None  # the coordinator has ended
+    while (now_s := monotonic()) < end_s and not _is_terminated(control):
+        if now_s >= next_s:
+            with suppress(OSError, SafetensorError):
+                path = write_parameters(model, welcome, files)
+                control.send(done.model_copy(update={"parameters": path, "lacks_model": False}))
+                return
+            next_s = now_s + RETRY_FACTOR * (monotonic() - now_s)
+        pause(SLICE_WALL_S)
+
+
+def _is_terminated(control: NewsFeed) -> bool:
+    try:
+        control.check()
+    except HearsayError as error:  # other errors concern the run, which is over
+        return isinstance(error, Terminated)
+    return False
+
+
+def require_exchange(done: Done, folder: Path | None) -> None:
+    """Raise EndedAlone if the site has had no exchange near the end of the run."""
+    if done.alone_after is not None:
+        raise EndedAlone(
+            f"device {done.device} has exchanged with no neighbour after round {done.alone_after}, so its "
+            f"model in {folder} lacks what the others have learned since"
+        )
