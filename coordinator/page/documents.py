@@ -210,14 +210,15 @@ def _links(record: RunRecord, radio: Radio) -> Object:
     """Return the links of the whole run, the worst first."""
     started = record.history.started
     planned = {(min(edge.devices), max(edge.devices)): edge for edge in started.edges}
-    sums = {pair: [0, 0, 0, 0] for pair in _fixed_links(started)}
+    sums = {pair: [0] * 5 for pair in _fixed_links(started)}
     for (device, other), link in record.history.links.items():
-        row = sums.setdefault((min(device, other), max(device, other)), [0, 0, 0, 0])
+        row = sums.setdefault((min(device, other), max(device, other)), [0] * 5)
         frames = link.missing.total() - link.missing["dead"]  # a death is not the fault of a link
-        for k, value in enumerate((link.packets_sent, link.packets_lost, frames, frames - link.missing[""])):
+        packets = link.packets_sent, link.packets_sent_dead, link.packets_lost
+        for k, value in enumerate((*packets, frames, frames - link.missing[""])):
             row[k] += value
-    sent, lost, all_frames, missed = np.array(list(sums.values()), dtype=float).reshape(-1, 4).T
-    loss, missing = np.minimum(ratio(lost, sent), 1), ratio(missed, all_frames)
+    sent, unheard, lost, all_frames, missed = np.array(list(sums.values()), dtype=float).reshape(-1, 5).T
+    loss, missing = np.minimum(ratio(lost, sent - unheard), 1), ratio(missed, all_frames)
     order = np.argsort(-np.nan_to_num(np.fmax(loss, missing)), kind="stable")
     ends = np.array(list(sums), dtype=np.int64).reshape(-1, 2)[order]
     edges = [planned.get(pair) for pair in sums]
@@ -231,7 +232,7 @@ def _links(record: RunRecord, radio: Radio) -> Object:
         loss=loss,
         missing=missing,
         planned=planned_loss,
-        rounds=np.array([used.get(pair, 0.0) for pair in sums]),
+        rounds=np.minimum([used.get(pair, 0.0) for pair in sums], all_frames / 2),
         air_s=max(device.air_s for device in record.history.devices),
     )
     return {

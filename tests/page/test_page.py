@@ -75,6 +75,7 @@ def test_page_of_a_run(browser, serve, whole_run):
         assert_names_the_worst_link(page, run)
         assert_keys_move_through_the_run(page, run)
         assert_fits_a_phone_in_the_dark(page)
+        assert_tells_chance_from_a_bad_link(page)
         assert_judges_learning(page)
         assert_leads_with_own_scores_after_a_reach_warning(page)
         assert_forgets_frames_that_a_resume_replaces(page)
@@ -112,13 +113,21 @@ def assert_names_the_worst_link(page, run):
     for report in run.events("report"):
         for other, link in report["links"].items():
             pair = tuple(sorted((report["device"], int(other))))
-            sent[pair] += link["packets_sent"]
+            sent[pair] += link["packets_sent"] * (link["missing"] != "dead")
             lost[pair] += link["packets_lost"]
-    shares = {pair: lost[pair] / sent[pair] for pair in sent}
+    [(a, b)] = [pair for pair in sent if lost[pair] == sent[pair]]
+    assert shown(page, "#worst-link .verdict") == f"Link {a} \N{EN DASH} {b}"
+    assert value(re.search(r"[\d.]+ %", shown(page, "#worst-link .reason"))[0]) == 1
+
+
+def assert_tells_chance_from_a_bad_link(page):
+    page.evaluate("""async () => {
+        const {drawAnswers} = await import("./static/answers.js");
+        const links = {a: [1, 0], b: [2, 1], loss: [0.25, 0.1], missing: [0, 0], is_bad: [false, false]};
+        drawAnswers({curves: {}, score: {name: "s"}, devices: [], links, slowest: {device: null, text: ""}});
+    }""")
     assert shown(page, "#worst-link .verdict") == "None beyond chance"
-    named = tuple(map(int, re.findall(r"\d+", shown(page, "#worst-link .reason"))[:2]))
-    assert shares[named] == max(shares.values()) > min(shares.values())
-    assert value(re.search(r"[\d.]+ %", shown(page, "#worst-link .reason"))[0]) == near(shares[named])
+    assert re.findall(r"\d+", shown(page, "#worst-link .reason"))[:3] == ["1", "2", "25"]
 
 
 def assert_keys_move_through_the_run(page, run):

@@ -51,12 +51,12 @@ def progress_of(run: History, metric: str) -> DeviceCurve:
 
 
 def link_losses(run: History) -> list[LinkLoss]:
-    """Return the packet loss of every link in use; missing frames of dead neighbours do not count as loss."""
+    """Return the packet loss of every link in use; rounds with a dead neighbour do not count."""
     sent, on_air, corrupted, lost = (Counter[tuple[int, int]]() for _ in range(4))
     for (device, neighbour), totals in run.links.items():
         link = (min(device, neighbour), max(device, neighbour))
-        sent[link] += totals.packets_sent
-        on_air[link] += totals.packets_sent + totals.packets_resent
+        sent[link] += totals.packets_sent - totals.packets_sent_dead
+        on_air[link] += totals.packets_sent - totals.packets_sent_dead + totals.packets_resent
         corrupted[link] += totals.packets_corrupted
         lost[link] += totals.packets_lost - totals.packets_lost_dead
     found = []

@@ -23,6 +23,8 @@ class LinkTotals(RunningCounts):
 
     packets_lost_dead: int = 0
     """Part of `packets_lost` in rounds in which the neighbour was dead."""
+    packets_sent_dead: int = 0
+    """The same part of `packets_sent`; these were neither delivered nor lost."""
     tx_air_s: float = 0.0
     tx_j: float = 0.0
     rx_j: float = 0.0
@@ -59,7 +61,9 @@ class LinkTotals(RunningCounts):
     def add(self, link: LinkReport) -> None:
         """Add the traffic of a round."""
         self._add_traffic(link)
-        self.packets_lost_dead += link.packets_lost if link.missing == "dead" else 0
+        if link.missing == "dead":
+            self.packets_lost_dead += link.packets_lost
+            self.packets_sent_dead += link.packets_sent
         self.missing[link.missing] += 1
         self.stale_rounds += 0 if link.missing else link.stale_rounds
         self.rounds_received += bool(link.attempts and not link.missing)
@@ -69,6 +73,7 @@ class LinkTotals(RunningCounts):
         """Add the totals of later rounds."""
         self._add_traffic(later)
         self.packets_lost_dead += later.packets_lost_dead
+        self.packets_sent_dead += later.packets_sent_dead
         self.missing += later.missing
         self.stale_rounds += later.stale_rounds
         self.rounds_received += later.rounds_received

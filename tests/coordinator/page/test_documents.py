@@ -50,6 +50,21 @@ def test_stored_summary_counts_only_while_it_is_current(tmp_path):
     assert shown(run)["summary"]["consensus_distance"] < 1
 
 
+@pytest.mark.parametrize("num_unheard", [0, 10])
+def test_rounds_with_a_dead_neighbour_say_nothing_about_the_link(tmp_path, num_unheard):
+    """Whether a last frame is sent depends on when the news of the death arrives."""
+    dead = {1: make_link(packets_sent=num_unheard, attempts=0, missing="dead")}
+    events = [
+        STARTED,
+        *(make_report(device, 0, links={1 - device: make_link(packets_lost=5)}) for device in (0, 1)),
+        Died(device=1, rounds=1, reason="killed", wall_s=1),
+        *(make_report(0, round_, links=dead) for round_ in range(1, 60)),
+    ]
+    write_run(tmp_path, events)
+    links = shown(tmp_path)["links"]
+    assert (links["loss"][0], links["is_bad"][0]) == (0.5, False)
+
+
 def test_frames_have_deaths_returns_and_the_links_of_their_round(tmp_path):
     lossy = {1: make_link(packets_lost=5), 2: make_link(packets_sent=0, attempts=0, missing="dead")}
     events = [
