@@ -1,6 +1,7 @@
 """Follows a script's model through steps and exchanges, and warns where training and averaging part."""
 
 import sys
+from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from hashlib import blake2b
 from threading import get_ident
@@ -79,6 +80,8 @@ class Checks:
         self._marked = 0
         """The row by which a model is recognised; it is read after every step."""
         self._logged: dict[int, _Logged] = {}
+        self._averaged = deque[int](maxlen=MAX_LOGGED)
+        """The models after the last exchanges; a script may restore its best one without logging it."""
         self._scored: dict[str, tuple[int, int]] = {}
         """The step and the model of the last value of each metric."""
         self.restart()
@@ -159,6 +162,7 @@ class Checks:
         """Note the average; return the `steps_hash` for the report, which `build` returns."""
         self._expected, self._stepped, self._usual = self._probe.read(is_gathered=True), None, None
         self._last, self._mark = _Exchange(self._own, self._expected), self._expected[self._marked]
+        self._averaged.append(hash(self._expected[self._marked].tobytes()))
         if self._is_full:
             self._earlier = [*self._earlier[-1:], self._last]
         if not self._has_trained:
@@ -200,7 +204,8 @@ class Checks:
         if self._last and self._mark is not None:
             expected[self._marked] = mark = on_host(self._mark)
             expected = expected if self._steps_in_round else self._last.average
-            restored = self._logged.get(model) if model != hash(mark.tobytes()) else None
+            unlogged = _Logged({}, drifts=False) if model in self._averaged else None
+            restored = self._logged.get(model, unlogged) if model != hash(mark.tobytes()) else None
         if restored and restored.drifts:
             self._warn(
                 "the saved model is an earlier one from within a round, and may lean towards the device's "
@@ -278,7 +283,7 @@ class Checks:
     def _replaced(self, sample: Float32s, expected: Float32s, rows: Iterable[int]) -> str:
         """Name the parameters in which most values have moved, by a distance like that of the last exchange.
 
-        Clipping, pruning, normalising, weight decay and rounding keep the average, and do not count.
+        Clipping, pruning, normalising, weight decay, rounding and noise keep the average, and do not count.
         """
         if self._last is None or sample.tobytes() == expected.tobytes():
             return ""
@@ -295,8 +300,11 @@ class Checks:
             share = np.linalg.norm(edit, axis=1) / np.linalg.norm(expected, axis=1)
             limit = share * np.where(self._probe.sizes < SAMPLE_SIZE, 1.01, 4)
             is_scaled = (abs(edit) <= limit[:, None] * abs(expected)).all(1)
-        found = is_far & ~is_rounded & (2 * is_edited.sum(1) > is_mixed.sum(1))
-        found &= (found & ~is_scaled).any()
+            found = is_far & ~is_rounded & (2 * is_edited.sum(1) > is_mixed.sum(1))
+            # Other weights take back the exchange, the training or the values themselves; noise does not.
+            found &= (found & ~is_scaled).any() and any(
+                self._probe.are_related(edit, one, found) for one in (mixed, expected - self._first, expected)
+            )
         found |= is_mixed.any(1) & edit.any(1) & (sample == self._last.own).all(1)  # however small it is
         return name_tensors([self._probe.names[row] for row in rows if found[row]])
 

@@ -9,7 +9,7 @@ import torch
 from numpy.typing import NDArray
 
 from node.script.model import ScriptModel
-from protocol.arrays import Float32s
+from protocol.arrays import Bools, Float32s
 
 Row: TypeAlias = tuple[float, ...] | Float32s | torch.Tensor
 SAMPLE_SIZE = 64
@@ -73,6 +73,14 @@ class Probe:
     def distance(self, first: Float32s, second: Float32s) -> float:
         """Estimate their Euclidean distance."""
         return float(self.dot(first - second, first - second) ** 0.5)
+
+    def are_related(self, first: Float32s, second: Float32s, rows: Bools) -> bool:
+        """Say whether some rows of two samples are correlated strongly, or by four standard errors."""
+        cosines = (first * second).sum(1) / np.linalg.norm(first, axis=1) / np.linalg.norm(second, axis=1)
+        counts = np.minimum(self.sizes, SAMPLE_SIZE) * rows
+        return bool(
+            abs(np.average(np.nan_to_num(cosines), weights=counts)) > min(4 / counts.sum() ** 0.5, 0.6)
+        )
 
 
 def on_host(values: Row) -> Float32s:

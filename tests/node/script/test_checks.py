@@ -201,6 +201,26 @@ class BestWithinRound(Best):
     best = 23
 
 
+class UnloggedBest(Best):
+    def after(self, step):
+        self.peer.log = dict
+        super().after(step)
+
+
+class Langevin(Script):
+    def update(self, step):
+        self.optimiser.step()
+        noise = torch.Generator().manual_seed(1000 + 2 * step + self.device)
+        for p in self.model.parameters():
+            p.data += 0.05 * torch.randn(p.shape, generator=noise)
+
+
+class Reinitialised(Script):
+    def after(self, step):
+        if step == 8:
+            self.model[2].reset_parameters()
+
+
 class MoreSteps(Script):
     num_steps = 23
 
@@ -259,6 +279,7 @@ FAULTS = {
     MasterWeights: "overwritten by the next step",
     TrainsCopy: "no step has changed",
     RestoresHead: "2.weight, 2.bias: the average is overwritten",
+    Reinitialised: "the average is overwritten",
     EmaAtEnd: "overwritten after the last exchange",
     EmaWithinRound: "overwritten after the last exchange",
     BestWithinRound: "an earlier one from within a round",
@@ -280,7 +301,8 @@ def test_gpu_gives_the_same_warnings(script):
 
 
 @pytest.mark.parametrize(
-    "script", [HeadInList, ByHand, MoreIidSteps, WarmUp, Constrained, NormsAndCaches, Bfloat16]
+    "script",
+    [HeadInList, ByHand, MoreIidSteps, WarmUp, Constrained, NormsAndCaches, Bfloat16, UnloggedBest, Langevin],
 )
 def test_ordinary_script_gets_none(script):
     run = script.run()
