@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 from hashlib import file_digest, sha256
+from math import inf
 from pathlib import Path
 from typing import TypeAlias
 
@@ -48,13 +49,19 @@ def find_inputs(experiment: Experiment, script: UserScript | None, folder: Path)
 
 
 @contextmanager
-def recorded(inputs: dict[str, Path], folder: Path) -> Iterator[None]:
+def recorded(inputs: dict[str, Path], folder: Path, planned_ns: int) -> Iterator[None]:
     """Hash the inputs before a run, and store that in its folder after it; raises OSError or RunError."""
     before = {key: _stamps(path) for key, path in inputs.items()}
     hashes = {key: _hash(inputs[key], stamps) for key, stamps in before.items()}
     yield
-    # An option or argument whose files have changed meanwhile names an output.
-    read = {key: hashes[key] for key in inputs if key in MODELS or _stamps(inputs[key]) == before[key]}
+    read: dict[str, str | tuple[str, int]] = {}
+    for key, path in inputs.items():
+        if key in MODELS or _stamps(path) == before[key]:
+            read[key] = hashes[key]
+        elif older := _older(
+            _stamps(path), planned_ns
+        ):  # newer files are outputs or caches of the sweep's points
+            read[key] = _hash(path, older), planned_ns
     write_whole(folder / INPUTS, json.dumps(read, indent=2) + "\n")
 
 
@@ -64,7 +71,8 @@ def has_same_inputs(inputs: dict[str, Path], folder: Path) -> bool:
     for key in inputs.keys() & (MODELS if stored is None else stored):
         stamps = _stamps(inputs[key])
         if stored and stamps:
-            has_changed = stored[key] != _hash(inputs[key], stamps)
+            digest, until_ns = stored[key] if isinstance(stored[key], list) else (stored[key], inf)
+            has_changed = digest != _hash(inputs[key], _older(stamps, until_ns))
         else:  # of an earlier release, or deleted, in which case the point could not run again
             has_changed = any(one[2] > (folder / SUMMARY).stat().st_mtime_ns for one in stamps)
             if not has_changed and key in MODELS:
@@ -83,6 +91,10 @@ def _stamps(path: Path) -> Stamps:
         files = [path, *(one for one in _files_in(path) if one.suffix != ".pyc")]
     found = ((file, file.stat()) for file in sorted(files) if os.access(file, os.R_OK) and file.is_file())
     return tuple((file, one.st_size, one.st_mtime_ns, one.st_ctime_ns) for file, one in found)
+
+
+def _older(stamps: Stamps, until_ns: float) -> Stamps:
+    return tuple(one for one in stamps if one[2] < until_ns)
 
 
 def _files_in(root: Path) -> Iterator[Path]:

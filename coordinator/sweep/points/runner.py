@@ -10,9 +10,10 @@ import shutil
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from contextlib import AbstractContextManager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from glob import escape
 from pathlib import Path
+from time import time_ns
 from typing import Protocol
 
 from coordinator.control.interrupt import Interrupt
@@ -56,6 +57,7 @@ class Point:
     """Folder of the finished run; it never contains a part of a run."""
     script: UserScript | None = None
     """None for built-in devices."""
+    planned_ns: int = field(default_factory=time_ns, compare=False)
 
     def inputs(self) -> dict[str, Path]:
         """Return the files and folders that it may read, besides data and those that a run copies."""
@@ -195,7 +197,7 @@ def _run_whole(point: Point, watcher: Watcher, interrupt: Interrupt) -> Result |
     try:
         _remove_partial_runs(point.folder)
         scripts = ScriptLauncher(point.script) if point.script else None
-        with recorded(point.inputs(), partial):
+        with recorded(point.inputs(), partial, point.planned_ns):
             outcome = run(point.experiment, partial, lambda: watcher.watch(point), interrupt, scripts or HERE)
         if outcome.summary.how == "stopped":
             return None

@@ -8,6 +8,7 @@ import hearsay
 from coordinator.launch.scripts.user_script import UserScript
 from coordinator.sweep.points.inputs import find_inputs, has_same_inputs, recorded
 
+PLANNED_NS = 10**18
 TEACHER = {"task.kind": "distillation", "data.kind": "sums", "model.kind": "deepseek"}
 
 
@@ -40,7 +41,7 @@ def test_content_counts(point, settings, words, name):
     (file := point.parent / "in" / name).write_text("1")
     script = UserScript(words, point.parent) if words else None
     inputs = find_inputs(hearsay.load_experiment(settings), script, point)
-    with recorded(inputs, point):
+    with recorded(inputs, point, PLANNED_NS):
         pass
     for content in (1, 2):
         file.write_text(str(content))
@@ -58,7 +59,7 @@ def test_image_that_moves_to_another_class_counts(point, is_linked):
         (point.parent / "in/train").symlink_to(images)
         (images / "loop").symlink_to(images)
     (images / "cat/1.png").write_text("1")
-    with recorded(inputs, point):
+    with recorded(inputs, point, PLANNED_NS):
         pass
     assert has_same_inputs(inputs, point)
     (images / "cat/1.png").rename(images / "dog/1.png")
@@ -67,9 +68,20 @@ def test_image_that_moves_to_another_class_counts(point, is_linked):
 
 def test_outputs_do_not_count(point):
     inputs = {"--save": point.parent / "in"}
-    with recorded(inputs, point):
+    with recorded(inputs, point, PLANNED_NS):
         (point.parent / "in/model.pt").write_text("1")
     assert has_same_inputs(inputs, point)
+
+
+def test_data_beside_a_cache_count(point):
+    inputs = {"--data": (folder := point.parent / "in")}
+    (folder / "rows.csv").write_text("1")
+    os.utime(folder / "rows.csv", (1, 1))
+    with recorded(inputs, point, PLANNED_NS):
+        (folder / "cache").write_text("1")
+    for name in ("cache", "cache of another point", "rows.csv"):
+        (folder / name).write_text("2")
+        assert has_same_inputs(inputs, point) == (name != "rows.csv")
 
 
 def test_point_without_hashes_goes_by_time(point, capsys):
