@@ -10,6 +10,8 @@ from dataclasses import dataclass
 
 from node.aggregation.duties import Duties
 from node.averager import Averager
+from node.host.turns import of_worker
+from node.learning.global_state.device_globals import SharedArrays
 from node.learning.training import Trainer
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
@@ -42,6 +44,7 @@ class Agent:
         Raises Leave when the coordinator ends the run.
         """
         averager, planner = self.averager, self.averager.planner
+        shared = of_worker(SharedArrays)
         averager.signs.begin(self.rounds_done)
         while self.rounds_done < self.experiment.rounds and not planner.leave_reason:
             round_ = self.rounds_done
@@ -64,6 +67,8 @@ class Agent:
         if planner.leave_reason and self.experiment.runtime.checkpoint_every:
             # The others continue without this device, also after an interruption.
             self.checkpoints.save(self.rounds_done)
+        if shared:
+            shared.warn_of_changes()
         averager.end(self.rounds_done, leaves=bool(planner.leave_reason))
         if planner.leave_reason and self.mean_model:
             self.mean_model.leave(self.rounds_done)

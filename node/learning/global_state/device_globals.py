@@ -17,6 +17,7 @@ from node.learning.global_state.module_variables import (
     copy_variables,
     find_variables,
     read_variables,
+    shared_arrays,
     write_variables,
 )
 from node.learning.model.flat_model import FlatModel
@@ -25,6 +26,7 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import device_parts
 from protocol.host.device_cache import separate_caches
+from protocol.host.notes import warn
 from protocol.host.own_code import file_of, scope_of
 from protocol.host.own_objects import is_object, loaded_classes
 
@@ -86,6 +88,31 @@ def separate_variables(stage: str, experiment: Experiment) -> None:
             if key == "data.kind" or not is_object(file_of(name))  # each device loads the other objects
         )
         snapshots[stage] = copy_variables(turn.own.variables)
+
+
+class SharedArrays:
+    """The arrays of users' files that the devices of a worker share; create it before their first round."""
+
+    def __init__(self) -> None:
+        latest = next(reversed(once(_Snapshots).values()), {})
+        self._sums = [(array, _sum(array)) for array in shared_arrays(latest)]
+
+    def warn_of_changes(self) -> None:
+        """Warn, once per worker, of those that have turned out to be state."""
+        sums, self._sums = self._sums, []
+        for array, before in sums:
+            if _sum(array) != before:
+                warn(
+                    f"a custom component changed an array of shape {list(array.shape)} that all devices of a "
+                    "worker share; create it in the component's first call, or set "
+                    "runtime.devices_per_process = 1"
+                )
+
+
+def _sum(array: Any) -> str:  # noqa: ANN401
+    """Return text, so that NaN equals itself."""
+    with np.errstate(all="ignore"):
+        return repr(array.sum(dtype=array.dtype).item())
 
 
 class _Trained(WeakValueDictionary[int, torch.Tensor]):

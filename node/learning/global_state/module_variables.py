@@ -71,10 +71,19 @@ def write_variables(variables: Variables) -> None:
 
 def copy_variables(variables: Variables) -> Variables:
     """Return variables with copies of their mutable values, except data; aliases stay so."""
+    return _copy(variables).variables
+
+
+def shared_arrays(variables: Variables) -> list[Any]:
+    """Return the arrays that `copy_variables` takes for data."""
+    return _copy(variables).shared
+
+
+def _copy(variables: Variables) -> "_Copier":
     copier = _Copier(variables)
     for owner, _ in variables.values():
         copier.enter(owner, MAX_COPIED_ITEMS)
-    return copier.variables
+    return copier
 
 
 def _read(owner: Any) -> dict[str, Any]:  # noqa: ANN401
@@ -99,6 +108,7 @@ class _Copier:
         self._source = source
         self._copies: dict[int, Any] = {}
         self.variables: Variables = {}
+        self.shared: list[Any] = []
 
     def enter(self, owner: object, max_items: int) -> None:
         """Copy the variables of an owner."""
@@ -117,6 +127,8 @@ class _Copier:
         if isinstance(value, STATEFUL) or _is_buffer(value, max_items * BYTES_PER_ITEM):
             with suppress(TypeError, RuntimeError, NotImplementedError):  # it holds a lock or a file, say
                 return deepcopy(value, self._copies)
+        elif _is_buffer(value, sys.maxsize):
+            self.shared.append(value)
         elif isinstance(value, list | dict | set | deque) or type(value) is tuple or _is_named_tuple(value):
             with suppress(TypeError):  # a frozen mapping
                 return self._container(value, max_items) if len(value) <= max_items else value

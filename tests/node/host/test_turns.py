@@ -22,13 +22,19 @@ from node.host.turns import (
     pause,
     without_globals,
 )
-from node.learning.global_state.device_globals import DeviceGlobals, require_own_tensors, separate_variables
+from node.learning.global_state.device_globals import (
+    DeviceGlobals,
+    SharedArrays,
+    require_own_tensors,
+    separate_variables,
+)
 from node.learning.global_state.module_variables import MAX_COPIED_ITEMS, copy_variables
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import flatten
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import with_values
 from protocol.experiment.sections.learning import Model
+from protocol.host.notes import take_warnings
 from protocol.host.own_code import call, load
 from protocol.wire.codecs.number_format import own_format
 
@@ -229,6 +235,28 @@ def test_each_device_has_its_own_state(tmp_path, kind, key, is_object):
         load(key, name)
         in_turns(device, device)
     assert counts == [1, 1, 2, 2, 3, 3]
+
+
+def test_large_array_that_is_state_gets_a_warning(tmp_path):
+    (file := tmp_path / "mask.py").write_text(
+        "import numpy as np, torch\n"
+        "mask, data, own = torch.ones(10**5), np.full(10**6, np.nan), np.zeros(10**6)\n"
+        "def part(): mask[0] = own[0] = 2"
+    )
+    experiment, lines = with_values(hearsay.Experiment(), {"aggregation.rule": f"{file}:part"}), []
+    part = load("aggregation.rule", f"{file}:part")
+
+    def device():
+        separate_variables("imported", experiment)
+        shared = of_worker(SharedArrays)
+        part()
+        pass_turn()
+        shared.warn_of_changes()
+        lines.extend(take_warnings())
+
+    in_turns(device, device)
+    [line] = lines
+    assert "changed an array of shape [100000]" in line
 
 
 def test_each_device_has_its_own_number_format(tmp_path):
