@@ -287,9 +287,11 @@ class Reader:
         if ignored:
             cells.notes.append(f"left out by data.ignore: {listed(ignored)}")
         if counters := [one.name for one in values if _counts_lines(one)]:
+            # Lists in text cells are split after data.ignore is applied.
+            named = {list_name(name) if list_name(name) in cells.columns else name: None for name in counters}
             cells.warnings.append(
                 f"column {listed(counters)} only counts or identifies rows, and can leak the labels of a "
-                f"sorted table; set data.ignore = {as_setting([*self.data.ignore, *counters])}"
+                f"sorted table; set data.ignore = {as_setting([*self.data.ignore, *named])}"
             )
         cells.warnings += self._collapsed([one for one in values if one.kind == "numbers"])
         doubtful = ("NA", "na", "None", "none", "Null", "-") if labels.dtype.kind == "U" else ()

@@ -57,6 +57,11 @@ def test_lists_as_text(file, suffix, lists, wanted):
         assert encode_rows(rows, found.columns, found.data)[0].tolist() == wanted
 
 
+def test_counter_in_a_list_as_text_is_ignored_by_the_name_of_its_column(file):
+    text = "v;w;y\n" + "".join(f"[{k}, 0.5];{k % 3};{k % 2}\n" for k in range(12))
+    assert 'set data.ignore = ["v"]' in read(file, text).warnings
+
+
 def test_intervals_stay_categories(file):
     assert read(file, "v;y\n" + "[0, 5];0\n[5, 9];1\n" * 3).columns[0].categories == ("[0, 5]", "[5, 9]")
 
