@@ -59,7 +59,10 @@ def test_radio_that_cuts_the_network(settings, says, tmp_path):
     ).reach
     [warning] = reach.warnings
     assert says in warning
-    assert max(reach.devices) <= 2
+    if "never contributed" not in says:
+        assert reach.devices == (2, 2, 2, 2)
+    else:  # with sampling, the seed never chooses client 1
+        assert reach.devices == ((1, 0, 1, 1) if "rounds" in settings else (2, 2, 1, 1))
 
 
 def fixed(**options):

@@ -9,6 +9,7 @@ import pytest
 from matplotlib.figure import Figure
 from rich.console import Console
 
+from coordinator.results.summary.reach import Reach
 from coordinator.results.summary.summary import Summary
 from coordinator.sweep.analysis.figure import MAX_LINES, draw, draw_key, draw_quantity, missing_figure_reason
 from coordinator.sweep.analysis.quantities import axis_label, quantities
@@ -198,6 +199,12 @@ def test_final_output(sweep):
     assert text.endswith("to resume, repeat the command with --out /here\n")
     done = printed(sweep("seed=1", came=lambda seed: {}), "seeds alone")
     assert done.endswith("no figure: seeds alone\nsweep folder: /here\n")
+
+
+def test_points_that_did_not_learn_together_are_named(sweep):
+    reach = Reach(devices=(1, 1), last_mixed_round=(None, None), warnings=("split",))
+    record = sweep("seed=1:3", came=lambda seed: {"reach": reach} if seed > 1 else {})
+    assert "warning: devices did not learn together in 2 of 3 runs, first in seed=2: split" in printed(record)
 
 
 # Progress
