@@ -103,6 +103,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
   - Reference:
       - experiment.md
       - settings.md
+      - combinations.md
       - commands.md
       - api.md
       - run-folder.md

@@ -1,4 +1,4 @@
-"""Generates settings.md and commands.md from the code: `python -m docs.reference`."""
+"""Generates settings.md, combinations.md and commands.md from the code: `python -m docs.reference`."""
 
 import argparse
 import json
@@ -12,6 +12,7 @@ from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 from typer.main import get_command
 
 from coordinator.cli import app
+from docs import combinations
 from node.__main__ import create_parser
 from protocol.experiment.base.custom_component import OWN
 from protocol.experiment.files.toml_file import schema
@@ -30,6 +31,7 @@ This page lists every setting of an [experiment file](experiment.md). The settin
   in seconds.
 - "Applies if" names the values of other settings that a setting or a section needs to have an effect. These
   settings must apply, too. A name without a dot is in the same section.
+- [Supported combinations](combinations.md) lists the settings that exclude each other.
 - `{OWN}` names a [custom component](components.md), whose options are written in the same section.
 - A setting marked *per device* takes one number for all devices, a list with one number for each device, or
   a range `{{ low = 1, high = 2 }}`, from which each device draws its number uniformly.
@@ -49,6 +51,13 @@ def pages() -> dict[Path, str]:
     found = json.loads(schema())
     blocks = {
         "settings.md": [mark, SETTINGS_INTRODUCTION, *_section("", found, found["$defs"])],
+        "combinations.md": [
+            mark,
+            combinations.INTRODUCTION,
+            _table(("Feature", *combinations.MODES), combinations.overview()),
+            combinations.REQUIREMENTS,
+            _table(("Requirement (reason)", "Needed by", "Not met with"), combinations.requirements()),
+        ],
         "commands.md": [mark, COMMANDS_INTRODUCTION, *_commands(), *_node_command()],
     }
     return {DOCS / name: "\n".join(parts) for name, parts in blocks.items()}

@@ -39,9 +39,8 @@ from node.records.privacy_ledger import PrivacyLedger
 from protocol.data.schema import DataSummary, Schema, agree
 from protocol.data.stored import StoredData, as_decoded
 from protocol.errors import BadInput
-from protocol.experiment.checks.evaluation import OWN_TEST_SETS
 from protocol.experiment.cycles import with_flops
-from protocol.experiment.evaluation import evaluates_mean, is_evaluated_throughout
+from protocol.experiment.evaluation import OWN_TEST_SETS, evaluates_mean, is_evaluated_throughout
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import device_parts
 from protocol.experiment.sized import with_sizes

@@ -18,8 +18,7 @@ from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.schema import Schema, agree
 from protocol.errors import BadInput
 from protocol.experiment.base.site_files import is_per_device, of_device
-from protocol.experiment.checks.evaluation import OWN_TEST_SETS
-from protocol.experiment.evaluation import evaluates_mean
+from protocol.experiment.evaluation import OWN_TEST_SETS, evaluates_mean
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import device_parts
 from protocol.experiment.sized import method_of

@@ -3,14 +3,20 @@
 from collections.abc import Sequence
 
 from protocol.experiment.checks.attacks import attackers
+from protocol.experiment.checks.traits import MEAN_MODEL
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import clusters_of
 from protocol.random_streams import Purpose, stream
 
+OWN_TEST_SETS = (
+    "training.evaluate = mean: needs one test set for all devices, and each has its own; name a common "
+    f"data.test_file, or {MEAN_MODEL.advice}"
+)
+
 
 def evaluates_mean(experiment: Experiment) -> bool:
     """Say whether the averaged model is evaluated; scripts evaluate what they like."""
-    return experiment.training.evaluate == "mean" and not experiment.has_script
+    return MEAN_MODEL.is_in(experiment)
 
 
 def next_evaluation(experiment: Experiment, round_: int) -> int:

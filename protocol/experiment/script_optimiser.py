@@ -7,7 +7,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from protocol.errors import BadInput
 from protocol.experiment.base.trait import Trait
-from protocol.experiment.checks.traits import PARTS
+from protocol.experiment.checks.traits import needing
 from protocol.experiment.experiment import Experiment
 
 
@@ -49,8 +49,7 @@ def with_optimiser(experiment: Experiment, optimiser: ScriptOptimiser | None) ->
 
 
 def _refuse(experiment: Experiment, broken: Trait, found: str) -> None:
-    for part in PARTS:
-        if broken in part.needs and part.is_in(experiment):
-            raise BadInput(
-                f"{part.setting(experiment)}: needs {broken.text}, and the script has {found}; {part.advice}"
-            )
+    for part, _ in needing(experiment, broken):
+        raise BadInput(
+            f"{part.setting(experiment)}: needs {broken.text}, and the script has {found}; {part.advice}"
+        )

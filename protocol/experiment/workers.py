@@ -2,6 +2,8 @@
 
 from typing import TypeVar
 
+from protocol.experiment.base.trait import Trait
+from protocol.experiment.checks.traits import breaking
 from protocol.experiment.unchecked import UncheckedExperiment
 
 ExperimentT = TypeVar("ExperimentT", bound=UncheckedExperiment)
@@ -10,15 +12,9 @@ DEVICES_PER_TASK = 32
 """What `auto` means where the hosts are unknown. Torch then takes about as much memory as small devices."""
 
 
-def why_own_processes(experiment: UncheckedExperiment) -> str:
-    """Return the setting with which devices cannot share a process, and why; empty if there is none."""
-    if experiment.has_script:
-        return "training.loop = script: each copy of a script is a process"
-    if experiment.transport.in_step:
-        return f"transport.kind = {experiment.transport.kind}: each rank is a process"
-    if experiment.runtime.clock == "paced":
-        return "runtime.clock = paced: devices that take turns would miss their deadlines"
-    return ""
+def can_share_processes(experiment: UncheckedExperiment) -> bool:
+    """Say whether devices can take turns in a process."""
+    return not any(breaking(experiment, Trait.SHARED_PROCESS))
 
 
 def worker_size(experiment: UncheckedExperiment) -> int:
@@ -32,7 +28,7 @@ def full_worker_size(experiment: UncheckedExperiment) -> int:
     """Return `resources.devices_per_process` as a number, for hosts that are unknown."""
     size = experiment.resources.devices_per_process
     if size == "auto":
-        return 1 if why_own_processes(experiment) else DEVICES_PER_TASK
+        return DEVICES_PER_TASK if can_share_processes(experiment) else 1
     return size
 
 

@@ -8,6 +8,7 @@ import numpy as np
 
 from protocol.arrays import Floats, Int64s
 from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.checks.traits import DECISIONS, breaking
 from protocol.experiment.experiment import Experiment
 from protocol.link.access.medium_access import shares_band
 from protocol.radio.hardware import fleet
@@ -62,27 +63,8 @@ class Limits:
 
 
 def _fixed_fields(experiment: Experiment) -> dict[str, str]:
-    radio, codec = experiment.radio, experiment.codec
-    is_analog, is_digital = radio.kind == "analog", radio.kind == "digital"
-    rules = (
-        (("trains", "local_steps"), experiment.has_script, "a script takes its own local steps"),
-        (("band_share", "bits"), is_analog, "radio.kind = analog sends amplitudes in the whole band"),
-        (
-            ("tx_power_dbm", "band_share", "bits"),
-            is_digital and radio.snr == "trace",
-            "radio.snr = trace replays measured losses",
-        ),
-        (("band_share",), radio.is_real, f"radio.phy.kind = {radio.phy.kind} has a fixed band"),
-        (
-            ("band_share", "bits"),
-            radio.contends,
-            f"radio.access = {radio.access} needs packets of equal length in one band",
-        ),
-        (("bits",), codec.kind != "float32", f"codec.kind = {codec.kind} sets the bits; use float32"),
-        (
-            ("bits",),
-            is_digital and radio.bad_packets == "accept",
-            "radio.bad_packets = accept needs the bits of the codec; use erase",
-        ),
-    )
-    return {field: reason for fields, holds, reason in reversed(rules) if holds for field in fields}
+    return {
+        field: f"a choice needs {trait.text}, and the run has {part.setting(experiment)}; {part.advice}"
+        for field, needs in DECISIONS.items()
+        for part, trait in breaking(experiment, *needs)
+    }

@@ -74,7 +74,7 @@ COMMON = {
     "training.learning_rate": 0.2,
     "training.evaluate_every": 0,
 }
-SYMMETRIC_MIXING = Part("", (), needs=(Trait.GOSSIP, Trait.SAME_ROUND, Trait.MIXING, Trait.KEEPS_MEAN))
+SYMMETRIC_MIXING = Part("", needs=(Trait.GOSSIP, Trait.SAME_ROUND, Trait.MIXING, Trait.KEEPS_MEAN))
 
 
 def combine(names, **changes):

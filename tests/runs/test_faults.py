@@ -89,8 +89,8 @@ def test_random_plans_kill_a_server_only_after_a_new_checkpoint():
         ({"kind": "kill", "rounds": 2}, {}, "rounds: has no effect with kind = kill"),
         ({"kind": "mute", "neighbours": (9,)}, {}, "fault.devices = 9: the last device is 7"),
         ({"kind": "kill", "round": 30}, {}, "fault.round = 30: the last round is 29"),
-        ({"kind": "kill"}, {"transport": {"kind": "memory"}}, "affect all devices"),
-        ({"kind": "mute"}, {"transport": {"kind": "gloo"}}, "loses no frames"),
+        ({"kind": "kill"}, {"transport": {"kind": "memory"}}, "affects the whole process"),
+        ({"kind": "mute"}, {"transport": {"kind": "gloo"}}, "can lose frames"),
     ],
 )
 def test_impossible_faults(fault, others, reason):

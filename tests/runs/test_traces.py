@@ -111,7 +111,7 @@ def test_many_names_are_shortened():
 
 def test_a_server_does_without_contacts_but_cannot_replay_links(tmp_path):
     assert lay_out(traced(tmp_path, "contacts", CONTACTS, overrides=["method=fedavg"])).measured is None
-    with pytest.raises(BadInput, match="server: cannot replay"):
+    with pytest.raises(BadInput, match="server: needs a link to every device"):
         traced(tmp_path, "links", LINKS, overrides=["method=fedavg"])
 
 

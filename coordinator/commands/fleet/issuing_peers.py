@@ -25,6 +25,7 @@ from protocol.data.schema import Schema
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.base.site_files import is_per_device
+from protocol.experiment.checks.traits import INVITED_PEERS
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import with_values
 from protocol.experiment.standalone import require_standalone
@@ -56,13 +57,8 @@ def invite_peers(folder: Path, experiment: Experiment, peers: Sequence[str], rel
     """
     refuse_run_folder(folder)
     _refuse_earlier(folder)
-    require_standalone(experiment)
+    require_standalone(experiment, INVITED_PEERS)
     require_zmq(experiment, "other sites")
-    if experiment.radio.kind == "analog" and experiment.radio.analog.payload == "differences":
-        raise BadInput(
-            "radio.analog.payload = differences: after a crash, only a coordinator can restart all "
-            "devices; set it to models"
-        )
     relay_url = dialable(relay, "--relay") if relay else None
     addresses = _parse_peers(peers, experiment.devices)
     _check_addresses(experiment, addresses, relay_url)

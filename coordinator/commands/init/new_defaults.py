@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 
 from protocol.experiment.base.site_files import is_per_device
-from protocol.experiment.checks.evaluation import obstacles_to_mean
+from protocol.experiment.checks.traits import MEAN_MODEL, is_possible
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import inactive
 
@@ -24,7 +24,8 @@ def gains_by_mean_model(experiment: Experiment) -> bool:
     return (
         is_simulation
         and evaluates_many
-        and not (has_metrics_of_devices or any(obstacles_to_mean(experiment)))
+        and not has_metrics_of_devices
+        and is_possible(MEAN_MODEL, experiment)
     )
 
 

@@ -5,9 +5,11 @@ from math import pi
 from coordinator.launch.resources.footprint import FORKED_BYTES, footprint, trace_bytes
 from coordinator.launch.resources.workers import IN_WORKERS
 from protocol.errors import BadInput
+from protocol.experiment.base.trait import Trait
 from protocol.experiment.checks.trace import trace_key
+from protocol.experiment.checks.traits import needing
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.workers import why_own_processes, worker_size
+from protocol.experiment.workers import can_share_processes, worker_size
 from protocol.host.cgroup import free_memory_bytes
 from protocol.host.notes import note
 from protocol.wire.node_calls import Survey
@@ -34,9 +36,8 @@ def require_memory(experiment: Experiment, survey: Survey) -> None:
 
 def suggest_workers(experiment: Experiment) -> None:
     """Name the setting that saves the processes of a large fleet, if the experiment can use it."""
-    has_own_faults = any(fault.kind in ("kill", "pause") for fault in experiment.fault)
     is_large = worker_size(experiment) == 1 and experiment.devices >= LARGE_FLEET
-    if is_large and not (has_own_faults or why_own_processes(experiment)):
+    if is_large and can_share_processes(experiment) and not any(needing(experiment, Trait.OWN_PROCESS)):
         note(
             f"{experiment.devices} processes take about {experiment.devices * FORKED_BYTES / 1e9:.1f} GB "
             f"without their data; set {IN_WORKERS} for the same results with less memory and CPU time"

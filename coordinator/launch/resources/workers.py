@@ -7,7 +7,7 @@ from coordinator.network.custom_components import custom_components_of
 from coordinator.network.network import links_of
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.workers import why_own_processes, with_worker_size, worker_size
+from protocol.experiment.workers import can_share_processes, with_worker_size, worker_size
 from protocol.host import cgroup
 from protocol.host.system import num_cores, raise_descriptor_limit
 
@@ -39,7 +39,7 @@ def on_this_host(experiment: Experiment, num_gpus: int = 0) -> Experiment:
 def is_open(experiment: Experiment) -> bool:
     """Say whether the size of workers depends on the host."""
     is_auto = experiment.resources.devices_per_process == "auto" and experiment.transport.kind == "zmq"
-    return is_auto and not why_own_processes(experiment)
+    return is_auto and can_share_processes(experiment)
 
 
 def worker_descriptors(experiment: Experiment) -> int:

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from protocol.experiment.checks.evaluation import obstacles_to_mean
+from protocol.experiment.checks.traits import MEAN_MODEL, is_possible
 from protocol.experiment.experiment import Experiment
 
 FORWARDS_PER_STEP = 3
@@ -41,7 +41,7 @@ def evaluation_warnings(
     if evaluated <= trained or operations < MIN_OPERATIONS:
         return []
     remedy = 'set training.evaluate = "mean", or raise'
-    if any(obstacles_to_mean(experiment)):
+    if not is_possible(MEAN_MODEL, experiment):
         remedy = (
             f"set training.evaluate = {SAMPLE} to sample devices, or raise" if devices > SAMPLE else "raise"
         )

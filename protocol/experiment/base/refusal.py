@@ -10,6 +10,8 @@ class Refusal(NamedTuple):
     message: str
     unmet: object = None
     """The `Trait` that the setting needs and another one breaks, if that is the reason."""
+    is_of_script: bool = False
+    """Whether one of the two settings is `training.loop = "script"`."""
 
 
 class Refused(ValueError):

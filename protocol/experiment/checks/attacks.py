@@ -3,7 +3,6 @@
 from collections import Counter
 from collections.abc import Iterator
 
-from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.sections.attacks import Attack
 from protocol.experiment.unchecked import UncheckedExperiment
 
@@ -25,6 +24,3 @@ def check_attacks(experiment: UncheckedExperiment) -> Iterator[str]:
         yield f"attack.devices = {twice[0]}: is named twice; give each device one attack"
     if named and min(named) < experiment.aggregation.num_servers:
         yield f"attack.devices = {min(named)}: runs the server, whose model is scored; name another device"
-    task = experiment.task.kind
-    if task != "classification" and not is_own(task) and not all(one.lies for one in experiment.attack):
-        yield f"attack.kind = label_flip: needs classes, and task.kind = {task} has none; use sign_flip"

@@ -31,11 +31,6 @@ def check_changing_graph(experiment: UncheckedExperiment) -> Iterator[str]:
             f"parameters would never reach all devices; use a number without a common divisor, such as "
             f"{period + 1}"
         )
-    if graph.weights == "uniform":
-        yield (
-            "graph.weights = uniform: needs a regular graph, and the degrees of this one change; use "
-            "metropolis or max_degree"
-        )
 
 
 def has_link_memories(experiment: UncheckedExperiment) -> bool:

@@ -1,22 +1,17 @@
-"""Settings of different sections of an experiment that rule each other out."""
+"""Checks across sections: numbers that must fit, and missing settings. Exclusions are in traits.py."""
 
 from collections.abc import Iterator
-from math import isfinite
 
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.base.per_device import PerDevice
 from protocol.experiment.base.refusal import Refusal
+from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.checks.attacks import check_attacks
 from protocol.experiment.checks.changing import check_changing_graph
 from protocol.experiment.checks.compression import check_mixing_step
-from protocol.experiment.checks.evaluation import check_evaluation
-from protocol.experiment.checks.fleet_changes import check_fleet_changes
-from protocol.experiment.checks.privacy import check_privacy
-from protocol.experiment.checks.script import check_script
 from protocol.experiment.checks.trace import check_trace
 from protocol.experiment.checks.traits import find_unmet_needs
 from protocol.experiment.unchecked import UncheckedExperiment
-from protocol.experiment.workers import why_own_processes
 
 MAX_CROSSINGS = 1000
 """Maximum number of times that a device may cross the area between two rounds."""
@@ -26,7 +21,8 @@ MAX_PAIRED_DEVICES = 4096
 
 def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
     """Yield an error message for each valid value that other settings rule out."""
-    if refused := list(check_script(experiment)):
+    unmet = list(find_unmet_needs(experiment))
+    if refused := [refusal for refusal in unmet if refusal.is_of_script]:
         yield from refused
         return  # other checks would advise settings that a script cannot have
     yield from _check_graph(experiment)
@@ -42,27 +38,15 @@ def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
             f"{2 * experiment.data.num_classes}, two for each of {experiment.data.num_classes} classes"
         )
     yield from _check_list_lengths(experiment)
-    yield from _check_radio(experiment)
-    yield from _check_policy(experiment)
+    yield from _check_mobility(experiment)
     yield from check_trace(experiment)
-    yield from _check_clock(experiment)
-    yield from _check_budget(experiment)
     yield from _check_adaptive_steps(experiment)
-    yield from _check_local_epochs(experiment)
-    yield from check_privacy(experiment)
-    yield from find_unmet_needs(experiment)
+    yield from unmet
     yield from check_mixing_step(experiment)
-    yield from _check_workers(experiment)
     yield from _check_gpus(experiment)
     yield from _check_faults(experiment)
     yield from check_attacks(experiment)
-    yield from check_evaluation(experiment)
-    yield from check_fleet_changes(experiment)
-    if experiment.runtime.site_files == "local" and experiment.training.calibration_rounds:
-        yield (
-            "training.calibration_rounds: sends sketches of gradients to the coordinator, so it cannot be "
-            "combined with runtime.site_files = local; remove one of them"
-        )
+    yield from _check_fleet_changes(experiment)
 
 
 def _check_graph(experiment: UncheckedExperiment) -> Iterator[str]:
@@ -91,10 +75,6 @@ def _check_graph(experiment: UncheckedExperiment) -> Iterator[str]:
         )
     if graph.kind == "edges" and not graph.file:
         yield "graph.kind = edges: needs graph.file"
-    if graph.kind == "star" and graph.weights == "uniform" and n > 2:
-        yield (
-            "graph.weights = uniform: needs a regular graph, and a star graph is not regular; use metropolis"
-        )
 
 
 def _check_pairs(experiment: UncheckedExperiment) -> Iterator[str]:
@@ -115,97 +95,40 @@ def _check_pairs(experiment: UncheckedExperiment) -> Iterator[str]:
         yield f"radio.interference = {radio.interference}: {most}; use none"
 
 
-def _check_policy(experiment: UncheckedExperiment) -> Iterator[str]:
-    radio, share = experiment.radio, experiment.policy.min_band_share
-    if share < 1 and (radio.is_real or radio.contends):
-        cause = f"radio.phy.kind = {radio.phy.kind}" if radio.is_real else f"radio.access = {radio.access}"
-        yield f"policy.min_band_share = {share:g}: {cause} always uses the whole band; leave it out"
-
-
 def _check_faults(experiment: UncheckedExperiment) -> Iterator[str]:
-    transport = experiment.transport
     for fault in experiment.fault:
         highest = max((*fault.devices, *fault.neighbours))
         if highest >= experiment.devices:
             yield f"fault.devices = {highest}: the last device is {experiment.devices - 1}"
         if fault.round >= experiment.rounds:
             yield f"fault.round = {fault.round}: the last round is {experiment.rounds - 1}"
-        if transport.kind == "memory" and fault.kind in ("kill", "pause"):
-            yield f"fault.kind = {fault.kind}: would affect all devices with transport.kind = memory; use zmq"
-        elif experiment.resources.devices_per_process != 1 and fault.kind in ("kill", "pause"):
-            yield (
-                f"fault.kind = {fault.kind}: would affect all devices of a worker; set "
-                "resources.devices_per_process = 1"
-            )
-        if transport.in_step and fault.kind in ("mute", "partition", "corrupt"):
-            yield f"fault.kind = {fault.kind}: transport.kind = {transport.kind} loses no frames; use zmq"
-
-
-def _check_workers(experiment: UncheckedExperiment) -> Iterator[str]:
-    size = experiment.resources.devices_per_process
-    if size in (1, "auto"):
-        return
-    if experiment.transport.kind == "memory":
-        yield f"resources.devices_per_process = {size}: transport.kind = memory has one process; use zmq"
-    elif reason := why_own_processes(experiment):
-        yield f"{reason}; set resources.devices_per_process = 1, not {size}"
 
 
 def _check_gpus(experiment: UncheckedExperiment) -> Iterator[str]:
-    resources, nccl = experiment.resources, experiment.transport.kind == "nccl"
-    measured = experiment.device.compute == "measured"
-    gpus = resources.gpus if isinstance(resources.gpus, str) else list(resources.gpus)
-    if isinstance(resources.gpus, tuple) and len(set(resources.gpus)) < len(resources.gpus):
-        yield f"resources.gpus = {gpus}: lists a GPU twice; list each once"
-    if measured and (nccl or gpus not in ("auto", "none")):
-        where = "transport.kind = nccl" if nccl else f"resources.gpus = {gpus}"
-        yield (
-            f"device.compute = measured: measures processor time, but with {where} a GPU computes; set "
-            f"device.compute = modelled"
-        )
-    if nccl and (gpus == "none" or resources.devices_per_gpu > 1):
-        setting = (
-            "resources.gpus = none"
-            if gpus == "none"
-            else f"resources.devices_per_gpu = {resources.devices_per_gpu}"
-        )
-        yield (
-            f"transport.kind = nccl: needs one GPU per device, which is incompatible with "
-            f"{setting}; use zmq or gloo"
-        )
+    gpus = experiment.resources.gpus
+    if isinstance(gpus, tuple) and len(set(gpus)) < len(gpus):
+        yield f"resources.gpus = {list(gpus)}: lists a GPU twice; list each once"
+
+
+def _check_fleet_changes(experiment: UncheckedExperiment) -> Iterator[str]:
+    data, number = experiment.data, experiment.runtime.start_devices
+    if number > experiment.devices:
+        yield f"runtime.start_devices = {number}: must be at most the {experiment.devices} devices"
+    remedy = "write {device} in data.file, or leave it out"
+    if data.allow_new_rows and not (is_per_device(data.file) or is_own(data.kind)):
+        yield f"data.allow_new_rows = true: needs data on each device; {remedy}"
+    if data.schema_from and not (data.kind == "table" and is_per_device(data.file)):
+        yield f"data.schema_from: needs a table on each device; {remedy}"
 
 
 def _check_adaptive_steps(experiment: UncheckedExperiment) -> Iterator[str]:
     training, device = experiment.training, experiment.device
     if device.frequency == "deadline" and not {"seconds", "run_seconds"} & set(experiment.budget.limited):
         yield ("device.frequency = deadline: needs a deadline; set budget.seconds or budget.run_seconds")
-    if not training.is_adaptive:
-        return
-    if experiment.runtime.clock == "wall":
-        yield (
-            "training.local_steps = adaptive: needs simulated energy and time, and runtime.clock = "
-            "wall has none; use virtual or paced"
-        )
-    if not experiment.budget.limited and experiment.theory.constants is None:
+    if training.is_adaptive and not experiment.budget.limited and experiment.theory.constants is None:
         yield (
             "training.local_steps = adaptive: needs a limit; set a [budget], or all of "
             "theory.smoothness, gradient_variance, heterogeneity and initial_gap"
-        )
-    if training.proximal and training.averaging == "normalised":
-        yield "training.averaging = normalised: does not account for training.proximal; use plain"
-    if training.optimiser != "sgd" and training.averaging == "normalised":
-        yield (
-            f"training.averaging = normalised: divides by the number of SGD steps, and "
-            f"training.optimiser = {training.optimiser}; use plain"
-        )
-
-
-def _check_local_epochs(experiment: UncheckedExperiment) -> Iterator[str]:
-    epochs, task = experiment.training.local_epochs, experiment.task.kind
-    if epochs and task in ("grpo", "distillation"):
-        yield (
-            f"training.local_epochs = {epochs}: task.kind = {task} generates its samples, so it makes no "
-            f"passes; set training.local_steps"
         )
 
 
@@ -228,8 +151,6 @@ def _check_list_lengths(experiment: UncheckedExperiment) -> Iterator[str]:
 
 def _check_model(experiment: UncheckedExperiment) -> Iterator[str]:
     model, side = experiment.model, experiment.data.image_side
-    if experiment.data.kind == "synthetic" and model.kind in ("cnn", "resnet20", "vit"):
-        yield (f"model.kind = {model.kind}: synthetic samples are not images; use model.kind = mlp")
     if model.kind == "vit" and side is not None and side % model.patch_size:
         yield (f"model.patch_size = {model.patch_size}: must divide the side of an image, {side} pixels")
     if model.kind == "vit" and model.width % model.heads:
@@ -248,37 +169,17 @@ def _check_model(experiment: UncheckedExperiment) -> Iterator[str]:
             "data.kind = quadratic, model.kind = vector, task.kind = quadratic: must be used together; set "
             f"{' and '.join(key for key, is_so in quadratic.items() if not is_so)}, too"
         )
-    if experiment.training.optimiser == "adamw" and experiment.training.momentum:
-        yield (
-            f"training.momentum = {experiment.training.momentum:g}: applies to sgd only; with "
-            f"training.optimiser = adamw set training.adamw_betas"
-        )
 
 
 def _check_task(experiment: UncheckedExperiment) -> Iterator[str]:
     if experiment.task.kind == "distillation" and not experiment.task.teacher:
         yield "task.kind = distillation: needs task.teacher, the folder of a run that solves problems"
-    if (
-        experiment.task.has_problems
-        and experiment.data.kind not in ("sums", "problems", "table")
-        and not is_own(experiment.data.kind)
-    ):
-        yield (
-            f"task.kind = {experiment.task.kind}: needs problems, and data.kind = {experiment.data.kind} "
-            f"has none; use sums, problems, or a custom component"
-        )
-    if experiment.task.kind == "grpo" and experiment.training.calibration_rounds:
-        yield "training.calibration_rounds: task.kind = grpo has no fixed loss to measure; leave it out"
     if experiment.data.kind != "problems":
         return
     if not experiment.data.file:
         yield "data.kind = problems: needs data.file, JSON Lines of prompts and answers"
     if not experiment.task.has_problems:
         yield "data.kind = problems: needs task.kind = solutions, grpo or distillation"
-    if experiment.model.takes_floats:
-        yield f"model.kind = {experiment.model.kind}: cannot generate text; use pretrained or deepseek"
-    if experiment.data.partition in ("shards", "dirichlet"):
-        yield f"data.partition = {experiment.data.partition}: problems have no classes; use groups"
 
 
 def _check_table(experiment: UncheckedExperiment) -> Iterator[str]:
@@ -299,18 +200,7 @@ def _check_table(experiment: UncheckedExperiment) -> Iterator[str]:
         yield "data.partition = groups: needs data.group, the column with the group of each sample"
 
 
-def _check_radio(experiment: UncheckedExperiment) -> Iterator[str]:
-    moves_links = experiment.graph.kind == "in_range" or experiment.graph.changes
-    if experiment.mobility.kind != "none" and experiment.radio.snr != "geometry" and not moves_links:
-        yield (
-            f"mobility.kind = {experiment.mobility.kind}: needs SNRs from positions, and radio.snr = "
-            f"{experiment.radio.snr}; set radio.snr = geometry"
-        )
-    if experiment.mobility.kind != "none" and experiment.radio.interference == "add":
-        yield (
-            f"radio.interference = add: needs fixed positions, and mobility.kind = "
-            f"{experiment.mobility.kind}; use avoid (a slot for each device) or none"
-        )
+def _check_mobility(experiment: UncheckedExperiment) -> Iterator[str]:
     walked_m = experiment.mobility.speed_max_m_s * experiment.mobility.round_s
     if experiment.mobility.kind != "none" and walked_m > MAX_CROSSINGS * experiment.graph.area_m:
         yield (
@@ -318,39 +208,3 @@ def _check_radio(experiment: UncheckedExperiment) -> Iterator[str]:
             f"{experiment.mobility.speed_max_m_s:g} m/s would cross an area of "
             f"{experiment.graph.area_m:g} m more than {MAX_CROSSINGS:,} times between two rounds; lower it"
         )
-
-
-def _check_clock(experiment: UncheckedExperiment) -> Iterator[str]:
-    clock = experiment.runtime.clock
-    if clock == "wall" and isfinite(experiment.aggregation.round_deadline_air_s):
-        yield (
-            "runtime.clock = wall: has no simulated time, which aggregation.round_deadline_air_s "
-            "needs; use virtual or paced"
-        )
-    if clock == "paced" and experiment.transport.kind == "memory":
-        yield (
-            "runtime.clock = paced: with transport.kind = memory devices share one interpreter and "
-            "delay each other; use zmq"
-        )
-    if experiment.device.compute == "measured" and experiment.runtime.torch_threads > 1:
-        yield (
-            "device.compute = measured: measures the processor time of one thread; "
-            "set runtime.torch_threads = 1"
-        )
-
-
-def _check_budget(experiment: UncheckedExperiment) -> Iterator[str]:
-    if not experiment.budget.limited:
-        return
-    key = f"budget.{experiment.budget.limited[0]}"
-    if experiment.training.calibration_rounds:
-        yield (
-            f"training.calibration_rounds = {experiment.training.calibration_rounds}: their cost is not "
-            f"planned, so {key} might be exceeded; remove one of them, or use hearsay plan --calibrate"
-        )
-    if experiment.runtime.clock == "wall":
-        yield (
-            f"{key}: limits simulated time or energy, and runtime.clock = wall has none; use virtual or paced"
-        )
-    if experiment.device.compute == "measured":
-        yield f"{key}: needs the cost of computing in advance; set device.compute = modelled"

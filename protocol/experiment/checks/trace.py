@@ -24,20 +24,11 @@ def check_trace(experiment: UncheckedExperiment) -> Iterator[str]:
         yield f"{' = '.join(TRACE_KINDS[key])}: needs {key}, the file of the trace"
     if key and chosen and len(chosen) != experiment.devices:
         yield f"trace.devices: lists {len(chosen)} names for {experiment.devices} devices; list one for each"
-    if key not in ("", "trace.positions") and experiment.mobility.kind != "none":
-        yield f"mobility.kind = {experiment.mobility.kind}: {key} already determines the links; leave it out"
     if key == "trace.positions" and experiment.graph.area_m != type(experiment.graph)().area_m:
         yield "graph.area_m has no effect with trace.positions, which places the devices; leave it out"
     if radio.kind == "ideal" or experiment.aggregation.kind == "none":
         return
     if key == "trace.links" and radio.snr != "trace":
         yield f"radio.snr = {radio.snr}: trace.links gives the losses of its links; set radio.snr = trace"
-    if key == "trace.contacts" and radio.snr == "geometry":
-        yield "radio.snr = geometry: needs positions, and trace.contacts has none; set radio.snr = given"
-    if radio.snr == "trace" and experiment.aggregation.kind == "server":
-        yield (
-            "aggregation.kind = server: cannot replay trace.links, since it needs a link to every device; "
-            "use tree, or set radio.snr = geometry to do without the trace"
-        )
-    elif key != "trace.links" and radio.snr == "trace":
+    if key != "trace.links" and radio.snr == "trace":
         yield "radio.snr = trace: needs trace.links, and graph.kind = trace"

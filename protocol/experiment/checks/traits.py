@@ -2,449 +2,435 @@
 
 A setting is refused if another one breaks a trait that it needs, unless the combination only lacks a proof.
 `aggregation.correction = "auto"` chooses by the same table. So a new part adds one row here, and no
-exceptions to other parts.
+exceptions to other parts. docs/combinations.md is generated from it.
 """
 
-from collections.abc import Callable, Iterator, Mapping
-from math import inf
-from operator import attrgetter
-from typing import NamedTuple
+from collections.abc import Iterator, Mapping
 
-from protocol.experiment.base.custom_component import OWN, is_own
+from protocol.experiment.base.custom_component import OWN
 from protocol.experiment.base.method_specs import CORRECTION_SPECS, METHOD_SPECS, DeclaredMethod, MethodSpec
 from protocol.experiment.base.refusal import Refusal
+from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.base.trait import Reason, Trait
 from protocol.experiment.checks.changing import has_link_memories
-from protocol.experiment.checks.compression import has_compressed_gossip
-from protocol.experiment.sections.aggregation import ROBUST_RULES
+from protocol.experiment.checks.part import Case, Part
+from protocol.experiment.sections.aggregation import IS_ROBUST, MEMORY_KINDS
+from protocol.experiment.sections.attacks import STRENGTHS
+from protocol.experiment.sections.budget import Budget
+from protocol.experiment.sections.graph import DIRECTED_KINDS
 from protocol.experiment.unchecked import UncheckedExperiment
 
 
-class Part(NamedTuple):
-    """A row of the table: a setting, the traits that it needs, and those that it breaks."""
-
-    key: str
-    when: tuple[object, ...] | Callable[[UncheckedExperiment], bool]
-    """Values of the key, or a condition."""
-    needs: tuple[Trait, ...] = ()
-    breaks: tuple[Trait, ...] = ()
-    instead: str = ""
-    """A value of the key that needs and breaks less; empty: leave the key out."""
-    because: Mapping[Trait, Reason] = {}
-    """The reason for each trait that it needs or breaks, if that is not the usual one."""
-
-    def is_in(self, experiment: UncheckedExperiment) -> bool:
-        """Say whether an experiment has this part."""
-        if callable(self.when):
-            return self.when(experiment)
-        value = attrgetter(self.key)(experiment)
-        return (OWN if is_own(value) else value) in self.when
-
-    def setting(self, experiment: UncheckedExperiment) -> str:
-        """Return the key with its value in an experiment."""
-        value = attrgetter(self.key)(experiment)
-        shown = (
-            f"{value:g}"
-            if isinstance(value, float)
-            else str(value).lower()
-            if isinstance(value, bool)
-            else value
-        )
-        return f"{self.key} = {shown}" if isinstance(value, str | int | float) else self.key
-
-    @property
-    def advice(self) -> str:
-        """How to do without this part."""
-        if not self.instead:
-            return f"leave out {self.key}"
-        return f"set {self.key} {'to' if ' ' in self.instead else '='} {self.instead}"
-
-
-def _is_digital(experiment: UncheckedExperiment) -> bool:
-    return experiment.radio.kind == "digital"
-
-
-def _is_analog(experiment: UncheckedExperiment, superposition: str) -> bool:
-    return experiment.radio.kind == "analog" and experiment.radio.analog.superposition == superposition
-
-
-def _has_deadline(experiment: UncheckedExperiment) -> bool:
-    return experiment.aggregation.round_deadline_air_s < inf
-
-
-def _budget(limit: str) -> Part:
-    return Part(f"budget.{limit}", lambda e: limit in e.budget.limited, breaks=(T.ALL_STAY,))
-
-
-def _policy_rows(key: str, is_set: Callable[[UncheckedExperiment], bool]) -> tuple[Part, Part]:
+def _policy_rows(when: str) -> tuple[Part, Part]:
     """Return the rows of a policy, under the key that turns it on."""
     return (
         Part(
-            key,
-            is_set,
+            when,
             needs=(T.EXCHANGES, T.ONE_HOP, T.SAME_ROUND),
             breaks=(T.FIXED_LINKS, T.ALL_AWAKE, T.STEADY_SGD, T.NO_POLICY),
-            because={T.STEADY_SGD: Reason.NO_PROOF},
+            because=_RATE_CHANGES,
         ),
         # A script's round would begin by waiting for the schedule, even after its last step.
-        Part(
-            key,
-            lambda e: is_set(e) and e.aggregation.kind == "server",
-            needs=(T.TRAINER, T.ONE_SERVER, T.FRESH_UPDATES, T.POLLING),
-        ),
+        Part(when, needs=(T.TRAINER, T.ONE_SERVER, T.FRESH_UPDATES, T.POLLING), only=_SERVER),
     )
+
+
+def _budget(limit: str) -> Part:
+    is_finite = Case("", lambda e: limit in e.budget.limited)
+    return Part(f"budget.{limit}", needs=(T.AIR_TIME, T.KNOWN_COST), breaks=(T.ALL_STAY,), only=is_finite)
 
 
 def _rows(key: str, specs: Mapping[str, MethodSpec], plain: str) -> dict[str, Part]:
     return {
-        name: Part(key, (name,), one.needs, one.breaks, plain, one.because) for name, one in specs.items()
+        name: Part(f"{key} = {name}", plain, one.needs, one.breaks, one.because)
+        for name, one in specs.items()
     }
 
 
 T = Trait
 _RATE_CHANGES = dict.fromkeys((T.STEADY_SGD, T.PLAIN_SGD), Reason.NO_PROOF)
 _ONLY_DIGITAL = {T.PACKETS: Reason.NOT_IMPLEMENTED}
+
+_SERVER = Case("with a server", lambda e: e.aggregation.kind == "server")
+_NO_SERVER = Case("without a server", lambda e: e.aggregation.kind != "server")
+_DIGITAL = Case("on a digital radio", lambda e: e.radio.kind == "digital")
+_ON_AIR = Case("", lambda e: e.radio.kind != "ideal")
+_CHANGING = Case("", lambda e: e.links_change)
+_BY_ROUND = Case("with time-varying links", lambda e: e.graph.has_edges_by_round)
+_PER_LINK = Case(
+    "on changing links other than random pairs",
+    lambda e: has_link_memories(e) and e.graph.kind != "random_pairs",
+)
+_LATE = Case("below `devices`", lambda e: e.has_late_devices)
+
+_DEADLINE = "aggregation.round_deadline_air_s"
+_FEEDBACK = f"codec.kind = {'|'.join(MEMORY_KINDS)}"
+_GOSSIP = "aggregation.kind = gossip"
+_PROBLEMS = "solutions|grpo|distillation"
 _CORRECTIONS = _rows("aggregation.correction", CORRECTION_SPECS, "none")
 EXACT_DIFFUSION = _CORRECTIONS["exact_diffusion"]
+MEAN_MODEL = Part(
+    "training.evaluate = mean and training.loop = built_in",
+    '"all" or to a number of devices',
+    needs=(T.ONE_MODEL, T.UPLOADS, T.COMMON_TEST, T.GATHERING),
+)
+SCRIPT = Part(
+    "training.loop = script",
+    "built_in",
+    needs=(T.FIXED_STEPS,),
+    breaks=(T.TRAINER, T.SHARED_PROCESS, T.PRIVATE_STEPS, T.LABELS),
+)
 PARTS: tuple[Part, ...] = (
-    Part("aggregation.kind", ("gossip",)),
-    Part("aggregation.kind", ("none",), breaks=(T.EXCHANGES,), instead="gossip"),
+    Part(_GOSSIP),
+    Part("aggregation.kind = none", "gossip", breaks=(T.EXCHANGES,)),
     Part(
-        "aggregation.kind",
-        ("tree", "ring", "auto"),
-        needs=(T.PACKETS,),
+        "aggregation.kind = tree|ring|auto",
+        "gossip",
+        needs=(T.PACKETS, T.FIXED_LINKS),
         breaks=(T.GOSSIP, T.ONE_HOP, T.OWN_MESSAGES),
-        instead="gossip",
         because=_ONLY_DIGITAL,
     ),
-    Part(
-        "aggregation.staleness_rounds",
-        lambda e: e.aggregation.staleness_rounds > 0 and e.aggregation.kind != "server",
-        needs=(T.GOSSIP,),
-        breaks=(T.SAME_ROUND,),
-        instead="0",
-    ),
-    Part(
-        "aggregation.gossip_steps",
-        lambda e: e.aggregation.gossip_steps > 1,
-        needs=(T.SAME_ROUND,),
-        instead="1",
-    ),
-    Part("aggregation.round_deadline_air_s", _has_deadline, needs=(T.SAME_ROUND,)),
+    Part("aggregation.kind = ring|auto", "tree", breaks=(T.MEMORIES,)),
+    Part("aggregation.staleness_rounds", "0", needs=(T.GOSSIP,), breaks=(T.SAME_ROUND,), only=_NO_SERVER),
+    Part("aggregation.gossip_steps", "1", needs=(T.SAME_ROUND,)),
+    Part(_DEADLINE, needs=(T.SAME_ROUND, T.ONE_SERVER, T.AIR_TIME), breaks=(T.POLLING,)),
     # Without ACKs, only one end drops a late frame.
-    Part(
-        "aggregation.round_deadline_air_s",
-        lambda e: _has_deadline(e) and e.radio.kind == "ideal",
-        breaks=(T.KEEPS_MEAN,),
-    ),
+    Part(f"{_DEADLINE} and radio.kind = ideal", breaks=(T.KEEPS_MEAN,)),
     # Servers
     Part(
-        "aggregation.kind",
-        ("server",),
-        needs=(T.WHOLE_MODEL,),
-        breaks=(T.GOSSIP, T.EQUALS, T.OVERHEARD),
-        instead="gossip",
+        "aggregation.kind = server",
+        "gossip",
+        needs=(T.WHOLE_MODEL, T.SUPERVISION),
+        breaks=(T.GOSSIP, T.EQUALS, T.OVERHEARD, T.LATE_START),
     ),
-    Part("aggregation.kind", lambda e: e.aggregation.kind != "server", breaks=(T.SERVER,), instead="server"),
-    Part(
-        "aggregation.outer_adam",
-        (True,),
-        needs=(T.SERVER,),
-        instead="false",
-        because={T.SERVER: Reason.NOT_IMPLEMENTED},
-    ),
+    Part("aggregation.kind = server", "tree", needs=(T.ALL_LINKS,)),
+    Part("aggregation.kind != server", "server", breaks=(T.SERVER,)),
+    Part("aggregation.participation", breaks=(T.FIXED_STEPS,), only=_SERVER),
+    Part("aggregation.outer_adam", "false", needs=(T.SERVER,), because={T.SERVER: Reason.NOT_IMPLEMENTED}),
     # A script cannot skip its steps while it is a straggler.
-    Part(
-        "aggregation.round_deadline_air_s",
-        lambda e: _has_deadline(e) and e.aggregation.kind == "server",
-        needs=(T.TRAINER, T.PLAIN_UPLINKS, T.FRESH_UPDATES),
-    ),
+    Part(_DEADLINE, needs=(T.TRAINER, T.PLAIN_UPLINKS, T.FRESH_UPDATES), only=_SERVER),
     Part(
         "aggregation.staleness_rounds",
-        lambda e: e.aggregation.staleness_rounds > 0 and e.aggregation.kind == "server",
+        "0",
         needs=(T.TRAINER, T.PLAIN_UPLINKS),
         breaks=(T.FRESH_UPDATES,),
-        instead="0",
+        only=_SERVER,
     ),
-    Part("radio.kind", ("analog",), breaks=(T.PLAIN_UPLINKS,), instead="digital"),
-    Part("radio.access", lambda e: e.radio.contends, breaks=(T.PLAIN_UPLINKS,), instead="tdma"),
-    Part("codec.kind", lambda e: e.codec.has_memory, breaks=(T.PLAIN_UPLINKS,), instead="float32"),
-    Part("training.calibration_rounds", lambda e: e.training.calibration_rounds > 0, needs=(T.EQUALS,)),
-    Part(
-        "training.momentum",
-        lambda e: e.training.momentum > 0,
-        breaks=(T.PLAIN_SGD,),
-        instead="0",
-        because=_RATE_CHANGES,
-    ),
-    # Two tiers
     Part(
         "aggregation.clusters",
-        lambda e: e.aggregation.num_servers > 1,
+        "1",
         needs=(T.PACKETS, T.FRESH_UPDATES, T.ALL_STAY),
         breaks=(T.ONE_SERVER,),
-        instead="1",
         because=_ONLY_DIGITAL,
+        only=_SERVER,
     ),
-    Part("aggregation.round_deadline_air_s", _has_deadline, needs=(T.ONE_SERVER,)),
-    Part("codec.kind", lambda e: e.codec.has_memory, needs=(T.ONE_SERVER,), instead="float32"),
-    Part("radio.access", lambda e: e.radio.contends, needs=(T.ONE_SERVER,), instead="tdma"),
-    Part("graph.kind", lambda e: e.graph.has_edges_by_round, needs=(T.ONE_SERVER,), instead="star"),
-    Part("graph.kind", ("trace",), needs=(T.ONE_SERVER,), instead="star"),
-    Part("trace.positions", lambda e: bool(e.trace.positions), needs=(T.ONE_SERVER,)),
-    # Changing graphs
+    # Graphs
+    Part("graph.kind", "star", needs=(T.ONE_SERVER,), only=_BY_ROUND),
     Part(
-        "graph.kind",
-        lambda e: e.links_change and e.graph.has_edges_by_round,
+        "graph.kind and aggregation.kind != server|none",
+        "a static graph",
         breaks=(T.FIXED_LINKS,),
-        instead="a static graph",
+        only=_BY_ROUND,
     ),
     Part(
-        "graph.kind",
-        lambda e: e.links_change and e.graph.is_directed and not e.graph.is_custom,
+        f"graph.kind = {'|'.join(DIRECTED_KINDS)}",
+        "random_pairs",
         breaks=(T.TWO_WAY, T.KEEPS_MEAN),
-        instead="random_pairs",
+        only=_CHANGING,
     ),
     Part(
         "graph.directed",
-        lambda e: e.graph.is_directed and e.graph.is_custom and e.aggregation.kind != "none",
+        "false",
         needs=(T.ONE_SERVER,),
         breaks=(T.TWO_WAY, T.KEEPS_MEAN, T.FIXED_LINKS),
-        instead="false",
+        only=Case("", lambda e: e.graph.is_custom and e.aggregation.kind != "none"),
     ),
+    Part("graph.sleep_share", breaks=(T.FIXED_LINKS, T.ALL_AWAKE), only=_CHANGING),
+    Part("graph.sleep_share", breaks=(T.FIXED_STEPS,)),
+    Part("graph.weights = uniform", "metropolis", needs=(T.REGULAR,)),
     Part(
-        "graph.sleep_share",
-        lambda e: e.links_change and e.graph.sleep_share > 0,
-        breaks=(T.FIXED_LINKS, T.ALL_AWAKE),
+        "graph.weights = uniform",
+        "metropolis or max_degree",
+        needs=(T.FIXED_LINKS,),
+        because={T.FIXED_LINKS: Reason.MATHEMATICS},
+        only=_CHANGING,
     ),
+    Part("graph.kind = star and devices != 1|2", "ring", breaks=(T.REGULAR,)),
+    # Traces and mobility
+    Part("graph.kind = trace", "star", needs=(T.ONE_SERVER,)),
+    Part("trace.links and graph.kind = trace", breaks=(T.MOVING_LINKS,)),
+    Part("trace.contacts and graph.kind = contacts", breaks=(T.MOVING_LINKS, T.POSITIONS)),
+    Part("trace.positions", needs=(T.ONE_SERVER,)),
     Part(
-        "trace.presence",
-        lambda e: e.links_change and e.devices_leave,
+        "trace.presence = recorded and mobility.kind = trace",
+        "always",
         breaks=(T.FIXED_LINKS,),
-        instead="always",
+        only=_CHANGING,
     ),
-    Part("aggregation.kind", ("tree", "ring", "auto"), needs=(T.FIXED_LINKS,), instead="gossip"),
-    Part("training.calibration_rounds", lambda e: e.training.calibration_rounds > 0, needs=(T.ALL_AWAKE,)),
-    Part("codec.kind", lambda e: e.codec.has_memory, needs=(T.TWO_WAY,), instead="float32"),
+    Part("mobility.kind", needs=(T.MOVING_LINKS,), breaks=(T.FIXED_POSITIONS,)),
+    Part("radio.snr = trace", "geometry", needs=(T.PACKETS,), breaks=(T.SNRS, T.ALL_LINKS), only=_ON_AIR),
+    Part("radio.snr = geometry and aggregation.kind != none", "given", needs=(T.POSITIONS,), only=_ON_AIR),
     Part(
-        "codec.kind",
-        lambda e: has_link_memories(e) and e.graph.kind != "random_pairs",
-        needs=(T.OWN_FRAMES,),
-        instead="float32",
+        "radio.snr != geometry and graph.kind != in_range and graph.changes = false",
+        "geometry",
+        breaks=(T.MOVING_LINKS,),
     ),
-    Part(
-        "radio.cast",
-        lambda e: _is_digital(e) and e.radio.cast == "broadcast",
-        breaks=(T.OWN_FRAMES,),
-        instead="unicast",
-    ),
-    Part("radio.kind", ("analog",), needs=(T.TWO_WAY,), instead="digital"),
+    Part("radio.interference = add", "avoid or none", needs=(T.FIXED_POSITIONS,)),
     # Policies
-    *_policy_rows("policy.kind", lambda e: e.policy.kind != "none"),
-    *_policy_rows("policy.power", lambda e: e.policy.kind == "none" and e.policy.is_active),
-    Part("training.local_steps", ("adaptive",), needs=(T.NO_POLICY,), instead="a number"),
-    Part("aggregation.round_deadline_air_s", _has_deadline, breaks=(T.POLLING,)),
-    Part("radio.access", lambda e: e.radio.contends, breaks=(T.POLLING,), instead="tdma"),
-    Part(
-        "radio.duty_cycle", lambda e: e.radio.kind != "ideal" and e.radio.duty_cycle < 1, breaks=(T.POLLING,)
-    ),
-    # Methods
+    *_policy_rows("policy.kind"),
+    *_policy_rows("policy.power and policy.kind = none"),
+    Part("policy.min_band_share", needs=(T.DIVISIBLE_BAND,), only=_DIGITAL),
+    # Methods and rules
     *_rows("aggregation.method", METHOD_SPECS, "mixing").values(),
-    Part(
-        "aggregation.rule",
-        lambda e: e.aggregation.rule != "weighted_mean",
-        needs=(T.MIXING,),
-        instead="weighted_mean",
-    ),
-    Part("radio.access", lambda e: e.radio.contends, needs=(T.ALL_SEND,), instead="tdma"),
-    Part("training.local_steps", ("adaptive",), needs=(T.ALL_SEND,), instead="a number"),
-    Part(
-        "radio.analog.payload",
-        lambda e: e.radio.kind == "analog" and e.radio.analog.payload == "differences",
-        needs=(T.MIXING,),
-        instead="models",
-    ),
-    Part(
-        "codec.kind",
-        lambda e: e.codec.has_memory and e.aggregation.kind == "server",
-        needs=(T.MIXING,),
-        instead="float32",
-    ),
-    # Rules
-    Part("aggregation.rule", ("weighted_mean",)),
-    Part("aggregation.rule", (OWN,), breaks=(T.KEEPS_MEAN,), instead="weighted_mean"),
-    Part("aggregation.rule", ROBUST_RULES, breaks=(T.KEEPS_MEAN,), instead="weighted_mean"),
+    Part("aggregation.rule = weighted_mean"),
+    Part(f"{IS_ROBUST}|custom", "weighted_mean", needs=(T.MIXING,), breaks=(T.KEEPS_MEAN,)),
     # Attacks; false labels are only other data
     Part(
-        "attack",
-        lambda e: any(attack.lies for attack in e.attack),
+        f"attack.kind = {'|'.join(STRENGTHS)}",
         needs=(T.OWN_MESSAGES, T.MIXING),
         breaks=(T.KEEPS_MEAN,),
+        remedy="leave out attack",
     ),
-    Part(
-        "attack",
-        lambda e: any(attack.kind == "alie" for attack in e.attack),
-        needs=(T.OVERHEARD,),
-        instead="another kind, such as noise",
-    ),
-    Part(
-        "attack",
-        lambda e: any(attack.listens for attack in e.attack),
-        needs=(T.WHOLE_MODEL,),
-        instead="another kind, such as noise",
-    ),
+    Part("attack.kind = alie", "noise", needs=(T.OVERHEARD,)),
+    Part("attack.kind = sign_flip|alie|ipm", "noise", needs=(T.WHOLE_MODEL,)),
+    Part("attack.kind = label_flip", "sign_flip", needs=(T.LABELS,)),
     # Corrections
-    Part("aggregation.correction", ("auto",)),
+    Part("aggregation.correction = auto"),
     *_CORRECTIONS.values(),
+    # On quadratic losses, one bit diverges with 0.7, and two bits with 0.9.
     Part(
-        "aggregation.outer_momentum",
-        lambda e: e.aggregation.correction == "outer" and e.aggregation.outer_momentum > 0.5,
-        needs=(T.NO_LAG,),  # on quadratic losses, one bit diverges with 0.7, and two bits with 0.9
-        instead="0.5",
+        "aggregation.outer_momentum and aggregation.correction = outer",
+        "0.5",
+        needs=(T.NO_LAG,),
+        only=Case("above 0.5", lambda e: e.aggregation.outer_momentum > 0.5),
     ),
     # Codecs
-    Part("codec.kind", ("float32",)),
-    Part("codec.kind", ("float16", "int8", "fp8", OWN), needs=(T.PACKETS,), instead="float32"),
+    Part("codec.kind = float32"),
+    Part("codec.kind != float32", "float32", breaks=(T.FULL_PRECISION,)),
+    Part("codec.kind = float16|int8|fp8|custom", "float32", needs=(T.PACKETS,)),
+    # Each place of a frame has a memory, which must be equal at both ends.
+    Part(_FEEDBACK, "float32", needs=(T.PACKETS, T.MEMORIES, T.SAME_ROUND, T.WHOLE_MODEL, T.INTACT)),
+    Part(_FEEDBACK, "float32", needs=(T.ONE_SERVER, T.TWO_WAY), breaks=(T.PLAIN_UPLINKS,)),
+    Part(_FEEDBACK, "float32", needs=(T.OWN_FRAMES,), only=_PER_LINK),
+    # Each client has a memory of its own.
     Part(
-        "codec.kind",
-        ("rotated", "top_k", "random_k"),
-        # Each place of a frame has a memory, which must be equal at both ends.
-        needs=(T.PACKETS, T.MEMORIES, T.SAME_ROUND, T.WHOLE_MODEL, T.INTACT),
-        instead="float32",
-    ),
-    Part("codec.kind", has_compressed_gossip, needs=(T.ACKS,), instead="float32"),
-    Part("aggregation.kind", ("ring", "auto"), breaks=(T.MEMORIES,), instead="tree"),
-    Part(
-        "codec.kind",
-        lambda e: e.codec.has_memory and e.aggregation.kind == "server",
-        needs=(T.OWN_FRAMES,),  # each client has a memory of its own
-        instead="float32",
+        _FEEDBACK,
+        "float32",
+        needs=(T.MIXING, T.OWN_FRAMES),
         because={T.OWN_FRAMES: Reason.NOT_IMPLEMENTED},
+        only=_SERVER,
     ),
-    Part(
-        "codec.kind",
-        lambda e: has_compressed_gossip(e) and (e.codec.kind, e.codec.bits) != ("rotated", 4),
-        breaks=(T.NO_LAG,),
-        instead="float32",
-    ),
-    Part("codec.parameters", ("all",)),
-    Part("codec.parameters", ("turns", OWN), needs=(T.SAME_ROUND,), breaks=(T.WHOLE_MODEL,), instead="all"),
-    Part("codec.parameters", (OWN,), breaks=(T.EVEN_TURNS,), instead="all"),
+    Part(f"{_FEEDBACK} and {_GOSSIP}", "float32", needs=(T.ACKS,)),
+    Part(f"codec.kind = top_k|random_k and {_GOSSIP}", "float32", breaks=(T.NO_LAG,)),
+    Part(f"codec.kind = rotated and codec.bits != 4 and {_GOSSIP}", "float32", breaks=(T.NO_LAG,)),
+    Part("codec.parameters = all"),
+    Part("codec.parameters = turns|custom", "all", needs=(T.SAME_ROUND,), breaks=(T.WHOLE_MODEL,)),
+    Part("codec.parameters = custom", "all", breaks=(T.EVEN_TURNS,)),
     # Radios
-    Part("radio.kind", ("ideal", "digital")),
+    Part("radio.kind = ideal|digital"),
     Part(
-        "radio.kind",
-        ("analog",),
-        needs=(T.SAME_ROUND,),
-        breaks=(T.PACKETS, T.KEEPS_MEAN),
-        instead="digital",
+        "radio.kind = analog",
+        "digital",
+        needs=(T.TWO_WAY, T.SAME_ROUND, T.TEXTBOOK),
+        breaks=(T.PACKETS, T.KEEPS_MEAN, T.PLAIN_UPLINKS, T.DIVISIBLE_BAND),
         because={T.SAME_ROUND: Reason.PHYSICS},
     ),
-    Part("radio.kind", lambda e: _is_analog(e, "over_the_air"), breaks=(T.OVERHEARD,), instead="digital"),
     Part(
-        "radio.kind",
-        lambda e: _is_analog(e, "orthogonal"),
+        "radio.kind = analog and radio.analog.superposition = over_the_air", "digital", breaks=(T.OVERHEARD,)
+    ),
+    Part(
+        "radio.kind = analog and radio.analog.superposition = orthogonal",
+        "digital",
         breaks=(T.OVERHEARD,),
-        instead="digital",
         because={T.OVERHEARD: Reason.NOT_IMPLEMENTED},
     ),
+    # A server's clients send changes in any case. A late or restarted device lacks the reference copies.
     Part(
-        "radio.analog.payload",
-        lambda e: e.radio.kind == "analog" and e.radio.analog.payload == "differences",
-        needs=(T.WHOLE_MODEL, T.FIXED_LINKS, T.GOSSIP),  # a server's clients send changes in any case
-        instead="models",
+        "radio.analog.payload = differences and radio.kind = analog",
+        "models",
+        needs=(T.MIXING, T.WHOLE_MODEL, T.FIXED_LINKS, T.GOSSIP, T.JOINT_RESTART),
+        breaks=(T.LATE_START,),
         because={T.GOSSIP: Reason.MATHEMATICS},
     ),
+    Part("radio.cast = broadcast", "unicast", breaks=(T.OWN_FRAMES,), only=_DIGITAL),
+    Part("radio.symmetric = true", "false", needs=(T.SAME_ROUND,), only=_DIGITAL),
+    Part("radio.symmetric = false", "true", breaks=(T.KEEPS_MEAN,), only=_DIGITAL),
     Part(
-        "radio.symmetric",
-        lambda e: _is_digital(e) and e.radio.symmetric,
-        needs=(T.SAME_ROUND,),
-        instead="false",
-    ),
-    Part(
-        "radio.symmetric",
-        lambda e: _is_digital(e) and not e.radio.symmetric,
-        breaks=(T.KEEPS_MEAN,),
-        instead="true",
-    ),
-    Part(
-        "radio.symmetric",
-        lambda e: _is_digital(e) and not e.radio.acknowledged,
+        "radio.symmetric = false and radio.kind = digital",
+        "true",
         breaks=(T.ACKS,),
-        instead="true",
+        only=Case("without retransmissions", lambda e: not e.radio.acknowledged),
     ),
     Part(
-        "radio.bad_packets",
-        lambda e: _is_digital(e) and e.radio.bad_packets == "accept",
+        "radio.bad_packets = accept",
+        "erase",
         needs=(T.SAME_ROUND,),
         breaks=(T.KEEPS_MEAN, T.INTACT),
-        instead="erase",
+        only=_DIGITAL,
     ),
-    Part("radio.snr", ("trace",), needs=(T.PACKETS,), instead="geometry"),
-    # Each device simulates the contention of all, so it must know what they send, and when.
     Part(
-        "radio.access", lambda e: e.radio.contends, needs=(T.PACKETS, T.ONE_HOP, T.SAME_ROUND), instead="tdma"
+        "radio.phy.kind != textbook",
+        breaks=(T.TEXTBOOK, T.DIVISIBLE_BAND),
+        only=_ON_AIR,
+        remedy="leave out radio.profile and radio.phy",
+    ),
+    Part("radio.rate = adaptive", "fixed", needs=(T.SNRS,)),
+    Part("radio.rate = adaptive and radio.modulation = shannon", "fixed", needs=(T.ANY_LENGTH,)),
+    Part("radio.modulation = shannon", "qpsk", needs=(T.TEXTBOOK, T.SNRS), breaks=(T.LDPC,)),
+    Part("radio.packet_errors = sionna", "formula", needs=(T.LDPC,)),
+    Part("radio.coding_gain_db", "0", breaks=(T.LDPC,)),
+    Part("radio.coherence_rounds", needs=(T.ROUND_FADES,)),
+    Part("radio.coherence_packets", "0", breaks=(T.ROUND_FADES,)),
+    # Medium access. Each device simulates the contention of all, so it must know what they send, and when.
+    Part(
+        "radio.access = aloha|csma",
+        "tdma",
+        needs=(T.ONE_SERVER, T.ALL_SEND, T.PACKETS, T.ONE_HOP, T.SAME_ROUND),
+        breaks=(T.PLAIN_UPLINKS, T.POLLING, T.DIVISIBLE_BAND, T.ANY_LENGTH),
+        only=_ON_AIR,
+    ),
+    Part("radio.access = parallel", "tdma", breaks=(T.ONE_BAND,)),
+    Part("radio.shared_bandwidth and radio.access = parallel", "false", needs=(T.DIVISIBLE_BAND,)),
+    Part("radio.duty_cycle", "1", needs=(T.ONE_BAND,)),
+    Part("radio.duty_cycle", breaks=(T.POLLING,), only=_ON_AIR),
+    # Data, models and tasks
+    Part("model.kind = cnn|resnet20|vit", "mlp", needs=(T.IMAGES,)),
+    Part("data.kind = synthetic", "digits", breaks=(T.IMAGES,)),
+    Part(f"task.kind = {_PROBLEMS}", needs=(T.PROBLEMS,)),
+    Part(
+        "data.kind != sums|problems|table|custom",
+        "sums, problems or a custom component",
+        breaks=(T.PROBLEMS,),
+    ),
+    Part("data.kind = problems", needs=(T.TEXT_MODEL,), breaks=(T.CLASSES,), remedy="use other data"),
+    Part("model.kind = cnn|mlp|resnet20|vit", "pretrained or deepseek", breaks=(T.TEXT_MODEL,)),
+    Part("data.partition = shards|dirichlet", "groups", needs=(T.CLASSES,)),
+    Part("task.kind != classification|custom", "classification", breaks=(T.LABELS,)),
+    Part("task.kind = grpo|distillation", "solutions", breaks=(T.STORED_SAMPLES,)),
+    Part("task.kind = grpo", "solutions", breaks=(T.FIXED_LOSS,)),
+    Part("data.classes", needs=(T.NEW_SCHEMA,)),
+    Part("data.schema_from", breaks=(T.NEW_SCHEMA,)),
+    Part("data.allow_new_rows", breaks=(T.FIXED_DATA,)),
+    MEAN_MODEL,
+    Part("model.local", breaks=(T.ONE_MODEL,)),
+    Part(
+        "data.file",
+        breaks=(T.COMMON_TEST,),
+        only=Case(
+            "with a test set on each device",
+            lambda e: is_per_device(e.data.file) and is_per_device(e.data.test_file or e.data.file),
+        ),
+        remedy="name a common data.test_file",
     ),
     # Local training
-    Part("training.loop", ("script",), breaks=(T.TRAINER,), instead="built_in"),
-    Part("training.optimiser", ("sgd",)),
-    Part("training.optimiser", ("adamw", OWN), breaks=(T.STEADY_SGD, T.PLAIN_SGD), instead="sgd"),
+    SCRIPT,
+    Part("training.optimiser = sgd"),
+    Part("training.optimiser = adamw|custom", "sgd", breaks=(T.STEADY_SGD, T.PLAIN_SGD, T.STEP_SUMS)),
+    Part("training.optimiser = adamw", "sgd", breaks=(T.NO_MOMENTS,)),
+    Part("training.momentum", needs=(T.NO_MOMENTS,), remedy="use training.adamw_betas instead"),
+    Part("training.momentum", "0", breaks=(T.PLAIN_SGD,), because=_RATE_CHANGES),
+    Part("training.schedule", "constant", breaks=(T.STEADY_SGD, T.PLAIN_SGD), because=_RATE_CHANGES),
+    Part("training.warmup_steps", "0", breaks=(T.STEADY_SGD, T.PLAIN_SGD), because=_RATE_CHANGES),
+    Part("training.local_steps = 0", "1 or more", breaks=(T.STEADY_SGD, T.PLAIN_SGD, T.STEPS, T.FIXED_STEPS)),
+    # Frames announce the steps of the next round.
     Part(
-        "training.schedule",
-        lambda e: e.training.schedule != "constant",
-        breaks=(T.STEADY_SGD, T.PLAIN_SGD),
-        instead="constant",
-        because=_RATE_CHANGES,
-    ),
-    Part(
-        "training.warmup_steps",
-        lambda e: e.training.warmup_steps > 0,
-        breaks=(T.STEADY_SGD, T.PLAIN_SGD),
-        instead="0",
-        because=_RATE_CHANGES,
-    ),
-    Part(
-        "training.local_steps", (0,), breaks=(T.STEADY_SGD, T.PLAIN_SGD, T.STEPS), instead="a larger number"
-    ),
-    Part(
-        "training.local_steps",
-        ("adaptive",),
-        needs=(T.SAME_ROUND, T.PACKETS, T.EQUALS),  # frames announce the steps of the next round
-        breaks=(T.STEADY_SGD,),
-        instead="a number",
+        "training.local_steps = adaptive",
+        "a number",
+        needs=(T.NO_POLICY, T.ALL_SEND, T.SAME_ROUND, T.PACKETS, T.EQUALS, T.AIR_TIME),
+        breaks=(T.STEADY_SGD, T.FIXED_STEPS, T.ALL_NOISY),
         because=_ONLY_DIGITAL,
     ),
-    Part("training.device_weights", ("samples",), breaks=(T.STEADY_SGD,), instead="equal"),
     Part(
-        "privacy.max_epsilon",
-        lambda e: e.privacy.is_on and e.privacy.max_epsilon < inf,
-        breaks=(T.STEADY_SGD, T.PLAIN_SGD),
+        "training.averaging = normalised and training.local_steps = adaptive", "plain", needs=(T.STEP_SUMS,)
     ),
-    # Hosts and budgets
-    # Only one end of a link misses a late frame.
+    Part("training.proximal", "0", breaks=(T.STEP_SUMS,)),
+    Part("training.local_epochs", needs=(T.STORED_SAMPLES,), remedy="use training.local_steps instead"),
+    Part("training.device_weights = samples", "equal", breaks=(T.STEADY_SGD,)),
+    Part("training.device_weights = samples", "equal", needs=(T.FIXED_DATA,), only=_SERVER),
+    Part("training.calibration_rounds", needs=(T.EQUALS, T.ALL_AWAKE, T.UPLOADS, T.FIXED_LOSS)),
     Part(
-        "runtime.round_deadline_wall_s",
-        lambda e: e.runtime.round_deadline_wall_s < inf,
-        needs=(T.GOSSIP,),
-        breaks=(T.KEEPS_MEAN,),
+        "training.calibration_rounds", breaks=(T.KNOWN_COST,), remedy="use hearsay plan --calibrate instead"
     ),
-    Part("transport.kind", ("zmq", "memory", "gloo", "nccl")),
+    # Privacy
+    Part(
+        "privacy.noise_multiplier",
+        needs=(T.PRIVATE_STEPS, T.ALL_NOISY, T.SAMPLE_LOSS, T.FIXED_DATA),
+        because={T.FIXED_DATA: Reason.PRIVACY},
+        remedy="leave out [privacy]",
+    ),
+    Part("privacy.max_epsilon and privacy.noise_multiplier", breaks=(T.STEADY_SGD, T.PLAIN_SGD)),
+    Part("training.sam_radius", "0", breaks=(T.ALL_NOISY,)),
+    Part("training.calibration_rounds", "0", breaks=(T.ALL_NOISY,)),
+    Part("training.optimiser = custom", "sgd or adamw", breaks=(T.PRIVATE_STEPS,)),
+    Part(f"task.kind = language|{_PROBLEMS}", "classification", breaks=(T.SAMPLE_LOSS,)),
+    Part(
+        f"model.kind = deepseek and task.kind != language|{_PROBLEMS}",
+        "a classifier",
+        breaks=(T.SAMPLE_LOSS,),
+    ),
+    # Simulated time and budgets
+    *map(_budget, Budget.model_fields),
+    Part("runtime.clock = wall", "virtual or paced", breaks=(T.AIR_TIME,)),
+    Part("device.cycles_per_sample = auto", "a number", needs=(T.TRAINER,)),
+    Part("device.frequency = deadline", needs=(T.TRAINER, T.KNOWN_COST)),
+    Part("device.compute = measured", "modelled", needs=(T.ONE_THREAD,), breaks=(T.KNOWN_COST,)),
+    Part("runtime.torch_threads", "1", breaks=(T.ONE_THREAD,)),
+    # Hosts. Only one end of a link misses a late frame.
+    Part("runtime.round_deadline_wall_s", needs=(T.GOSSIP,), breaks=(T.KEEPS_MEAN,)),
+    Part("runtime.start_devices", needs=(T.LATE_START,), only=_LATE),
+    Part("runtime.site_files = local", breaks=(T.UPLOADS,)),
+    Part("log.sinks", needs=(T.GATHERING,), remedy="leave out log.sinks, and use hearsay report"),
+    Part("transport.kind = zmq"),
+    Part(
+        "transport.kind = memory",
+        "zmq",
+        needs=(T.SHARED_PROCESS,),
+        breaks=(T.PROCESSES, T.OWN_PROCESS, T.LATE_START),
+    ),
+    Part("transport.kind = gloo|nccl", "zmq", breaks=(T.SHARED_PROCESS, T.LOSSY, T.LATE_START)),
+    Part("transport.kind = nccl", "zmq or gloo", needs=(T.OWN_GPU,), breaks=(T.ONE_THREAD,)),
     # If time runs out amid a tree, a rank may send to one that already waits for the next schedule.
-    Part(
-        "transport.kind",
-        lambda e: e.transport.kind == "nccl" and e.aggregation.is_scheduled,
-        needs=(T.ALL_STAY,),
-        instead="gloo",
-    ),
-    *map(_budget, ("joules", "seconds", "run_joules", "run_seconds")),
+    Part("transport.kind = nccl and aggregation.kind = tree|ring|auto", "gloo", needs=(T.ALL_STAY,)),
+    Part("resources.gpus = none", breaks=(T.OWN_GPU,)),
+    Part("resources.gpus != auto|none", "none", breaks=(T.ONE_THREAD,)),
+    Part("resources.devices_per_gpu != 0|1", "1", breaks=(T.OWN_GPU,)),
+    # Workers and faults
+    Part("resources.devices_per_process != 1|auto", "1", needs=(T.SHARED_PROCESS, T.PROCESSES)),
+    Part("resources.devices_per_process", "1", breaks=(T.OWN_PROCESS,)),
+    Part("runtime.clock = paced", "virtual", breaks=(T.SHARED_PROCESS,)),  # turns would miss their deadlines
+    Part("fault.kind = kill|pause", needs=(T.OWN_PROCESS,), remedy="leave out the fault"),
+    Part("fault.kind = mute|partition|corrupt", needs=(T.LOSSY,), remedy="leave out the fault"),
 )
 """A key with kinds names each of them in a row, so that a new kind gets nothing by default."""
+BROKEN_BY = {trait: [part for part in PARTS if trait in part.breaks] for trait in Trait}
+
+WITHOUT_COORDINATOR = (T.SUPERVISION, T.SHARED_PROCESS, T.GATHERING)
+"""What any run without a coordinator breaks; no setting says how a run is started."""
+INVITED_PEERS = (*WITHOUT_COORDINATOR, T.JOINT_RESTART)
+"""The same for invited sites, which no torchrun restarts together."""
+DECISIONS = {
+    "trains": (T.TRAINER,),
+    "local_steps": (T.TRAINER,),
+    "tx_power_dbm": (T.SNRS,),
+    "band_share": (T.DIVISIBLE_BAND, T.SNRS),
+    "bits": (T.PACKETS, T.SNRS, T.ANY_LENGTH, T.FULL_PRECISION, T.INTACT),
+}
+"""What a policy needs in order to choose a field of its decision."""
+
+
+def breaking(experiment: UncheckedExperiment, *traits: Trait) -> Iterator[tuple[Part, Trait]]:
+    """Yield each part of an experiment that breaks one of these traits, with the trait."""
+    return ((part, trait) for trait in traits for part in BROKEN_BY[trait] if part.is_in(experiment))
+
+
+def needing(experiment: UncheckedExperiment, *traits: Trait) -> Iterator[tuple[Part, Trait]]:
+    """Yield each part of an experiment that needs one of these traits, with the trait."""
+    return ((part, one) for one in traits for part in PARTS if one in part.needs and part.is_in(experiment))
 
 
 def is_possible(part: Part, experiment: UncheckedExperiment) -> bool:
     """Say whether an experiment breaks nothing that a part needs."""
-    needs = set(part.needs)
-    return not any(other.is_in(experiment) for other in PARTS if not needs.isdisjoint(other.breaks))
+    return not any(breaking(experiment, *part.needs))
 
 
 def find_unmet_declarations(experiment: UncheckedExperiment, declared: DeclaredMethod) -> Iterator[str]:
@@ -467,6 +453,7 @@ def find_unmet_needs(experiment: UncheckedExperiment, *more: Part) -> Iterator[R
             f"{part.setting(experiment)}: needs {trait.text}, so it cannot be combined with "
             f"{other.setting(experiment)} (reason: {reason.value}); {part.advice}, or {other.advice}{allow}",
             trait,
+            is_of_script=SCRIPT in (part, other),
         )
 
 

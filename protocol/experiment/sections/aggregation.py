@@ -30,6 +30,7 @@ else:
     MethodName = Literal[*(name for name in METHOD_SPECS if name != OWN)]
     CorrectionName = Literal["auto", *(name for name in CORRECTION_SPECS if name != OWN)]
 CodecKind = Literal["float32", "float16", "int8", "fp8", "rotated", "top_k", "random_k"]
+MEMORY_KINDS = ("rotated", "top_k", "random_k")
 
 
 class Codec(Section):
@@ -59,7 +60,7 @@ class Codec(Section):
     @property
     def has_memory(self) -> bool:
         """Whether frames carry differences to a memory."""
-        return self.kind in ("rotated", "top_k", "random_k")
+        return self.kind in MEMORY_KINDS
 
 
 class Aggregation(Section):

@@ -268,16 +268,12 @@ class Radio(Section):
             )
         if self.packet_errors == "sionna" and self.code_rate == 1:
             yield "radio.packet_errors = sionna: needs a code; set radio.code_rate below 1"
-        if self.packet_errors == "sionna" and self.coding_gain_db:
-            yield (
-                "radio.packet_errors = sionna: its tables include the coding gain; "
-                "set radio.coding_gain_db = 0"
-            )
-        if self.snr == "trace" and self.rate == "adaptive":
-            yield "radio.rate = adaptive: needs SNRs, but a trace has delivery ratios; set radio.rate = fixed"
-        yield from self._conflicts_with_phy()
-        if self.modulation == "shannon":
-            yield from self._conflicts_with_shannon()
+        if self.is_real and self.has_constellation and self.modulation != "shannon":
+            phy = f"radio.phy.kind = {self.phy.kind}"
+            if ofdm_code_rate(self.code_rate) is None:
+                yield f"radio.code_rate = {self.code_rate:g}: with {phy} it must be 0.5, 0.667 or 0.75"
+            if self.rate == "fixed" and self.modulation == "qam256":
+                yield f"radio.modulation = qam256: with {phy} the fastest one is qam64"
         threshold = self.analog.gain_threshold
         # Settings call no code of users. A network in which own fading silences every link is refused later.
         known = self.kind == "analog" and not is_own(self.fading)
@@ -287,54 +283,11 @@ class Radio(Section):
                 f"radio.fading = {self.fading} the power gain (mean 1) exceeds it with a probability below "
                 f"{MIN_SEND_PROBABILITY:g}; lower it"
             )
-        if self.kind == "analog" and self.access == "parallel" and self.shared_bandwidth:
-            yield ("radio.shared_bandwidth = true: an analog receiver needs the whole band; set it to false")
-        if self.duty_cycle < 1 and self.access == "parallel":
-            yield (
-                f"radio.duty_cycle = {self.duty_cycle:g}: limits one band, and with radio.access = "
-                f"parallel each link has its own; set radio.access = tdma, or radio.duty_cycle = 1"
-            )
         if DOPPLER_MAX_HZ < self.doppler_hz < inf:
             yield (
                 f"radio.doppler_hz = {self.doppler_hz:g}: must be at most {DOPPLER_MAX_HZ:g} Hz, or inf for "
                 f"independent fades"
             )
-        if self.coherence_packets and self.coherence_rounds > 1:
-            yield (
-                f"radio.coherence_rounds = {self.coherence_rounds}: cannot be combined with "
-                f"radio.coherence_packets = {self.coherence_packets}; set radio.coherence_packets = 0"
-            )
-
-    def _conflicts_with_shannon(self) -> Iterator[str]:
-        if self.is_real:
-            yield (
-                f"radio.modulation = shannon: is an ideal code, which a radio with radio.phy.kind = "
-                f"{self.phy.kind} does not have; leave out radio.profile and radio.phy"
-            )
-        if self.snr == "trace":
-            yield "radio.modulation = shannon: needs SNRs, but a trace has delivery ratios; use qpsk"
-        if self.follows_capacity and self.contends:
-            yield (
-                f"radio.rate = adaptive: the Shannon rate cannot vary with radio.access = {self.access}, in "
-                f"which all packets take equally long; set radio.rate = fixed"
-            )
-        if self.packet_errors == "sionna":
-            yield (
-                "radio.modulation = shannon: is an ideal code, not an LDPC code; "
-                "set radio.packet_errors = formula"
-            )
-
-    def _conflicts_with_phy(self) -> Iterator[str]:
-        phy = f"radio.phy.kind = {self.phy.kind}"
-        if self.kind == "analog" and self.phy.kind != "textbook":
-            yield f"radio.kind = analog: cannot be combined with {phy} or a radio.profile, which are digital"
-        if self.is_real and self.access == "parallel" and self.shared_bandwidth:
-            yield f"radio.shared_bandwidth = true: a radio with {phy} needs its whole band; set it to false"
-        if self.is_real and self.has_constellation:
-            if ofdm_code_rate(self.code_rate) is None:
-                yield f"radio.code_rate = {self.code_rate:g}: with {phy} it must be 0.5, 0.667 or 0.75"
-            if self.rate == "fixed" and self.modulation == "qam256":
-                yield f"radio.modulation = qam256: with {phy} the fastest one is qam64"
 
 
 class Mobility(Section):
@@ -409,15 +362,8 @@ class Device(Section):
     """Power in watts that replaces `idle_power_w` while a device sleeps."""
 
     def _conflicts(self) -> Iterator[str]:
-        if self.frequency == "fixed":
-            return
-        if self.cpu_min_hz > least(self.cpu_hz):
+        if self.frequency == "deadline" and self.cpu_min_hz > least(self.cpu_hz):
             yield (
                 f"device.cpu_min_hz = {self.cpu_min_hz:g}: must be at most {least(self.cpu_hz):g} Hz, the "
                 f"lowest device.cpu_hz"
-            )
-        if self.compute == "measured":
-            yield (
-                "device.frequency = deadline: needs the number of processor cycles in advance; "
-                "set device.compute = modelled"
             )

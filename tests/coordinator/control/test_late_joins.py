@@ -356,8 +356,8 @@ def test_restart_with_new_rows(tmp_path, is_allowed):
     ("settings", "message"),
     [
         ({"first": 4}, "at most the 3 devices"),
-        ({"transport": {"kind": "gloo"}}, "transport.kind = gloo, all devices start together"),
-        ({"aggregation": {"kind": "server"}}, "aggregation.kind = server, all devices start together"),
+        ({"transport": {"kind": "gloo"}}, "cannot be combined with transport.kind = gloo"),
+        ({"aggregation": {"kind": "server"}}, "cannot be combined with aggregation.kind = server"),
         ({"data": {"file": "all.csv", "allow_new_rows": True}}, "needs data on each device"),
         ({"data": {"file": "all.csv", "schema_from": "data.json"}}, "needs a table on each device"),
     ],

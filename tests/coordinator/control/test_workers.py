@@ -88,11 +88,11 @@ KILL, PAUSE = ({"kind": "kill"}, {"kind": "pause", "wall_s": 1.0})
     [
         (2, {"fault": [KILL | {"devices": [0], "round": 1}]}, "fault.kind = kill"),
         ("auto", {"fault": [PAUSE | {"devices": [0], "round": 1}]}, "fault.kind = pause"),
-        (2, {"transport": {"kind": "gloo"}}, "each rank is a process"),
-        (2, {"runtime": {"clock": "paced"}}, "would miss their deadlines"),
-        (2, {"training": {"loop": "script"}}, "each copy of a script"),
+        (2, {"transport": {"kind": "gloo"}}, "cannot be combined with transport.kind = gloo"),
+        (2, {"runtime": {"clock": "paced"}}, "cannot be combined with runtime.clock = paced"),
+        (2, {"training": {"loop": "script"}}, "cannot be combined with training.loop = script"),
     ],
 )
 def test_settings_that_need_a_process_per_device(size, settings, reason):
-    with pytest.raises(BadInput, match=rf"{reason}.*; set resources\.devices_per_process = 1"):
+    with pytest.raises(BadInput, match=rf"{reason}.* set resources\.devices_per_process = 1"):
         parse(settings | {"resources": {"devices_per_process": size}}, source="test")

@@ -343,18 +343,21 @@ def test_message_on_a_host_without_gpus(wanted, num_lines):
     ("sections", "message"),
     [
         ({"resources": {"gpus": [1, 1]}}, "resources.gpus = [1, 1]: lists a GPU twice"),
-        ({"resources": {"gpus": "none"}, "transport": {"kind": "nccl"}}, "resources.gpus = none; use zmq"),
+        (
+            {"resources": {"gpus": "none"}, "transport": {"kind": "nccl"}},
+            "combined with resources.gpus = none",
+        ),
         (
             {"resources": {"devices_per_gpu": 2}, "transport": {"kind": "nccl"}},
-            "resources.devices_per_gpu = 2; use zmq or gloo",
+            "resources.devices_per_gpu = 2 (reason: by definition); set transport.kind to zmq or gloo",
         ),
         (
             {"resources": {"gpus": [0]}, "device": {"compute": "measured"}},
-            "device.compute = measured: measures processor time, but with resources.gpus = [0] a GPU",
+            "whose processor time it measures, so it cannot be combined with resources.gpus = [0]",
         ),
         (
             {"transport": {"kind": "nccl"}, "device": {"compute": "measured"}},
-            "with transport.kind = nccl a GPU computes; set device.compute = modelled",
+            "with transport.kind = nccl (reason: not implemented); set device.compute = modelled",
         ),
         ({"resources": {"gpus": 0}}, "resources.gpus"),
         ({"resources": {"gpus": []}}, "resources.gpus"),

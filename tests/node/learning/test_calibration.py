@@ -151,7 +151,7 @@ def test_secant_without_gradient():
 
 def test_calibration_with_budget_is_refused(small):
     with pytest.raises(
-        BadInput, match=r"training.calibration_rounds = 2: their cost is not planned, so budget.j"
+        BadInput, match=r"budget.joules.* in advance.* training.calibration_rounds = 2.* --calibrate"
     ):
         load_experiment(small, ("training.calibration_rounds=2", "budget.joules=9"))
 

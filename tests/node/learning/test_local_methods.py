@@ -89,5 +89,5 @@ def test_sam_costs_twice_as_planned():
 
 
 def test_normalised_updates_refuse_a_proximal_term():
-    with pytest.raises(ValueError, match=r"normalised: does not account for training\.proximal"):
+    with pytest.raises(ValueError, match=r"normalised: needs .* sums of SGD steps.* training\.proximal"):
         experiment_of(training={"local_steps": "adaptive", "proximal": 0.1}, budget={"joules": 1})

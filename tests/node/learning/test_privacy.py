@@ -417,11 +417,11 @@ def test_dropout_and_frozen_statistics_pass_but_tokens_do_not():
 @pytest.mark.parametrize(
     ("settings", "reason"),
     [
-        ({"training": {"sam_radius": 0.1}}, "sam_radius = 0.1: needs a gradient without noise"),
-        ({"training": {"calibration_rounds": 1}}, "reports gradients without noise"),
-        ({"training": {"local_steps": "adaptive"}, "budget": {"joules": 1}}, "depends on losses"),
-        ({"training": {"optimiser": "torch.optim:LBFGS"}}, "may use a batch twice"),
-        ({"task": {"kind": "language"}}, "mean over tokens"),
+        ({"training": {"sam_radius": 0.1}}, "without noise.* training.sam_radius = 0.1"),
+        ({"training": {"calibration_rounds": 1}}, "without noise.* training.calibration_rounds = 1"),
+        ({"training": {"local_steps": "adaptive"}, "budget": {"joules": 1}}, "without noise.* adaptive"),
+        ({"training": {"optimiser": "torch.optim:LBFGS"}}, "each on a new batch"),
+        ({"task": {"kind": "language"}}, "not over tokens"),
         ({"privacy": {"noise_multiplier": 0.01}}, "set at least 0.1"),
     ],
 )

@@ -147,19 +147,18 @@ def test_all_errors_are_listed(write):
 
 
 def test_all_incompatible_settings_are_listed():
-    radio = {"snr": "matrix", "burst_packets": 0.5, "coherence_packets": 2, "coherence_rounds": 3}
+    radio = {"snr": "matrix", "burst_packets": 0.5, "packet_errors": "sionna"}
     with pytest.raises(BadInput) as caught:
         parse({"radio": radio, "device": {"frequency": "deadline", "cpu_min_hz": 1e10}}, source="here")
     assert str(caught.value).splitlines() == [
         "here: 4 errors",
         "  radio.snr = matrix: needs radio.snr_file",
         "  radio.burst_packets = 0.5: must be 0 (no bursts) or at least 1",
-        "  radio.coherence_rounds = 3: cannot be combined with radio.coherence_packets = 2; set "
-        "radio.coherence_packets = 0",
+        "  radio.packet_errors = sionna: needs a code; set radio.code_rate below 1",
         "  device.cpu_min_hz = 1e+10: must be at most 1e+09 Hz, the lowest device.cpu_hz",
     ]
     with pytest.raises(
-        BadInput, match=r"(?s)here: 2 errors\n  graph\.kind = edges.*\n  runtime\.clock = paced"
+        BadInput, match=r"(?s)here: 2 errors\n  graph\.kind = edges.*\n  transport\.kind = memory"
     ):
         parse(
             {"graph": {"kind": "edges"}, "transport": {"kind": "memory"}, "runtime": {"clock": "paced"}},
@@ -226,7 +225,7 @@ def test_long_value_is_truncated(write):
         ),
         (
             {"data": {"kind": "synthetic"}, "model": {"kind": "vit"}},
-            "model.kind = vit: synthetic samples are not images",
+            "model.kind = vit: needs images",
         ),
         (
             {"data": {"kind": "fashion_mnist"}, "model": {"kind": "vit", "patch_size": 8}},
@@ -238,13 +237,13 @@ def test_long_value_is_truncated(write):
         ),
         (
             {"training": {"optimiser": "adamw", "momentum": 0.9}},
-            "training.momentum = 0.9: applies to sgd only; with training.optimiser = adamw set",
+            "training.momentum = 0.9: needs an optimiser without moments of its own",
         ),
         (
             {"training": {"optimizer": "adamw"}},
             "unknown setting 'training.optimizer': did you mean 'optimiser'?",
         ),
-        ({"data": {"kind": "synthetic"}}, "model.kind = cnn: synthetic samples are not images"),
+        ({"data": {"kind": "synthetic"}}, "model.kind = cnn: needs images"),
         (
             {"data": {"kind": "synthetic", "num_samples": 10}, "model": {"kind": "mlp"}},
             "data.num_samples = 10: must be at least 20, two for each of 10 classes",

@@ -2,6 +2,7 @@
 
 import json
 import math
+import re
 
 import numpy as np
 import pytest
@@ -258,16 +259,16 @@ def test_stream_numbers_of_quantities():
     [
         (
             "runtime.clock=wall",
-            "limits simulated time or energy, and runtime.clock = wall has none; use virtual or paced",
+            "needs simulated time and energy, .* set runtime.clock to virtual or paced",
         ),
         (
             "device.compute=measured",
-            "needs the cost of computing in advance; set device.compute = modelled",
+            "needs the cost of computing in advance, .* set device.compute = modelled",
         ),
     ],
 )
 def test_incompatible_budget(write, limit, setting, expected):
     settings = ["devices=2", f"budget.{limit.format(5)}", setting]
-    assert fault(write(""), settings) == f"budget.{limit.partition('=')[0]}: {expected}"
+    assert re.fullmatch(f"budget.{limit.partition('=')[0]} = .*: {expected}", fault(write(""), settings))
     load(write(""), settings[:-1])
     load(write(""), [*settings[:1], "budget.joules=[inf,inf]", setting])  # no limit at all

@@ -82,7 +82,7 @@ def test_plans_say_which_figures_are_doubtful(loaded, capsys):
         (BLE, ["radio.kind=analog"], "is a digital radio"),
         (BLE, ["radio.modulation=qam16"], "radio.modulation has no effect with radio.phy.kind = gfsk"),
         (BLE, ["radio.phy.spreading_factor=9"], "it needs radio.phy.kind = chirp"),
-        (BLE, ["radio.access=parallel", "radio.shared_bandwidth=true"], "needs its whole band"),
+        (BLE, ["radio.access=parallel", "radio.shared_bandwidth=true"], "can use a part of the band"),
         (BLE, ["radio.phy=3"], "radio.phy = 3: expected a section"),
         ("", ["radio.profile=wifi", "radio.code_rate=0.9"], "must be 0.5, 0.667 or 0.75"),
         ("", ["radio.profile=wifi", "radio.modulation=qam256"], "the fastest one is qam64"),

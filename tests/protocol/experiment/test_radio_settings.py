@@ -317,7 +317,9 @@ CONTRADICTIONS = {
     ),
     "sionna with a second gain": (
         ["radio.code_rate=0.5", "radio.coding_gain_db=3", "radio.packet_errors=sionna"],
-        "radio.packet_errors = sionna: its tables include the coding gain; set radio.coding_gain_db = 0",
+        "radio.packet_errors = sionna: needs an LDPC code, whose tables include the coding gain, so it "
+        "cannot be combined with radio.coding_gain_db = 3; set radio.packet_errors = formula, or set "
+        "radio.coding_gain_db = 0",
     ),
     "a threshold that silences rayleigh": (
         ["radio.kind=analog", "radio.analog.gain_threshold=20"],
@@ -337,12 +339,13 @@ CONTRADICTIONS = {
     ),
     "analog in parts of the band": (
         ["radio.kind=analog", "radio.access=parallel", "radio.shared_bandwidth=true"],
-        "radio.shared_bandwidth = true: an analog receiver needs the whole band; set it to false",
+        "radio.shared_bandwidth = true: needs a radio that can use a part of the band, so it cannot be "
+        "combined with radio.kind = analog; set radio.shared_bandwidth = false, or set radio.kind = digital",
     ),
     "a fade for packets and for rounds": (
         ["radio.coherence_packets=4", "radio.coherence_rounds=2"],
-        "radio.coherence_rounds = 2: cannot be combined with radio.coherence_packets = 4; "
-        "set radio.coherence_packets = 0",
+        "radio.coherence_rounds = 2: needs fades that last for whole rounds, so it cannot be combined with "
+        "radio.coherence_packets = 4; leave out radio.coherence_rounds, or set radio.coherence_packets = 0",
     ),
     "a Doppler shift beyond every carrier": (
         ["radio.doppler_hz=1e13"],
@@ -362,18 +365,18 @@ CONTRADICTIONS = {
     ),
     "mobility with a given SNR": (
         ["mobility.kind=random_waypoint", "radio.snr=given"],
-        "mobility.kind = random_waypoint: needs SNRs from positions, and radio.snr = given; "
-        "set radio.snr = geometry",
+        "mobility.kind = random_waypoint: needs SNRs or links that follow from positions, so it cannot be "
+        "combined with radio.snr = given; leave out mobility.kind, or set radio.snr = geometry",
     ),
     "mobility with an SNR matrix": (
         ["radio.snr=matrix", "radio.snr_file=snr.txt", "mobility.kind=random_waypoint"],
-        "mobility.kind = random_waypoint: needs SNRs from positions, and radio.snr = matrix; "
-        "set radio.snr = geometry",
+        "mobility.kind = random_waypoint: needs SNRs or links that follow from positions, so it cannot be "
+        "combined with radio.snr = matrix; leave out mobility.kind, or set radio.snr = geometry",
     ),
     "mobility with interference": (
         ["mobility.kind=random_waypoint", "radio.interference=add"],
-        "radio.interference = add: needs fixed positions, and mobility.kind = "
-        "random_waypoint; use avoid (a slot for each device) or none",
+        "radio.interference = add: needs fixed positions, so it cannot be combined with mobility.kind = "
+        "random_waypoint; set radio.interference to avoid or none, or leave out mobility.kind",
     ),
     "mobility with too long rounds": (
         ["mobility.kind=random_waypoint", "mobility.round_s=5001", "mobility.speed_max_m_s=20"],
@@ -382,13 +385,14 @@ CONTRADICTIONS = {
     ),
     "a deadline without simulated time": (
         ["runtime.clock=wall", "aggregation.round_deadline_air_s=1"],
-        "runtime.clock = wall: has no simulated time, which aggregation.round_deadline_air_s needs; "
-        "use virtual or paced",
+        "aggregation.round_deadline_air_s = 1: needs simulated time and energy, so it cannot be combined "
+        "with runtime.clock = wall; leave out aggregation.round_deadline_air_s, or set runtime.clock to "
+        "virtual or paced",
     ),
     "paced in one interpreter": (
         ["runtime.clock=paced", "transport.kind=memory"],
-        "runtime.clock = paced: with transport.kind = memory devices share one interpreter and delay each "
-        "other; use zmq",
+        "transport.kind = memory: needs devices that can take turns in one process, so it cannot be "
+        "combined with runtime.clock = paced; set transport.kind = zmq, or set runtime.clock = virtual",
     ),
     "a slowest frequency above the usual one": (
         ["budget.seconds=9", "device.frequency=deadline", "device.cpu_min_hz=1.5e9"],
@@ -401,11 +405,6 @@ CONTRADICTIONS = {
     "a slowest frequency above what may be drawn": (
         ["budget.seconds=9", "device.frequency=deadline", "device.cpu_hz={low=9e7, high=2e9}"],
         "device.cpu_min_hz = 1e+08: must be at most 9e+07 Hz, the lowest device.cpu_hz",
-    ),
-    "deadline frequency with measured computing": (
-        ["budget.seconds=9", "device.frequency=deadline", "device.compute=measured"],
-        "device.frequency = deadline: needs the number of processor cycles in advance; "
-        "set device.compute = modelled",
     ),
     "deadline frequency without a deadline": (
         ["device.frequency=deadline"],
@@ -426,8 +425,9 @@ CONTRADICTIONS = {
     ),
     "steps of AdamW normalised": (
         ["budget.joules=9", "training.local_steps=adaptive", "training.optimiser=adamw"],
-        "training.averaging = normalised: divides by the number of SGD steps, and "
-        "training.optimiser = adamw; use plain",
+        "training.averaging = normalised: needs updates that are plain sums of SGD steps, so it cannot be "
+        "combined with training.optimiser = adamw; set training.averaging = plain, or set "
+        "training.optimiser = sgd",
     ),
     "adaptive local steps without simulated time": (
         [
@@ -438,12 +438,15 @@ CONTRADICTIONS = {
             "training.local_steps=adaptive",
             "runtime.clock=wall",
         ],
-        "training.local_steps = adaptive: needs simulated energy and time, and runtime.clock = wall "
-        "has none; use virtual or paced",
+        "training.local_steps = adaptive: needs simulated time and energy, so it cannot be combined with "
+        "runtime.clock = wall; set training.local_steps to a number, or set runtime.clock to virtual or "
+        "paced",
     ),
     "measured over several threads": (
         ["device.compute=measured", "runtime.torch_threads=2"],
-        "device.compute = measured: measures the processor time of one thread; set runtime.torch_threads = 1",
+        "device.compute = measured: needs computing in one CPU thread, whose processor time it measures, so "
+        "it cannot be combined with runtime.torch_threads = 2; set device.compute = modelled, or set "
+        "runtime.torch_threads = 1",
     ),
 }
 
@@ -460,6 +463,11 @@ def test_contradictions(write, what):
 def test_contradictions_without_last_setting(write, what):
     settings, _ = CONTRADICTIONS[what]
     load(write(""), settings[:-1])
+
+
+def test_measured_computing_excludes_both_a_deadline_frequency_and_its_budget(write):
+    with pytest.raises(BadInput, match=r"2 errors\n  budget.seconds .*\n  device.frequency .* in advance"):
+        load(write(""), ["budget.seconds=9", "device.frequency=deadline", "device.compute=measured"])
 
 
 @pytest.mark.parametrize(

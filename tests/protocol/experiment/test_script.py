@@ -38,7 +38,7 @@ def test_a_script_has_an_open_end_and_keeps_its_settings_in_files_and_messages(f
         ("training.local_steps=adaptive", "training.local_steps"),
         ("training.loop=built_in", "training.loop"),
         ("budget.joules=1", "budget.joules"),
-        ("transport.kind=memory", "use zmq"),
+        ("transport.kind=memory", "set transport.kind = zmq"),
         ('attack=[{kind="label_flip", devices=[1]}]', "label_flip"),
         ("method=scaffold", "scaffold"),
         ("method=fedprox", "use method = fedavg"),

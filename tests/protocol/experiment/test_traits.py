@@ -8,15 +8,20 @@ import pytest
 
 from coordinator.network.network import lay_out
 from protocol.errors import BadInput
+from protocol.experiment.base.condition import Not, comparison
 from protocol.experiment.base.custom_component import OWN, PART_KEYS
 from protocol.experiment.base.trait import Trait
 from protocol.experiment.checks import conflicts, traits
 from protocol.experiment.checks.traits import PARTS, Part
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.inactive import ALSO_ACTIVE, NEEDS
 from protocol.experiment.files.resolve import Origins, parse, resolve
+from protocol.experiment.sections.attacks import Attack
+from protocol.experiment.sections.faults import Fault
 from tests.support.rehearsal import rehearse
 from tests.support.server_runs import minimum, quadratic
 
+TABLES = {"attack": Attack, "fault": Fault}
 KINDS = sorted(
     {part.key for part in PARTS if not (part.needs or part.breaks)}
     | {"aggregation.kind", "aggregation.rule", "aggregation.correction", "codec.kind", "radio.kind"}
@@ -29,20 +34,42 @@ def words(annotation):
     return set().union(*map(words, get_args(annotation)))
 
 
+def values_of(key):
+    """Return the words that a setting accepts."""
+    section, _, name = key.partition(".")
+    root, path = (TABLES[section], name) if section in TABLES else (Experiment, key)
+    annotation = reduce(lambda inner, name: inner.model_fields[name].annotation, path.split("."), root)
+    return words(annotation) | ({OWN} if key in PART_KEYS else set())
+
+
 @pytest.mark.parametrize("key", KINDS)
 def test_every_kind_declares_its_traits(key):
-    annotation = reduce(
-        lambda section, name: section.model_fields[name].annotation, key.split("."), Experiment
-    )
-    declared = {value for part in PARTS if part.key == key and not callable(part.when) for value in part.when}
-    assert declared == words(annotation) | ({OWN} if key in PART_KEYS else set())
+    rows = [part.when for part in PARTS if part.when.startswith(f"{key} = ") and not part.only]
+    assert {value for row in rows if " and " not in row for value in comparison(row)[1]} == values_of(key)
+
+
+def test_conditions_name_only_existing_settings_and_values():
+    """A misspelt value would never match, and so would silently drop a refusal."""
+    texts = [text for part in PARTS for text in part.when.split(" and ")]
+    compared = [comparison(text) if " " in text else (text, ()) for text in texts]
+    compared += [item for conditions in NEEDS.values() for one in conditions for item in one.items()]
+    for key, wanted in compared + [also[1:] for also in ALSO_ACTIVE.values()]:
+        values = wanted.values if isinstance(wanted, Not) else wanted
+        assert {value for value in values if value and isinstance(value, str)} <= values_of(key), key
+
+
+def test_any_of_several_faults_is_refused():
+    faults = [{"kind": kind, "devices": [1], "round": 1} for kind in ("slow", "kill", "mute")]
+    with pytest.raises(BadInput, match=r"^f: fault\.kind = kill: needs a process for each device"):
+        parse({"fault": faults, "transport": {"kind": "memory"}}, source="f")
 
 
 def test_a_new_part_needs_no_exception(monkeypatch):
     settings = {"codec": {"kind": "fp8"}}
     assert parse(settings, source="f").correction == "exact_diffusion"
-    biased = Part("codec.kind", ("fp8",), breaks=(Trait.KEEPS_MEAN,), instead="float32")
+    biased = Part("codec.kind = fp8", "float32", breaks=(Trait.KEEPS_MEAN,))
     monkeypatch.setattr(traits, "PARTS", (*PARTS, biased))
+    monkeypatch.setitem(traits.BROKEN_BY, Trait.KEEPS_MEAN, [biased])
     assert parse(settings, source="f").correction == "none"
     with pytest.raises(BadInput) as refused:
         parse(settings | {"aggregation": {"correction": "exact_diffusion"}}, source="f")

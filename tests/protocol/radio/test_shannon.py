@@ -151,8 +151,8 @@ def test_asynchronous_run_does_not_depend_on_the_order_of_frames():
 @pytest.mark.parametrize(
     ("setting", "text"),
     [
-        ("radio.phy.kind=ofdm", "is an ideal code, which a radio with"),
-        ("radio.access=csma", "in which all packets take equally long"),
+        ("radio.phy.kind=ofdm", "needs the textbook physical layer"),
+        ("radio.access=csma", "needs packets that may differ in duration"),
         ("radio.code_rate=0.5", "radio.code_rate has no effect with radio.modulation = shannon"),
         ("radio.target_packet_loss=0.2", "has no effect with radio.modulation = shannon"),
     ],

@@ -174,7 +174,7 @@ def test_bad_result_is_refused_before_the_start(tmp_path, body, error):
         (("graph.sleep_share=0.1", "training.calibration_rounds=2"), "never sleep"),
         (("graph.kind=exponential", "codec.turns=6"), "repeats after 4 rounds.* such as 5"),
         (("graph.fanout=11",), "must be below the 11 devices"),
-        (("graph.range_m=30", "graph.weights=uniform"), "needs a regular graph"),
+        (("graph.range_m=30", "graph.weights=uniform"), "uniform: needs a static graph"),
         (("graph.changes=true",), "no effect without a custom component"),
         (("graph.kind=random_pairs", "aggregation.rule=median"), "no honest device has more than 1"),
     ],
