@@ -110,7 +110,7 @@ class Participant:
             device=welcome.device,
             rounds=rounds,
             parameters=parameters,
-            lacks_model=self.files.lacks_model,
+            lacks_model=self.files.lacks_model or not parameters,
             alone_after=alone_after,
             why_early=why_early,
             warnings=take_warnings(),

@@ -519,6 +519,9 @@ class Roster:
                 messages += self.lose(member.device, RESTARTED)
             free = [m for m in self.members if m.lost and self.can_return(m.device)]
             member = self._numbers.replaced(hello, member, free, now_s)
+            if member is None and (self.stopped or self.phase is RunPhase.OVER):
+                # A refusal is bad input, after which a service would not wait for `hearsay resume`.
+                return [OutgoingMessage(peer, Stop(failure=ENDED)), *messages]
             if member is None:
                 reason = f"run {self.run_id} already has its {self.experiment.devices} devices"
                 return [OutgoingMessage(peer, Refuse(reason=reason)), *messages]
@@ -570,13 +573,14 @@ class Roster:
     def _rejoin(self, peer: bytes, rejoin: Rejoin, now_s: float) -> list[OutgoingMessage]:
         """Take a device back that has been without a coordinator; tell it who died meanwhile."""
         member = self.members.find(rejoin.device)
-        if member is None or rejoin.run_id != self.run_id:
+        if rejoin.run_id != self.run_id:
             return []
-        is_same = member.ready is None or member.peer == peer
-        if member.lost and not (is_same and self._was_only_silent(member)):
+        if member is None or self.phase is RunPhase.GATHERING:
+            return [OutgoingMessage(peer, Bye())]  # its site can join the resumed run once it has ended
+        if member.ready is not None and member.peer != peer:
+            return [OutgoingMessage(peer, Stop())]  # it went on unseen, and another process took its place
+        if member.lost and not self._was_only_silent(member):
             return []
-        if self.phase is RunPhase.GATHERING or (member.ready is not None and member.peer != peer):
-            return [OutgoingMessage(peer, Stop())]  # it went on unseen, and others took its place
         if member.lost:
             self.changed.append(member)
         self.members.connect(member, peer, rejoin.pid, rejoin.host)

@@ -141,7 +141,8 @@ class Control:
         self._outbox: Outbox | None = None
         self._rejoin: Rejoin | None = None
         self._scheduled_until = self._correction_epoch = 0
-        self._is_revoked = False
+        self._is_revoked = self._has_bye = False
+        self._stopped_grace_s = START_GRACE_WALL_S
         self.on_report: Callable[[Report], None] = lambda _: None
         self.on_message: Callable[[FromCoordinator, bytes], None] = lambda *_: None
         """Called with each message of the coordinator and its binary part, as soon as they are read."""
@@ -213,7 +214,7 @@ class Control:
                 self._absent_since = None
             elif self._absent_since is None:
                 self._absent_since, self._was_away = self._clock(), True
-            if self._is_amid_rounds and was_absent != (self._absent_since is not None):
+            if self._is_amid_rounds and self._was_away and was_absent != (self._absent_since is not None):
                 self.on_absence(not was_absent)
         return self._absent_since is not None
 
@@ -250,6 +251,8 @@ class Control:
                 return answer
             case Refuse():
                 raise BadInput(f"the coordinator at {self._url} refused: {answer.reason}")
+            case Stop() if answer.failure:
+                raise Leave(f"stopped by the coordinator before the start: {answer.failure}")
             case None:
                 self.check()
                 raise BadInput(
@@ -321,6 +324,7 @@ class Control:
     def begin(self, welcome: Welcome, ready: Ready) -> None:
         """Continue without the coordinator from now on, for as long as the experiment says."""
         self.grace_s = welcome.experiment.runtime.coordinator_grace_s
+        self._stopped_grace_s = welcome.experiment.runtime.liveness_wall_s
         self._is_amid_rounds = True
         if current_turn():
             self._report_wall_s = min(WORKER_REPORT_WALL_S, welcome.experiment.runtime.heartbeat_wall_s)
@@ -436,6 +440,8 @@ class Control:
     def keeps_waiting(self) -> bool:
         """Rejoin a coordinator that has returned; return whether to wait for it any longer."""
         self._send_reports_if_due()
+        if self.absent:  # its last message may have ended the run
+            self._unread = list(iter(lambda: self._receive(0), None))
         try:
             self.check()
         except Leave:
@@ -449,7 +455,7 @@ class Control:
         file, at most for the grace time. attend: is called meanwhile.
         """
         said = self.send_last(done)
-        while not self._terminated.is_set():
+        while not (self._has_bye or self._terminated.is_set()):
             attend()
             is_there = self._ensure_joined()
             message = self._receive(self._clock() + SLICE_WALL_S)
@@ -579,6 +585,9 @@ class Control:
                 message = from_coordinator(head)
             except FrameError as error:
                 raise RunError(f"{self._url} does not use protocol {PROTOCOL_VERSION}: {error}") from error
+            if isinstance(message, Stop | Bye):  # no other coordinator will ask for this process
+                self.grace_s = min(self.grace_s, self._stopped_grace_s)
+                self._has_bye |= isinstance(message, Bye)
             self.on_message(message, b"".join(payload))
             return message
 

@@ -32,7 +32,7 @@ def main(arguments=None):
         try:
             with simulate(plan) as fleet:
                 if args.verbose:
-                    print(f"{fleet.world.transcript}\n{plan}")
+                    print(f"{fleet.world.transcript}\n{plan}\nevent log: {fleet.digest()}")
         except Exception as error:  # noqa: BLE001  # the other plans still run
             num_failed += 1
             if args.verbose:

@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import signal
 import socket
 from contextlib import nullcontext
 from functools import cached_property
@@ -19,7 +20,7 @@ from coordinator.commands.run import resume, run
 from coordinator.control.relay import relay_of_run
 from coordinator.launch import fork_server
 from coordinator.launch.resources.gpus import Seen, query_gpus
-from coordinator.results.folder.run_folder import SUMMARY, has_run, is_unfinished
+from coordinator.results.folder.run_folder import SUMMARY, has_run, is_unfinished, owes_models
 from coordinator.results.log.event_log import read_events
 from coordinator.results.summary.summary import Summary
 from coordinator.results.summary.table import print_summary
@@ -104,6 +105,8 @@ class Coordinated(Fleet):
     def on_exit(self, target, process):
         if target == COORDINATOR:
             self.is_finished = not is_unfinished(self.folder)
+            if self.is_finished and not self.site_folder(0):  # a site stores its model by itself
+                self.is_finished = not owes_models(self.folder)
             if not (self.is_finished or process in self.struck) and len(self.coordinators) < MAX_COMMANDS:
                 for one in self.targets:
                     self.later(RESTART_S, self.start, one)
@@ -189,6 +192,27 @@ class Sites(Coordinated):
         super().on_exit(target, process)
         if target != COORDINATOR and process not in self.struck and process.exit_code != 2:
             self.world.after(RESTART_S, self.start, target)
+        if target == COORDINATOR and self.is_finished:
+            self.world.after(RESTART_S, self._stop_uninformed)
+
+    def _stop_uninformed(self):
+        """Stop sites that have stored their model, and could not learn that the run is over.
+
+        They wait for `runtime.coordinator_grace_s`, by default for ever.
+        """
+        may_miss_end = any(
+            f.kind in ("partition", "pause") or f.target == COORDINATOR for _, f in self.applied
+        )
+        for life in invariants.finishers(self).values():
+            if (
+                may_miss_end
+                and life.process.is_alive
+                and invariants.holds(self.site_folder(life.device), life)
+            ):
+                invariants.applied["uninformed sites"] += 1
+                self.struck.add(life.process)
+                life.process.signal(signal.SIGTERM)
+        self.world.after(RESTART_S, self._stop_uninformed)
 
     def has_ended(self):
         """Count a site that waits for the next run as ended."""

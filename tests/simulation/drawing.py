@@ -15,7 +15,7 @@ METHODS = (
     {"aggregation": {"kind": "server"}, "graph": {"kind": "star"}},
     {"aggregation": {"kind": "server", "correction": "scaffold"}, "graph": {"kind": "star"}},
     {"codec": {"kind": "rotated"}},
-    {},
+    {"aggregation": {"correction": "none"}},
 )
 KINDS = {
     "local": ("kill", "kill", "kill", "terminate", "pause", "pause", "full_disk"),
@@ -45,6 +45,8 @@ def draw_coordinated(seed, mode):
         round_ = min(round_ + random.choice((0, 0, 1, 2, 4)), settings["rounds"] - 1)
     if mode == "local" and random.random() < 0.3:
         runtime["restarts"] = 0
+    if mode == "local" and len(devices) == 4 and random.random() < 0.3:
+        settings["resources"], step_s = {"devices_per_process": 2}, step_s / 2
     if mode == "sites" and random.random() < 0.25:
         runtime["site_files"] = "local"
     has_server = settings.get("aggregation", {}).get("kind") == "server"

@@ -3,9 +3,11 @@
 import signal
 from contextlib import contextmanager
 from functools import partial
+from hashlib import sha256
 from itertools import product
 from math import inf
 
+from coordinator.results.log.event_log import has_log, read_lines
 from tests.simulation.plan import ALL, COORDINATOR
 from tests.simulation.system import simulation
 from tests.simulation.truth import Truth
@@ -49,6 +51,11 @@ class Fleet:
             except Exception as error:
                 error.add_note(f"{fleet.world.transcript}\n{plan}")
                 raise
+
+    def digest(self):
+        """Return a hash of the event log, with all its times."""
+        lines = read_lines(self.folder) if has_log(self.folder) else ()
+        return sha256(b"".join(lines).replace(bytes(self.world.folder), b"")).hexdigest()
 
     def host(self, target):
         return self.world.host("192.0.2.1" if target == COORDINATOR else f"192.0.2.{10 + target}")

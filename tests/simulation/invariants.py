@@ -3,6 +3,7 @@
 That the run ends is checked by `World.run`.
 """
 
+import signal
 from collections import Counter
 from itertools import permutations
 
@@ -29,6 +30,7 @@ def check_with_coordinator(fleet):
     stayed = {device: life for device, life in finishers(fleet).items() if device not in gone}
     assert {*stayed, *gone} == {*fleet.devices}, "a device counts as finished, and is not"
     healthy_devices_finish(fleet, stayed)
+    restarted_devices_return(fleet, stayed)
     rounds_are_logged_once(fleet, fleet.events, stayed)
     corrections_are_balanced(fleet)
     sites_keep_their_models(fleet)
@@ -41,7 +43,7 @@ def check_with_coordinator(fleet):
 
 def finishers(fleet):
     """Return the newest life of each device that has completed the last round."""
-    return {life.device: life for life in fleet.truth.lives if fleet.experiment.rounds - 1 in life.rounds}
+    return {life.device: life for life in fleet.truth.lives if life.has_finished}
 
 
 def no_process_crashes(fleet):
@@ -61,6 +63,18 @@ def healthy_devices_finish(fleet, stayed):
         assert began - hit <= {*stayed}, "a device without a fault has not finished"
 
 
+def restarted_devices_return(fleet, stayed):
+    """Once the faults are over, a new process takes part if a neighbour has some rounds left."""
+    settled_s = fleet.settled_s()
+    for device, newest in {life.device: life for life in fleet.truth.lives}.items():
+        is_killed = newest.process.exit_code == -signal.SIGKILL and fleet.plan.mode == "local"
+        if newest.process not in fleet.struck and not is_killed:
+            others = [life for life in stayed.values() if device in life.averager.peers.neighbours]
+            if any(sum(one.ended_s > settled_s + 1 for one in life.rounds.values()) > 2 for life in others):
+                applied["returned"] += 0 not in newest.rounds
+                assert device in stayed, f"a living device has not returned: {device}"
+
+
 def rounds_are_logged_once(fleet, events, stayed):
     reports = Counter((event.device, event.round) for event in events if event.kind == "report")
     assert set(reports.values()) <= {1}, "a report is logged twice"
@@ -78,7 +92,8 @@ def rounds_are_logged_once(fleet, events, stayed):
 def corrections_are_balanced(fleet):
     """Once the devices that are left are in step again, their corrections sum to zero."""
     lives, last = finishers(fleet), fleet.experiment.rounds - 1
-    if not fleet.plan.has_corrections or len(lives) < 2:
+    chosen = {fleet.experiment.correction, fleet.experiment.aggregation.method}
+    if not (chosen & {"exact_diffusion", "gradient_tracking"} and fleet.plan.is_traced) or len(lives) < 2:
         return
     calm = range(last + 1 - CALM_ROUNDS, last + 1)
     for life in lives.values():
@@ -92,7 +107,7 @@ def corrections_are_balanced(fleet):
     assert abs(drifts.sum(axis=0)).max() < 1e-5, "corrections do not sum to zero"
 
 
-def _holds(folder, life):
+def holds(folder, life):
     file = folder / parameters_file(life.device)
     stored = np.concatenate([x.ravel() for x in load_file(file).values()]) if file.is_file() else []
     return np.array_equal(np.sort(stored), np.sort(life.model))
@@ -101,15 +116,15 @@ def _holds(folder, life):
 def sites_keep_their_models(fleet):
     for device, life in finishers(fleet).items():
         if (folder := fleet.site_folder(device)) and life.process not in fleet.struck:
-            is_elsewhere = life.process.exit_code == EXIT_FAILED and _holds(fleet.folder, life)
+            is_elsewhere = life.process.exit_code == EXIT_FAILED and holds(fleet.folder, life)
             is_repeated = any(one.rounds for one in fleet.truth.after(life))
-            assert _holds(folder, life) or is_elsewhere or is_repeated, f"a site has lost its model: {device}"
+            assert holds(folder, life) or is_elsewhere or is_repeated, f"a site has lost its model: {device}"
 
 
 def run_folder_has_the_models(fleet, stayed):
     for device, life in stayed.items():
         site = fleet.site_folder(device)
-        if not _holds(fleet.folder, life):
+        if not holds(fleet.folder, life):
             is_local = site and fleet.experiment.runtime.site_files == "local"
             is_said = any(parameters_file(device) in line for line in fleet.summary.warnings)
             assert is_local or is_said, f"the run folder lacks a model without a warning: {device}"
@@ -146,7 +161,7 @@ def verdict_agrees_with_reach(fleet, summary, stayed):
     def are_connected(since):
         graph = nx.empty_graph(stayed, nx.DiGraph)
         graph.add_edges_from(
-            (a, b) for a, b in permutations(stayed, 2) if stayed[b].rounds[total - 1].newest[a] >= since
+            (a, b) for a, b in permutations(stayed, 2) if fleet.truth.newest(stayed[b].model)[a] >= since
         )
         return nx.is_strongly_connected(graph)
 

@@ -67,7 +67,7 @@ class World:
         if delay_s < inf:
             heappush(self._events, (self.now_s + delay_s, next(self.numbers), action, arguments))
 
-    def run(self, until, limit_s=400.0):
+    def run(self, until, limit_s=300.0):
         """Advance until a condition holds; raises Hang with the stacks of all threads."""
         events, end_s = self._events, self.now_s + limit_s
         while not until():

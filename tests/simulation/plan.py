@@ -42,7 +42,8 @@ class Plan:
     """Its `repr` is the code that creates it."""
 
     mode: str
-    """local: `hearsay run` starts the devices. sites: they run `hearsay join`. standalone: no coordinator."""
+    """local: `hearsay run` starts the devices. sites: they run `hearsay join`. scripts: sites that call
+    `hearsay.join`. standalone: sites without a coordinator."""
     faults: tuple[Fault, ...] = ()
     settings: dict = field(default_factory=dict)
     """Merged into the sections of SMALL."""
@@ -54,11 +55,6 @@ class Plan:
     def is_traced(self):
         """Whether tracers show exactly what was mixed; a lossy codec adds noise to them."""
         return "codec" not in self.settings
-
-    @property
-    def has_corrections(self):
-        chosen = self.settings.get("aggregation", {}).values()
-        return self.is_traced and ("exact_diffusion" in chosen or "gradient_tracking" in chosen)
 
     def experiment(self):
         return parse(merged(SMALL, self.settings), source="the plan")

@@ -11,7 +11,7 @@ import numpy as np
 from node.averager import Averager, create_averager
 from tests.simulation.kernel import Process, running
 
-_begin_round, _end_round = Averager.begin_round, Averager.end_round
+_begin_round, _end_round, _end = Averager.begin_round, Averager.end_round, Averager.end
 
 
 @dataclass
@@ -38,6 +38,8 @@ class Life:
     rounds: dict[int, Round] = field(default_factory=dict)
     model: np.ndarray | None = None
     """After its newest round."""
+    has_finished: bool = False
+    """Whether it has a model of the last round; a neighbour or a checkpoint may have provided that."""
 
     @property
     def values(self):
@@ -57,6 +59,7 @@ class Truth:
             create_averager: self._create,
             (Averager, "begin_round"): self._begin_round,
             (Averager, "end_round"): self._end_round,
+            (Averager, "end"): self._end,
         }
 
     def after(self, life):
@@ -67,7 +70,8 @@ class Truth:
         """Return the devices whose training is in a model."""
         return set(np.flatnonzero(life.model[: self._num_devices]).tolist())
 
-    def _newest(self, values):
+    def newest(self, values):
+        """Return for each device its newest round that has reached a model."""
         tracers = values[self._num_devices : self._num_tracers].reshape(self._num_devices, -1)
         return ((tracers != 0) * np.arange(1, self._num_rounds + 1)).max(axis=1) - 1
 
@@ -82,7 +86,7 @@ class Truth:
     def _begin_round(self, averager, round_):
         life = self._lives[id(averager)]
         self._on_round(round_)
-        newest = self._newest(life.values)
+        newest = self.newest(life.values)
         goes_on = _begin_round(averager, round_)
         self._before[id(averager)] = newest, life.values[: self._num_tracers].copy()
         return goes_on
@@ -97,9 +101,15 @@ class Truth:
             thread.compute(self._step_s * random.uniform(0.8, 1.2))
         trained = values.copy()
         outcome = _end_round(averager, round_, learned)
-        life.model, newest = values.copy(), self._newest(values)
+        life.model, newest = values.copy(), self.newest(values)
+        life.has_finished = round_ + 1 == self._num_rounds
         known[life.device] = self._num_rounds
         drift = values - trained if averager.bias is None else averager.bias.numpy().copy()
         life.rounds[round_] = Round(thread.world.now_s, newest, bool((newest > known).any()), drift)
         thread.world.note(f"device {life.device}", f"[round {round_}: has {newest.tolist()}]")
         return outcome
+
+    def _end(self, averager, num_rounds, **options):
+        life = self._lives[id(averager)]
+        life.model, life.has_finished = life.values.copy(), num_rounds == self._num_rounds
+        _end(averager, num_rounds, **options)

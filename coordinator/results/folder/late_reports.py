@@ -20,14 +20,14 @@ def add_late_reports(path: Path) -> None:
     with RunFolder.join(path) as folder:
         run, rounds = folder.history, RoundLog(folder.history, folder.record)
         finished = {event.device for event in run.left} | run.finished.keys()
-        ways = {}
+        ends = {}
         for device, line, sample in take_unsent(folder.path):
             try:
                 message = from_device(line)
             except FrameError:  # the disk was full
                 continue
             if isinstance(message, Done):
-                ways[device] = message.large_payload_bytes
+                ends[device] = message
                 if message.warnings:
                     folder.record(Warned(device=device, warnings=message.warnings))
             match message:
@@ -49,7 +49,8 @@ def add_late_reports(path: Path) -> None:
                     how="finished",
                     rounds=tuple(device.last_round + 1 for device in run.devices),
                     wall_s=run.ended.wall_s,
-                    large_payload_bytes=sum_by_way(ways.values()),
+                    without_model=tuple(device for device in sorted(ends) if ends[device].lacks_model),
+                    large_payload_bytes=sum_by_way(done.large_payload_bytes for done in ends.values()),
                 )
             )
             folder.keep_last_checkpoints()

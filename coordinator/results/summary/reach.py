@@ -49,12 +49,15 @@ def reach_of(run: History, experiment: Experiment) -> Reach | None:
     if not run.influence.is_known:
         return None
     last = [None if one.last_mixed_round < 0 else one.last_mixed_round for one in run.devices]
-    counts = (
-        _has_trained(run, device) if round_ is None else run.influence.of(device).bit_count()
-        for device, round_ in enumerate(last)
-    )
+    own = [run.influence.of(d) & (1 << d if round_ is None else -1) for d, round_ in enumerate(last)]
+    sets, rounds = own.copy(), run.ended.rounds
+    for edge in run.started.edges if run.arrivals else ():
+        for taker, donor in (edge.devices, edge.devices[::-1]):
+            # A device that arrives after the last round copies a final model, and has no report to say so.
+            if taker in run.arrivals and rounds[taker] > run.devices[taker].last_round + 1:
+                sets[taker] |= own[donor]
     return Reach(
-        devices=tuple(map(int, counts)),
+        devices=tuple(one.bit_count() for one in sets),
         last_mixed_round=tuple(last),
         warnings=reach_warnings(run, experiment),
     )

@@ -63,11 +63,11 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
 
 
 def missing_models(devices: Sequence[int], experiment: Experiment) -> tuple[str, ...]:
-    """Warn of each site that had not stored its model when the run ended."""
-    resume = "" if experiment.has_script else ", or else after hearsay resume"
+    """Warn of each device that had not stored its model when the run ended."""
+    resume = "" if experiment.has_script else ", or else hearsay resume repeats the last rounds"
     return tuple(
-        f"device {device} could not store its model in its site folder; free disk space there: the site "
-        f"then stores the model if it still runs{resume}"
+        f"device {device} could not store its model; free disk space on its host: a site that still runs "
+        f"then stores it{resume}"
         for device in devices
     )
 

@@ -1,0 +1,50 @@
+"""Plans with a coordinator that once violated an invariant; `simulate` checks all of them."""
+
+import pytest
+
+from protocol.errors import EXIT_BAD_INPUT, EXIT_LEFT
+from tests.simulation.plan import COORDINATOR, Fault, Plan
+from tests.simulation.runner import simulate
+
+
+def exit_codes(fleet, device):
+    return [one.exit_code for one in fleet.world.processes.values() if one.name == f"device {device}"]
+
+
+def test_sites_that_outlive_a_failed_run_join_its_resume():
+    plan = Plan("sites", (Fault("partition", COORDINATOR, 5, lasts_s=8),), {"devices": 2, "rounds": 7})
+    with simulate(plan) as fleet:
+        assert [one.exit_code for one in fleet.coordinators] == [1, 0]
+
+
+def test_a_site_that_arrives_during_a_stop_is_not_refused_as_bad_input():
+    faults = (
+        Fault("kill", 1, 1, lasts_s=1),
+        Fault("pause", 0, 1, lasts_s=2.5),
+        Fault("terminate", COORDINATOR, 1, 1),
+    )
+    with simulate(Plan("sites", faults, {"devices": 2, "rounds": 3})) as fleet:
+        assert EXIT_LEFT in exit_codes(fleet, 1)
+        assert EXIT_BAD_INPUT not in exit_codes(fleet, 1)
+
+
+def test_a_stopped_site_does_not_wait_for_the_coordinator_that_has_ended():
+    faults = Fault("late", 2, 1), Fault("pause", 2, 2, lasts_s=5, delay_s=0.3)
+    with simulate(Plan("sites", faults, {"rounds": 3, "runtime": {"start_devices": 2}}, step_s=1)) as fleet:
+        assert "stopped by the coordinator" in fleet.processes[2].output
+        assert not fleet.struck
+
+
+@pytest.mark.parametrize("others", [(), (Fault("kill", COORDINATOR, 4, lasts_s=8, delay_s=0.2),)])
+def test_a_resume_gives_local_devices_the_models_that_they_could_not_write(others):
+    faults = Fault("full_disk", 0, 5, lasts_s=1), Fault("pause", COORDINATOR, 5, lasts_s=2), *others
+    with simulate(Plan("local", faults, {"devices": 2, "rounds": 6})) as fleet:
+        assert [event.round for event in fleet.events if event.kind == "resumed"] == [4]
+
+
+def test_reach_includes_a_model_that_is_copied_after_the_last_round():
+    delays_done = Fault("partition", 1, 0, lasts_s=1.5, delay_s=1, others=(COORDINATOR,))
+    faults = Fault("kill", 0, 0, lasts_s=0.2, delay_s=0.1), delays_done
+    plan = Plan("sites", faults, {"devices": 2, "rounds": 1}, step_s=1.6)
+    with simulate(plan) as fleet:
+        assert fleet.summary.reach.devices == (1, 1)

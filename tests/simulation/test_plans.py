@@ -1,0 +1,60 @@
+"""A sample of the plans of `python -m tests.simulation`, and what makes them repeatable."""
+
+import os
+import socket
+import subprocess
+import sys
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.simulation.__main__ import main
+from tests.simulation.plan import COORDINATOR, Fault, Plan
+from tests.simulation.runner import draw, simulate
+from tests.simulation.system import simulation
+
+
+@pytest.mark.parametrize("seed", range(18))
+def test_a_drawn_plan_keeps_the_invariants(seed):
+    with simulate(draw(seed)):
+        pass
+
+
+def digest_of(plan):
+    with simulate(plan) as fleet:
+        return fleet.digest()
+
+
+def test_a_seed_repeats_its_event_log():
+    faults = Fault("kill", COORDINATOR, 1, lasts_s=0.5), Fault("power_off", 1, 2, lasts_s=1)
+    plan = Plan("sites", faults, {"devices": 2, "rounds": 5})
+    assert digest_of(plan) == digest_of(plan) != digest_of(replace(plan, seed=1))
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_seeds_repeat_their_event_logs_in_another_process():
+    command = [sys.executable, "-m", "tests.simulation", "--plans", "6", "--verbose"]
+    environment = os.environ | {"PYTHONHASHSEED": "random"}
+    printed = subprocess.check_output(command, cwd=Path(__file__).parents[2], env=environment, text=True)
+    for seed in reversed(range(6)):
+        assert digest_of(draw(seed)) in printed
+
+
+def test_corrections_that_are_not_reset_after_a_death_fail_a_plan(monkeypatch, capsys):
+    settings = {"aggregation": {"correction": "exact_diffusion"}, "runtime": {"restarts": 0}}
+    plan = Plan("local", (Fault("kill", 1, 3),), settings)
+    monkeypatch.setattr("tests.simulation.__main__.draw", lambda _: plan)
+    assert main(["--plans", "1"]) == 0
+    monkeypatch.setattr("coordinator.control.roster.Roster._reset_corrections", lambda _: [])
+    assert main(["--plans", "1", "--first-seed", "7"]) == 1
+    printed = capsys.readouterr().out
+    assert f"corrections do not sum to zero\n  {plan}" in printed
+    assert "python -m tests.simulation --first-seed 7 --plans 1 --verbose" in printed
+
+
+@pytest.mark.parametrize("program", [socket.socket, lambda: subprocess.call([sys.executable, "-V"])])
+def test_simulated_processes_get_no_real_socket_or_process(program):
+    with simulation(0) as world, pytest.raises(AssertionError, match="has asked for a real"):
+        world.call(world.host("192.0.2.1"), program)
