@@ -153,20 +153,15 @@ class Planner:
 
     def _why_short(self, number: int, exchange_max_energy_j: float) -> str:
         """Say why the budgets do not cover so many exchanges; empty if they do."""
-        left, hardware = self._left(), self._radio.hardware
-        needed = self._rule.reserve(number, exchange_max_energy_j)
+        left, needed = self._left(), self._rule.reserve(number, exchange_max_energy_j)
+        if not (limit := left.lacks(needed)):
+            return ""
+        budgets, unit = (left, self._radio.hardware.budget, needed), "J" if limit == "joules" else "s"
+        rest, total, cost = (one.energy_j if limit == "joules" else one.air_s for one in budgets)
         exchanges = "an exchange" if number == 1 else f"{number} exchanges"
-        if left.energy_j < needed.energy_j:
-            return (
-                f"{left.energy_j:.3g} J of its {hardware.budget_j:g} J are left, and {exchanges} may take "
-                f"{needed.energy_j:.3g} J"
-            )
-        if left.air_s < needed.air_s:
-            return (
-                f"{left.air_s:.3g} s of its {hardware.budget_air_s:g} s are left, and {exchanges} may take "
-                f"{needed.air_s:.3g} s"
-            )
-        return ""
+        return (
+            f"{rest:.3g} {unit} of its {total:g} {unit} are left, and {exchanges} may take {cost:.3g} {unit}"
+        )
 
     def _why_cut(self) -> str:
         """Say why this round has become the device's last one; empty if it has not."""
@@ -186,5 +181,4 @@ class Planner:
         return self._rule.wanted_steps(round_, left, exchange_max_energy_j, self._loss)
 
     def _left(self) -> Budget:
-        radio, hardware = self._radio, self._radio.hardware
-        return Budget(energy_j=hardware.budget_j - radio.spent_j, air_s=hardware.budget_air_s - radio.air_s)
+        return self._radio.hardware.budget.minus(self._radio.spent_j, self._radio.air_s)

@@ -17,8 +17,7 @@ from coordinator.planning.convergence.theory import plan_theory
 from coordinator.planning.overview import plan_tables
 from coordinator.planning.plan_fields import PlanFields, PlannedDevice, PlannedLink
 from coordinator.planning.server import plan_server
-from coordinator.planning.sustained import sustained_round_s, sustained_server_round_s
-from coordinator.planning.work import plan_work
+from coordinator.planning.work import PlannedRun, plan_work
 from coordinator.results.sinks import check_sinks
 from coordinator.results.summary.evaluation_cost import evaluation_warnings
 from coordinator.results.summary.notebook import as_html, as_text
@@ -29,6 +28,7 @@ from coordinator.schedule.pricing.changing import fullest_access
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.server.replay import price_server
+from coordinator.schedule.routes.costs import Cost
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.conflicts import MAX_PAIRED_DEVICES
 from protocol.experiment.cycles import cycles_warnings, with_flops
@@ -104,14 +104,14 @@ def make_plan(
     if has_server:
         costs = price_server(inputs)
         run, aggregation = plan_server(inputs, described.private_steps, costs)
-        collided, sustained_s = costs.collided, sustained_server_round_s(experiment, run, silence_s)
+        collided, sustained_s = costs.collided, _sustained_server_round_s(experiment, run, silence_s)
         unused += unused_update_warnings(
             experiment, experiment.rounds, costs.always_late, uses_clients=costs.uses_clients
         )
     else:
         first = compared or plan_gossip(inputs)
         run = plan_work(experiment, network, first, described.private_steps)
-        collided, sustained_s = first.cost.collided, sustained_round_s(experiment, first.cost)
+        collided, sustained_s = first.cost.collided, _sustained_round_s(experiment, first.cost)
         if has_links and (network.rounds or experiment.radio.contends):
             aggregation = plan_only_gossip(experiment, first)
     if has_links and epochs and compared and not costs_only:
@@ -321,3 +321,19 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
             f"training.device_weights = equal: devices have {min(samples)} to {max(samples)} samples but the "
             f"same weight; `samples` weights them by their number"
         )
+
+
+def _sustained_round_s(experiment: Experiment, cost: Cost) -> float:
+    """Return the time between the ends of successive aggregations under a duty cycle, in the long run."""
+    if experiment.radio.duty_cycle == 1 or cost.ends is None:
+        return 0.0
+    settled_s = cost.ends(cost.ends(np.zeros((1, experiment.devices))))
+    return float(np.mean(cost.ends(settled_s).max(axis=1) - settled_s.max(axis=1)))
+
+
+def _sustained_server_round_s(experiment: Experiment, run: PlannedRun, silence_s: float) -> float:
+    """Return the mean round with the silence after the last superframe; devices compute during it."""
+    if not silence_s:
+        return 0.0
+    num_rounds = max(run.rounds_taken(experiment.rounds))
+    return (run.air_s + max(silence_s - planned_compute_s(experiment), 0.0)) / num_rounds

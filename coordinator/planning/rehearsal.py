@@ -6,7 +6,7 @@ the start, so the limit due to drift is that of a run that learns nothing.
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from math import ceil
+from math import ceil, inf
 
 from coordinator.network.network import Network
 from coordinator.schedule.cost_estimate import ExchangeCost, estimate_costs, first_outlook
@@ -27,14 +27,50 @@ MOST_DECISIONS = 50_000
 
 
 @dataclass
-class SimulatedDevice:
-    """One simulated device: its decisions, and what it has spent so far."""
+class Account:
+    """What a device has spent so far in a plan, with or without a server, and whether it has left."""
 
-    experiment: Experiment
-    hardware: Hardware
-    exchange: ExchangeCost
-    max_energy_j: float
+    rule: StepRule
+    max_energy_j: float = 0.0
     """Worst-case energy of one exchange, without idling."""
+    most_steps: float = inf
+    """Local steps that its privacy budget allows."""
+    joules: float = 0.0
+    air_s: float = 0.0
+    steps: int = 0
+    """Local steps of all rounds together."""
+    rounds: int = 0
+    """Rounds in which it was present, sampled or not."""
+    stopped_by: Binding | None = None
+    """Budget that ends the device's part in the run before the last round."""
+
+    @property
+    def hardware(self) -> Hardware:
+        """Its hardware and budgets."""
+        return self.rule.hardware
+
+    @property
+    def left(self) -> Budget:
+        """Remaining budgets."""
+        return self.hardware.budget.minus(self.joules, self.air_s)
+
+    def reserve(self, number: int) -> None:
+        """Stop the device unless its budgets cover so many exchanges."""
+        self.stopped_by = self.left.lacks(self.rule.reserve(number, self.max_energy_j)) or self.stopped_by
+
+    def count_rounds(self, steps: int, times: int) -> int:
+        """Count so many equal rounds; return the local steps of each, which a privacy budget may cut."""
+        steps = int(min(steps, (self.most_steps - self.steps) / times))
+        self.steps += times * steps
+        self.rounds += times
+        return steps
+
+
+@dataclass(kw_only=True)
+class SimulatedDevice(Account):
+    """The account of a device without a server, and its decisions."""
+
+    exchange: ExchangeCost
     wanted: int
     coding_cycles: float = 0.0
     """Processor cycles of compression in a round."""
@@ -44,51 +80,21 @@ class SimulatedDevice:
     """Time by which its mean round is shorter than that of the last device to finish."""
     binding: Binding | None = None
     """What limits the local steps of the first round; None if local steps are fixed."""
-    stopped_by: Binding | None = None
-    """Budget that ends the device's part in the run before the last round."""
-    joules: float = 0.0
-    air_s: float = 0.0
-    rounds: int = 0
-    num_local_steps: int = 0
-    """Local steps of all rounds together."""
-    most_steps: int | None = None
     first: int = 0
     last: int = 0
-    number: int = 0
-    """Local steps in this round."""
     busy_s: float = 0.0
     """Computing time in this round."""
 
     @property
-    def left(self) -> Budget:
-        """Remaining budgets."""
-        return Budget(
-            energy_j=self.hardware.budget_j - self.joules, air_s=self.hardware.budget_air_s - self.air_s
-        )
-
-    @property
     def idle_power_w(self) -> float:
         """Mean over the rounds, with those that it sleeps."""
-        asleep_w = (1 - self.awake_share) * self.experiment.device.sleep_power_w
+        asleep_w = (1 - self.awake_share) * self.rule.experiment.device.sleep_power_w
         return self.awake_share * self.hardware.idle_power_w + asleep_w
 
     @property
     def costs(self) -> PlannedCosts:
         """Cost of a round."""
         return self.exchange.of_round(self.hardware)
-
-    @property
-    def rule(self) -> StepRule:
-        """Its rule if all exchanges have the expected cost."""
-        expected = self.costs.aggregation_j, self.exchange.waiting_air_s, self.exchange.air_s
-        return StepRule(self.experiment, self.hardware, *map(RunningMean, expected))
-
-    def needs(self, needed: Budget) -> None:
-        """Stop the device if less than this budget is left."""
-        if self.left.energy_j < needed.energy_j:
-            self.stopped_by = "joules"
-        elif self.left.air_s < needed.air_s:
-            self.stopped_by = "seconds"
 
 
 def rehearse(
@@ -105,7 +111,7 @@ def rehearse(
     round_ = 0
     while round_ < experiment.rounds:
         for state in simulated:
-            state.needs(state.rule.reserve(1, state.max_energy_j))
+            state.reserve(1)
         active = [state for state in simulated if state.stopped_by is None]
         if not active:
             break
@@ -131,27 +137,35 @@ def _simulated(experiment: Experiment, network: Network, plan: EpochPlan) -> lis
             float(plan.cost.radio_j[device]) + coding_j, first.exchange_air_s, first.waiting_air_s
         )
         max_energy_j = exchange_max_energy_j(experiment, network, plan, device) + coding_j
-        awake = float(network.rounds.awake_shares[device]) if network.rounds else 1.0
-        lead_s = 0.0 if plan.cost.lead_s is None else float(plan.cost.lead_s[device])
-        simulated.append(
-            SimulatedDevice(
-                experiment, hardware, exchange, max_energy_j, first.local_steps, cycles, awake, lead_s
-            )
+        state = SimulatedDevice(
+            _rule(experiment, hardware, exchange),
+            max_energy_j,
+            exchange=exchange,
+            wanted=first.local_steps,
+            coding_cycles=cycles,
+            awake_share=float(network.rounds.awake_shares[device]) if network.rounds else 1.0,
+            lead_s=0.0 if plan.cost.lead_s is None else float(plan.cost.lead_s[device]),
         )
+        simulated.append(state)
     for state in simulated if experiment.training.is_adaptive else ():
         state.binding = decide(first_outlook(experiment, state.hardware, state.costs)).binding
     return simulated
+
+
+def _rule(experiment: Experiment, hardware: Hardware, exchange: ExchangeCost) -> StepRule:
+    """Return the rule of a device if all exchanges have the expected cost."""
+    expected = exchange.of_round(hardware).aggregation_j, exchange.waiting_air_s, exchange.air_s
+    return StepRule(experiment, hardware, *map(RunningMean, expected))
 
 
 def _simulate_rounds(plan: EpochPlan, active: list[SimulatedDevice], *, round_: int, times: int) -> None:
     """Simulate equal rounds, as many as `times`: all devices compute, wait for the slowest, and exchange."""
     for state in active:
         hardware, left, rule = state.hardware, state.left, state.rule
-        state.number = rule.covered_steps(round_, left, state.max_energy_j, state.wanted)
-        if state.most_steps is not None:
-            state.number = min(state.number, (state.most_steps - state.num_local_steps) // times)
-        hz = rule.cpu_hz(round_, left, state.number)
-        cycles = state.number * hardware.local_step_cycles
+        covered = rule.covered_steps(round_, left, state.max_energy_j, state.wanted)
+        state.last = state.count_rounds(covered, times)
+        hz = rule.cpu_hz(round_, left, state.last)
+        cycles = state.last * hardware.local_step_cycles
         state.busy_s = cycles / hz + hardware.compute_air_s(state.coding_cycles)
         state.joules += times * state.awake_share * hardware.switched_capacitance * hz**2 * cycles
     slowest_s = max(state.busy_s for state in active)
@@ -160,13 +174,11 @@ def _simulate_rounds(plan: EpochPlan, active: list[SimulatedDevice], *, round_: 
         # A device measures its compression as part of the exchange, and reserves time for both.
         exchange_s = state.hardware.compute_air_s(state.coding_cycles) + plan.event.air_s
         state.exchange = ExchangeCost(state.exchange.joules, exchange_s, slowest_s - state.busy_s)
+        state.rule = _rule(state.rule.experiment, state.hardware, state.exchange)
         spent_j = state.joules + times * (state.exchange.joules + state.idle_power_w * round_s)
         state.joules = min(spent_j, state.hardware.budget_j)  # no device sends or waits beyond its budget
         state.air_s += times * round_s
-        state.first = state.number if round_ == 0 else state.first
-        state.last = state.number
-        state.rounds += times
-        state.num_local_steps += times * state.number
+        state.first = state.last if round_ == 0 else state.first
 
 
 def _plan_round(experiment: Experiment, state: SimulatedDevice, round_: int) -> None:
@@ -176,7 +188,7 @@ def _plan_round(experiment: Experiment, state: SimulatedDevice, round_: int) -> 
     """
     rule = state.rule
     needed = rule.reserve(rule.num_exchanges_to_enter(round_), state.max_energy_j)
-    state.needs(rule.after_exchange(needed, 1))
+    state.stopped_by = state.left.lacks(rule.after_exchange(needed, 1))
     if experiment.training.is_adaptive and state.stopped_by is None:
         state.wanted = rule.wanted_steps(round_, state.left, state.max_energy_j)
 

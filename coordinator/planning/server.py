@@ -1,15 +1,24 @@
 """Work and aggregation in the plan of a run with a server."""
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from math import inf
 
+import numpy as np
+
 from coordinator.planning.aggregation import Alternative, PlannedAggregation, plan_only
-from coordinator.planning.server_budgets import Account, rehearse_server
-from coordinator.planning.work import PlannedRun, PlannedWork, budget_share
+from coordinator.planning.rehearsal import Account
+from coordinator.planning.work import PlannedRun, PlannedWork, work_of
+from coordinator.schedule.cost_estimate import estimate_server_costs
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
-from coordinator.schedule.pricing.server.replay import ServerCosts, price_server
+from coordinator.schedule.pricing.server.replay import (
+    ServerCosts,
+    ServerReplay,
+    num_replayed_rounds,
+    price_server,
+)
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, num_chosen
+from protocol.link.budgets.step_rule import RunningMean, StepRule
 from protocol.radio.hardware import fleet
 
 WAITS = "the server waits for the slowest sampled client"
@@ -21,20 +30,17 @@ def plan_server(
     """Return the work of all devices, and the mean aggregation of a round.
 
     most_steps: local steps that the privacy budget of each device allows; empty: any number.
-    costs: the result of `price_server`, if it is known.
+    costs: the result of `price_server`, if it is known. Raises BadInput if a budget allows no round.
     """
     experiment, costs = inputs.experiment, costs or price_server(inputs)
-    if experiment.budget.limited:
-        run = _limited_run(rehearse_server(inputs, most_steps))
-    else:
-        run = _run(experiment, costs, most_steps)
-    return run, _aggregation(experiment, costs)
-
-
-def _limited_run(accounts: Sequence[Account]) -> PlannedRun:
-    devices = tuple(map(_limited_work, accounts))
+    accounts, estimates = [], estimate_server_costs(inputs)
+    for device, own in enumerate(fleet(experiment)):
+        expected = map(RunningMean, (estimates[device].exchange_j, 0.0, estimates[device].exchange_air_s))
+        rule = StepRule(experiment, own, *expected)
+        accounts.append(Account(rule, most_steps=most_steps[device] if most_steps else inf))
+    devices = tuple(_limited(inputs, accounts) if experiment.budget.limited else _unlimited(costs, accounts))
     ends_run = accounts[SERVER].stopped_by is not None
-    return PlannedRun(
+    run = PlannedRun(
         devices=devices,
         bottleneck=SERVER if ends_run else None,
         bottleneck_reason="the server, whose budget ends the run" if ends_run else WAITS,
@@ -43,66 +49,85 @@ def _limited_run(accounts: Sequence[Account]) -> PlannedRun:
         joules=sum(work.joules for work in devices),
         air_s=max(work.air_s for work in devices),
     )
+    return run, _aggregation(experiment, costs)
 
 
-def _limited_work(account: Account) -> PlannedWork:
-    rule, own = account.rule, account.rule.hardware
-    return PlannedWork(
-        local_steps_first=own.local_steps,
-        local_steps_mean=account.steps / max(account.rounds, 1),
-        local_steps_last=own.local_steps,
-        rounds=account.rounds,
-        binding=None,
-        stopped_by=account.stopped_by,
-        joules=account.joules,
-        joules_share=budget_share(account.joules, own.budget_j),
-        air_s=account.air_s,
-        air_s_share=budget_share(account.air_s, own.budget_air_s),
-        exchange_j=rule.exchange_j.mean,
-        exchange_air_s=rule.exchange_air_s.mean,
-        local_steps_affordable=None,
-        local_steps_best=None,
-    )
-
-
-def _run(experiment: Experiment, costs: ServerCosts, most_steps: Sequence[int]) -> PlannedRun:
-    devices = []
-    for own, times, radio_j, most in zip(
-        fleet(experiment),
-        costs.rounds_chosen,
-        costs.tx_j + costs.rx_j + costs.coding_j,
-        most_steps or (inf,) * experiment.devices,
-        strict=True,
-    ):
-        steps = min(times * own.local_steps, most)
+def _unlimited(costs: ServerCosts, accounts: Sequence[Account]) -> Iterator[PlannedWork]:
+    """Yield the work of devices that stay for all rounds."""
+    radios_j = costs.tx_j + costs.rx_j + costs.coding_j
+    for account, times, radio_j in zip(accounts, costs.rounds_chosen, radios_j, strict=True):
+        own, num_rounds = account.hardware, account.rule.experiment.rounds
+        steps = min(times * own.local_steps, account.most_steps)
         waiting_air_s = costs.air_s - steps * own.local_step_air_s
-        devices.append(
-            PlannedWork(
-                local_steps_first=own.local_steps,
-                local_steps_mean=steps / experiment.rounds,
-                local_steps_last=own.local_steps,
-                rounds=round(times),
-                binding=None,
-                stopped_by=None,
-                joules=steps * own.local_step_j + radio_j + own.idle_power_w * costs.air_s,
-                joules_share=None,
-                air_s=costs.air_s,
-                air_s_share=None,
-                exchange_j=(radio_j + own.idle_power_w * waiting_air_s) / experiment.rounds,
-                exchange_air_s=waiting_air_s / experiment.rounds,
-                local_steps_affordable=None,
-                local_steps_best=None,
-            )
+        yield work_of(
+            account,
+            local_steps_mean=steps / num_rounds,
+            rounds=round(times),
+            joules=steps * own.local_step_j + radio_j + own.idle_power_w * costs.air_s,
+            air_s=costs.air_s,
+            exchange_j=(radio_j + own.idle_power_w * waiting_air_s) / num_rounds,
+            exchange_air_s=waiting_air_s / num_rounds,
         )
-    return PlannedRun(
-        devices=tuple(devices),
-        bottleneck=None,
-        bottleneck_reason=WAITS,
-        uniform=None,
-        joint=None,
-        joules=sum(work.joules for work in devices),
-        air_s=costs.air_s,
-    )
+
+
+def _limited(inputs: CostInputs, accounts: Sequence[Account]) -> Iterator[PlannedWork]:
+    """Simulate all rounds until the server leaves; devices follow the rule of real ones at expected costs."""
+    experiment, replay = inputs.experiment, ServerReplay(inputs)
+    for device, account in enumerate(accounts):
+        account.max_energy_j = replay.max_energy_j(device)
+        account.reserve(1)
+    clocks_s, replayed, done = np.zeros(experiment.devices), 0, 0
+    while done < experiment.rounds and not accounts[SERVER].stopped_by:
+        # Late rounds stand for several, which keeps the relative error of a departure constant.
+        times = min(1 + done // num_replayed_rounds(experiment), experiment.rounds - done)
+        replay.present = {device for device, account in enumerate(accounts) if not account.stopped_by}
+        training, senders, ready_s = set(replay.training(replayed)), [], clocks_s.copy()
+        for device in replay.present:
+            steps, busy_s = _train_(accounts[device], done, trains=device in training, times=times)
+            ready_s[device] += busy_s
+            if steps or (device in training and not experiment.training.local_steps):
+                senders.append(device)
+        before_j = replay.spent_j
+        clocks_s = replay.exchange(replayed, ready_s, senders)
+        radio_j, exchange_s = replay.spent_j - before_j, clocks_s - ready_s
+        for device in replay.present:
+            _exchange_(accounts[device], float(radio_j[device]), float(exchange_s[device]), times=times)
+        replayed, done = replayed + 1, done + times
+    return map(work_of, accounts)
+
+
+def _train_(account: Account, round_: int, *, trains: bool, times: int) -> tuple[int, float]:
+    """Charge the local steps of so many equal rounds; return the steps and the seconds of one.
+
+    As a real device does, it then decides whether this round is its last one.
+    """
+    rule, own = account.rule, account.hardware
+    covered = rule.covered_steps(round_, account.left, account.max_energy_j, own.local_steps)
+    steps = account.count_rounds(covered if trains else 0, times)
+    hz, cycles = rule.cpu_hz(round_, account.left, covered), steps * own.local_step_cycles
+    _spend_(account, times * own.switched_capacitance * hz**2 * cycles, times * cycles / hz)
+    if round_ + times < rule.experiment.rounds:
+        account.reserve(2)
+        if own.local_steps and not (covered or account.stopped_by):
+            steps_s = own.local_steps * own.local_step_air_s
+            account.stopped_by = "seconds" if account.left.air_s < steps_s else "joules"
+    return steps, cycles / hz
+
+
+def _exchange_(account: Account, radio_j: float, air_s: float, *, times: int) -> None:
+    """Charge so many equal exchanges; air_s: from the end of the local steps to that of the round."""
+    rule = account.rule
+    _spend_(account, times * radio_j, times * air_s)
+    rule.exchange_j.see(radio_j + rule.hardware.idle_power_w * max(air_s, 0.0))
+    rule.exchange_air_s.see(max(air_s, 0.0))
+    if account.rounds < rule.experiment.rounds and not account.stopped_by:
+        account.reserve(1)
+
+
+def _spend_(account: Account, joules: float, air_s: float) -> None:
+    own = account.hardware
+    account.joules = min(account.joules + joules + own.idle_power_w * air_s, own.budget_j)
+    account.air_s = min(account.air_s + air_s, own.budget_air_s)
 
 
 def _aggregation(experiment: Experiment, costs: ServerCosts) -> PlannedAggregation:

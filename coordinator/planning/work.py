@@ -6,14 +6,14 @@ from math import inf, isfinite
 from typing import ClassVar
 
 from coordinator.network.network import Network
-from coordinator.planning.rehearsal import SimulatedDevice, rehearse
+from coordinator.planning.rehearsal import Account, SimulatedDevice, rehearse
 from coordinator.results.models import Frozen, FrozenWithInf
 from coordinator.schedule.cost_estimate import ExchangeCost
 from coordinator.schedule.epochs import EpochPlan
 from protocol.experiment.experiment import Experiment
 from protocol.former_fields import former_name
 from protocol.link.budgets.step_rule import bound_shape
-from protocol.theory.caps import Binding, Budget, LocalSteps, PlannedCosts, cap
+from protocol.theory.caps import Binding, LocalSteps, PlannedCosts, cap
 from protocol.theory.constants import MAX_LOCAL_STEPS
 from protocol.theory.joint import joint_rounds
 from protocol.theory.rounds import device_rounds
@@ -110,15 +110,11 @@ def plan_work(
     )
 
 
-def _budget(state: SimulatedDevice) -> Budget:
-    return Budget(energy_j=state.hardware.budget_j, air_s=state.hardware.budget_air_s)
-
-
 def _caps(
     experiment: Experiment, simulated: Sequence[SimulatedDevice], costs: Sequence[PlannedCosts]
 ) -> list[LocalSteps]:
     return [
-        cap(_budget(state), cost, num_rounds=experiment.rounds)
+        cap(state.hardware.budget, cost, num_rounds=experiment.rounds)
         for state, cost in zip(simulated, costs, strict=True)
     ]
 
@@ -139,18 +135,32 @@ def _in_step(simulated: Sequence[SimulatedDevice]) -> list[PlannedCosts]:
     ]
 
 
+def work_of(account: Account, **others: object) -> PlannedWork:
+    """Return the work of a device with its configured local steps; others: the fields that differ."""
+    own = account.hardware
+    fields = {
+        "local_steps_first": own.local_steps,
+        "local_steps_mean": account.steps / max(account.rounds, 1),
+        "local_steps_last": own.local_steps,
+        "rounds": account.rounds,
+        "stopped_by": account.stopped_by,
+        "joules": account.joules,
+        "joules_share": account.joules / own.budget_j if isfinite(own.budget_j) else None,
+        "air_s": account.air_s,
+        "air_s_share": account.air_s / own.budget_air_s if isfinite(own.budget_air_s) else None,
+        "exchange_j": account.rule.exchange_j.mean,
+        "exchange_air_s": account.rule.exchange_air_s.mean,
+        **dict.fromkeys(("binding", "local_steps_affordable", "local_steps_best")),
+    }
+    return PlannedWork.model_validate(fields | others)
+
+
 def _work(state: SimulatedDevice, most: LocalSteps, best: LocalSteps | None) -> PlannedWork:
-    return PlannedWork(
+    return work_of(
+        state,
         local_steps_first=state.first,
-        local_steps_mean=state.num_local_steps / state.rounds if state.rounds else 0.0,
         local_steps_last=state.last,
-        rounds=state.rounds,
         binding=state.binding or _cut_by(state),
-        stopped_by=state.stopped_by,
-        joules=state.joules,
-        joules_share=budget_share(state.joules, state.hardware.budget_j),
-        air_s=state.air_s,
-        air_s_share=budget_share(state.air_s, state.hardware.budget_air_s),
         exchange_j=state.costs.aggregation_j,
         exchange_air_s=state.exchange.air_s + state.exchange.waiting_air_s,
         local_steps_affordable=None if most.num_local_steps == MAX_LOCAL_STEPS else most.num_local_steps,
@@ -160,19 +170,11 @@ def _work(state: SimulatedDevice, most: LocalSteps, best: LocalSteps | None) -> 
 
 def _cut_by(state: SimulatedDevice) -> Binding | None:
     """Return the budget that cut the configured local steps; None if they were not cut."""
-    is_private = state.most_steps is not None and state.most_steps - state.num_local_steps < state.wanted
+    is_private = state.most_steps - state.steps < state.wanted
     if state.last >= state.wanted or is_private:  # the plan warns of a privacy budget
         return None
-    shares = (
-        budget_share(state.joules, state.hardware.budget_j),
-        budget_share(state.air_s, state.hardware.budget_air_s),
-    )
-    return "joules" if (shares[0] or 0) >= (shares[1] or 0) else "seconds"
-
-
-def budget_share(spent: float, budget: float) -> float | None:
-    """Return the share of a budget that is spent; None without a limit."""
-    return spent / budget if isfinite(budget) else None
+    work = work_of(state)
+    return "joules" if (work.joules_share or 0) >= (work.air_s_share or 0) else "seconds"
 
 
 def _bottleneck(
@@ -219,7 +221,7 @@ def _joint(
     experiment: Experiment, simulated: Sequence[SimulatedDevice], costs: Sequence[PlannedCosts]
 ) -> Suggestion | None:
     """Return the best pair if constants are known and budgets limit the number of rounds."""
-    budgets = [_budget(state) for state in simulated]
+    budgets = [state.hardware.budget for state in simulated]
     limited = any(min(budget.energy_j, budget.air_s) < inf for budget in budgets)
     if not limited or experiment.theory.constants is None:
         return None

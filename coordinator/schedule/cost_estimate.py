@@ -15,7 +15,7 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.link.budgets.step_rule import bound_shape, round_costs
 from protocol.radio.hardware import Hardware, fleet
-from protocol.theory.caps import Budget, PlannedCosts, shortfall
+from protocol.theory.caps import PlannedCosts, shortfall
 from protocol.theory.local_steps import RoundForecast, decide
 from protocol.wire.messages.from_coordinator import CostEstimate
 
@@ -113,26 +113,14 @@ def _check_budget_covers_exchange(
 ) -> None:
     costs = cost.of_round(hardware)
     costs = replace(costs, aggregation_air_s=cost.air_s + cost.waiting_air_s)
-    lacking = shortfall(Budget(energy_j=hardware.budget_j, air_s=hardware.budget_air_s), costs, num_rounds=1)
+    lacking = shortfall(hardware.budget, costs, num_rounds=1)
     limited = experiment.budget.limited
-    for keys, budget, unit, missing, round_ in (
-        (
-            ("joules", "run_joules"),
-            hardware.budget_j,
-            "J",
-            lacking.energy_j,
-            costs.local_j + costs.aggregation_j,
-        ),
-        (
-            ("seconds", "run_seconds"),
-            hardware.budget_air_s,
-            "s",
-            lacking.air_s,
-            costs.local_air_s + costs.aggregation_air_s,
-        ),
+    for name, unit, budget, missing, round_ in (
+        ("joules", "J", hardware.budget_j, lacking.energy_j, costs.local_j + costs.aggregation_j),
+        ("seconds", "s", hardware.budget_air_s, lacking.air_s, costs.local_air_s + costs.aggregation_air_s),
     ):
         if missing > 0:
-            key = " or ".join(f"budget.{key}" for key in keys if key in limited)
+            key = " or ".join(f"budget.{key}" for key in (name, f"run_{name}") if key in limited)
             raise BadInput(
                 f"{key}: device {device} has {budget:.3g} {unit}, but one local step and one exchange "
                 f"take about {round_:.3g} {unit}; add at least {missing:.3g} {unit}"
@@ -149,7 +137,7 @@ def first_local_steps(experiment: Experiment, hardware: Hardware, costs: Planned
 def first_outlook(experiment: Experiment, hardware: Hardware, costs: PlannedCosts) -> RoundForecast:
     """Return what a device knows before its first round."""
     return RoundForecast(
-        left=Budget(energy_j=hardware.budget_j, air_s=hardware.budget_air_s),
+        left=hardware.budget,
         rounds_left=experiment.rounds,
         costs=costs,
         coefficients=bound_shape(experiment),

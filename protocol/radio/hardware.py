@@ -13,6 +13,7 @@ from protocol.experiment.base.per_device import PerDevice, numbers
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import USUAL_CYCLES, Device
 from protocol.experiment.sized import sizes_of
+from protocol.theory.caps import Budget
 from protocol.theory.frequency import Processor, deadline_frequency, energy_optimal_hz
 
 
@@ -53,6 +54,11 @@ class Hardware:
         """Power drawn while sending [W]: that of the circuits, and the radiated power over the efficiency."""
         radiated_w = float(10 ** ((self.tx_power_dbm - 30) / 10))
         return self.tx_circuit_power_w + radiated_w / self.amplifier_efficiency
+
+    @cached_property
+    def budget(self) -> Budget:
+        """Both budgets for the whole run."""
+        return Budget(energy_j=self.budget_j, air_s=self.budget_air_s)
 
     def compute_air_s(self, cycles: float) -> float:
         """Return the simulated seconds of processor cycles."""

@@ -23,6 +23,16 @@ class Budget:
     air_s: float = inf
     """Simulated seconds."""
 
+    def minus(self, energy_j: float, air_s: float) -> "Budget":
+        """Return what is left after spending so much."""
+        return Budget(energy_j=self.energy_j - energy_j, air_s=self.air_s - air_s)
+
+    def lacks(self, needed: "Budget") -> Binding | None:
+        """Return the limit that does not cover what is needed, energy first; None if both do."""
+        if self.energy_j < needed.energy_j:
+            return "joules"
+        return "seconds" if self.air_s < needed.air_s else None
+
 
 @dataclass(frozen=True, kw_only=True)
 class PlannedCosts:

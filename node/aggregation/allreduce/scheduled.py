@@ -16,7 +16,7 @@ from node.aggregation.mixing import mixing_step
 from node.host.checkpoint import State
 from node.radio.link_layer import LinkLayer
 from protocol.experiment.experiment import Experiment
-from protocol.link.budgets.reserve import starts_epoch
+from protocol.link.budgets.step_rule import starts_epoch
 from protocol.link.channel import tree_chunks
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.device_stats import DeviceStats

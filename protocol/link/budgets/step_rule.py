@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from math import isfinite, sqrt
 
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.sections.aggregation import Aggregation
 from protocol.link.access.medium_access import waiting_power_w
-from protocol.link.budgets.reserve import ChargedExchange, num_committed_exchanges, num_reserved_exchanges
 from protocol.radio.hardware import Hardware
 from protocol.theory.bounds import Coefficients, coefficients
 from protocol.theory.caps import Budget, PlannedCosts, covered_steps
@@ -58,27 +58,41 @@ class StepRule:
     """Duration of an exchange once all devices are ready."""
 
     def reserve(self, number: int, max_energy_j: float) -> Budget:
-        """Return what must be left to begin so many exchanges."""
-        return self._exchange(max_energy_j, number).reserve(number)
+        """Return what must be left to begin so many exchanges.
+
+        Their cost depends on the channel. This exchange and the next count with their worst-case energy, so
+        that a device need not leave before either of them, and later ones with their expected energy.
+        """
+        worst_case = min(number, 2)
+        return Budget(
+            energy_j=worst_case * self._worst_j(max_energy_j) + (number - worst_case) * self.exchange_j.mean,
+            air_s=number * self._reserved_air_s(number),
+        )
+
+    def margin_j(self, max_energy_j: float) -> float:
+        """Return the joules beyond expected costs that local steps must leave, or the last rounds are cut."""
+        return 2 * max(self._worst_j(max_energy_j) - self.exchange_j.mean, 0.0)
+
+    def num_committed_exchanges(self, round_: int) -> int:
+        """Return in how many exchanges, from a round to the end of its epoch, others depend on a device."""
+        aggregation = self.experiment.aggregation
+        in_epoch = aggregation.epoch_rounds - round_ % aggregation.epoch_rounds
+        return min(in_epoch, self.experiment.rounds - round_) if aggregation.is_scheduled else 1
 
     def num_exchanges_to_enter(self, round_: int) -> int:
-        """Return the exchanges to reserve for taking part in a round, that of the round before included."""
-        experiment = self.experiment
-        return 1 + num_reserved_exchanges(experiment.aggregation, round_, num_rounds=experiment.rounds)
+        """Return the exchanges to reserve for a round, or the epoch that it starts, and the round before."""
+        is_first = starts_epoch(self.experiment.aggregation, round_)
+        return 1 + (self.num_committed_exchanges(round_) if is_first else 1)
 
     def after_exchange(self, budget: Budget, rounds: int) -> Budget:
         """Return a budget less one exchange, out of so many."""
-        return Budget(
-            energy_j=budget.energy_j - self.exchange_j.reserve(rounds),
-            air_s=budget.air_s - self._reserved_air_s(rounds),
-        )
+        return budget.minus(self.exchange_j.reserve(rounds), self._reserved_air_s(rounds))
 
     def wanted_steps(self, round_: int, left: Budget, max_energy_j: float, loss: float | None = None) -> int:
         """Return the adaptive local steps of a round; loss: the mean over devices, if it is known."""
         rounds_left = self.experiment.rounds - round_
-        margin_j = self._exchange(max_energy_j, 1).reserve_margin_j
         forecast = RoundForecast(
-            left=Budget(energy_j=left.energy_j - margin_j, air_s=left.air_s),
+            left=left.minus(self.margin_j(max_energy_j), 0.0),
             rounds_left=rounds_left,
             costs=self._round_costs(rounds_left),
             coefficients=bound_shape(self.experiment, loss),
@@ -93,11 +107,10 @@ class StepRule:
         devices is free for local steps. SCAFFOLD divides by the number of steps, so it takes all or none.
         """
         experiment = self.experiment
-        number = num_committed_exchanges(experiment.aggregation, round_, num_rounds=experiment.rounds)
         covered = covered_steps(
             wanted,
             left,
-            self.reserve(number, max_energy_j),
+            self.reserve(self.num_committed_exchanges(round_), max_energy_j),
             self._round_costs(1),
             waiting_air_s=self.waiting_air_s.mean,
             is_uneven=experiment.training.local_epochs > 0,
@@ -109,14 +122,9 @@ class StepRule:
         air_s = left.air_s / (self.experiment.rounds - round_) - self.exchange_air_s.reserve(1)
         return self.hardware.training_hz(self.experiment.device, num_local_steps=num_local_steps, air_s=air_s)
 
-    def _exchange(self, max_energy_j: float, number: int) -> ChargedExchange:
-        """Return the cost of each of so many exchanges."""
-        waiting_w = waiting_power_w(self.experiment.radio, self.hardware)
-        return ChargedExchange(
-            max_energy_j=max_energy_j + waiting_w * self._reserved_air_s(1),
-            expected_j=self.exchange_j.mean,
-            expected_air_s=self._reserved_air_s(number),
-        )
+    def _worst_j(self, max_energy_j: float) -> float:
+        """Return the worst-case energy of an exchange, idling included."""
+        return max_energy_j + waiting_power_w(self.experiment.radio, self.hardware) * self._reserved_air_s(1)
 
     def _reserved_air_s(self, rounds: int) -> float:
         """Return the seconds to reserve per exchange, out of so many; includes waiting for slower devices."""
@@ -126,6 +134,11 @@ class StepRule:
         return round_costs(
             self.hardware, self.exchange_j.reserve(rounds), self.exchange_air_s.reserve(rounds)
         )
+
+
+def starts_epoch(aggregation: Aggregation, round_: int) -> bool:
+    """Return whether a new schedule is due before this round."""
+    return aggregation.is_scheduled and round_ % aggregation.epoch_rounds == 0
 
 
 def round_costs(hardware: Hardware, exchange_j: float, exchange_air_s: float) -> PlannedCosts:
