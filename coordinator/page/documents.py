@@ -18,7 +18,7 @@ from coordinator.page.stage_times import STAGES, Figures
 from coordinator.page.timeline import Span, ratio
 from coordinator.results.history.energy_totals import by_device
 from coordinator.results.history.history import LOSS, MEAN_MODEL
-from coordinator.results.history.run_state import DeviceState, Presence
+from coordinator.results.history.run_state import DeviceState
 from coordinator.results.history.thinning import DeviceCurve
 from coordinator.results.log.events import Started
 from coordinator.results.summary.summary import Summary, summarise
@@ -169,8 +169,7 @@ def _devices(record: RunRecord, figures: Figures) -> list[Object]:
     return [
         {
             "device": number,
-            "state": device.presence,
-            "reason": device.reason,
+            **status._asdict(),
             "attack": started.attackers.get(number, ""),
             "diverged": device.diverged,
             "returns": device.returns,
@@ -185,8 +184,8 @@ def _devices(record: RunRecord, figures: Figures) -> list[Object]:
             "joules": None if started.clock == "wall" else {"total": joules.total, **vars(joules)},
             "wall_s": {time: {name: of[name][number] for name in of} for time, of in wall_s.items()},
         }
-        for number, (device, total, joules) in enumerate(
-            zip(record.devices, totals, by_device(totals), strict=True)
+        for number, (device, status, total, joules) in enumerate(
+            zip(record.devices, record.history.statuses(len(totals)), totals, by_device(totals), strict=True)
         )
     ]
 
@@ -250,18 +249,20 @@ def _links(record: RunRecord, radio: Radio) -> Object:
 def _frames(record: RunRecord, max_numbers: int) -> list[Object]:
     """Return frames with about so many numbers; the last one has the devices' present states."""
     num_rounds, timeline = _num_shown(record), record.timeline
-    frames = []
+    frames, states = [], [status.state for status in record.history.statuses(len(record.devices))]
     for span in timeline.spans(num_rounds, max_numbers) or [_before_the_first_round(record)]:
         last = min(span.first + timeline.span_rounds, num_rounds)
         x_m, y_m = record.positions.at(max(last - 1, 0)).T
-        devices = zip(record.devices, span.has_reported, strict=True)
+        devices = zip(record.devices, states, span.has_reported, strict=True)
         frames.append(
             {
                 "first": min(span.first + 1, last),
                 "round": last,
                 "x_m": listed(x_m, 5),
                 "y_m": listed(y_m, 5),
-                "state": ["alive" if has_reported else _absence(one, last) for one, has_reported in devices],
+                "state": [
+                    "alive" if reported else _absence(one, now, last) for one, now, reported in devices
+                ],
                 "loss": listed(span.loss, 4),
                 "score": listed(span.score, 4),
                 "wall_s": dict(zip(STAGES, _rounded(span.stages_wall_s.T, 3).tolist(), strict=True)),
@@ -277,7 +278,7 @@ def _frames(record: RunRecord, max_numbers: int) -> list[Object]:
             means = timeline.choices.means(range(span.since, span.first + timeline.span_rounds))
             values = {name: listed(mean, 4) for name, mean in means.items()}
             frames[-1]["choices"] = {"first": span.since + 1, **values}
-    frames[-1]["state"] = [device.presence for device in record.devices]
+    frames[-1]["state"] = states
     return frames
 
 
@@ -295,10 +296,10 @@ def _fixed_links(started: Started) -> list[tuple[int, int]]:
     return [] if started.links_change else [(min(edge.devices), max(edge.devices)) for edge in started.edges]
 
 
-def _absence(device: DeviceState, round_: int) -> Presence:
+def _absence(device: DeviceState, present_state: str, round_: int) -> str:
     """Return the state of a device in a round that it has not reported."""
-    if device.presence != "alive" and device.round < round_:
-        return device.presence
+    if present_state != "alive" and device.round < round_:
+        return present_state
     return "lost" if device.returns else "alive"
 
 

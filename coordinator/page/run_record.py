@@ -18,7 +18,7 @@ class RunRecord(RunState):
         super().__init__(len(started.pids), started.attackers)
         self.positions = positions
         self.num_samples = started.num_samples
-        self.history = History(())
+        self.history = self.attendance = History(())
         """The totals from which summaries are made, so that the page has the same numbers."""
         self.timeline = Timeline(len(started.pids), started.score.name)
         self.incidents: deque[Incident] = deque(maxlen=MAX_INCIDENTS)
@@ -26,8 +26,7 @@ class RunRecord(RunState):
 
     def apply(self, event: Event) -> Incident | None:
         """Advance by an event; raises IndexError if it names a device that the run does not have."""
-        incident = super().apply(event)
-        self.history.add(event)
+        incident = super().apply(event)  # which adds it to the history
         if event.kind == "report":
             self.timeline.follow(self.score.name)
             self.timeline.add(event, self.history.devices[event.device].wall_s)

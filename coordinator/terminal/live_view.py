@@ -162,9 +162,10 @@ class LiveView:
         for name in ("device", "round", "loss", score, "packets lost", "frames received"):
             table.add_column(name, justify="right")
         table.add_column("")
-        for device, row in enumerate(rows[:MAX_ROWS]):
+        for device, (state, reason) in enumerate(self._state.attendance.statuses(min(len(rows), MAX_ROWS))):
+            row, has_finished = rows[device], device in self._state.attendance.finished
             attack = f"Byzantine: {self._attackers[device].kind}" if device in self._attackers else ""
-            absence = "" if row.presence == "alive" else f"{row.presence}: {row.reason}"
+            absence = "" if state == "alive" else f"{state}: {reason}"
             diverged = "" if row.diverged is None else f"diverged in round {row.diverged}"
             table.add_row(
                 str(device),
@@ -173,7 +174,7 @@ class LiveView:
                 f"{row.metrics[score]:.3f}" if score in row.metrics else "",
                 f"{row.packets_lost} ({row.packets_lost / row.packets_sent:.1%})" if row.packets_sent else "",
                 f"{row.received} of {row.neighbours}" if row.round else "",
-                Text(", ".join(filter(None, (attack, absence or diverged, "finished" * row.has_finished)))),
+                Text(", ".join(filter(None, (attack, absence or diverged, "finished" * has_finished)))),
             )
         if len(rows) > MAX_ROWS:
             table.add_row("…", "", "", "", "", "", f"and {len(rows) - MAX_ROWS} more")

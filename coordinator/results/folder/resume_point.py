@@ -9,6 +9,7 @@ from math import inf
 from pathlib import Path
 from typing import NamedTuple
 
+from coordinator.results.history.attendance import Attendance
 from coordinator.results.history.energy_totals import joules_of
 from coordinator.results.log.events import (
     Consensus,
@@ -107,10 +108,7 @@ class _Logged:
     """First round of each device whose planned faults had not happened at an earlier interruption."""
     died: set[int] = field(default_factory=set)
     """Devices that have died or were absent at some time, and so may lack checkpoints."""
-    lost: set[int] = field(default_factory=set)
-    """Those of the dead that have not returned."""
-    left: dict[int, int] = field(default_factory=dict)
-    """Device -> after how many rounds it left."""
+    attendance: Attendance = field(default_factory=Attendance)
     troubles: list[_Trouble] = field(default_factory=list)
     was_out_of_step: bool = False
     """Whether frames were missing on the host; only the first time is a trouble."""
@@ -126,35 +124,27 @@ class _Logged:
     @property
     def living(self) -> list[int]:
         """Rounds that each living device has reported."""
-        gone = self.lost | self.left.keys()
+        gone = self.attendance.gone
         return [rounds for device, rounds in enumerate(self.reported) if device not in gone]
 
     def add(self, event: Event) -> None:
         """Add an event."""
         if isinstance(event, Started | Resumed):
             self.died.update(event.absent)
-            self.lost.update(event.absent)
         match event:
             case Joined():  # corrections are reset, as after a death
                 rounds = min(self.living, default=0)
                 self.troubles.append(_Trouble(rounds, death=rounds))
-                self.lost.discard(event.device)
             case Died():
                 self.troubles.append(_Trouble(min([event.rounds, *self.living]), death=event.rounds))
                 self.died.add(event.device)
-                self.lost.add(event.device)
-            case Returned():
-                self.lost.discard(event.device)
             case Resumed():
-                self.lost -= set(event.returned)
                 self.faults_from = list(event.faults_from)
                 self.resumed_at = event.round
                 if event.resets_corrections:
                     self.inexact.add(event.round)
                 for trouble in self.troubles:
                     trouble.resumed_at = min(trouble.resumed_at, event.round)
-            case Left():
-                self.left[event.device] = event.rounds
             case Report():
                 if event.is_out_of_step and not self.was_out_of_step:
                     self.troubles.append(_Trouble(min([event.round, *self.living])))
@@ -167,6 +157,7 @@ class _Logged:
                 self.measured = {rounds for rounds in self.measured if rounds > event.totals.last_round}
             case Consensus():
                 self.measured.add(event.round + 1)
+        self.attendance.add(event)  # last: a trouble depends on who was living before it
 
 
 class _Cut(NamedTuple):
@@ -187,9 +178,10 @@ def _usable_cuts(
 ) -> Iterator[_Cut]:
     """Yield the cuts from which a run can continue, the newest first; saved: rounds of each device."""
     devices, servers = range(experiment.devices), range(experiment.aggregation.num_servers)
+    left = {event.device: event.rounds for event in logged.attendance.left}
 
     def has(device: int, rounds: int) -> bool:
-        own, gone = saved.get(device, []), logged.left.get(device, rounds + 1)
+        own, gone = saved.get(device, []), left.get(device, rounds + 1)
         if gone <= rounds:
             return gone in own
         is_logged = (
@@ -199,7 +191,7 @@ def _usable_cuts(
 
     for rounds in sorted(logged.measured.intersection(chain(*saved.values())), reverse=True):
         absent = {device for device in devices if not has(device, rounds)}
-        gone = {device: after for device, after in logged.left.items() if after <= rounds}
+        gone = {device: after for device, after in left.items() if after <= rounds}
         donor = next((device for device in devices if device not in absent | gone.keys()), None)
         if absent <= logged.died and donor is not None and absent.isdisjoint(servers):
             is_troubled = any(trouble.may_be_in(rounds, experiment) for trouble in logged.troubles)
@@ -248,7 +240,7 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
             wall_s[event.device] += event.totals.wall_s
         elif isinstance(event, Scheduled) and event.round < rounds:
             scheduled = event
-    starts = {}
+    starts, lost = {}, logged.attendance.missing
     for device in devices:
         newest = max((own for own in saved.get(device, []) if own <= rounds), default=0)
         starts[device] = Resume(
@@ -257,12 +249,12 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
             parameters=str(checkpoint_file("", donor, rounds)) if device in absent else "",
             faults_from=max(
                 logged.faults_from[device],
-                after_faults(experiment, device, logged.reported[device], died=device in logged.lost),
+                after_faults(experiment, device, logged.reported[device], died=device in lost),
             ),
             air_s=air_s,
             anew=not is_exact and experiment.aggregation.kind != "server",
         )
-    returned = tuple(sorted(logged.lost | absent))
+    returned = tuple(sorted(lost | absent))
     return ResumePoint(rounds, starts, returned, spent_j, scheduled, max(wall_s.values()))
 
 

@@ -20,8 +20,7 @@ class RoundLog:
         self._run = run
         self._note = note
         self._meter = ConsensusMeter(run.num_devices, run.started.num_parameters, run.started.attackers)
-        gone = {event.device for event in run.died} | {event.device for event in run.left}
-        for device in gone | run.absent | run.finished.keys():
+        for device in run.gone | run.finished.keys():
             self._meter.lose(device)
 
     def add(self, report: Report, line: bytes, sample: bytes) -> bool:

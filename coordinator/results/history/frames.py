@@ -120,12 +120,10 @@ def devices(run: History) -> pd.DataFrame:
     Only a run with links between hosts has the columns of `RealDevice`, and only one with a policy those of
     its decisions.
     """
-    ends = {event.device: ("lost", event.reason) for event in run.died}
-    ends |= {event.device: ("left", event.reason) for event in run.left}
-    ends |= dict.fromkeys(run.absent, ("absent", "has not joined"))
+    ends = run.statuses(run.num_devices, "has not joined")
     rows, attackers = [], run.started.attackers
     for device, (totals, joules) in enumerate(zip(run.devices, by_device(run.devices), strict=True)):
-        end, reason = ends.get(device, (run.ended.how, ""))
+        end, reason = ends[device]
         x_m, y_m = run.started.positions_m[device]
         rows.append(
             {
@@ -134,7 +132,7 @@ def devices(run: History) -> pd.DataFrame:
                 "x_m": x_m,
                 "y_m": y_m,
                 **({"attack_kind": attackers.get(device, "")} if attackers else {}),
-                "end": end,
+                "end": run.ended.how if end == "alive" else end,
                 "reason": reason,
                 "num_rounds": totals.num_rounds,
                 "local_steps": nan if totals.local_steps is None else totals.local_steps,

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import TypeVar
 
+from coordinator.results.history.attendance import Attendance
 from coordinator.results.history.device_warnings import DeviceWarnings
 from coordinator.results.history.influence import Influence
 from coordinator.results.history.script_score import score_among
@@ -15,9 +16,7 @@ from coordinator.results.log.events import (
     Died,
     Ended,
     Event,
-    Finished,
     Joined,
-    Left,
     MeanEvaluated,
     Resumed,
     Returned,
@@ -41,20 +40,17 @@ MEAN_MODEL = "mean_model_"
 """Prefix of the metrics of the averaged model, where they stand beside those of devices."""
 
 
-class History:
+class History(Attendance):
     """A run so far, in memory that does not grow with its rounds.
 
     events: all events so far; what needs them one by one reads them again.
     """
 
     def __init__(self, events: Iterable[Event]) -> None:
+        super().__init__()
         self.events = events
-        self.died: list[Died] = []
-        """Deaths of devices that have not returned."""
         self.longest_absences: dict[int, tuple[Died, int]] = {}
         """Of each device that has returned: the death before its longest absence, and the round of return."""
-        self.absent = set[int]()
-        """Devices that have not joined since the start, or since the last resume."""
         self.data_warnings: list[str] = []
         """Warnings about data that came after the start."""
         self.device_warnings = DeviceWarnings()
@@ -65,9 +61,6 @@ class History:
         self.arrivals: dict[int, int] = {}
         """Device -> the round in which it last returned, or joined late."""
         self.influence = Influence()
-        self.left: list[Left] = []
-        self.finished: dict[int, int] = {}
-        """Device -> its rounds, for scripts whose loops have ended."""
         self.aggregations = set[str]()
         """Kinds of aggregation that schedules have had."""
         self.devices: list[DeviceTotals] = []
@@ -97,7 +90,7 @@ class History:
     def add(self, event: Event) -> None:
         """Add an event; those before the start do not count."""
         if event.kind == "started":  # isinstance is slow when it fails
-            self._started, self._first_score, self.absent = event, event.score, set(event.absent)
+            self._started, self._first_score = event, event.score
             self.pids, self.devices = list(event.pids), [DeviceTotals() for _ in event.pids]
             self.influence = Influence(len(event.pids), event.staleness_rounds)
         elif self._started is None:
@@ -125,18 +118,13 @@ class History:
                     self.transferred[device] += counts
             case Scheduled():
                 self.aggregations.add(event.aggregation)
-            case Died():
-                self.died.append(event)
-                if event.fault is not None:
-                    self.devices[event.device].faults.add(event.fault)
+            case Died() if event.fault is not None:
+                self.devices[event.device].faults.add(event.fault)
             case Resumed():
                 self.incarnations.clear()
                 self.pids = list(event.pids)
-                self.died = [death for death in self.died if death.device not in event.returned]
-                self.absent |= set(event.absent) - {death.device for death in self.died}
             case Joined():
                 self.arrivals[event.device] = self.num_rounds
-                self.absent.discard(event.device)
                 self.incarnations[event.device], self.pids[event.device] = event.incarnation, event.pid
                 self._started = _with_entries(
                     self.started, event.device, pids=event.pid, addresses=event.address
@@ -147,17 +135,13 @@ class History:
             case Returned():
                 self.arrivals[event.device] = self.num_rounds
                 self._add_absence(event.device)
-                self.died = [death for death in self.died if death.device != event.device]
                 self.incarnations[event.device], self.pids[event.device] = event.incarnation, event.pid
-            case Left():
-                self.left.append(event)
-            case Finished():
-                self.finished[event.device] = event.rounds
             case Warned():
                 self.device_warnings.add(event.device, event.warnings)
             case Ended():
                 self._ended = event
                 self.influence.close()
+        super().add(event)  # last, since an absence is measured from the death that a return removes
 
     def _add_absence(self, device: int) -> None:
         absences = [(death, self.num_rounds) for death in self.died if death.device == device]
@@ -248,8 +232,7 @@ class History:
     @property
     def survivors(self) -> list[int]:
         """Devices that have joined and were not lost."""
-        lost = {event.device for event in self.died} | self.absent
-        return [device for device in range(self.num_devices) if device not in lost]
+        return sorted(set(range(self.num_devices)) - self.missing)
 
     @property
     def stayed(self) -> list[int]:

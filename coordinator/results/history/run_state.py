@@ -2,8 +2,9 @@
 
 from collections.abc import Collection
 from dataclasses import dataclass, field
-from typing import Literal, TypeAlias
+from typing import Literal
 
+from coordinator.results.history.attendance import Attendance
 from coordinator.results.history.means import mean_over_devices
 from coordinator.results.history.script_score import score_among
 from coordinator.results.log.events import (
@@ -21,12 +22,10 @@ from coordinator.results.log.events import (
 )
 from protocol.wire.messages.from_device import Report, Score
 
-Presence: TypeAlias = Literal["alive", "lost", "left", "absent"]
-
 
 @dataclass
 class DeviceState:
-    """What a device has reported last, and whether it takes part."""
+    """What a device has reported last."""
 
     round: int = 0
     """Rounds that it has done."""
@@ -40,13 +39,8 @@ class DeviceState:
     neighbours: int = 0
     diverged: int | None = None
     """First round, counted from 1, in which its parameters or losses were not finite."""
-    presence: Presence = "alive"
-    reason: str = ""
-    """Why it was lost, or has left."""
     returns: int = 0
     """How often it has come back after a death."""
-    has_finished: bool = False
-    """Whether the loop of its script has ended."""
 
 
 @dataclass(frozen=True)
@@ -64,6 +58,7 @@ class RunState:
 
     def __init__(self, num_devices: int, attackers: Collection[int]) -> None:
         self.devices = [DeviceState() for _ in range(num_devices)]
+        self.attendance = Attendance()
         self.score = Score()
         self.distance: float | None = None
         """The newest consensus distance."""
@@ -80,17 +75,19 @@ class RunState:
 
     def apply(self, event: Event) -> Incident | None:
         """Advance by an event; return what a user should be told of it."""
+        incident = self._apply(event)
+        self.attendance.add(event)
+        return incident
+
+    def _apply(self, event: Event) -> Incident | None:
         match event:
             case Report():
                 return self._report(event)
             case Started():
                 self.score, self._num_test = event.score, event.num_test
                 self._has_script, self._first_score = event.has_script, event.score
-                self._await(event.absent)
             case Joined():
-                rounds = self._reached = self.rounds
-                device = self.devices[event.device]
-                device.presence, device.reason, device.round = "alive", "", rounds
+                rounds = self._reached = self.devices[event.device].round = self.rounds
                 return self._take_data(event, rounds, "joined")
             case DataChanged():
                 return self._take_data(
@@ -102,22 +99,19 @@ class RunState:
                 self.mean_model = event.metrics
             case Resumed():
                 for number in event.returned:
-                    self._bring_back(number)
-                self._await(event.absent)
+                    self.devices[number].returns += 1
                 self._reached = 0
                 for device in self.devices:
                     device.round = event.round
                 return Incident(event.round, None, "resumed", f"continuing after round {event.round}")
+            case Died() | Left() | Finished() if event.device >= len(self.devices):
+                raise IndexError(event.device)
             case Died() | Left():
-                device = self.devices[event.device]
-                device.presence, device.reason = "lost" if event.kind == "died" else "left", event.reason
-                text = f"device {event.device} {device.presence}: {event.reason}"
+                text = f"device {event.device} {'lost' if event.kind == 'died' else 'left'}: {event.reason}"
                 return Incident(event.rounds, event.device, event.kind, text)
-            case Finished():
-                self.devices[event.device].has_finished = True
             case Returned():
                 rounds = self._reached = self.rounds
-                self._bring_back(event.device)
+                self.devices[event.device].returns += 1
                 return Incident(rounds, event.device, "returned", f"device {event.device} returned")
         return None
 
@@ -125,16 +119,17 @@ class RunState:
     def rounds(self) -> int:
         """Rounds that all living devices have done; without any, those of the device that came furthest."""
         furthest = max(device.round for device in self.devices)
-        going = (one.round for one in self.devices if one.presence == "alive" and not one.has_finished)
+        ended = self.attendance.gone | self.attendance.finished.keys()
+        going = (device.round for k, device in enumerate(self.devices) if k not in ended)
         return max(self._reached, min(going, default=furthest))
 
     def means(self) -> dict[str, float]:
         """Return the last metrics as means over honest living devices, the score first."""
-        score = self.score.name
+        score, excluded = self.score.name, self.attendance.gone.union(self._attackers)
         measured = {
             k: device.metrics
             for k, device in enumerate(self.devices)
-            if score in device.metrics and device.presence == "alive" and k not in self._attackers
+            if score in device.metrics and k not in excluded
         }
         return {
             name: mean_over_devices(
@@ -143,21 +138,11 @@ class RunState:
             for name in ((score, *measured[min(measured)]) if measured else ())
         }
 
-    def _await(self, absent: Collection[int]) -> None:
-        for device in (self.devices[number] for number in absent):
-            if device.presence != "lost":
-                device.presence, device.reason = "absent", "has not joined yet"
-
     def _take_data(self, event: Joined | DataChanged, rounds: int, what: str) -> Incident:
         self._num_test = tuple(
             event.num_test if k == event.device else n for k, n in enumerate(self._num_test)
         )
         return Incident(rounds, event.device, event.kind, f"device {event.device} {what}")
-
-    def _bring_back(self, number: int) -> None:
-        device = self.devices[number]
-        device.presence, device.reason = "alive", ""
-        device.returns += 1
 
     def _take_logged(self, device: DeviceState, report: Report) -> None:
         """Keep the last value of all that a script has logged, each in rounds of its own."""

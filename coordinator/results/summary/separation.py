@@ -58,7 +58,7 @@ class Separation:
         tenths = 1 if experiment.aggregation.num_servers else 5
         self._first_rounds = self._num_rounds // 10 * tenths * self._policy_selects
         """A link that a policy has used only in these rounds counts as unused."""
-        self.lost = {event.device for event in run.died} | run.absent
+        self.lost = run.missing
         self.exempt = run.started.attackers.keys() | run.diverged.keys()
         """Devices whose values are rightly rejected."""
         self._working = {ends for ends, link in self.links.items() if self._works(ends, link)}
