@@ -68,6 +68,8 @@ class FileServer:
             request = file_request(parts[0])
             if isinstance(request, ReadPiece) and request.file.startswith((START_FROM, TEACHER)):
                 return self._read_earlier(member.device, request)  # before the device is ready
+            if self._roster.was_only_silent(member):  # this connection may be back before that of its reports
+                return [pack(PieceDone(is_known=False)), b""]
             if not member.active or member.ready is None:
                 raise FrameError("this device has no files to exchange")
             member.last_heard_s = now_s

@@ -218,6 +218,7 @@ class Recorder:
         """Record the end of the run."""
         experiment = self._roster.experiment
         without_model = tuple(m.device for m in self._roster.members if m.lacks_model)
+        self._folder.history.influence.close()  # a late device reports rounds that were already measured
         warnings = late_warnings(self._folder.history, experiment, of_scores=self._view.shows_scores)
         warnings += missing_models(without_model, experiment)
         with suppress(BadInput):  # the summary names a damaged record, once the end is in the log

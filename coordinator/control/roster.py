@@ -435,13 +435,14 @@ class Roster:
 
     def hear_again(self, member: Member) -> list[OutgoingMessage]:
         """Take a device back that was lost only because it was silent: it was stopped, or cut off."""
-        if not self._was_only_silent(member):
+        if not self.was_only_silent(member):
             return []
         self.changed.append(member)
         self._balance.disturb([member.device])
         return self._returns.reconnect(member)
 
-    def _was_only_silent(self, member: Member) -> bool:
+    def was_only_silent(self, member: Member) -> bool:
+        """Say whether a lost device is taken back as soon as it is heard."""
         is_silent = member.lost is not None and member.lost.cause in ("silent", "disconnected")
         return is_silent and self.can_return(member.device)
 
@@ -566,7 +567,7 @@ class Roster:
     def end_if_none_rejoins(self, now_s: float) -> list[OutgoingMessage]:
         """End a run that was taken over without an active device; silent devices get time to rejoin."""
         earliest_s = now_s - self.silence_timeout_s
-        if any(m.lost and m.last_heard_s >= earliest_s and self._was_only_silent(m) for m in self.members):
+        if any(m.lost and m.last_heard_s >= earliest_s and self.was_only_silent(m) for m in self.members):
             return []
         return self._end_if_none_is_active()
 
@@ -579,7 +580,7 @@ class Roster:
             return [OutgoingMessage(peer, Bye())]  # its site can join the resumed run once it has ended
         if member.ready is not None and member.peer != peer:
             return [OutgoingMessage(peer, Stop())]  # it went on unseen, and another process took its place
-        if member.lost and not self._was_only_silent(member):
+        if member.lost and not self.was_only_silent(member):
             return []
         if member.lost:
             self.changed.append(member)

@@ -1,4 +1,4 @@
-"""Runs seeded fault plans in one process; see docs/developers/simulation.md."""
+"""Runs seeded fault plans in one process; see docs/developers/fault-simulation.md."""
 
 # ruff: noqa: T201
 

@@ -68,6 +68,7 @@ class Coordinated(Fleet):
     def __init__(self, plan):
         super().__init__(plan)
         self.targets.append(COORDINATOR)
+        self.loaded = self.experiment
         self.coordinators = []
         self.is_finished = False
         view = SimpleNamespace(shows_scores=True, show=self._show, tick=nothing)
@@ -120,15 +121,16 @@ class Coordinated(Fleet):
 
     def _coordinate(self):
         self.coordinators.append(process())
-        if has_run(self.folder):
+        if self.truth.lives:
             resume(self.folder, figure=False)
-        else:
+            return
+        if not has_run(self.folder):
             shutil.rmtree(self.folder, ignore_errors=True)
-            run(self.file, out=self.folder, figure=False)
+        run(self.file, out=self.folder, resumes=True, figure=False)
 
     def _load(self, file, *_, **__):
         """Return the experiment without parsing it again, which would take a fifth of the time."""
-        return self.experiment
+        return self.loaded
 
     def _show(self, event):
         if event.kind in ("died", "returned", "joined", "resumed", "ended"):

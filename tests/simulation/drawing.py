@@ -25,9 +25,9 @@ DURATIONS_S = (0.2, 1.0, 3.0, 6.0, 15.0)
 """On both sides of the timeouts of neighbours, coordinator, TCP and outages."""
 
 
-def draw_coordinated(seed, mode):
+def draw_coordinated(seed, mode, methods=METHODS):
     random = Random(seed)  # noqa: S311
-    settings = merged({"devices": random.choice((2, 3, 3, 4)), "rounds": 8}, random.choice(METHODS))
+    settings = merged({"devices": random.choice((2, 3, 3, 4)), "rounds": 8}, random.choice(methods))
     runtime, devices = {}, range(settings["devices"])
     step_s = random.choice((0.05, 0.4, 0.8))
     faults, round_ = [], random.randrange(-1, 8)

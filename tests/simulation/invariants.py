@@ -37,6 +37,8 @@ def check_with_coordinator(fleet):
     run_folder_has_the_models(fleet, stayed)
     exit_codes_tell_who_was_alone(fleet)
     verdict_agrees_with_reach(fleet, summary, stayed)
+    if "never contributed" in fleet.coordinators[-1].output:
+        assert "never contributed" in str(summary.reach.warnings), "a printed warning is not in the summary"
     if (last := fleet.coordinators[-1]) not in fleet.struck:
         assert last.exit_code == (0 if summary.valid else EXIT_FAILED), "the exit code is not the verdict"
 
@@ -158,17 +160,19 @@ def verdict_agrees_with_reach(fleet, summary, stayed):
     total, staleness = fleet.experiment.rounds, fleet.experiment.aggregation.staleness_rounds
     first = total - long_outage_rounds(total)
 
-    def are_connected(since):
+    def are_connected(devices, since):
         graph = nx.empty_graph(stayed, nx.DiGraph)
         graph.add_edges_from(
             (a, b) for a, b in permutations(stayed, 2) if fleet.truth.newest(stayed[b].model)[a] >= since
         )
-        return nx.is_strongly_connected(graph)
+        return any(devices <= group for group in nx.strongly_connected_components(graph))
 
-    if not are_connected(first - 1 - staleness):
+    # Decision 0100 gives no warning for fewer rounds than a long outage, as of a device that arrives in them.
+    judged = {device for device, life in stayed.items() if first - staleness in life.rounds}
+    if not are_connected(judged, first - 1 - staleness):
         applied["separated"] += 1
         assert summary.reach.warnings or not summary.valid, "devices are separated without a warning"
-    elif are_connected(total - 1) and len(stayed) == len(fleet.devices):
+    elif are_connected({*stayed}, total - 1) and len(stayed) == len(fleet.devices):
         applied["connected"] += 1
         assert summary.valid, f"connected devices count as invalid: {summary.invalid_reason}"
         if all(len(fleet.truth.reach(life)) == len(stayed) for life in stayed.values()):

@@ -187,6 +187,7 @@ IMPORTED = {
     time.thread_time: lambda: running.thread.cpu_s,
     time.sleep: lambda duration_s: running.thread.sleep(duration_s),
     threading: SimpleNamespace(**vars(threading) | {"Lock": _choose(threading.Lock, Lock)}),
+    threading.get_ident: lambda: id(running.thread),
     start_thread: lambda _, target, *arguments: Thread(process(), partial(target, *arguments)),
     ThreadPoolExecutor: Executor,
     protected: _protected,
@@ -253,6 +254,8 @@ def simulation(seed, extra=None):
         for key, new in substitutes.items():
             if isinstance(key, tuple):
                 patch.setattr(*key, _choose(getattr(*key), new))
+        patch.setattr(sys, "excepthook", sys.excepthook)  # scripts set it
+        patch.delattr(sys, "last_value", raising=False)
         world = World(seed, Path(folder).resolve())
         try:
             yield world

@@ -48,3 +48,10 @@ def test_reach_includes_a_model_that_is_copied_after_the_last_round():
     plan = Plan("sites", faults, {"devices": 2, "rounds": 1}, step_s=1.6)
     with simulate(plan) as fleet:
         assert fleet.summary.reach.devices == (1, 1)
+
+
+def test_a_model_is_uploaded_also_if_it_arrives_before_the_reports_of_a_silent_site():
+    faults = Fault("partition", 1, 1, lasts_s=4.2, others=(COORDINATOR,)), Fault("pause", 0, 5, lasts_s=2.5)
+    with simulate(Plan("sites", faults, {"devices": 2, "rounds": 6}, step_s=0.8)) as fleet:
+        assert [event.device for event in fleet.events if event.kind == "returned"] == [1]
+        assert not any("did not reach" in line for line in fleet.summary.warnings)

@@ -75,11 +75,14 @@ class Truth:
         tracers = values[self._num_devices : self._num_tracers].reshape(self._num_devices, -1)
         return ((tracers != 0) * np.arange(1, self._num_rounds + 1)).max(axis=1) - 1
 
-    def _create(self, control, welcome, *arguments, **options):
-        averager, thread = create_averager(control, welcome, *arguments, **options), running.thread
+    def _create(self, control, welcome, *arguments, model, **options):
+        assert len(model.x) > self._num_tracers, "raise data.num_features for so many devices and rounds"
+        model.x.detach().numpy()[: self._num_tracers] = 0
+        averager, thread = (
+            create_averager(control, welcome, *arguments, model=model, **options),
+            running.thread,
+        )
         life = self._lives[id(averager)] = Life(welcome.device, thread.process, averager, thread.world.now_s)
-        assert len(life.values) > self._num_tracers, "raise data.num_features for so many devices and rounds"
-        life.values[: self._num_tracers] = 0
         self.lives.append(life)
         return averager
 

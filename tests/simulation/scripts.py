@@ -1,0 +1,64 @@
+"""Sites whose devices are training loops that call `hearsay.join`."""
+
+import atexit
+import sys
+from dataclasses import replace
+
+import torch
+
+import hearsay
+import node.script.session  # noqa: F401  # it is imported late, and only loaded modules get substitutes
+from coordinator.commands.fleet.issuing import invitation_file
+from node.__main__ import exit_code_of
+from node.script.device import run_script
+from protocol.experiment.files.resolve import parse
+from protocol.host.system import set_exit_code
+from tests.simulation.coordinated import Sites
+from tests.simulation.drawing import METHODS, draw_coordinated
+from tests.simulation.plan import SMALL, merged
+from tests.simulation.system import process
+
+
+class Scripts(Sites):
+    """A restarted script has no checkpoint, and skips the rounds that the others have done."""
+
+    def __init__(self, plan):
+        super().__init__(plan)
+        self._at_exit = {}
+        settings = merged(SMALL, plan.settings) | {"training": {"loop": "script", "local_steps": 1}}
+        self.loaded = parse(
+            {name: one for name, one in settings.items() if name not in ("data", "model", "rounds")},
+            source="",
+        )
+        self.substitutes |= {
+            run_script: lambda *arguments: self._admitted.add(process()) or run_script(*arguments),
+            (atexit, "register"): lambda handler: self._at_exit[process()].append(handler),
+            set_exit_code: sys.exit,
+        }
+
+    def join(self, device):
+        handlers = self._at_exit[process()] = []
+        code = exit_code_of(lambda: self._train(device), "hearsay")
+        for handler in reversed(handlers):
+            handler()
+        return code
+
+    def _train(self, device):
+        generator = torch.Generator().manual_seed(device)
+        model, inputs = torch.nn.Linear(40, 3), torch.randn(8, 40, generator=generator)
+        for parameter in model.parameters():
+            torch.nn.init.normal_(parameter, std=0.1, generator=generator)
+        optimiser = torch.optim.SGD(model.parameters(), lr=0.05)
+        invitation = invitation_file(self.invitations, device)
+        with hearsay.join(model, optimiser, invitation, folder=self.site_folder(device)) as peer:
+            while peer.round < self.experiment.rounds:
+                optimiser.zero_grad()
+                loss = (model(inputs) - 1).square().mean()
+                loss.backward()
+                optimiser.step()
+                peer.step(loss)
+
+
+def draw_scripts(seed):
+    methods = [one for one in METHODS if "scaffold" not in one.get("aggregation", {}).values()]
+    return replace(draw_coordinated(seed, "sites", methods), mode="scripts")
