@@ -105,7 +105,7 @@ class SharedArrays:
                 warn(
                     f"a custom component changed an array of shape {list(array.shape)} that all devices of a "
                     "worker share; create it in the component's first call, or set "
-                    "runtime.devices_per_process = 1"
+                    "resources.devices_per_process = 1"
                 )
 
 

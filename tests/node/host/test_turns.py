@@ -257,6 +257,8 @@ def test_large_array_that_is_state_gets_a_warning(tmp_path):
     in_turns(device, device)
     [line] = lines
     assert "changed an array of shape [100000]" in line
+    key, value = line.rpartition("set ")[2].split(" = ")
+    assert with_values(experiment, {key: int(value)}).resources.devices_per_process == 1
 
 
 def test_each_device_has_its_own_number_format(tmp_path):
