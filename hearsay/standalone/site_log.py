@@ -4,7 +4,6 @@ import os
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
-from errno import ENOSPC
 from itertools import count
 from pathlib import Path
 from time import monotonic
@@ -13,6 +12,7 @@ from coordinator.network.network import Network
 from coordinator.results.folder.run_folder import store_experiment
 from coordinator.results.folder.start_event import start_event
 from coordinator.results.folder.trace_record import keep_trace_record
+from coordinator.results.log.event_log import WAITING_BYTES
 from coordinator.results.log.events import Scheduled
 from coordinator.results.sites.log_format import PROCESS_FILES, SETUP, Header, has_sample, process_file
 from node.host.site_folder import SiteFolder
@@ -46,8 +46,8 @@ class SiteLog:
         self._folder, self._welcome = folder, welcome
         self._ready: Ready | None = None
         self._descriptor: int | None = None
-        self._num_bytes = 0
-        self._has_warned = False
+        self._waiting = bytearray()
+        self._warnings: set[str] = set()
         self._began_s = monotonic()
 
     @classmethod
@@ -65,6 +65,7 @@ class SiteLog:
         finally:
             if log._descriptor is not None:
                 with suppress(OSError):
+                    log._write()
                     os.fsync(log._descriptor)
                 os.close(log._descriptor)
 
@@ -109,7 +110,8 @@ class SiteLog:
             store_experiment(place / SETUP, experiment, welcome.run_id)
             keep_trace_record(place / SETUP, network.measured)
             self._descriptor = _create_next(place)
-            self._write(header.model_dump_json().encode() + b"\n")
+            self._waiting += header.model_dump_json().encode() + b"\n"
+            self._write()
             flush(place)
         except OSError as error:
             raise RunError(f"{place}: cannot be written ({error})") from error
@@ -118,7 +120,7 @@ class SiteLog:
     def add(self, message: Message, sample: bytes = b"") -> None:
         """Log a message of the device, news, or a `Scheduled` event; sample: that of a report.
 
-        Other messages, such as heartbeats, are ignored. If the disk is full, a warning is printed once.
+        Other messages, such as heartbeats, are ignored. While the disk is full, lines wait in memory.
         """
         if isinstance(message, Ready):
             self._ready = message
@@ -136,20 +138,25 @@ class SiteLog:
         rest = b',"sample":"%b"' % b64encode(sample) if is_sampled else b""
         if isinstance(message, Done) and self._is_stopped():
             rest = b',"stopped":true'
+        if len(self._waiting) < WAITING_BYTES or not isinstance(message, Report) or message.warnings:
+            self._waiting += b'{"wall_s":%.6f,"message":%b%b}\n' % (monotonic() - self._began_s, packed, rest)
+        else:
+            self._warn("too much waits for disk space; the log has gaps")
         try:
-            self._write(b'{"wall_s":%.6f,"message":%b%b}\n' % (monotonic() - self._began_s, packed, rest))
+            self._write()
         except OSError as error:
-            if not self._has_warned:
-                warn(f"{self.folder / SITE_LOG}: {error.strerror}; the log has gaps")
-            self._has_warned = True
+            self._warn(f"{error.strerror}; the log waits in memory until there is space")
 
-    def _write(self, line: bytes) -> None:
-        """Append a line, or nothing of it; raises OSError."""
+    def _warn(self, line: str) -> None:
+        if line not in self._warnings:
+            self._warnings.add(line)
+            warn(f"{self.folder / SITE_LOG}: {line}")
+
+    def _write(self) -> None:
+        """Append the waiting lines; raises OSError. Readers skip a last line that is still incomplete."""
         assert self._descriptor is not None
-        if os.write(self._descriptor, line) < len(line):
-            os.ftruncate(self._descriptor, self._num_bytes)
-            raise OSError(ENOSPC, os.strerror(ENOSPC))
-        self._num_bytes += len(line)
+        while self._waiting:
+            del self._waiting[: os.write(self._descriptor, self._waiting)]
 
 
 def _create_next(place: Path) -> int:
