@@ -19,13 +19,21 @@ class Outage:
     waited_s: float = 0.0
     has_given_up: bool = False
     _missing_since: dict[int, int] = field(default_factory=dict)
+    _num_unmixed: int = 0
+    """Rounds without an exchange just before those without any frame."""
 
-    def add_round(self, round_: int, missing: Mapping[int, str], left: Collection[int]) -> None:
-        """Add a round. missing: `LinkReport.missing` by neighbour. left: those that announced their end."""
-        if any(reason in ("", "air") for reason in missing.values()):
+    def add_round(
+        self, round_: int, missing: Mapping[int, str], left: Collection[int], discarded: Collection[int] = ()
+    ) -> None:
+        """Add a round. missing: `LinkReport.missing` by neighbour. left: those that announced their end.
+
+        discarded: those whose frames were of another correction epoch. They end a wait, but are no exchange.
+        """
+        self.first_round = self.first_round if self._missing_since or self._num_unmixed else round_
+        if heard := {one for one, reason in missing.items() if reason in ("", "air")}:
+            self._num_unmixed = self._num_unmixed + self.num_rounds + 1 if heard <= {*discarded} else 0
             self.num_rounds, self.waited_s, self.has_given_up, self._missing_since = 0, 0.0, False, {}
             return
-        self.first_round = self.first_round if self._missing_since else round_
         self._missing_since = dict.fromkeys(missing, round_) | self._missing_since
         out_of_budget = left if self.experiment.budget.limited else ()
         self.num_rounds += any(not (one in out_of_budget or self._is_planned(one)) for one in missing)
@@ -53,9 +61,9 @@ class Outage:
         """At the device's end, return the rounds up to its last exchange; None if near the run's end."""
         has_own_end = self.experiment.has_script or self.experiment.budget.limited
         total = rounds_done if has_own_end else self.experiment.rounds
-        num_missed = self.num_rounds + total - rounds_done
+        num_missed = self._num_unmixed + self.num_rounds + (total - rounds_done) * (self.num_rounds > 0)
         is_long = num_missed >= min(long_outage_rounds(total), total)
-        return self.first_round if self.num_rounds and is_long else None
+        return self.first_round if num_missed and is_long else None
 
     def _is_planned(self, neighbour: int) -> bool:
         since = self._missing_since.get(neighbour)

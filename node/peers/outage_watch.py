@@ -7,6 +7,7 @@ from time import monotonic
 
 from node.control.control import SLICE_WALL_S
 from node.control.supervisor import Supervisor
+from node.peers.frame_filter import FrameStatus
 from node.peers.inbox import Inbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
@@ -30,7 +31,10 @@ class OutageWatch:
 
     def end_round(self, round_: int, missing: Mapping[int, str]) -> None:
         """Note which frames of a round are missing, and why."""
-        self.outage.add_round(round_, missing, self.peers.left)
+        # A codec with a memory also counts a frame there of which it has mixed a part.
+        dropped = () if self.outage.experiment.codec.has_memory else self.peers.inbox.dropped.keys()
+        discarded = [device for device, status in dropped if status is FrameStatus.RESTARTING]
+        self.outage.add_round(round_, missing, self.peers.left, discarded)
         if self._is_announced and not self.outage.num_rounds:
             self._is_announced = False
             say(f"device {self.peers.device} exchanges with its neighbours again in round {round_ + 1}")

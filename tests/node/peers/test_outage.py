@@ -57,3 +57,14 @@ def test_only_a_long_outage_until_the_end_counts(total, alone, expected):
     outage = outage_of(alone)
     outage.experiment = outage.experiment.model_copy(update={"rounds": total})
     assert outage.alone_after(alone.stop) == expected
+
+
+@pytest.mark.parametrize("round_", [90, 95, 99])
+@pytest.mark.parametrize(("discarded", "expected"), [((1, 2), 90), ((1,), None)])
+def test_frames_of_another_epoch_end_a_wait_but_are_no_exchange(round_, discarded, expected):
+    outage = outage_of(range(90, round_))
+    outage.add_round(round_, {1: "", 2: ""}, (), discarded)
+    assert outage.lost(UP) == []
+    for later in range(round_ + 1, 100):
+        outage.add_round(later, BOTH, ())
+    assert outage.alone_after(100) == expected
