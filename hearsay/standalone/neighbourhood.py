@@ -301,7 +301,10 @@ class Neighbourhood:
             self._starters[self.device] = self.own
             self.num_changes += 1
         running = self._in_phase("running")
-        if inviting := [d for d in running if self._living[d].presence.awaits_first_round]:
+        if self.own.saved_rounds == self.experiment.rounds:  # it only has to store its model
+            self._begin({self.device: self.own}, joins=False)
+            self.enter("done")
+        elif inviting := [d for d in running if self._living[d].presence.awaits_first_round]:
             self._begin(self._living[inviting[0]].presence.starters, joins=False)
         elif informed := [d for d in running if self._living[d].presence.starters]:
             self._begin(self._living[informed[0]].presence.starters, joins=True)

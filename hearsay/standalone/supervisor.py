@@ -195,6 +195,8 @@ class Standalone:
                 raise RunError(
                     f"device {self.welcome.device} has waited {wait_wall_s:g} s for {awaited}; start the "
                     f"missing devices, check that their ports are open, or raise runtime.join_wall_s"
+                    + "; revoke those that have finished or are gone (hearsay invite --revoke)"
+                    * self._returns
                 )
             if awaited != said and thread.now_s >= said_s + QUIET_WALL_S:
                 said, said_s = awaited, thread.now_s

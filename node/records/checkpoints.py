@@ -62,6 +62,8 @@ class Checkpoints:
 
     def _save_last(self, rounds_done: int) -> None:
         """Write the checkpoint from which a finished run can get more rounds; its time is in no round."""
+        if self.outage and self.outage.alone_after(rounds_done) is not None:
+            return  # after a restart, the site would take that checkpoint for a success
         if keeps_last_checkpoint(self.welcome.experiment) and self.files.takes_checkpoints:
             try:
                 self._write(rounds_done, spare=self.welcome.experiment.devices)
