@@ -221,6 +221,8 @@ def _read_process(file: Path) -> Process | None:
                 process.deaths.add((message.device, message.incarnation))
             case Done() | Failed():
                 process.end, process.was_stopped = message, entry.stopped
+                if isinstance(message, Done) and not process.rounds:  # as when it arrived after the last one
+                    process.rounds = range(message.rounds, message.rounds)
     return process
 
 

@@ -60,7 +60,8 @@ class Replay:
             device: _that_count(site.processes, folder.experiment) for device, site in sites.items()
         }
         every = [process for processes in self._processes.values() for process in processes]
-        self._first_round = min((p.rounds.start for p in every if p.rounds), default=0)
+        earliest = min(processes[0].rounds.start for processes in self._processes.values())
+        self._first_round = min((p.rounds.start for p in every if p.rounds), default=earliest)
         self._deaths = {death for process in every for death in process.deaths}
         last = [processes[-1] for processes in self._processes.values()]
         self._last_round = max(process.rounds.stop for process in last)
@@ -229,11 +230,14 @@ class Replay:
         if not self._is_finished and all(process.end is None for process in last):
             return
         ends = [process.end for process in last]
+        done = {p.header.device: p.rounds.stop for p in last if _has_finished(p, self._experiment)}
         has_failed = not any(isinstance(end, Done) for end in ends)
         self._folder.record(
             Ended(
                 how="finished" if self._is_finished else "failed" if has_failed else "stopped",
-                rounds=tuple(device.last_round + 1 for device in self._folder.history.devices),
+                rounds=tuple(
+                    done.get(d, one.last_round + 1) for d, one in enumerate(self._folder.history.devices)
+                ),
                 wall_s=self._now_s,
                 large_payload_bytes=sum_by_way(e.large_payload_bytes for e in ends if isinstance(e, Done)),
             )
