@@ -9,7 +9,7 @@ from safetensors.torch import load_file
 
 from protocol.errors import EXIT_ALONE
 from tests.support.peers import Peers
-from tests.support.runs import RUN_WALL_S, SMALL, wait_until
+from tests.support.runs import RUN_WALL_S, wait_until
 from tests.support.sites import EXPERIMENT, SIZES, write_sites, write_table
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
@@ -27,42 +27,6 @@ def finish(peers):
 
 def settings(*overrides):
     return [f"--set={one}" for one in overrides]
-
-
-def test_eight_devices_survive_the_death_and_return_of_each_in_turn(commands, tmp_path):
-    with Peers.on_loopback(commands, tmp_path, 8) as peers:
-        (peers.coordinator.folder / "experiment.toml").write_text(SMALL)
-        learning = (
-            "data.num_samples=1600",
-            "training.local_steps=4",
-            "aggregation.correction=exact_diffusion",
-        )
-        peers.invite(*settings("devices=8", "rounds=200", "graph.kind=ring", "radio.kind=ideal", *learning))
-        for device in (5, 2, 7, 0, 3, 6, 1, 4):
-            peers.join(device)
-        peers.run_until_all_exchange()
-        for device in range(8):
-            peers.kill_and_restart(device)
-            peers.run_until_all_exchange()
-        finish(peers)
-        for device, site in enumerate(peers.sites):
-            last = site.reports()[-1]
-            assert (last["round"], peers.cut_off(197)) == (199, [])
-            assert last["metrics"]["accuracy"] > 0.55
-            assert "unknown key" not in site.output()
-            neighbours = {(device - 1) % 8, (device + 1) % 8}
-            assert {one["device"] for one in peers.logged(device, "device_died")} == neighbours
-            returned = peers.logged(device, "device_returned")
-            assert {
-                one["neighbour"]["device"] for one in returned if one["neighbour"]["incarnation"]
-            } == neighbours
-        epochs = {peers.logged(device, "reset_corrections")[-1]["correction_epoch"] for device in range(8)}
-        assert len(epochs) == 1
-        assert epochs.pop() >= 16
-        vectors = torch.stack(
-            [torch.cat([one.flatten() for one in model_of(peers, device).values()]) for device in range(8)]
-        )
-        assert (vectors - vectors.mean(0)).norm(dim=1).max() < 0.1 * vectors.mean(0).norm()
 
 
 def test_sites_behind_nat_learn_their_tables_through_a_relay_until_one_is_revoked(commands, tmp_path):
@@ -161,51 +125,3 @@ def test_scripts_agree_on_an_unseeded_model_and_the_first_one_returns(commands, 
         assert torch.load(peers.sites[0].folder / "first-1.pt")[0] > 0
         for device in range(3):
             torch.testing.assert_close(model_of(peers, device)["weight"], torch.ones(1, 4), rtol=0, atol=0.1)
-
-
-POLICY = """\
-import hearsay
-
-
-def by_samples(state):
-    is_weakest = state.snr_db == state.snr_db.min()
-    return hearsay.Decision(sends=~is_weakest | (state.round % 2 == 0), bits=1 + state.num_samples.max() % 32)
-"""
-
-
-def test_sites_agree_on_the_decisions_of_a_policy(commands, tmp_path):
-    with Peers.on_loopback(commands, tmp_path, 3) as peers:
-        (peers.coordinator.folder / "experiment.toml").write_text(SMALL)
-        for one in (peers.coordinator, *peers.sites):
-            (one.folder / "mine.py").write_text(POLICY)
-        peers.invite(
-            *settings("devices=3", "rounds=6", "data.partition=quantity", "policy.kind=mine:by_samples")
-        )
-        for device in range(3):
-            peers.join(device)
-        finish(peers)
-        by_round = list(zip(*(site.reports() for site in peers.sites), strict=True))
-        assert len(by_round) == 6
-        assert not any(link["missing"] for one in by_round for r in one for link in r["links"].values())
-        assert all(len({round(report["cost"]["air_s"], 9) for report in one}) == 1 for one in by_round)
-        assert len({report["choice"][4] for report in by_round[0]}) == 1
-        assert not all(report["choice"][1] for report in by_round[1])
-
-
-def test_a_site_says_where_it_stops_and_where_it_continues(commands, tmp_path):
-    with Peers.on_loopback(commands, tmp_path, 2) as peers:
-        (peers.coordinator.folder / "experiment.toml").write_text(SMALL)
-        peers.invite(*settings("devices=2", "rounds=60", "graph.kind=complete", "radio.kind=ideal"))
-        for device in range(2):
-            peers.join(device)
-        peers.run_until_all_exchange()
-        steady, site = peers.sites
-        site.process.terminate()
-        assert site.process.wait(RUN_WALL_S) == 143
-        before = len(site.reports())
-        assert f"device 1 ends after round {before}/60: terminated" in site.output()
-        peers.join(1)
-        peers.run_until_all_exchange()
-        finish(peers)
-        assert f"device 1 continues after round {site.reports()[before]['round']}/60" in site.output()
-        assert "after round" not in steady.output()

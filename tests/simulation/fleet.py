@@ -37,6 +37,14 @@ class Fleet:
     @contextmanager
     def run(cls, plan):
         """Run a plan to its end, and yield the fleet while its files exist."""
+        with cls.launch(plan) as fleet:
+            fleet.finish()
+            yield fleet
+
+    @classmethod
+    @contextmanager
+    def launch(cls, plan):
+        """Start the processes of a plan; the caller advances the world."""
         fleet = cls(plan)
         with simulation(plan.seed, fleet.substitutes) as fleet.world:
             try:
@@ -46,7 +54,6 @@ class Fleet:
                     if target not in late:
                         fleet.start(target)
                 fleet._on_round(-1)
-                fleet.world.run(lambda: not fleet._num_due and fleet.has_ended())
                 yield fleet
             except Exception as error:
                 error.add_note(f"{fleet.world.transcript}\n{plan}")
@@ -56,6 +63,9 @@ class Fleet:
         """Return a hash of the event log, with all its times."""
         lines = read_lines(self.folder) if has_log(self.folder) else ()
         return sha256(b"".join(lines).replace(bytes(self.world.folder), b"")).hexdigest()
+
+    def finish(self):
+        self.world.run(lambda: not self._num_due and self.has_ended())
 
     def host(self, target):
         return self.world.host("192.0.2.1" if target == COORDINATOR else f"192.0.2.{10 + target}")

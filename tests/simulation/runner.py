@@ -5,9 +5,10 @@ from functools import partial
 
 from tests.simulation.coordinated import Local, Sites
 from tests.simulation.drawing import draw_coordinated
+from tests.simulation.standalone import Standalone, draw_standalone
 
-FLEETS = {"local": Local, "sites": Sites}
-DRAW = (partial(draw_coordinated, mode="local"), partial(draw_coordinated, mode="sites"))
+FLEETS = {"local": Local, "sites": Sites, "standalone": Standalone}
+DRAW = (partial(draw_coordinated, mode="local"), partial(draw_coordinated, mode="sites"), draw_standalone)
 """Seeds use these in turn."""
 
 
