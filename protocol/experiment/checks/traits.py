@@ -444,7 +444,7 @@ def find_unmet_declarations(experiment: UncheckedExperiment, declared: DeclaredM
 def find_unmet_needs(experiment: UncheckedExperiment, *more: Part) -> Iterator[Refusal]:
     """Yield a refusal for each pair of settings of which one breaks what the other needs.
 
-    more: rows beside those of the table.
+    more: parts that the experiment has beside those of the table.
     """
     accepted = {Reason.NO_PROOF, *[Reason.DIVERGENCE] * experiment.training.allow_divergence}
     for part, other, trait, reason in _unmet_needs(experiment, set(Reason) - accepted, *more):
@@ -470,10 +470,11 @@ def _unmet_needs(
     experiment: UncheckedExperiment, reasons: set[Reason], *more: Part
 ) -> Iterator[tuple[Part, Part, Trait, Reason]]:
     """Yield, once for each pair of settings, the first unmet need that has one of these reasons."""
-    parts = [part for part in (*PARTS, *more) if part.is_in(experiment)]
-    told: set[frozenset[str]] = set()
-    for part in parts:
-        for trait, other in ((trait, one) for one in parts for trait in part.needs if trait in one.breaks):
+    rows, told = (*PARTS, *more), set[frozenset[str]]()
+    for part in (row for row in rows if row.needs and row.is_in(experiment)):
+        unmet = list(breaking(experiment, *part.needs))
+        unmet += [(other, trait) for other in more for trait in part.needs if trait in other.breaks]
+        for other, trait in sorted(unmet, key=lambda one: rows.index(one[0])):
             reason = part.because.get(trait) or other.because.get(trait) or trait.reason
             if reason in reasons and (pair := frozenset((part.key, other.key))) not in told:
                 told.add(pair)
