@@ -14,7 +14,7 @@ from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import without_inactive
 from protocol.experiment.files.resolve import parse
-from protocol.experiment.participation import num_chosen
+from protocol.experiment.participation import num_training
 from protocol.host.own_code import read_parameters, short
 
 CENTRALIZED = "centralized"
@@ -74,9 +74,7 @@ def centralized(experiment: Experiment, num_samples: Sequence[int]) -> Experimen
 
 def _steps(experiment: Experiment, num_samples: Sequence[int]) -> dict[str, int]:
     """Return the settings with which one device takes as many samples in a round as all do on average."""
-    # In gossip, devices that a policy does not choose still train.
-    num_training = num_chosen(experiment) if experiment.aggregation.kind == "server" else experiment.devices
-    training, share = experiment.training, num_training / experiment.devices
+    training, share = experiment.training, num_training(experiment) / experiment.devices
     batch_size, epochs = training.batch_size, training.local_epochs
     if epochs and share == 1:
         return {"warmup_steps": training.warmup_steps * experiment.devices}
@@ -85,7 +83,7 @@ def _steps(experiment: Experiment, num_samples: Sequence[int]) -> dict[str, int]
     return {
         "local_epochs": 0,
         "local_steps": max(steps, 1) if samples else 0,
-        "warmup_steps": training.warmup_steps * num_training,
+        "warmup_steps": training.warmup_steps * num_training(experiment),
     }
 
 

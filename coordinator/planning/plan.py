@@ -34,7 +34,7 @@ from protocol.experiment.checks.conflicts import MAX_PAIRED_DEVICES
 from protocol.experiment.cycles import cycles_warnings, with_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import inactive
-from protocol.experiment.participation import clusters_of, num_chosen
+from protocol.experiment.participation import clusters_of, num_chosen, num_training
 from protocol.experiment.sections.aggregation import ROBUST_RULES
 from protocol.experiment.sized import with_method, with_sizes
 from protocol.host.own_code import short
@@ -226,8 +226,9 @@ def _planned_links(experiment: Experiment, network: Network) -> Iterator[Planned
 
 
 def _correction(experiment: Experiment) -> str:
-    is_open = experiment.has_script and experiment.aggregation.correction == "auto"
-    return "auto" if is_open and experiment.correction != "none" else experiment.correction
+    return (
+        "auto" if experiment.is_correction_open and experiment.correction != "none" else experiment.correction
+    )
 
 
 def _weights(experiment: Experiment) -> str:
@@ -251,7 +252,7 @@ def _device_weights(experiment: Experiment, described: Description) -> tuple[flo
 
 def _privacy_warnings(experiment: Experiment, described: Description) -> Iterator[str]:
     yield from described.epsilon_caveats
-    share = num_chosen(experiment) / experiment.devices if experiment.aggregation.kind == "server" else 1
+    share = num_training(experiment) / experiment.devices
     rounds = [
         most / (share * max(own.local_steps, 1))
         for most, own in zip(described.private_steps, fleet(experiment), strict=False)
@@ -267,9 +268,8 @@ def _privacy_warnings(experiment: Experiment, described: Description) -> Iterato
 def _has_random_order(experiment: Experiment) -> bool:
     """Say whether a server steps with the first of several updates whose airtime is random."""
     aggregation, radio = experiment.aggregation, experiment.radio
-    has_buffer = aggregation.kind == "server" and aggregation.staleness_rounds > 0
     is_random = radio.attempts > 1 or (radio.kind == "digital" and radio.rate == "adaptive")
-    return has_buffer and is_random and num_chosen(experiment) < experiment.devices
+    return aggregation.has_buffer and is_random and num_chosen(experiment) < experiment.devices
 
 
 def _warnings(experiment: Experiment, access: Access, described: Description) -> Iterator[str]:

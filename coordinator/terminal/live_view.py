@@ -146,8 +146,7 @@ class LiveView:
     def _means(self) -> str:
         """Return the means over honest devices of the score and the task's main other metrics."""
         score, means = self._state.score.name, self._state.means()
-        classifies = self._experiment.task.kind == "classification" and not self._experiment.has_script
-        hidden = ("test_loss", *(CLASS_METRICS if classifies else ()))
+        hidden = ("test_loss", *(CLASS_METRICS if self._experiment.classifies else ()))
         shown = [name for name in means if name == score or name not in hidden]
         shown = shown[:MAX_LOGGED] if self._experiment.has_script else shown
         of_mean = self._state.mean_model

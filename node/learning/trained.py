@@ -18,7 +18,7 @@ from node.learning.tasks import create_task
 from protocol.data.schema import Schema
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
-from protocol.experiment.checks.script import unknown_model
+from protocol.experiment.checks.script import require_known_model
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import by_section, device_parts, options_of
 from protocol.experiment.sections.learning import TaskSection
@@ -114,8 +114,7 @@ def load_trained(experiment: Experiment, file: Path, schema: Schema | None = Non
 
     schema: None: that of the file's folder. Raises BadInput if the file cannot be read.
     """
-    if experiment.has_script:
-        raise unknown_model(file.parent)
+    require_known_model(experiment, file.parent)
     schema = schema or schema_of_run(experiment, file.parent)
     with chdir("."):  # returns to the current folder
         find_custom_components(experiment)

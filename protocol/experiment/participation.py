@@ -37,6 +37,11 @@ def num_chosen(experiment: Experiment) -> int:
     return sum(nums_chosen(experiment))
 
 
+def num_training(experiment: Experiment) -> int:
+    """Return how many devices are asked to train in a round; in gossip, unchosen ones train, too."""
+    return num_chosen(experiment) if experiment.aggregation.num_servers else experiment.devices
+
+
 def max_clients(experiment: Experiment) -> int:
     """Return the largest number of chosen devices that reach one server by radio."""
     size = len(clusters_of(experiment)[0])  # the first is the largest

@@ -7,6 +7,7 @@ from pydantic import Field
 from protocol.experiment.base.condition import When
 from protocol.experiment.base.limits import MAX_DEVICES, MAX_ROUNDS
 from protocol.experiment.base.section import Section
+from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.sections.aggregation import Aggregation, Codec
 from protocol.experiment.sections.attacks import Attack
 from protocol.experiment.sections.budget import Budget
@@ -79,6 +80,26 @@ class UncheckedExperiment(Section):
         return self.training.loop == "script"
 
     @property
+    def has_site_data(self) -> bool:
+        """Whether each device is known to bring its own data, so that devices are not interchangeable."""
+        return self.has_script or is_per_device(self.data.file)
+
+    @property
+    def classifies(self) -> bool:
+        """Whether the metrics are those of the built-in classification task."""
+        return self.task.kind == "classification" and not self.has_script
+
+    @property
+    def evaluates_many_models(self) -> bool:
+        """Whether Hearsay evaluates during the run, and no server has the one model that counts."""
+        return self.training.evaluate_every > 0 and not (self.has_script or self.aggregation.num_servers)
+
+    @property
+    def is_correction_open(self) -> bool:
+        """Whether the correction depends on an optimiser that only the started devices know."""
+        return self.has_script and self.aggregation.correction == "auto"
+
+    @property
     def start_devices(self) -> int:
         """Number of devices that must be ready before the first round."""
         return self.runtime.start_devices or self.devices
@@ -114,7 +135,7 @@ class UncheckedExperiment(Section):
         """Whether neighbours may depend on the round; protocol/topology/ then has them."""
         changes = self.graph.has_edges_by_round or self.graph.sleep_share > 0 or self.devices_leave
         changes |= self.graph.is_directed  # only the rows of a round have one-way links
-        return (changes or self.policy.is_active) and self.aggregation.kind not in ("server", "none")
+        return (changes or self.policy.is_active) and self.aggregation.is_peer_to_peer
 
     @property
     def has_plain_messages(self) -> bool:

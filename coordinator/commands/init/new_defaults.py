@@ -3,7 +3,6 @@
 import re
 from collections.abc import Iterable
 
-from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.checks.traits import MEAN_MODEL, is_possible
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import inactive
@@ -18,12 +17,10 @@ def with_fitted_grid(text: str, stages: Iterable[Experiment]) -> str:
 
 def gains_by_mean_model(experiment: Experiment) -> bool:
     """Say whether an experiment is a simulation that can evaluate one model in place of many."""
-    is_simulation = not (is_per_device(experiment.data.file) or experiment.has_script)
-    evaluates_many = experiment.training.evaluate_every > 0 and not experiment.aggregation.num_servers
     has_metrics_of_devices = experiment.task.kind == "grpo"  # such as the share of equal rewards
     return (
-        is_simulation
-        and evaluates_many
+        experiment.evaluates_many_models
+        and not experiment.has_site_data
         and not has_metrics_of_devices
         and is_possible(MEAN_MODEL, experiment)
     )

@@ -25,7 +25,7 @@ def find_trained(run_dir: Path, device: int | None) -> "tuple[Path, Experiment, 
 
     device: None: that of a site folder, else 0.
     """
-    from protocol.experiment.checks.script import unknown_model
+    from protocol.experiment.checks.script import require_known_model
     from protocol.experiment.files.stages import last_stage
     from protocol.host.storage.run_files import parameters_file
     from protocol.stored.reading import stored_experiment
@@ -33,8 +33,7 @@ def find_trained(run_dir: Path, device: int | None) -> "tuple[Path, Experiment, 
 
     run_dir = last_stage(run_dir)
     experiment = stored_experiment(run_dir)
-    if experiment.has_script:
-        raise unknown_model(run_dir)
+    require_known_model(experiment, run_dir)
     site = read_site(run_dir)
     if device is None:
         device = site.device if site else 0

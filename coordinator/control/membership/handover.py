@@ -29,7 +29,7 @@ class Handover:
         cls, experiment: Experiment, network: Network, point: ResumePoint, starters: Collection[int]
     ) -> "Handover":
         """Find the donors by a breadth-first search from the starters that have their checkpoint."""
-        exchanges = can_return(experiment) and experiment.aggregation.kind not in ("none", "server")
+        exchanges = can_return(experiment) and experiment.aggregation.is_peer_to_peer
         if experiment.runtime.site_files != "local" or not point.rounds or not exchanges:
             return cls(point)
         in_need = {device for device in starters if point.devices[device].parameters}

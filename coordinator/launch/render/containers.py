@@ -10,7 +10,6 @@ import yaml
 
 from coordinator.launch.resources.footprint import memory_limit_bytes
 from protocol.errors import BadInput
-from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.workers import num_workers, worker_size
 from protocol.radio.hardware import fleet
@@ -77,8 +76,7 @@ def device_groups(
     if worker_size(experiment) > 1:  # its devices share the cores
         shares_hz = [1.0] * number
     fastest_hz = max(shares_hz)
-    has_own_data = is_per_device(experiment.data.file) or experiment.has_script
-    if len(set(shares_hz)) == 1 and not has_own_data:  # any container can be any device
+    if len(set(shares_hz)) == 1 and not experiment.has_site_data:  # any container can be any device
         return (Group("node", number, cores, memory_limit_bytes(max(container_bytes))),)
     of_each = [cores * hz / fastest_hz for hz in shares_hz]
     slowest = min(range(number), key=of_each.__getitem__)

@@ -23,7 +23,7 @@ def outer_rate_limit(W: SparseFloats, aggregation: Aggregation) -> float:
 
 def check_outer_steps(W: SparseFloats, aggregation: Aggregation) -> None:
     """Raise BadInput for outer steps that diverge."""
-    if aggregation.correction != "outer" or aggregation.kind in ("none", "server"):  # a server has one model
+    if aggregation.correction != "outer" or not aggregation.is_peer_to_peer:  # a server has one model
         return
     if aggregation.outer_rate >= (limit := outer_rate_limit(W, aggregation)):
         raise BadInput(

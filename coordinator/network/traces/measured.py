@@ -81,7 +81,7 @@ def measured_of(experiment: Experiment) -> MeasuredNetwork | None:
     if not (key := trace_key(experiment)):
         return None
     file, settings = trace_files(experiment)[key], experiment.trace
-    source, window = f"{key} = {file}", Window.of(settings, experiment.rounds, is_open=experiment.has_script)
+    source, window = f"{key} = {file}", Window.of(settings, experiment.planned_rounds)
     text = read_text(Path(file), source)
     asked = _Asked(text, source, settings, experiment.devices, window, is_former=False)
     measured = _cached(_READERS[key], asked._replace(is_former=_is_of_former_run(Path(file), asked)))

@@ -4,6 +4,7 @@ from dataclasses import dataclass, replace
 
 from coordinator.network.traces.text.values import SECOND_US
 from protocol.errors import BadInput
+from protocol.experiment.base.limits import MAX_ROUNDS
 from protocol.experiment.sections.trace import Trace
 
 
@@ -18,9 +19,10 @@ class Window:
     """Whether the loops of scripts end the run, so that it may be longer than the trace."""
 
     @classmethod
-    def of(cls, trace: Trace, num_rounds: int, *, is_open: bool = False) -> "Window":
+    def of(cls, trace: Trace, planned_rounds: int | None) -> "Window":
         """Return the window of a run."""
-        return cls(round(trace.start_s * SECOND_US), round(trace.round_s * SECOND_US), num_rounds, is_open)
+        start_us, round_us = round(trace.start_s * SECOND_US), round(trace.round_s * SECOND_US)
+        return cls(start_us, round_us, planned_rounds or MAX_ROUNDS, is_open=planned_rounds is None)
 
     def round_at(self, time_us: int) -> int:
         """Return the round that covers a time; it is negative before the start."""

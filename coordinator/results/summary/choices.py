@@ -18,7 +18,7 @@ SEVERAL = " and "
 def planned_choices(experiment: Experiment) -> Choices:
     """Return the choices that follow from the settings alone."""
     choices: Choices = {}
-    if experiment.aggregation.correction == "auto" and not experiment.has_script:  # its optimiser decides
+    if experiment.aggregation.correction == "auto" and not experiment.is_correction_open:
         choices["aggregation.correction"] = experiment.correction
     if experiment.graph.kind == "torus" and not experiment.graph.rows:
         choices["graph.rows"] = experiment.graph.torus_rows(experiment.devices)
@@ -44,7 +44,7 @@ def run_choices(run: History, experiment: Experiment) -> Choices:
         choices["device.cycles_per_sample"] = started.flops_per_sample / experiment.device.flops_per_cycle
     if started.uses_gpus is not None and experiment.resources.gpus == "auto":
         choices["resources.gpus"] = "all" if started.uses_gpus else "none"
-    if experiment.aggregation.correction == "auto" and experiment.has_script:
+    if experiment.is_correction_open:
         choices["aggregation.correction"] = "exact_diffusion" if started.correction_step else "none"
     if started.correction_step and experiment.aggregation.correction_step == "auto":
         choices["aggregation.correction_step"] = started.correction_step

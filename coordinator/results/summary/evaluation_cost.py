@@ -28,9 +28,9 @@ def evaluation_warnings(
     """
     training, devices = experiment.training, experiment.devices
     every = training.evaluate_every
-    if training.evaluate == "mean" or not every or devices < 2 or experiment.aggregation.num_servers:
+    if training.evaluate == "mean" or devices < 2 or not experiment.evaluates_many_models:
         return []
-    if experiment.has_script or training.is_adaptive:  # their steps are not known
+    if training.is_adaptive:  # its steps are not known
         return []
     if isinstance(training.evaluate, int):
         devices = min(devices, training.evaluate)

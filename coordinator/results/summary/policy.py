@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from coordinator.results.log.choice_totals import MEAN_OVER, ChoiceTotals
 from coordinator.results.log.totals import DeviceTotals
 from coordinator.results.models import Strict
+from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
 
 
@@ -24,14 +25,15 @@ class PolicySummary(Strict):
     rounds_sent_per_device: tuple[int, ...]
 
 
-def policy_summary(devices: Sequence[DeviceTotals], *, has_server: bool) -> PolicySummary | None:
+def policy_summary(devices: Sequence[DeviceTotals], experiment: Experiment) -> PolicySummary | None:
     """Return the means of a run's decisions; None without a policy."""
     totals = ChoiceTotals.sum(device.choices for device in devices)
     if not totals.num_rounds:
         return None
     sent = [device.choices.sends if device.choices else 0 for device in devices]
     means = totals.means()
-    if has_server:  # its own update needs no radio, and its downlink has the configured values
+    # A server's own update needs no radio, and its downlink has the configured values.
+    if experiment.aggregation.num_servers:
         uplinks = ChoiceTotals.sum(one.choices for number, one in enumerate(devices) if number != SERVER)
         means |= {name: mean for name, mean in uplinks.means().items() if MEAN_OVER[name] == "sends"}
     fields = {f"{name}_mean": mean for name, mean in means.items()}

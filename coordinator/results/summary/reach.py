@@ -192,7 +192,7 @@ def _remedy_for_unused(experiment: Experiment) -> str:
         return f"check policy.kind = {short(experiment.policy.kind)}"
     if is_own(aggregation.method):
         return f"check aggregation.method = {short(aggregation.method)}"
-    if aggregation.num_servers and aggregation.staleness_rounds:
+    if aggregation.has_buffer:
         return "faster clients filled the server's buffer, so raise aggregation.participation or rounds"
     return "raise rounds" + ", or lower graph.sleep_share" * bool(experiment.graph.sleep_share)
 

@@ -140,7 +140,7 @@ class Separation:
         is_widespread = not self._working or num_mute >= max(MIN_FAILURES, len(self._working) / 3)
         # A client whose first update stays in a server's queue sends no second one.
         num_turns = self._num_rounds * aggregation.participation
-        is_overdue = aggregation.num_servers and aggregation.staleness_rounds and num_turns >= MIN_FAILURES
+        is_overdue = aggregation.has_buffer and num_turns >= MIN_FAILURES
         return 1 if is_widespread or is_overdue else min(MIN_FAILURES, self._num_rounds)
 
     def _works(self, ends: Link, link: LinkTotals) -> bool:

@@ -127,7 +127,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         frames_missing_dead=missing["dead"],
         frames_dropped=sum(device.frames_dropped for device in run.devices),
         stale_rounds_mean=_mean_stale_rounds(run, experiment),
-        policy=policy_summary(run.devices, has_server=experiment.aggregation.kind == "server"),
+        policy=policy_summary(run.devices, experiment),
         **_simulated(run, experiment).model_dump(),
         epsilon=max((one.epsilon for one in spent), default=None),
         epsilon_caveats=caveats_of_run(run, experiment, run_dir),
@@ -186,7 +186,7 @@ def _mean_stale_rounds(run: History, experiment: Experiment) -> float | None:
     if not experiment.aggregation.staleness_rounds:
         return None
     links = run.links.values()
-    if experiment.aggregation.kind == "server":
+    if experiment.aggregation.has_buffer:
         mixed = sum(num_used_updates(run.devices, experiment).values())
     else:  # on a changing graph a link is also reported in a round that only sends over it
         mixed = sum(link.rounds_received if experiment.links_change else link.missing[""] for link in links)

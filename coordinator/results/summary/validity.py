@@ -113,7 +113,7 @@ def _rounds_alone(run: History, experiment: Experiment) -> tuple[str, ...]:
     """Warn if one script has trained for long after all others had ended."""
     *others, (longest, device) = sorted((r, d) for d, r in run.finished.items()) or [(0, 0)]
     alone = longest - others[-1][0] if others else 0
-    if experiment.aggregation.kind in ("none", "server") or alone <= max(1, MAX_SHARE_ALONE * longest):
+    if not experiment.aggregation.is_peer_to_peer or alone <= max(1, MAX_SHARE_ALONE * longest):
         return ()
     return (
         f"device {device} trained alone for its last {alone} of {longest} rounds, so its model may have "

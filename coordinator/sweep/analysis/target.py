@@ -27,7 +27,7 @@ def parse_target(text: str | None) -> float | None:
 
 def check_target(target: float | None, experiments: Iterable[Experiment]) -> None:
     """Raise BadInput for a target that no accuracy can reach."""
-    has_accuracy = all(one.task.kind == "classification" and not one.has_script for one in experiments)
+    has_accuracy = all(one.classifies for one in experiments)
     if target is not None and target > 1 and has_accuracy:
         raise BadInput(f"--target {target:g}: an accuracy is at most 1; write 0.9 for 90 %")
 

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 from protocol.errors import BadInput
+from protocol.experiment.unchecked import UncheckedExperiment
 
 LOOP = "training.loop"
 SCRIPT = "script"
@@ -33,9 +34,10 @@ def why_replaced(key: str) -> str:
     return "" if key in _KEPT else _REPLACED.get(key) or _REPLACED.get(key.partition(".")[0], "")
 
 
-def unknown_model(run_dir: Path) -> BadInput:
-    """Return the error for a use of a script's model that needs more than its tensors."""
-    return BadInput(
-        f"{run_dir}: its devices were scripts, so Hearsay cannot build the model; load device-N.safetensors "
-        f"into yours, or the mean that hearsay export --model writes"
-    )
+def require_known_model(experiment: UncheckedExperiment, run_dir: Path) -> None:
+    """Raise BadInput unless Hearsay can rebuild the model of a run from its tensors."""
+    if experiment.has_script:
+        raise BadInput(
+            f"{run_dir}: its devices were scripts, so Hearsay cannot build the model; load "
+            f"device-N.safetensors into yours, or the mean that hearsay export --model writes"
+        )

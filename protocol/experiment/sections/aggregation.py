@@ -148,6 +148,16 @@ class Aggregation(Section):
         return METHOD_SPECS.get(self.method, METHOD_SPECS[OWN])
 
     @property
+    def is_peer_to_peer(self) -> bool:
+        """Whether devices average their own models with each other, over the links of the graph."""
+        return self.kind not in ("server", "none")
+
+    @property
+    def has_buffer(self) -> bool:
+        """Whether a server buffers asynchronous updates (FedBuff)."""
+        return self.kind == "server" and self.staleness_rounds > 0
+
+    @property
     def server_skips_stragglers(self) -> bool:
         """Whether there is a server that may end a round before all its clients have."""
         return self.kind == "server" and (self.round_deadline_air_s < inf or self.staleness_rounds > 0)
