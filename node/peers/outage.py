@@ -59,8 +59,8 @@ class Outage:
 
     def alone_after(self, rounds_done: int) -> int | None:
         """At the device's end, return the rounds up to its last exchange; None if near the run's end."""
-        has_own_end = self.experiment.has_script or self.experiment.budget.limited
-        total = rounds_done if has_own_end else self.experiment.rounds
+        planned = None if self.experiment.budget.limited else self.experiment.planned_rounds
+        total = planned or rounds_done
         num_missed = self._num_unmixed + self.num_rounds + (total - rounds_done) * (self.num_rounds > 0)
         is_long = num_missed >= min(long_outage_rounds(total), total)
         return self.first_round if num_missed and is_long else None
