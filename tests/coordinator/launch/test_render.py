@@ -3,7 +3,6 @@
 import json
 import shutil
 import subprocess
-from pathlib import Path
 
 import pytest
 import yaml
@@ -199,12 +198,12 @@ def test_docker_compose_with_odd_names(tmp_path):
     assert alike["deploy"]["replicas"] == 4
 
 
-def test_health_check():
+def test_health_check(tmp_path):
     """The command in the file works, and fails while the port is closed."""
     import socket
     import sys
 
-    text = render(Path("/"), ALIKE)
+    text = render(tmp_path, ALIKE)
     code = yaml.safe_load(text)["services"]["coordinator"]["healthcheck"]["test"][-1]
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
