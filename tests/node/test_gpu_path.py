@@ -49,7 +49,9 @@ def on_stand_in():
 
     with StandIn(), pytest.MonkeyPatch.context() as patch:
         patch.setattr(devices, "fresh", fresh)
-        patch.setattr(Ether, "run", lambda ether, of: run(ether, {k: partial(live, of[k]) for k in of}))
+        patch.setattr(
+            Ether, "run", lambda ether, of: run(ether, {k: partial(live, of[k]) for k in of}, threads=True)
+        )
         yield
     assert found == {GPU}
 

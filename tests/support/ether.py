@@ -1,12 +1,15 @@
 """A simulated network: the seed sets the order of arrival, and waiting takes no time."""
 
 from collections import deque
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
+from functools import partial
 from queue import SimpleQueue
 
 import numpy as np
 import pytest
+import torch
+from greenlet import greenlet
 
 from node.peers.bundles import BUNDLE, unbundle
 from node.transport.payloads import in_host_memory
@@ -33,6 +36,28 @@ class Stuck(Exception):
 
 class Gone(Exception):
     """Raised within a device's program to end it, as if its process had died."""
+
+
+class _Turn(greenlet):
+    """A device that shares a thread with the others. It waits for an answer as a thread does, by `get`."""
+
+    def __init__(self, program, due):
+        super().__init__()
+        self.future = Future()
+        self._program, self._due = program, due
+
+    def run(self):
+        try:
+            self.future.set_result(self._program())
+        except BaseException as error:  # noqa: BLE001  # `Ether.run` raises it once all devices have ended
+            self.future.set_exception(error)
+
+    def put(self, answer):
+        self._due.append(partial(self.switch, answer))
+
+    def get(self, timeout=None):
+        with torch.enable_grad():  # the mode belongs to the thread
+            return self.parent.switch()
 
 
 class Ether:
@@ -63,14 +88,32 @@ class Ether:
             raise answer
         return answer
 
-    def run(self, programs):
-        """Run a program per device, device -> function without arguments; return their results."""
+    def run(self, programs, *, threads=False):
+        """Run a program per device, device -> function without arguments; return their results.
+
+        threads: whether each has a thread, for thread-local state. Switching between threads is slower.
+        """
         self._not_started.extend(self._rng.permutation(sorted(programs)).tolist())
         with short_run() as patch, ThreadPoolExecutor(len(programs)) as pool:
             patch.setattr("node.aggregation.exchange_loop.monotonic", lambda: self.wall_s)
-            futures = {one: pool.submit(self._to_the_end, one, programs[one]) for one in sorted(programs)}
-            self._pass_on()
+            lives = {one: partial(self._to_the_end, one, programs[one]) for one in sorted(programs)}
+            if threads:
+                futures = {one: pool.submit(life) for one, life in lives.items()}
+                self._pass_on()
+            else:  # not in the test's thread, whose state devices would change
+                futures = pool.submit(self._take_turns, lives).result()
         return {device: future.result() for device, future in futures.items()}
+
+    def _take_turns(self, lives):
+        queues, due = self._answers, deque()
+        self._answers = turns = {one: _Turn(life, due) for one, life in lives.items()}
+        for turn in turns.values():
+            turn.switch()
+        self._pass_on()
+        while due:
+            due.popleft()()
+        self._answers = queues
+        return {one: turn.future for one, turn in turns.items()}
 
     def _to_the_end(self, device, program):
         self._answers[device].get()
@@ -92,8 +135,8 @@ class Ether:
     def _answer_one(self, waiting):
         ready = sorted(
             (receiver, sender)
-            for (receiver, sender), wire in self._wires.items()
-            if wire and receiver in waiting and not waiting[receiver][1]
+            for receiver, sender in self._wires
+            if receiver in waiting and not waiting[receiver][1]
         )
         if self._timeouts > MOST_TIMEOUTS:
             receiver, answer = min(waiting), Stuck(f"devices {sorted(waiting)} wait for ever")
@@ -101,6 +144,8 @@ class Ether:
             receiver, sender = ready[self._rng.integers(len(ready))]
             self.arrivals.append((receiver, sender))
             answer = self._wires[receiver, sender].popleft()
+            if not self._wires[receiver, sender]:
+                del self._wires[receiver, sender]
         else:
             receiver = min(waiting, key=lambda device: waiting[device][0])
             self.wall_s = max(self.wall_s, waiting[receiver][0])
@@ -126,8 +171,9 @@ class Port:
             return False
         message = Delivery(str(self._device), header, outgoing.payload.copy())
         for frame in frames_in(message):
-            self.said.append((device, unpack(frame.header), frame.payload))
-            if self.lets_through(device, unpack(frame.header)):
+            fields = unpack(frame.header)
+            self.said.append((device, fields, frame.payload))
+            if self.lets_through(device, fields):
                 self._ether.send(device, frame)
         self.bytes_sent += len(header) + len(message.payload)
         return True

@@ -274,7 +274,7 @@ def rehearse(experiment, *, seed=0, lets_through=None, script=None, checkpoint_e
             return run
 
         try:
-            ether.run({device: program(device) for device in range(experiment.devices)})
+            ether.run({device: program(device) for device in range(experiment.devices)}, threads=bool(script))
         finally:
             forget_data()
         if desk.roster.phase is not RunPhase.OVER:
