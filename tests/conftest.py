@@ -2,6 +2,7 @@
 
 import gc
 import json
+import logging
 import os
 import signal
 from contextlib import suppress
@@ -16,6 +17,8 @@ os.environ["OMP_NUM_THREADS"] = "1"
 import pytest
 from hypothesis import HealthCheck, settings
 
+from node.host.cache import folder_named_by
+from node.learning.tables import store
 from protocol.experiment.files.toml_file import load
 from protocol.host.notes import note
 from protocol.wire.node_calls import Description
@@ -40,6 +43,9 @@ if "PYTEST_XDIST_WORKER" not in os.environ:  # workers share the process of comm
 # A shell starts background jobs with SIGINT ignored, and child processes inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
+
+# pytest's logging plugin is off, since it visits all loggers of torch three times per test.
+logging.getLogger().addHandler(logging.NullHandler())
 
 # How long an example takes depends on the load of the host.
 settings.register_profile("untimed", deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -105,6 +111,21 @@ def unseen_notes():
     note.cache_clear()
     yield
     note.cache_clear()
+
+
+@pytest.fixture(autouse=True)
+def empty_table_cache(tmp_path_factory):
+    """Keep tables out of the user's cache: each new entry makes it measure all the others."""
+    folder = cache(partial(tmp_path_factory.mktemp, "tables"))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(store, "cache_folder", lambda: folder_named_by("HEARSAY_CACHE") or folder())
+        yield
+
+
+@pytest.fixture
+def few_sampled_rounds(monkeypatch):
+    """Estimate the mixing of a changing graph from fewer rounds; all would take longer than a short run."""
+    monkeypatch.setattr("coordinator.network.changing.FIRST_ROUNDS", 32)
 
 
 @pytest.fixture

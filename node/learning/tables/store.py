@@ -82,8 +82,8 @@ def _evict(folder: Path) -> None:
     """Remove the entries that were used longest ago; processes that have mapped them keep their pages."""
     entries = []
     for entry in folder.glob("*"):
-        with suppress(OSError):  # another process removes it
-            entries.append((entry.stat().st_mtime_ns, sum(f.stat().st_size for f in entry.iterdir()), entry))
+        with suppress(OSError), os.scandir(entry) as files:  # another process may remove it
+            entries.append((entry.stat().st_mtime_ns, sum(file.stat().st_size for file in files), entry))
     num_bytes = 0
     for rank, (_, size, entry) in enumerate(sorted(entries, reverse=True)):
         num_bytes += size
