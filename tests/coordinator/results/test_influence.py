@@ -23,6 +23,7 @@ devices = {DEVICES}
 data = {{ kind = "table", file = "site-{{device}}.npz", standardise = false }}
 model = {{ kind = "mlp", hidden = [] }}
 codec.packet_bytes = 64
+runtime.checkpoint_every = 0
 training = {{ local_steps = 2, evaluate_every = 0, learning_rate = 0.1 }}
 """
 UNEVEN = "device.cycles_per_sample=[1e6,2e7,1e6,3e6,1e6,9e6]"
@@ -90,6 +91,7 @@ def some_of(rng, features):
 
 
 @pytest.mark.parametrize("seed", range(len(METHODS)))
+@pytest.mark.usefixtures("few_sampled_rounds")
 def test_data_change_no_model_beyond_their_reach(seed, tmp_path):
     rng, method = Random(seed), [*METHODS][seed % len(METHODS)]  # noqa: S311
     changed, reached, settings = changed_and_reached(
@@ -99,6 +101,7 @@ def test_data_change_no_model_beyond_their_reach(seed, tmp_path):
 
 
 @pytest.mark.parametrize("seed", range(len(PLAIN_FEATURES)))
+@pytest.mark.usefixtures("few_sampled_rounds")
 def test_data_change_every_model_within_their_reach_in_plain_gossip(seed, tmp_path):
     rng, feature = Random(seed), PLAIN_FEATURES[seed % len(PLAIN_FEATURES)]  # noqa: S311
     changed, reached, settings = changed_and_reached(
@@ -128,6 +131,7 @@ def test_reach_of_one_round(aggregation, graph, count):
     assert (reach.devices, reach.last_mixed_round) == ((count,) * 6, (0 if count > 1 else None,) * 6)
 
 
+@pytest.mark.usefixtures("few_sampled_rounds")
 def test_thinning_and_resuming_keep_the_reach():
     experiment = experiment_of(
         devices=8,

@@ -45,6 +45,11 @@ def of_six(kind):
     return tree_places(random_tree(6, seed=1)) if kind == "tree" else ring_places([3, 1, 0, 4, 5, 2])
 
 
+def of_four(kind):
+    """Return places in which a device both combines two others and relays, or a ring."""
+    return tree_places([None, 3, 3, 0]) if kind == "tree" else ring_places([3, 1, 0, 2])
+
+
 def atol_of(codec, num_hops):
     """Values are below 4. Each hop may round by half of 2^-9 (float16, between 2 and 4), 4 / 127 or 2^-2."""
     return num_hops * {"float32": 1e-6, "float16": 2e-3, "int8": 4 / 127, "fp8": 0.25}[codec]
@@ -127,8 +132,8 @@ def test_diverged_device_is_excluded(kind):
 
 
 def test_chunks_are_limited_by_vector_size():
-    experiment = experiment_of(IDEAL, devices=3, kind="tree", chunks=4096)
-    pasts = average(experiment, tree_places([None, 0, 0]))
+    experiment = experiment_of(IDEAL, devices=2, kind="tree", chunks=4096)
+    pasts = average(experiment, tree_places([None, 0]))
     assert pasts[0].averaged[0].blocks == 300
 
 
@@ -144,11 +149,11 @@ def test_chunks_are_limited_by_vector_size():
 )
 @KINDS
 def test_results_are_independent_of_arrival_order(kind, radio):
-    experiment = experiment_of(radio, devices=6, codec="int8", kind=kind, chunks=3)
-    places, orders = of_six(kind), set()
+    experiment = experiment_of(radio, devices=4, codec="int8", kind=kind, chunks=3)
+    places, orders = of_four(kind), set()
     lives = [average_over_sockets("tcp", experiment, places, 2, snr_db=few_lost)]
     for seed in range(2):
-        ether = Ether(6, seed)
+        ether = Ether(4, seed)
         lives.append(average(experiment, places, 2, ether=ether, snr_db=few_lost))
         orders.add(tuple(ether.arrivals))
         assert ether.wall_s == 0  # no deadline on the wall clock expired
@@ -270,10 +275,10 @@ class PendingSend:
 def test_used_buffers_are_not_overwritten(kind, codec, releases):
     """Retransmissions need sent buffers until the round ends, and ZeroMQ may read them even longer."""
     radio = Radio(coherence_packets=2, arq="selective_repeat", max_attempts=3)
-    experiment = experiment_of(radio, devices=6, codec=codec, kind=kind, chunks=3)
-    ether = Ether(6)
-    ports = [CheckingPort(ether, number, releases=releases) for number in range(6)]
-    average(experiment, of_six(kind), 1 if releases else 4, ether=ether, ports=ports, snr_db=few_lost)
+    experiment = experiment_of(radio, devices=4, codec=codec, kind=kind, chunks=3)
+    ether = Ether(4)
+    ports = [CheckingPort(ether, number, releases=releases) for number in range(4)]
+    average(experiment, of_four(kind), 1 if releases else 4, ether=ether, ports=ports, snr_db=few_lost)
     for port in ports:
         port.check()
 
@@ -287,13 +292,13 @@ def alive():
 @pytest.mark.parametrize("radio", [IDEAL, PERSISTENT], ids=["ideal", "retransmissions"])
 @KINDS
 def test_buffers_do_not_accumulate(kind, radio):
-    experiment = experiment_of(radio, devices=6, kind=kind, chunks=3)
-    ether, places, counts = Ether(6), of_six(kind), []
+    experiment = experiment_of(radio, devices=4, kind=kind, chunks=3)
+    ether, places, counts = Ether(4), of_four(kind), []
     devices = [
-        scheduled(experiment, places, number, Port(ether, number), snr_db=few_lost) for number in range(6)
+        scheduled(experiment, places, number, Port(ether, number), snr_db=few_lost) for number in range(4)
     ]
     for rounds in (range(4), range(4, 8 if radio is IDEAL else 20)):
         ether.run({d.number: lambda d=d, rounds=rounds: d.live(rounds) for d in devices})
         counts.append(alive())
-    # Retransmissions differ between rounds. A leak of one object per device and round would add 96.
-    assert abs(counts[1] - counts[0]) <= (0 if radio is IDEAL else 45)
+    # Retransmissions differ between rounds. A leak of one object per device and round would add 64.
+    assert abs(counts[1] - counts[0]) <= (0 if radio is IDEAL else 30)

@@ -50,8 +50,9 @@ def uneven(receiver, sender):
 
 @pytest.mark.parametrize(("name", "codec", "aggregation", "kind"), CASES)
 def test_allreduce_equals_central_simulation(name, codec, aggregation, kind):
-    radio, places = RADIOS[name], random_places(kind, 6, seed=3)
-    experiment = experiment_of(radio, devices=6, codec=codec, kind=kind, chunks=3, **aggregation)
+    n = 6 if kind == "tree" or name == "no fades" else 4  # a ring has 2 n (n - 1) frames
+    radio, places = RADIOS[name], random_places(kind, n, seed=3)
+    experiment = experiment_of(radio, devices=n, codec=codec, kind=kind, chunks=3, **aggregation)
     pasts = average(experiment, places, 2, snr_db=uneven)
     oracle = AveragingOracle(experiment, places, snr_db=uneven)
     for round_, world in enumerate(oracle.lives(2)):
@@ -76,9 +77,9 @@ def test_allreduce_equals_central_simulation(name, codec, aggregation, kind):
     averaged = [averaged for past in pasts.values() for averaged in past.averaged]
     if radio.bad_packets == "erase":
         assert any(a.blocks_kept for a in averaged)
-        assert any(0 < a.contributors_mean < 6 for a in averaged)
+        assert any(0 < a.contributors_mean < n for a in averaged)
     else:
-        assert all(a.contributors_min == 6 for a in averaged)
+        assert all(a.contributors_min == n for a in averaged)
         assert not all(np.array_equal(past.x, pasts[0].x) for past in pasts.values())
 
 

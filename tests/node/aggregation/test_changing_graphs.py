@@ -69,6 +69,7 @@ def apart(monkeypatch):
     monkeypatch.setattr(assembly, "build_model", build_apart)
 
 
+@pytest.mark.usefixtures("few_sampled_rounds")
 def test_exponential_graph_gives_the_exact_mean_of_8_devices_in_3_rounds(apart):
     two, three = (
         final(quadratic("graph.kind=exponential", "training.local_steps=0", f"rounds={k}")) for k in (2, 3)
@@ -80,6 +81,7 @@ def test_exponential_graph_gives_the_exact_mean_of_8_devices_in_3_rounds(apart):
 @pytest.mark.parametrize(
     "settings", [("graph.fanout=2",), (*MOVING, "graph.sleep_share=0.3", "aggregation.gossip_steps=2")]
 )
+@pytest.mark.usefixtures("few_sampled_rounds")
 def test_rounds_are_those_of_the_matrices(settings):
     experiment = quadratic(*settings, "rounds=4", "aggregation.correction=none")
     x = np.zeros_like(B)
@@ -178,15 +180,15 @@ def test_plan_is_that_of_the_ledger(case):
     assert planned.air_s == pytest.approx(max(map(run.air_s, run.reports)), rel=0.1)
 
 
+@pytest.mark.usefixtures("few_sampled_rounds")
 def test_sleep_takes_the_time_of_a_round_and_only_its_own_power():
     experiment = experiment_of(**CASES["sleep"])
     run, num_asleep = rehearse(experiment), 0
+    rounds = lay_out(experiment).rounds.of_run
     for device, reports in run.reports.items():
         clocks_s = [0, *(report.cost.air_s for report in reports)]
         assert clocks_s[1:] == pytest.approx([report.cost.air_s for report in run.reports[0]])
-        for links, report, round_s in zip(
-            lay_out(experiment).rounds.of_run, reports, np.diff(clocks_s), strict=True
-        ):
+        for links, report, round_s in zip(rounds, reports, np.diff(clocks_s), strict=True):
             assert report.local_steps == 2 * links.awake[device]
             if not links.awake[device]:
                 num_asleep += 1
@@ -195,6 +197,7 @@ def test_sleep_takes_the_time_of_a_round_and_only_its_own_power():
     assert num_asleep > 4
 
 
+@pytest.mark.usefixtures("few_sampled_rounds")
 def test_sleeping_neighbours_can_read_every_later_broadcast():
     clear = {"snr": "given", "snr_db": 60, "fading": "none"}
     run = rehearse(experiment_of(rounds=8, graph={"sleep_share": 0.4}, codec=TWO_BITS, radio=clear))
@@ -213,6 +216,7 @@ def test_robust_rule_sees_the_neighbours_of_the_round():
     np.testing.assert_allclose(final(experiment), x, atol=1e-6)
 
 
+@pytest.mark.usefixtures("few_sampled_rounds")
 def test_devices_leave_within_their_budgets_whenever_the_news_comes():
     joules = [0.04, 0.4, 0.06, 0.4, 0.4]
     experiment = experiment_of(
@@ -230,6 +234,7 @@ def test_devices_leave_within_their_budgets_whenever_the_news_comes():
         assert [one.links for one in reports] == [one.links for one in again.reports[device]]
 
 
+@pytest.mark.usefixtures("few_sampled_rounds")
 def test_a_lost_frame_costs_one_wait_and_one_meeting():
     """The next frame of the same link is rounds away, so a notice must end the other end's wait."""
     experiment = experiment_of(devices=6, rounds=12, graph={"kind": "random_pairs"})

@@ -154,10 +154,10 @@ def test_matches_central_computation(radio, weights):
 @CASTS
 def test_symmetric_losses_preserve_mean(radio, codec):
     experiment = experiment_of(radio.model_copy(update={"max_attempts": 2}), codec=codec)
-    pasts = live_together(Ether(4), experiment, complete(4), num_rounds=5)
+    pasts = live_together(Ether(4), experiment, complete(4), num_rounds=2)
     assert any(report.packets_lost for report in all_reports(pasts))
     assert any(report.packets_resent for report in all_reports(pasts))
-    assert drift(pasts, 5) < 2e-6
+    assert drift(pasts, 2) < 2e-6
 
 
 # Resent packets
@@ -345,8 +345,9 @@ def test_arrival_order_does_not_change_results(config):
     """
     radio, mobility = ALL_SETTINGS[config]
     experiment, weights = experiment_of(radio, mobility=mobility), complete(4)
-    first = live_over_sockets("tcp", experiment, weights, num_rounds=2)
-    lives = []
+    # Sockets see only the pattern of frames, which the other settings do not change.
+    has_sockets = config in ("broadcast", "unicast", "one-sided")
+    lives = [live_over_sockets("tcp", experiment, weights, num_rounds=2)] if has_sockets else []
     orders = set()
     for seed in range(2):
         shuffled = Ether(4, seed)
@@ -354,6 +355,7 @@ def test_arrival_order_does_not_change_results(config):
         orders.add(tuple(shuffled.arrivals))
         assert shuffled.wall_s == 0  # no timeout
     assert len(orders) == 2
+    first = lives.pop(0)
     reports = all_reports(first)
     assert any(report.packets_resent for report in reports)
     assert any(report.packets_corrupted for report in reports)

@@ -44,6 +44,7 @@ def frames(run):
         ({"method": f"{PARTS}:Addressed", "options": {"upwards": True}}, {"graph": PAIRS}),
     ],
 )
+@pytest.mark.usefixtures("few_sampled_rounds")
 def test_runs_have_the_bits_frames_and_reports_of_the_link_layer(aggregation, sections, monkeypatch):
     speeds = {"cpu_hz": [1e9, 2e8, 5e8, 3e9, 1e9]}
     experiment = quadratic(devices=5, aggregation={"kind": "gossip"} | aggregation, device=speeds, **sections)
