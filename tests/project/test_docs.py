@@ -130,6 +130,7 @@ def test_commands_are_valid(page, tmp_path, monkeypatch):
     (tmp_path / "runs").mkdir()  # as after a first run
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("matplotlib.figure.Figure.savefig", lambda *_, **__: None)  # rendering takes seconds
+    monkeypatch.setattr("typer.rich_utils.rich_format_help", lambda **_: None)
     text = PAGES[page].replace("\\\n", "")
     blocks = "".join(re.findall(r"^```sh\n(.+?)^```", text, re.MULTILINE | re.DOTALL))
     lines = re.findall(r"^(?:\w+=\S+ )*hearsay ([^|\n]+)", blocks, re.MULTILINE)
@@ -153,6 +154,13 @@ def test_commands_are_valid(page, tmp_path, monkeypatch):
 @cache
 def command():
     return get_command(app)
+
+
+def test_each_command_has_help(capsys):
+    for name, group in command().commands.items():
+        for words in ([name], *([name, inner] for inner in getattr(group, "commands", ()))):
+            assert not command()([*words, "--help"], standalone_mode=False)
+            assert "Usage:" in capsys.readouterr().out
 
 
 def test_index_has_every_decision():

@@ -328,9 +328,13 @@ FROM_COORDINATOR = [
     Bye(),
 ]
 
+# The default alphabet, for which Hypothesis would first try to encode each code point.
+characters = st.characters(exclude_categories=["Cs"])
 json_values = st.recursive(
-    st.none() | st.booleans() | st.integers() | st.floats() | st.text(),
-    lambda inner: st.lists(inner, max_size=3) | st.dictionaries(st.text(max_size=8), inner, max_size=3),
+    st.none() | st.booleans() | st.integers() | st.floats() | st.text(characters),
+    lambda inner: (
+        st.lists(inner, max_size=3) | st.dictionaries(st.text(characters, max_size=8), inner, max_size=3)
+    ),
     max_leaves=8,
 )
 
