@@ -141,7 +141,9 @@ class Control:
         self._outbox: Outbox | None = None
         self._rejoin: Rejoin | None = None
         self._scheduled_until = self._correction_epoch = 0
-        self._is_revoked = self._has_bye = False
+        self._is_revoked = False
+        self.has_bye = False
+        """Whether the coordinator wants nothing more of this process."""
         self._stopped_grace_s = START_GRACE_WALL_S
         self.on_report: Callable[[Report], None] = lambda _: None
         self.on_message: Callable[[FromCoordinator, bytes], None] = lambda *_: None
@@ -455,7 +457,7 @@ class Control:
         file, at most for the grace time. attend: is called meanwhile.
         """
         said = self.send_last(done)
-        while not (self._has_bye or self._terminated.is_set()):
+        while not (self.has_bye or self._terminated.is_set()):
             attend()
             is_there = self._ensure_joined()
             message = self._receive(self._clock() + SLICE_WALL_S)
@@ -587,7 +589,7 @@ class Control:
                 raise RunError(f"{self._url} does not use protocol {PROTOCOL_VERSION}: {error}") from error
             if isinstance(message, Stop | Bye):  # no other coordinator will ask for this process
                 self.grace_s = min(self.grace_s, self._stopped_grace_s)
-                self._has_bye |= isinstance(message, Bye)
+                self.has_bye |= isinstance(message, Bye)
             self.on_message(message, b"".join(payload))
             return message
 

@@ -221,7 +221,7 @@ class RemoteFolder(RunFiles):
     def _connect_and(self, exchange: Callable[[Ask], None]) -> None:
         """Exchange a file; if the connection is lost, or the coordinator is a new one, begin anew."""
         num_unknown = 0
-        while num_unknown < MAX_UNKNOWN:
+        while num_unknown < MAX_UNKNOWN and not self._control.has_bye:
             with self._control.connect_again() as dealer, monitored(dealer, zmq.Event.DISCONNECTED) as lost:
                 try:
                     exchange(partial(self._ask, dealer, lost))

@@ -72,6 +72,7 @@ def restarted_devices_return(fleet, stayed):
         is_killed = newest.process.exit_code == -signal.SIGKILL and fleet.plan.mode == "local"
         if newest.process not in fleet.struck and not is_killed:
             others = [life for life in stayed.values() if device in life.averager.peers.neighbours]
+            others = [life for life in others if life.began_s < newest.began_s + 1]  # not of a later resume
             if any(sum(one.ended_s > settled_s + 1 for one in life.rounds.values()) > 2 for life in others):
                 applied["returned"] += 0 not in newest.rounds
                 assert device in stayed, f"a living device has not returned: {device}"
@@ -118,7 +119,9 @@ def holds(folder, life):
 def sites_keep_their_models(fleet):
     for device, life in finishers(fleet).items():
         if (folder := fleet.site_folder(device)) and life.process not in fleet.struck:
-            is_elsewhere = life.process.exit_code == EXIT_FAILED and holds(fleet.folder, life)
+            full_s = sum(f.lasts_s for _, f in fleet.applied if (f.kind, f.target) == ("full_disk", device))
+            may_give_up = full_s > fleet.experiment.runtime.outage_wall_s - 1
+            is_elsewhere = may_give_up and life.process.exit_code == EXIT_FAILED and holds(fleet.folder, life)
             is_repeated = any(one.rounds for one in fleet.truth.after(life))
             assert holds(folder, life) or is_elsewhere or is_repeated, f"a site has lost its model: {device}"
 

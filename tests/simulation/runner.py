@@ -5,10 +5,11 @@ from functools import partial
 
 from tests.simulation.coordinated import Local, Sites
 from tests.simulation.drawing import draw_coordinated
+from tests.simulation.scripts import Scripts, draw_sites
 from tests.simulation.standalone import Standalone, draw_standalone
 
-FLEETS = {"local": Local, "sites": Sites, "standalone": Standalone}
-DRAW = (partial(draw_coordinated, mode="local"), partial(draw_coordinated, mode="sites"), draw_standalone)
+FLEETS = {"local": Local, "sites": Sites, "scripts": Scripts, "standalone": Standalone}
+DRAW = (partial(draw_coordinated, mode="local"), draw_sites, draw_standalone)
 """Seeds use these in turn."""
 
 

@@ -59,6 +59,9 @@ class Scripts(Sites):
                 peer.step(loss)
 
 
-def draw_scripts(seed):
+def draw_sites(seed):
+    """Draw a plan of sites with a coordinator; in every fourth, they are scripts."""
+    if seed % 4:
+        return draw_coordinated(seed, "sites")
     methods = [one for one in METHODS if "scaffold" not in one.get("aggregation", {}).values()]
     return replace(draw_coordinated(seed, "sites", methods), mode="scripts")

@@ -3,6 +3,7 @@
 import pytest
 
 from protocol.errors import EXIT_BAD_INPUT, EXIT_LEFT
+from tests.simulation.coordinated import RESTART_S
 from tests.simulation.plan import COORDINATOR, Fault, Plan
 from tests.simulation.runner import simulate
 
@@ -29,10 +30,11 @@ def test_a_site_that_arrives_during_a_stop_is_not_refused_as_bad_input():
 
 
 def test_a_stopped_site_does_not_wait_for_the_coordinator_that_has_ended():
-    faults = Fault("late", 2, 1), Fault("pause", 2, 2, lasts_s=5, delay_s=0.3)
-    with simulate(Plan("sites", faults, {"rounds": 3, "runtime": {"start_devices": 2}}, step_s=1)) as fleet:
-        assert "stopped by the coordinator" in fleet.processes[2].output
-        assert not fleet.struck
+    faults = Fault("pause", 1, 1, lasts_s=6, delay_s=0.1), Fault("terminate", COORDINATOR, 1, lasts_s=15)
+    with simulate(Plan("sites", faults, {"devices": 2, "rounds": 3})) as fleet:
+        output = next(life.process.output for life in fleet.truth.lives if life.device == 1)
+        assert "stopped by the coordinator" in output
+        assert "the coordinator is back" not in output
 
 
 @pytest.mark.parametrize("others", [(), (Fault("kill", COORDINATOR, 4, lasts_s=8, delay_s=0.2),)])
@@ -55,3 +57,21 @@ def test_a_model_is_uploaded_also_if_it_arrives_before_the_reports_of_a_silent_s
     with simulate(Plan("sites", faults, {"devices": 2, "rounds": 6}, step_s=0.8)) as fleet:
         assert [event.device for event in fleet.events if event.kind == "returned"] == [1]
         assert not any("did not reach" in line for line in fleet.summary.warnings)
+
+
+def test_a_site_that_a_resume_sends_away_does_not_try_to_upload():
+    plan = Plan("sites", (Fault("partition", COORDINATOR, 0, lasts_s=6),), {"devices": 2, "rounds": 12}, 1.5)
+    with simulate(plan) as fleet:
+        old, new = (life for life in fleet.truth.lives if life.device == 0)
+        assert new.began_s - old.rounds[max(old.rounds)].ended_s < RESTART_S + 5
+
+
+def test_a_site_that_trains_after_the_others_have_finished_is_not_called_idle():
+    faults = (
+        Fault("late", 2, 2),
+        Fault("pause", 2, 3, lasts_s=1.5, delay_s=0.1),
+        Fault("partition", 0, 3, 2, others=(COORDINATOR,)),
+    )
+    settings = {"rounds": 5, "runtime": {"start_devices": 2}}
+    with simulate(Plan("sites", faults, settings)) as fleet:
+        assert not fleet.summary.devices_lost
