@@ -122,6 +122,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - developers/inputs.md
       - developers/events.md
       - developers/runtime.md
+      - developers/fault-simulation.md
       - developers/methods.md
       - developers/phases.md
       - developers/benchmarks.md

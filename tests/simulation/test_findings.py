@@ -4,6 +4,7 @@ import pytest
 
 from protocol.errors import EXIT_BAD_INPUT, EXIT_LEFT
 from tests.simulation.coordinated import RESTART_S
+from tests.simulation.kernel import running
 from tests.simulation.plan import COORDINATOR, Fault, Plan
 from tests.simulation.runner import simulate
 
@@ -53,8 +54,8 @@ def test_reach_includes_a_model_that_is_copied_after_the_last_round():
 
 
 def test_a_model_is_uploaded_also_if_it_arrives_before_the_reports_of_a_silent_site():
-    faults = Fault("partition", 1, 1, lasts_s=4.2, others=(COORDINATOR,)), Fault("pause", 0, 5, lasts_s=2.5)
-    with simulate(Plan("sites", faults, {"devices": 2, "rounds": 6}, step_s=0.8)) as fleet:
+    faults = Fault("partition", 1, 0, 4.8, 0.3, others=(COORDINATOR,)), Fault("pause", 0, 3, lasts_s=2.9)
+    with simulate(Plan("sites", faults, {"devices": 2, "rounds": 4}, step_s=0.8)) as fleet:
         assert [event.device for event in fleet.events if event.kind == "returned"] == [1]
         assert not any("did not reach" in line for line in fleet.summary.warnings)
 
@@ -66,12 +67,8 @@ def test_a_site_that_a_resume_sends_away_does_not_try_to_upload():
         assert new.began_s - old.rounds[max(old.rounds)].ended_s < RESTART_S + 5
 
 
-def test_a_site_that_trains_after_the_others_have_finished_is_not_called_idle():
-    faults = (
-        Fault("late", 2, 2),
-        Fault("pause", 2, 3, lasts_s=1.5, delay_s=0.1),
-        Fault("partition", 0, 3, 2, others=(COORDINATOR,)),
-    )
-    settings = {"rounds": 5, "runtime": {"start_devices": 2}}
-    with simulate(Plan("sites", faults, settings)) as fleet:
-        assert not fleet.summary.devices_lost
+def test_a_site_that_reports_after_the_last_round_of_the_others_is_not_called_idle(monkeypatch):
+    monkeypatch.setattr("node.control.site_files.SiteFiles.finish", lambda _: running.thread.sleep(3))
+    faults = Fault("late", 2, 1), Fault("partition", 2, 2, lasts_s=1.5, others=(COORDINATOR,))
+    with simulate(Plan("sites", faults, {"rounds": 4, "runtime": {"start_devices": 2}}, 0.6)) as fleet:
+        assert "no local step was taken" not in fleet.coordinators[0].output
