@@ -28,6 +28,8 @@ def ring_order(costs: LinkCosts) -> tuple[int, ...] | None:
     if len(joules) == 1:
         return (int(costs.devices[0]),)
     exists = np.isfinite(joules)
+    if len(joules) > 2 and (exists | exists.T).sum(axis=1).min() < 2:  # a ring needs two neighbours
+        return None
     # A missing link costs more than any tour over existing links, so the search removes missing links first.
     joules = np.where(exists, joules, len(joules) * joules.max(where=exists, initial=0.0) + 1.0)
     num_starts = min(len(joules), max(1, _NUM_CELLS // len(joules) ** 2))

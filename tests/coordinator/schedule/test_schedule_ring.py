@@ -155,6 +155,12 @@ def test_graphs_without_tour(graph):
     assert ring_order(links_of(graph, 1)) is None
 
 
+def test_no_tour_if_a_device_only_receives():
+    costs = links_of(nx.complete_graph(4), 1)
+    costs.tx_j[0] = np.inf
+    assert ring_order(costs) is None
+
+
 def test_one_way_links():
     joules = np.full((5, 5), np.inf)
     one_way = [0, 3, 1, 4, 2]
