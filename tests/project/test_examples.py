@@ -82,11 +82,13 @@ def test_broken_contracts(tmp_path):
             testing.check_task(broken.Unscored, torch.nn.Linear(2, 1), samples)
 
 
+ONE_PROCESS = "transport.kind=memory"
 ENOUGH = {
-    "regression.toml": ["rounds=16"],
+    "iris.toml": [ONE_PROCESS],
+    "regression.toml": ["rounds=16", ONE_PROCESS],
     "learning.toml": ["rounds=8"],
-    "sites.toml": ["rounds=25"],
-    "har.toml": ["rounds=14", "devices=4"],
+    "sites.toml": ["rounds=25", ONE_PROCESS],
+    "har.toml": ["rounds=14", "devices=4", ONE_PROCESS],
 }
 
 

@@ -1,8 +1,11 @@
 """The wheel has all packages and files, and hides none of the user's."""
 
 import os
+import shutil
 import subprocess
 import sys
+from importlib.util import cache_from_source
+from pathlib import Path
 from zipfile import ZipFile
 
 import pytest
@@ -27,6 +30,17 @@ def build(version, folder):
     return ZipFile(wheel)
 
 
+def reuse_bytecode(installed):
+    """Spare the compilation of the modules that equal those of the checkout."""
+    for file in list(installed.rglob("*.py")):
+        source = ROOT / file.relative_to(installed)
+        compiled, copy = (Path(cache_from_source(one)) for one in (source, file))
+        if compiled.exists() and file.read_bytes() == source.read_bytes():
+            shutil.copystat(source, file)  # bytecode is valid for one modification time
+            copy.parent.mkdir(exist_ok=True)
+            shutil.copy(compiled, copy)
+
+
 def test_editable_install_copies_no_files(tmp_path):
     with build("editable", tmp_path) as wheel:
         assert [name for name in wheel.namelist() if ".dist-info/" not in name and name[-4:] != ".pth"] == []
@@ -41,6 +55,7 @@ def test_example_with_a_wheel(tmp_path):
     assert packages == {"hearsay", "node", "coordinator", "protocol"}
     static = "coordinator/page/static"
     assert all((installed / static / file.name).is_file() for file in (ROOT / static).iterdir())
+    reuse_bytecode(installed)
     (mine / "experiments").mkdir(parents=True)
     (mine / "experiments" / "mine.py").touch()
 

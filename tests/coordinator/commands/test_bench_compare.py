@@ -72,11 +72,12 @@ def test_benjamini_hochberg_procedure():
 
 def test_false_positive_rate():
     """As in a default benchmark: 24 cases in three repeats, and six baselines of four cases each."""
-    rng, n, claims = np.random.default_rng(2), 1000, 0
+    rng, n, pairs = np.random.default_rng(2), 1000, []
     for _ in range(n):
         baselines = 0.05 * rng.standard_normal((2, 6, 1, 1, 3))
         numbers = np.exp(0.05 * rng.standard_normal((2, 6, 4, 1, 3)) - baselines).reshape(2, 24, 3)
-        claims += any(real([ratio.p for ratio in ratios_of(numbers.transpose(1, 0, 2).tolist())]))
+        pairs += numbers.transpose(1, 0, 2).tolist()
+    claims = sum(any(real(p)) for p in np.reshape([ratio.p for ratio in ratios_of(pairs)], (n, 24)))
     assert claims / n <= share_limit(0.05, n)
     assert claims  # a test without any false positive would be too strict
 

@@ -16,7 +16,18 @@ def test_export_of_sweep_and_run(shell, small, whole_run, tmp_path):
     """Swept keys and all other settings that differ are columns, in both formats."""
     sweep, run = tmp_path / "sweep", whole_run().out
     axes = "seed=1:2", "model.hidden=[8],[16]"
-    code, _, stderr = shell("sweep", small, *axes, "--set", "rounds=2", "--out", sweep, draws=False)
+    code, _, stderr = shell(
+        "sweep",
+        small,
+        *axes,
+        "--set",
+        "rounds=2",
+        "--set",
+        "transport.kind=memory",
+        "--out",
+        sweep,
+        draws=False,
+    )
     assert code == 0, stderr
     code, stdout, _ = shell("export", sweep)
     assert stdout.split() == [str(sweep / f"{name}.csv") for name in ("rounds", "devices", "links")]

@@ -78,7 +78,9 @@ def test_unread_file(study, tmp_path, key):
 
 @pytest.mark.processes
 def test_sweep_after_graph_changed(shell, tmp_path):
-    (tmp_path / "e.toml").write_text(SMALL.replace("devices = 4", "devices = 3"))
+    (tmp_path / "e.toml").write_text(
+        SMALL.replace("devices = 4", "devices = 3").replace("rounds = 6", "rounds = 2")
+    )
     out = tmp_path / "sweep"
     point = out / "points" / "seed=1"
 

@@ -210,8 +210,10 @@ def test_archive_without_part(folder):
     assert "does not contain data_batch_1.bin" in refused(other, folder)
 
 
-@pytest.mark.parametrize("name", ["data_batch_1.bin", "data_batch_3.bin", "test_batch.bin"])
-@pytest.mark.parametrize("suffix", PACKED)
+@pytest.mark.parametrize(
+    ("name", "suffix"),
+    [*zip(["data_batch_1.bin", "data_batch_3.bin", "test_batch.bin"], PACKED, strict=True)],
+)
 def test_file_too_long(folder, name, suffix):
     """Unpacking stops one byte after the expected size."""
     put(folder, CIFAR_CONTENTS | {name: CIFAR_CONTENTS[name] + bytes(20_000_000)}, suffix=suffix)

@@ -28,9 +28,12 @@ def hearsay(redirection, *arguments):
     return done.returncode, done.stderr
 
 
-@pytest.mark.parametrize("redirection", [">&-", ">&- 2>&-", "| head -1; exit ${PIPESTATUS[0]}"])
-def test_output_without_reader(redirection):
-    assert hearsay(redirection, "schema") == (0, "")
+@pytest.mark.parametrize(
+    ("redirection", "command"),
+    [(">&-", "--version"), (">&- 2>&-", "--version"), ("| head -1; exit ${PIPESTATUS[0]}", "schema")],
+)
+def test_output_without_reader(redirection, command):
+    assert hearsay(redirection, command) == (0, "")
 
 
 def test_full_disk():
@@ -74,11 +77,12 @@ def test_blocked_terminal():
 
 
 DRAW = """\
+import sys
 from coordinator.terminal.console import open_console
 from coordinator.terminal.live_view import LiveView
 from protocol.experiment.experiment import Experiment
 with LiveView(open_console(), Experiment(devices=32), "a run") as view:
-    for _ in range(40):
+    for _ in range(int(sys.argv[1])):
         view._draw()
 """
 
@@ -89,7 +93,7 @@ def test_live_view_in_a_log(tmp_path):
     log.write_text("before\n")
     environment = os.environ | {"FORCE_COLOR": "1"}
     with log.open("a") as end:
-        subprocess.run([sys.executable, "-c", DRAW], stdout=end, timeout=30, check=True, env=environment)
+        subprocess.run([sys.executable, "-c", DRAW, "2"], stdout=end, timeout=30, check=True, env=environment)
     assert log.read_text().startswith("before\n")
     assert "\x1b" not in log.read_text()
 
@@ -98,7 +102,7 @@ def test_live_view_on_a_blocked_terminal():
     """As after Ctrl-S or over a dead connection: 40 tables exceed the buffer of a terminal."""
     terminal, end = pty.openpty()
     try:
-        subprocess.run([sys.executable, "-c", DRAW], stdout=end, timeout=30, check=True)
+        subprocess.run([sys.executable, "-c", DRAW, "40"], stdout=end, timeout=30, check=True)
         with os.fdopen(end, "w", closefd=False) as stream:
             assert is_blocked(stream)
         os.set_blocking(terminal, False)

@@ -238,12 +238,14 @@ class Link:
         while waves:
             for attempt, packets, receivers in waves:
                 sent = TransmissionKey(round_, 0, 0, 0, attempt, radio.modulation)
-                part = parse_selection(pack_selection(self.payload, self.layout, packets), self.layout)
+                layout = self.layout
+                if attempt:
+                    layout = parse_selection(pack_selection(self.payload, layout, packets), layout).layout
                 for device in receivers:
                     reception = apply_channel(
-                        part.layout,
+                        layout,
                         radio,
-                        self.links[device].snr(sent, part.layout),
+                        self.links[device].snr(sent, layout),
                         sent,
                         seed=self.experiment.seed,
                         receiver=device,
