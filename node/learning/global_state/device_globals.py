@@ -6,6 +6,7 @@ import random
 from ctypes import string_at
 from typing import Any
 from weakref import WeakValueDictionary
+from zlib import crc32
 
 import numpy as np
 import torch
@@ -95,13 +96,13 @@ class SharedArrays:
 
     def __init__(self) -> None:
         latest = next(reversed(once(_Snapshots).values()), {})
-        self._sums = [(array, _sum(array)) for array in shared_arrays(latest)]
+        self._sums = [(array, _checksum(array)) for array in shared_arrays(latest)]
 
     def warn_of_changes(self) -> None:
         """Warn, once per worker, of those that have turned out to be state."""
         sums, self._sums = self._sums, []
         for array, before in sums:
-            if _sum(array) != before:
+            if _checksum(array) != before:
                 warn(
                     f"a custom component changed an array of shape {list(array.shape)} that all devices of a "
                     "worker share; create it in the component's first call, or set "
@@ -109,10 +110,15 @@ class SharedArrays:
                 )
 
 
-def _sum(array: Any) -> str:  # noqa: ANN401
-    """Return text, so that NaN equals itself."""
-    with np.errstate(all="ignore"):
-        return repr(array.sum(dtype=array.dtype).item())
+def _checksum(array: Any) -> int:  # noqa: ANN401
+    """Return a checksum of the bits; it reads pieces, since a view may be far larger than its memory."""
+    if isinstance(array, torch.Tensor):  # NumPy lacks bfloat16 and float8
+        dtype = {1: torch.uint8, 2: torch.int16}.get(array.element_size(), array.dtype)
+        array = array.detach().view(dtype).numpy(force=True)
+    checksum = 0
+    for piece in np.nditer(array, ["external_loop", "buffered", "zerosize_ok"]):
+        checksum = crc32(np.asarray(piece).tobytes(), checksum)
+    return checksum
 
 
 class _Trained(WeakValueDictionary[int, torch.Tensor]):

@@ -237,11 +237,13 @@ def test_each_device_has_its_own_state(tmp_path, kind, key, is_object):
     assert counts == [1, 1, 2, 2, 3, 3]
 
 
-def test_large_array_that_is_state_gets_a_warning(tmp_path):
+@pytest.mark.parametrize("dtype", ["float32", "float16", "bfloat16", "uint16", "bool"])
+def test_large_array_that_is_state_gets_a_warning(tmp_path, dtype):
     (file := tmp_path / "mask.py").write_text(
         "import numpy as np, torch\n"
-        "mask, data, own = torch.ones(10**5), np.full(10**6, np.nan), np.zeros(10**6)\n"
-        "def part(): mask[0] = own[0] = 2"
+        f"mask = torch.ones(10**6, dtype=torch.{dtype})[::10]\n"
+        "data, own = np.full(10**6, np.nan), np.zeros(10**6)\n"
+        "def part(): mask[0], own[0] = 0, 2"
     )
     experiment, lines = with_values(hearsay.Experiment(), {"aggregation.rule": f"{file}:part"}), []
     part = load("aggregation.rule", f"{file}:part")
