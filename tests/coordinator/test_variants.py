@@ -48,5 +48,5 @@ def test_impossible_comparison_is_refused_before_the_first_run(tmp_path):
 
 def test_calibration_has_no_attackers_and_refuses_private_data():
     assert not _calibration_experiment(build('attack=[{kind="noise", devices=[1]}]'), 3).attack
-    with pytest.raises(BadInput, match=r"^--calibrate 3: .*gradients without noise"):
+    with pytest.raises(BadInput, match=r"^--calibrate 3: .*no gradient or loss without noise"):
         _calibration_experiment(build("privacy.noise_multiplier=1"), 3)

@@ -24,7 +24,7 @@ cd "$folder"
 import sys
 
 import hearsay
-from coordinator.results.machine import describe_versions
+from coordinator.results.folder.machine import describe_versions
 from protocol.host.system import can_share_memory
 
 accuracy = hearsay.load("zmq").summary.accuracy_mean
