@@ -1,7 +1,7 @@
 """Shared parts of all figures: colours, the style of a panel, and stacked bars for each device."""
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from typing import Literal, TypeAlias
 
@@ -139,8 +139,29 @@ def save_whole(figure: Figure, path: Path) -> None:
     A reader never sees half of it. Equal figures give equal files.
     """
     form = path.suffix.lower().removeprefix(".")
+    _pin_titles(figure)
     try:
-        with atomic_file(path) as draft:
+        with atomic_file(path) as draft, _laid_out(figure) if form == "png" else nullcontext():
             figure.savefig(draft, format=form, metadata=UNDATED.get(form))
     except OSError as error:
         raise RunError(f"{path}: cannot be written ({error.strerror or error})") from error
+
+
+def _pin_titles(figure: Figure) -> None:
+    """Skip matplotlib's slow placement of titles where no factor such as 1e-6 stands above the axis."""
+    for axes in figure.axes:
+        axes.get_yticklabels()  # chooses that factor
+        if not axes.get_title() and not axes.yaxis.get_major_formatter().get_offset():
+            axes.set_title("", y=1)  # also pins the left and the right title
+
+
+@contextmanager
+def _laid_out(figure: Figure) -> Iterator[None]:
+    """Apply the layout and detach its engine, with which `savefig` would draw the figure twice."""
+    if engine := figure.get_layout_engine():
+        engine.execute(figure)
+    figure.set_layout_engine(None)
+    try:
+        yield
+    finally:
+        figure.set_layout_engine(engine)
