@@ -3,6 +3,7 @@
 # make test-long  the long tests: statistics of many runs, benchmarks, whole pages
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
 # make check      formatter, linter, types, import contracts, Dockerfile, scripts of the page
+# make simulate   1,000 seeded plans of faults in one process: about ten minutes
 # make chaos      200 random plans of faults, which no run may hang or lose results in: an hour
 # make reproduce  the quick pages of the papers that need no download, in runs/: minutes on two cores
 # make methods    the table of all methods, and five of them as docs/figures/methods.png: seven minutes
@@ -17,6 +18,10 @@ VENV := .venv
 CONDA ?= micromamba
 ENVS ?= $(VENV)
 LONG ?= long
+# Options of pytest that select files for test-long.
+LONG_FILES ?=
+# One worker more than cores: tests that start processes often wait.
+TEST_WORKERS ?= $$(($$(nproc) + 1))
 BIN := $(VENV)/bin
 FLOWER := $(VENV)/flower
 PEERS := $(VENV)/peers
@@ -26,7 +31,7 @@ PYTEST := $(BIN)/pytest --disable-plugin-autoload -p xdist -p timeout -p hypothe
 PRINT_PACKAGES := import sysconfig; print(sysconfig.get_path("purelib"))
 PRINT_METHODS := from protocol.experiment.files.methods import METHODS; print(*METHODS, sep=",")
 
-.PHONY: demo test test-long test-versions check chaos reproduce methods picture docs bench flower peers clean
+.PHONY: demo test test-long test-versions check simulate chaos reproduce methods picture docs bench flower peers clean
 
 demo: $(VENV)/node.installed
 	$(BIN)/hearsay run experiments/quickstart.toml
@@ -34,12 +39,11 @@ demo: $(VENV)/node.installed
 # Bytecode is kept even with PYTHONDONTWRITEBYTECODE, or each new process would compile it.
 unexport PYTHONDONTWRITEBYTECODE
 
-# One worker more than cores: tests that start processes often wait.
 test: $(VENV)/dev.installed
-	$(PYTEST) -m "not long" -rfEs --numprocesses $$(($$(nproc) + 1)) --dist worksteal
+	$(PYTEST) -m "not long" -rfEs --numprocesses $(TEST_WORKERS) --dist worksteal
 
 test-long: $(VENV)/dev.installed
-	$(PYTEST) -m "$(LONG)" --numprocesses logical --dist worksteal --durations 10
+	$(PYTEST) -m "$(LONG)" --numprocesses $(TEST_WORKERS) --dist worksteal --durations 20 $(LONG_FILES)
 
 test-versions: $(ENVS)/conda/bin/uv $(ENVS)/lowest/bin/uv
 	tests/tools/quickstart.sh $(ENVS)/conda
@@ -53,6 +57,9 @@ check: $(VENV)/dev.installed
 	$(BIN)/hadolint docker/Dockerfile
 	DENO_NO_UPDATE_CHECK=1 $(BIN)/deno fmt --check
 	DENO_NO_UPDATE_CHECK=1 $(BIN)/deno lint
+
+simulate: $(VENV)/dev.installed
+	$(BIN)/python -m tests.simulation --plans 1000
 
 chaos: $(VENV)/dev.installed
 	$(BIN)/python -m tests.tools.chaos --plans 200
