@@ -13,7 +13,7 @@ STALE = (
     "aggregation.staleness_rounds=2",
     "radio.symmetric=false",
     "device.cpu_hz=[1e9,2.5e8,1e9,1e9]",
-    "rounds=60",
+    "rounds=30",
     "training.evaluate_every=0",
 )
 
@@ -51,7 +51,7 @@ def test_suspended_devices_change_no_result(hold, hearsay, small, whole_run):
     pids = run.wait_for_round(3)
     for device in (0, 1):  # a fast device and the slow one
         os.kill(pids[device], signal.SIGSTOP)
-        hold.after(20 + 20 * device, device=1)
+        hold.after(12 + 8 * device, device=1)
         run.wait_until(rest(pids))  # all wait for it by now
         os.kill(pids[device], signal.SIGCONT)
     hold.release()

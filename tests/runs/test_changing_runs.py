@@ -1,6 +1,4 @@
-"""Changing graphs with real processes: transports, own functions, returns, and the run folder."""
-
-import json
+"""Changing graphs in whole runs: transports, own functions, returns, and the run folder."""
 
 import pytest
 import tomli_w
@@ -32,20 +30,16 @@ def test_own_one_way_links_are_the_same_over_gloo_and_shared_memory(hearsay, sma
     assert sorted(zip(links.sender, links.receiver, strict=True)) == [(0, 1), (0, 2), (1, 0), (2, 0)]
 
 
-def test_a_device_that_returns_is_in_step_with_its_changing_neighbours(hold, hearsay, small):
+def test_a_device_that_returns_is_in_step_with_its_changing_neighbours(simulated, small):
     small.write_text(
         small.read_text() + tomli_w.dumps({"fault": [{"kind": "kill", "devices": [3], "round": 8}]})
     )
-    hold.after(14)
-    settings = ("rounds=60", "graph.kind=random_pairs", "codec.kind=rotated", "codec.packet_bytes=80")
-    run = hearsay(small, *settings, "radio.tx_power_dbm=30")
-    run.wait_until(lambda: run.events("returned"))
-    hold.release()
-    code, stdout, stderr = run.finish()
-    assert code == 0, stderr
-    assert json.loads(stdout)["devices_lost"] == []
+    settings = ("rounds=30", "graph.kind=random_pairs", "codec.kind=rotated", "codec.packet_bytes=80")
+    run = simulated(*settings, "radio.tx_power_dbm=30")
+    assert run.events("returned")
+    assert run.summary["devices_lost"] == []
     rounds = lay_out(load(run.out / "experiment.toml")).rounds.of_run
-    last = [report for report in run.events("report") if report["round"] >= 56]
+    last = [report for report in run.events("report") if report["round"] >= 26]
     assert len(last) == 16
     for report in last:
         [(partner, link)] = report["links"].items()

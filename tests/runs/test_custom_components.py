@@ -340,28 +340,19 @@ def quadratic_losses():
     return 0.5 + (3 * i + 5 * k) % 8 / 8, (5 * i + 3 * k) % 8 - 3.5
 
 
-def minima(shell, out, *settings):
-    """Run the quadratic losses; return the parameters of all devices, and the summary."""
-    overrides = [part for one in settings for part in ("--set", one)]
-    code, stdout, stderr = shell("run", QUADRATIC, *overrides, "--json", "--no-figure", "--out", out)
-    assert code == 0, stderr
-    found = parameters(out)
-    return np.array([found[f"device-{device}.safetensors"] for device in range(8)]), json.loads(stdout)
-
-
-@pytest.mark.processes
-def test_gossip_stops_where_algebra_says(shell, tmp_path):
+def test_gossip_stops_where_algebra_says(simulated):
     """D-PSGD ends at x = W (x - eta a (x - b)), solved for each parameter."""
     eta = 0.25  # large, so that few rounds reach the fixed point
     settings = ("rounds=60", f"training.learning_rate={eta}", "aggregation.correction=none")
-    found, summary = minima(shell, tmp_path / "run", *settings)
+    run = simulated(*settings, file=QUADRATIC)
+    found = np.array(list(run.parameters().values()))
     a, b = quadratic_losses()
     W = sum(np.roll(np.eye(8), shift, axis=0) for shift in (-1, 0, 1)) / 3
     right = eta * W @ (a * b)
     rest = [np.linalg.solve(np.eye(8) - W @ np.diag(1 - eta * a[:, k]), right[:, k]) for k in range(8)]
     np.testing.assert_allclose(found, np.transpose(rest), atol=1e-4)
     distance = np.abs(np.transpose(rest) - (a * b).sum(0) / a.sum(0)).max()
-    assert summary["score_worst"] == pytest.approx(distance, abs=1e-3)
+    assert run.summary["score_worst"] == pytest.approx(distance, abs=1e-3)
 
 
 @pytest.mark.parametrize(

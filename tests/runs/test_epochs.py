@@ -1,4 +1,4 @@
-"""Schedule epochs with real processes: device death, stalls, a killed coordinator, an interrupt."""
+"""Schedule epochs in whole runs: device death, stalls, a killed coordinator, an interrupt."""
 
 import json
 import os
@@ -8,6 +8,7 @@ import numpy as np
 import pytest
 
 from tests.support.runs import alive, wait_until
+from tests.support.simulated import during
 
 pytestmark = pytest.mark.processes
 
@@ -28,16 +29,10 @@ def members(event):
     return {device for device, parent in enumerate(event["parents"]) if parent != -2}
 
 
-def test_gossip_between_death_and_next_tree(hold, hearsay, small):
-    hold.after(12)
-    run = hearsay(small, *TREE, "rounds=40", "aggregation.epoch_rounds=10", "runtime.restarts=0")
-    pids = run.wait_for_round(12)
-    os.kill(pids[2], signal.SIGKILL)
-    run.wait_until(lambda: run.events("died"))
-    hold.release()
-    code, stdout, stderr = run.finish()
-    assert code == 0, stderr
-    assert json.loads(stdout)["devices_lost"] == [2]
+def test_gossip_between_death_and_next_tree(simulated):
+    settings = ("rounds=23", "aggregation.epoch_rounds=10", "runtime.restarts=0")
+    run = simulated(*TREE, *settings, faults=[during(13, "kill", 2)])
+    assert run.summary["devices_lost"] == [2]
     epochs = {event["round"]: members(event) for event in run.events("scheduled")}
     assert all(round_ % 10 == 0 for round_ in epochs)
     assert epochs[0] == epochs[10] == {0, 1, 2, 3}
@@ -57,12 +52,12 @@ def test_gossip_between_death_and_next_tree(hold, hearsay, small):
 @pytest.mark.parametrize("grace_s", ["1", pytest.param("inf", marks=pytest.mark.long)])
 def test_killed_coordinator(hold, hearsay, small, grace_s):
     """Devices continue with gossip and leave after `runtime.coordinator_grace_s`."""
-    rounds = "rounds=40" if grace_s == "inf" else LONG
-    hold.after(12)
+    rounds = "rounds=12" if grace_s == "inf" else LONG
+    hold.after(4)
     run = hearsay(
-        small, *TREE, rounds, "aggregation.epoch_rounds=10", f"runtime.coordinator_grace_s={grace_s}"
+        small, *TREE, rounds, "aggregation.epoch_rounds=3", f"runtime.coordinator_grace_s={grace_s}"
     )
-    pids = run.wait_for_round(12)
+    pids = run.wait_for_round(4)
     run.process.kill()
     run.process.wait()
     hold.release()
@@ -74,28 +69,15 @@ def test_killed_coordinator(hold, hearsay, small, grace_s):
         assert max(np.abs(one - x[0]).max() for one in x) < 0.5
 
 
-def test_stalled_device_joins_next_tree(hold, hearsay, small):
-    hold.after(22)
-    run = hearsay(small, *TREE, LONG, "aggregation.epoch_rounds=20", "runtime.liveness_wall_s=2")
-    pids = run.wait_for_round(22)
-    os.kill(pids[1], signal.SIGSTOP)
-    hold.release()
-    count = len(run.events("scheduled"))
-    # The others wait in the tree, then gossip, then wait for the schedule, then gossip.
-
-    def broke():
-        held = averaged(run, 0)
-        return held and not held[max(held)]
-
-    run.wait_until(broke)
-    os.kill(pids[1], signal.SIGCONT)
-    run.wait_until(lambda: any(members(e) == {0, 1, 2, 3} for e in run.events("scheduled")[count:]))
-    again = run.events("scheduled")[-1]["round"]
-    run.wait_until(lambda: all(averaged(run, device, again) for device in range(4)))
-    run.process.send_signal(signal.SIGINT)
-    code, stdout, stderr = run.finish()
-    assert code == 130, stderr
-    assert json.loads(stdout)["devices_lost"] == []
+def test_stalled_device_joins_next_tree(simulated):
+    """The others wait in the tree, and then gossip."""
+    settings = ("rounds=14", "aggregation.epoch_rounds=6", "runtime.liveness_wall_s=2")
+    run = simulated(*TREE, *settings, faults=[during(7, "pause", 1, lasts_s=3.2)])
+    assert not averaged(run, 0)[7]
+    last = run.events("scheduled")[-1]
+    again = last["round"]
+    assert (again, members(last)) == (12, {0, 1, 2, 3})
+    assert run.summary["devices_lost"] == []
     assert all(averaged(run, device)[again] for device in range(4))
 
 

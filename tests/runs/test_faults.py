@@ -45,7 +45,7 @@ def missing(run, round_):
 def test_planned_faults_happen(hearsay, small):
     """On a ring of four."""
     small.write_text(small.read_text() + FAULTS)
-    settings = ("rounds=30", "runtime.liveness_wall_s=2", "graph.kind=ring", "runtime.restarts=0")
+    settings = ("rounds=23", "runtime.liveness_wall_s=2", "graph.kind=ring", "runtime.restarts=0")
     run = hearsay(small, *settings, options=("--json", "--compare", "faultless"))
     code, stdout, stderr = run.finish()
     assert code == 0, stderr
@@ -64,13 +64,20 @@ def test_planned_faults_happen(hearsay, small):
     }
     assert met == {10: [1], 15: [2]}
     assert died["rounds"] <= 20
-    assert run.events("ended")[0]["rounds"] == [died["rounds"], 30, 30, 30]
+    assert run.events("ended")[0]["rounds"] == [died["rounds"], 23, 23, 23]
 
 
 @pytest.mark.processes
 def test_random_plan(commands, tmp_path):
-    """One of the plans of `make chaos`: partitions, damaged frames, and a SIGKILL of everything."""
-    assert not OneHostPlan.draw(1).carry_out(commands, tmp_path)
+    """A small plan as in `make chaos`: partitions, damaged frames, and a SIGKILL of everything."""
+    faults = [
+        {"kind": "partition", "devices": [0, 1], "round": 16, "rounds": 2},
+        {"kind": "partition", "devices": [2], "round": 3, "rounds": 1},
+        {"kind": "corrupt", "devices": [1], "round": 12, "rounds": 2},
+    ]
+    assert not OneHostPlan("gossip", 4, faults, victim="everything", round=9, name="").carry_out(
+        commands, tmp_path
+    )
 
 
 def test_random_plans_kill_a_server_only_after_a_new_checkpoint():

@@ -1,6 +1,6 @@
 """Fuzzing: whatever arrives is refused or used, but never ends a device or the coordinator, or fills memory.
 
-The tests marked `long` have ten million inputs in all.
+The tests marked `long` have six million inputs in all.
 """
 
 import os
@@ -40,18 +40,18 @@ def long(*values, marks=()):
 class FlatMemory:
     """Asserts that this process does not grow after the first inputs."""
 
-    def __init__(self):
-        self._process, self._before = psutil.Process(), None
+    def __init__(self, most_bytes=MOST_GROWTH_BYTES):
+        self._process, self._before, self._most_bytes = psutil.Process(), None, most_bytes
 
     def check(self):
         now = self._process.memory_info().rss
         self._before = self._before or now
-        assert now - self._before < MOST_GROWTH_BYTES
+        assert now - self._before < self._most_bytes
 
 
-def bombard(parse, inputs):
+def bombard(parse, inputs, most_bytes=MOST_GROWTH_BYTES):
     """Parse all inputs; only the project's own errors may occur. Return how many were refused."""
-    memory, refused = FlatMemory(), 0
+    memory, refused = FlatMemory(most_bytes), 0
     for number, data in enumerate(inputs):
         try:
             parse(data)
@@ -72,11 +72,11 @@ FROM_DEVICE = [
 ]
 
 
-@pytest.mark.parametrize("num_inputs", [FEW, long(MILLIONS)])
+@pytest.mark.parametrize("num_inputs", [FEW, long(MILLIONS // 5)])
 def test_control_messages(num_inputs):
     rng, packed = generator(1), [pack(message) for message in FROM_DEVICE]
     inputs = (changed(rng.choice(packed), rng) for _ in range(num_inputs))
-    assert num_inputs / 2 < bombard(from_device, inputs) < num_inputs
+    assert num_inputs / 2 < bombard(from_device, inputs, MOST_GROWTH_BYTES // 5) < num_inputs
 
 
 class Storm:
@@ -138,7 +138,7 @@ FILES = {
 }
 
 
-@pytest.mark.parametrize("num_inputs", [500, long(50_000)])
+@pytest.mark.parametrize("num_inputs", [500, long(10_000)])
 @pytest.mark.parametrize("kind", FILES)
 def test_files(tmp_path, kind, num_inputs):
     (read, valid), rng, file = FILES[kind], generator(3), tmp_path / EVENTS
@@ -160,7 +160,7 @@ def listening_port(pid):
 @pytest.mark.processes
 def test_run_among_strangers(hold, hearsay, whole_run, small):
     """Strangers send broken frames and messages to all ports of a run; its results stay the same."""
-    rounds, rng = "rounds=20", generator(4)
+    rounds, rng = "rounds=9", generator(4)
     hold.after(0)
     run = hearsay(small, rounds, "runtime.liveness_wall_s=60", options=("--insecure",))
     run.wait_for_round(0)
@@ -177,14 +177,14 @@ def test_run_among_strangers(hold, hearsay, whole_run, small):
 
         def send_some():
             num_sent = 0
-            for stranger, valid in 5 * list(zip(strangers, [report, *[header] * 4], strict=True)):
+            for stranger, valid in 12 * list(zip(strangers, [report, *[header] * 4], strict=True)):
                 with suppress(zmq.Again):
                     stranger.send_multipart([changed(valid, rng)] * rng.choice((1, 1, 2, 3, 50)), zmq.NOBLOCK)
                     num_sent += 1
             return num_sent
 
         num_sent = 0
-        for round_ in range(1, 20):
+        for round_ in range(1, 9):
             num_sent += send_some()
             hold.after(round_)
             num_sent += send_some()

@@ -9,19 +9,22 @@ import pytest
 
 from coordinator.control.checkpoints import CheckpointSchedule
 from coordinator.results.folder.resume_point import find_resume_point
+from coordinator.results.log.event_log import read_events
 from coordinator.results.log.events import Consensus, Died, Resumed
 from node.radio.real_time_clock import RealTimeClock
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.faults import Fault
 from protocol.experiment.sections.runtime import Runtime
 from protocol.host.storage.run_files import checkpoint_file, find_checkpoints
+from tests.simulation.plan import ALL
 from tests.support.builders import make_link, make_report, make_stages
-from tests.support.runs import RUN_WALL_S, end_session, events, parameters, wait_until
+from tests.support.runs import end_session, events, parameters
+from tests.support.simulated import during
 
 pytestmark = pytest.mark.processes
 
-ROUNDS = 32
-COMMON = (f"rounds={ROUNDS}", "data.partition=shards", "runtime.checkpoint_every=10", "training.momentum=0.5")
+ROUNDS = 16
+COMMON = (f"rounds={ROUNDS}", "data.partition=shards", "runtime.checkpoint_every=5", "training.momentum=0.5")
 ARQ = ("radio.arq=selective_repeat",)
 METHODS = {
     "two bits": ("codec.kind=rotated", "codec.packet_bytes=80", *ARQ),
@@ -48,7 +51,7 @@ METHODS = {
     ),
     "push-sum to random neighbours": ("graph.fanout=1", "aggregation.method=push_sum", "codec.kind=int8"),
     "fedadam": ("aggregation.kind=server", "aggregation.outer_adam=true", "aggregation.outer_rate=0.01"),
-    "tree": ("aggregation.kind=tree", "aggregation.epoch_rounds=15", *ARQ),
+    "tree": ("aggregation.kind=tree", "aggregation.epoch_rounds=7", *ARQ),
 }
 
 
@@ -61,6 +64,17 @@ def results(out):
     return reports, parameters(out)
 
 
+def test_killed_processes_end_as_if_nothing_had_happened(hold, hearsay, shell, small, whole_run):
+    """SIGKILL to coordinator and devices at once."""
+    hold.after(14, device=1)
+    run = hearsay(small, *COMMON)
+    run.wait_for_round(12)
+    end_session(run.process)
+    code, stdout, stderr = shell("resume", run.out, "--no-figure", "--json")
+    assert code == 0, stderr
+    assert_resumed(run, json.loads(stdout), whole_run(*COMMON))
+
+
 @pytest.mark.parametrize(
     "method",
     [
@@ -70,21 +84,15 @@ def results(out):
         for name in METHODS
     ],
 )
-def test_killed_run_ends_as_if_nothing_had_happened(hold, hearsay, shell, small, method):
-    """SIGKILL to coordinator and devices at once."""
-    whole = hearsay(small, *COMMON, *METHODS[method], out="whole")
-    code, summary, stderr = whole.finish()
-    assert code == 0, stderr
-    hold.after(27, device=1)
-    run = hearsay(small, *COMMON, *METHODS[method], out="killed")
-    run.wait_for_round(25)
-    end_session(run.process)
-    code, stdout, stderr = shell("resume", run.out, "--no-figure", "--json")
-    assert code == 0, stderr
-    assert events(run.out, "resumed")[0]["round"] >= 20
-    expected, found = json.loads(summary), json.loads(stdout)
+def test_killed_run_ends_as_if_nothing_had_happened(simulated, method):
+    run = simulated(*COMMON, *METHODS[method], faults=[during(14, "kill", ALL, lasts_s=1)])
+    assert_resumed(run, run.summary, simulated(*COMMON, *METHODS[method]))
+
+
+def assert_resumed(run, summary, whole):
+    assert events(run.out, "resumed")[0]["round"] >= 10
     for key in ("how", "rounds", "loss_mean", "consensus_distance", "packets_sent", "joules", "air_s"):
-        assert found[key] == expected[key], key
+        assert summary[key] == whole.summary[key], key
     (expected, x), (found, resumed) = results(whole.out), results(run.out)
     assert len(events(run.out, "report")) == 4 * ROUNDS, "rounds that are done twice count once"
     assert found == expected
@@ -94,23 +102,12 @@ def test_killed_run_ends_as_if_nothing_had_happened(hold, hearsay, shell, small,
 
 
 @pytest.mark.long
-def test_killed_at_every_tenth_round(hold, commands, hearsay, small):
-    settings = (*COMMON, *METHODS["exact diffusion"], "runtime.checkpoint_every=5", "rounds=120")
-    whole = hearsay(small, *settings, out="whole")
-    assert whole.finish()[0] == 0
-    hold.after(10)
-    run = hearsay(small, *settings, out="killed")
-    process = run.process
-    for round_ in range(10, 120, 10):
-        wait_until(lambda round_=round_: newest_round(run.out) >= round_, process)
-        end_session(process)
-        hold.after(round_ + 10)
-        process = commands.start("resume", run.out, "--no-figure", "--json")
-    stdout, stderr = process.communicate(timeout=RUN_WALL_S)
-    assert process.returncode == 0, stderr
-    assert json.loads(stdout)["how"] == "finished"
-    assert len(events(run.out, "resumed")) == 120 // 10 - 1
-    assert_same_results(run, whole)
+def test_killed_after_every_checkpoint(simulated):
+    settings = (*COMMON, *METHODS["exact diffusion"], "runtime.checkpoint_every=3", "rounds=36")
+    run = simulated(*settings, faults=[during(at, "kill", ALL, lasts_s=1) for at in range(4, 36, 3)])
+    assert run.summary["how"] == "finished"
+    assert len(run.events("resumed")) == 11
+    assert_same_results(run, simulated(*settings))
 
 
 def assert_same_results(run, whole):
@@ -121,40 +118,38 @@ def assert_same_results(run, whole):
 
 def test_devices_killed_before_their_coordinator(hold, hearsay, shell, small, whole_run):
     """As by a scheduler: right after a checkpoint, and again before the first report of the resumed run."""
-    settings = (*COMMON, "rounds=60")
-    hold.after(20)
-    run = hearsay(small, *settings, "runtime.restarts=0")
-    for pid in run.wait_for_round(20):
+    hold.after(5)
+    run = hearsay(small, *COMMON, "runtime.restarts=0")
+    for pid in run.wait_for_round(5):
         os.kill(pid, signal.SIGKILL)
     assert run.finish()[0] == 1
-    hold.after(19)
-    second = hearsay(small, *settings, "runtime.restarts=0", options=("--resume",))
+    hold.after(4)
+    second = hearsay(small, *COMMON, "runtime.restarts=0", options=("--resume",))
     second.wait_until(lambda: run.events("resumed"))
     for pid in run.events("resumed")[0]["pids"]:
         os.kill(pid, signal.SIGKILL)
     assert second.finish()[0] == 1
-    hold.after(44)
-    third = hearsay(small, *settings, "runtime.restarts=0", options=("--resume",))
-    third.wait_for_round(44)
+    hold.after(12)
+    third = hearsay(small, *COMMON, "runtime.restarts=0", options=("--resume",))
+    third.wait_for_round(12)
     end_session(third.process)
     code, _, stderr = shell("resume", run.out, "--no-figure")
     assert code == 0, stderr
-    assert [event["rounds"] for event in run.events("died")] == [21] * 4 + [20] * 4
-    assert [event["round"] for event in run.events("resumed")] == [20, 20, 40]
-    assert_same_results(run, whole_run(*settings))
+    assert [event["rounds"] for event in run.events("died")] == [6] * 4 + [5] * 4
+    assert [event["round"] for event in run.events("resumed")] == [5, 5, 10]
+    assert_same_results(run, whole_run(*COMMON))
 
 
 def test_devices_killed_after_a_takeover(hold, hearsay, small, whole_run):
     """As when a resume begins while killed devices still hold their locks: it starts them all again."""
-    settings = (*COMMON, "rounds=60")
-    hold.after(19)
-    run = hearsay(small, *settings)
-    run.wait_for_round(19)
+    hold.after(9)
+    run = hearsay(small, *COMMON)
+    run.wait_for_round(9)
     run.process.kill()
     run.process.wait()
-    hold.after(20)
-    second = hearsay(small, *settings, options=("--resume",))
-    second.wait_for_round(20)
+    hold.after(10)
+    second = hearsay(small, *COMMON, options=("--resume",))
+    second.wait_for_round(10)
     second.process.send_signal(signal.SIGSTOP)  # or the first dead device might return to a living one
     end_session(run.process)
     hold.release()
@@ -162,48 +157,41 @@ def test_devices_killed_after_a_takeover(hold, hearsay, small, whole_run):
     code, _, stderr = second.finish()
     assert code == 0, stderr
     assert len(run.events("died")) == 4
-    assert_same_results(run, whole_run(*settings))
+    assert_same_results(run, whole_run(*COMMON))
 
 
-def test_thinned_run_is_resumed(hold, hearsay, shell, small, whole_run):
-    settings = (*COMMON, "rounds=60")
-    hold.after(55)
-    run = hearsay(small, *settings, "log.roll_bytes=50000", "log.keep_every=15")
-    run.wait_until(lambda: run.events("thinned"))
-    end_session(run.process)
-    code, stdout, stderr = shell("resume", run.out, "--no-figure", "--json")
-    assert code == 0, stderr
-    assert run.events("resumed")
-    assert len(run.events("report")) < 4 * 60
-    found, expected = json.loads(stdout), whole_run(*settings).summary
+def test_thinned_run_is_resumed(simulated, whole_run):
+    thinned = ("log.roll_bytes=40000", "log.keep_every=4", "runtime.checkpoint_every=2")
+    run = simulated(*COMMON, *thinned, faults=[during(14, "kill", ALL, lasts_s=1)])
+    kinds = [event.kind for event in read_events(run.out)]
+    assert kinds.index("thinned") < kinds.index("resumed")
+    assert len(run.events("report")) < 4 * ROUNDS
+    found, expected = run.summary, whole_run(*COMMON).summary
     for key in ("rounds", "loss_mean", "consensus_distance", "packets_sent", "joules", "air_s"):
         assert found[key] == pytest.approx(expected[key], rel=1e-12), key
 
 
-def newest_round(out):
-    return max((event["round"] for event in events(out, "report")), default=-1)
-
-
-def test_lost_and_left_devices(hold, hearsay, shell, small):
+def test_lost_and_left_devices(simulated, small):
     """A device that was killed as planned takes part again; one whose budget ran out does not."""
     budgets = "budget.joules=[inf,0.12,inf,inf]"
     small.write_text(small.read_text() + '[[fault]]\nkind = "kill"\ndevices = [3]\nround = 45\n')
-    hold.after(55)
-    run = hearsay(small, *COMMON, "rounds=120", budgets, "aggregation.correction=none", "runtime.restarts=0")
-    run.wait_until(lambda: run.events("left"))
-    run.wait_until(lambda: {e["device"] for e in run.events("report") if e["round"] > 50} == {0, 2})
-    end_session(run.process)
+    settings = (
+        "rounds=120",
+        budgets,
+        "training.evaluate_every=0",
+        "aggregation.correction=none",
+        "runtime.restarts=0",
+    )
+    run = simulated(*COMMON, *settings, faults=[during(53, "kill", ALL, lasts_s=1)])
     [died], [left] = run.events("died"), run.events("left")
-    code, stdout, stderr = shell("resume", run.out, "--no-figure", "--json")
-    assert code == 0, stderr
     [resumed] = run.events("resumed")
     assert resumed["returned"] == [3]
     assert resumed["round"] >= 50 > died["rounds"]
-    assert run.events("left") == [left]
+    assert left["rounds"] < resumed["round"]
     assert run.events("ended")[0]["rounds"] == [120, left["rounds"], 120, 120]
     distance = {event["round"]: event["distance"] for event in run.events("consensus")}
     assert distance[119] < distance[resumed["round"] - 1] / 2, "without device 3, the others drift apart"
-    summary = json.loads(stdout)
+    summary = run.summary
     assert (summary["how"], summary["devices_lost"], summary["faults_met"]) == ("finished", [], [1])
 
 

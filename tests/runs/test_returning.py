@@ -1,4 +1,4 @@
-"""Devices that die and take part again, as real processes."""
+"""Devices that die and take part again."""
 
 import json
 import os
@@ -9,7 +9,7 @@ import pytest
 import tomli_w
 
 from tests.support.quadratic import QUADRATIC
-from tests.support.run_settings import LONG
+from tests.support.run_settings import LONG, PACED
 from tests.support.runs import LISTEN, node_arguments, parameters
 from tests.tools.chaos.one_host import METHODS
 
@@ -34,7 +34,7 @@ def test_corrected_gossip_finds_minimum_after_return(hold, hearsay, tmp_path, se
     file = tmp_path / "quadratic.toml"
     file.write_text(QUADRATIC.read_text() + tomli_w.dumps({"fault": [KILL, partition, pause]}))
     hold.after(30)
-    run = hearsay(file, "training.local_steps=5", "runtime.liveness_wall_s=5", setting)
+    run = hearsay(file, "rounds=290", "training.local_steps=5", "runtime.liveness_wall_s=5", setting)
     run.wait_until(lambda: run.events("returned"))
     hold.release()
     code, stdout, stderr = run.finish()
@@ -57,35 +57,35 @@ def test_corrected_gossip_finds_minimum_after_return(hold, hearsay, tmp_path, se
 )
 def test_killed_device_returns(hold, hearsay, small, method):
     settings = METHODS.get(method, {"aggregation": {"kind": "none"}})
-    while_dead = SLOW | {"devices": [3], "round": 21, "rounds": 1}
-    small.write_text(small.read_text() + tomli_w.dumps({"fault": [KILL, while_dead]}))
-    hold.after(24)
-    run = hearsay(small, "rounds=50", "runtime.checkpoint_every=5", *overrides_of(settings))
+    while_dead = SLOW | {"devices": [3], "round": 11, "rounds": 1}
+    small.write_text(small.read_text() + tomli_w.dumps({"fault": [KILL | {"round": 10}, while_dead]}))
+    hold.after(14)
+    run = hearsay(small, "rounds=32", "runtime.checkpoint_every=5", *overrides_of(settings))
     run.wait_until(lambda: run.events("returned"))
     hold.release()
     code, stdout, stderr = run.finish()
     assert code == 0, stderr
     assert [event["device"] for event in run.events("returned")] == [3]
-    assert json.loads(stdout)["rounds"] == 50
+    assert json.loads(stdout)["rounds"] == 32
     reports = [report for report in run.events("report") if report["device"] == 3]
     rounds = [report["round"] for report in reports]
     assert rounds == sorted(set(rounds))
-    assert rounds[-1] == 49
-    assert json.loads(stdout)["faults_met"] == [1, int(21 in rounds)]
+    assert rounds[-1] == 31
+    assert json.loads(stdout)["faults_met"] == [1, int(11 in rounds)]
     last = reports[-1]["links"].values()
     assert not any(link["missing"] in ("dead", "wall") for link in last)
 
 
 def test_all_devices_start_again(hearsay, small):
     """No device can continue alone; the results are those of a run without a death."""
-    small.write_text(small.read_text() + tomli_w.dumps({"fault": [KILL]}))
-    settings = ("rounds=24", "runtime.checkpoint_every=5", "transport.kind=gloo")
+    small.write_text(small.read_text() + tomli_w.dumps({"fault": [KILL | {"round": 10}]}))
+    settings = ("rounds=12", "runtime.checkpoint_every=5", "transport.kind=gloo")
     run = hearsay(small, *settings, options=("--compare", "faultless"))
     code, _, stderr = run.finish()
     assert code == 0, stderr
     assert "all devices start again from their checkpoints" in stderr
     [resumed] = run.events("resumed")
-    assert 0 < resumed["round"] <= 20
+    assert 0 < resumed["round"] <= 10
     found, expected = run.parameters(), parameters(run.out / "compare/faultless")
     assert found.keys() == expected.keys()
     assert all(np.array_equal(found[name], expected[name]) for name in found)
@@ -94,7 +94,7 @@ def test_all_devices_start_again(hearsay, small):
 @pytest.mark.long
 def test_silent_device_returns(hearsay, node, small):
     """Others gave it up, and so did the coordinator, which cannot kill it: it runs elsewhere."""
-    settings = ("devices=4", LONG, "runtime.liveness_wall_s=2", "graph.kind=ring")
+    settings = ("devices=4", LONG, PACED, "runtime.liveness_wall_s=2", "graph.kind=ring")
     run = hearsay(small, *settings, options=LISTEN)
     arguments = node_arguments(run)
     devices = [node(arguments) for _ in range(4)]
@@ -121,21 +121,16 @@ def test_silent_device_returns(hearsay, node, small):
     [pytest.param(name, marks=() if name == "gossip" else pytest.mark.long) for name in METHODS],
 )
 @pytest.mark.parametrize("fast", [4, pytest.param(1, marks=pytest.mark.long)])
-def test_device_that_ran_ahead_waits(hold, hearsay, small, method, fast):
+def test_device_that_ran_ahead_waits(simulated, small, method, fast):
     """A fast device loses both neighbours and goes on alone. Device 1 gives them its round; 4 does not."""
     faults = [
-        SLOW | {"devices": [fast], "wall_s": 0.02},
-        SLOW | {"devices": [5 - fast], "wall_s": 0.04},
+        SLOW | {"devices": [5 - fast], "wall_s": 0.5},
         KILL | {"devices": [fast - 1, fast + 1], "round": 5},
     ]
     small.write_text(small.read_text() + tomli_w.dumps({"fault": faults}))
-    hold.after(40)
-    run = hearsay(small, "devices=6", "rounds=70", "graph.kind=ring", *overrides_of(METHODS[method]))
-    run.wait_until(lambda: len(run.events("returned")) == 2)
-    hold.release()
-    code, _, stderr = run.finish()
-    assert code == 0, stderr
+    run = simulated("devices=6", "rounds=22", "graph.kind=ring", *overrides_of(METHODS[method]))
+    assert len(run.events("returned")) == 2
     assert max(report["wall_s"] for report in run.events("report")) < 29, "a deadline has passed"
-    last = [report for report in run.events("report") if report["round"] == 69]
+    last = [report for report in run.events("report") if report["round"] == 21]
     assert [report["local_steps"] for report in last] == [1] * 6
     assert not any(link["missing"] in ("dead", "wall") for one in last for link in one["links"].values())

@@ -4,6 +4,7 @@ import json
 import os
 import pty
 import signal
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from threading import Event
@@ -14,6 +15,7 @@ import pytest
 
 from coordinator.control.interrupt import AGAIN_WALL_S
 from protocol.wire.messages.from_device import Stages
+from tests.support.preloaded import HEARSAY, WARM_UP
 from tests.support.run_settings import ARQ, LONG, PACED, same
 from tests.support.runs import (
     ACK_AIR_S,
@@ -23,6 +25,7 @@ from tests.support.runs import (
     NUM_PACKETS,
     NUM_PARAMETERS,
     RUN_WALL_S,
+    Run,
     alive,
     end_session,
     events,
@@ -30,18 +33,19 @@ from tests.support.runs import (
     session,
     wait_until,
 )
+from tests.support.simulated import during
 
 pytestmark = pytest.mark.processes
 
 
 def test_run_over_lossy_radio(hearsay, small):
-    run = hearsay(small, "rounds=40", "data.num_classes=4", "training.local_steps=4", options=("--figure",))
+    run = hearsay(small, "rounds=20", "data.num_classes=4", "training.local_steps=4", options=("--figure",))
     code, stdout, stderr = run.finish()
     assert code == 0, stderr
     summary = json.loads(stdout)  # exactly one object
     assert summary == json.loads((run.out / "summary.json").read_text())
     assert summary["devices"] == 4
-    assert summary["rounds"] == 40
+    assert summary["rounds"] == 20
     assert summary["accuracy_mean"] > 0.6  # four classes
     assert 0 < summary["packets_lost"] < summary["packets_sent"]
     assert summary["bit_errors"] > 0
@@ -50,9 +54,9 @@ def test_run_over_lossy_radio(hearsay, small):
     assert run.process.pid not in summary["pids"]
     assert not alive(summary["pids"])
     reports = run.events("report")
-    assert {(r["device"], r["round"]) for r in reports} == {(d, r) for d in range(4) for r in range(40)}
+    assert {(r["device"], r["round"]) for r in reports} == {(d, r) for d in range(4) for r in range(20)}
     assert all(set(r["stages_wall_s"]) == set(Stages.model_fields) for r in reports)
-    assert len(run.events("consensus")) == 40
+    assert len(run.events("consensus")) == 20
     assert {p.name for p in run.out.iterdir()} == {
         "experiment.toml",
         "data.json",
@@ -94,7 +98,7 @@ DIFFERENCES = (
 )
 
 
-def test_runs_are_reproducible_on_all_transports(whole_run):
+def test_runs_are_reproducible_on_all_transports(simulated, whole_run):
     runs = [whole_run(*settings) for settings in ((), ("transport.kind=memory",), ("name=again",))]
     for run in runs:
         assert run.summary["packets_lost"] > 0
@@ -102,7 +106,8 @@ def test_runs_are_reproducible_on_all_transports(whole_run):
     first, *others = runs
     assert [run.summary["transport"] for run in others] == ["memory", "zmq"]
     assert all(same(first, other) for other in others)
-    assert not same(first, whole_run("seed=2"))
+    assert same(first, simulated())
+    assert not same(first, simulated("seed=2"))
 
 
 @pytest.mark.parametrize("settings", [ARQ, ANALOG, ("codec.kind=int8",)], ids=["arq", "analog", "int8"])
@@ -159,8 +164,8 @@ def test_selective_repeat(whole_run):
     assert {heard["attempts"] for heard, _ in sides.values()} >= {1, 4}
 
 
-def test_unicast_over_parallel_bands(whole_run):
-    run, broadcast = whole_run(*UNICAST), whole_run()
+def test_unicast_over_parallel_bands(simulated, whole_run):
+    run, broadcast = simulated(*UNICAST), whole_run()
     summary = sound(run)
     for what in ("packets_lost", "packets_corrupted", "bit_errors"):
         assert summary[what] == broadcast.summary[what] > 0
@@ -197,8 +202,8 @@ def test_analog_aggregation(whole_run):
     assert summary["air_s"] < whole_run().summary["air_s"]
 
 
-def test_refresh_of_analog_differences(whole_run):
-    run, models, digital = whole_run(*DIFFERENCES), whole_run(*ANALOG), whole_run()
+def test_refresh_of_analog_differences(simulated, whole_run):
+    run, models, digital = simulated(*DIFFERENCES), whole_run(*ANALOG), whole_run()
     summary = sound(run)
     fades, packets = both_sides(models), both_sides(digital)
     for (round_, *link), (heard, _) in both_sides(run).items():
@@ -214,8 +219,8 @@ def test_refresh_of_analog_differences(whole_run):
     assert summary["consensus_distance"] < models.summary["consensus_distance"]
 
 
-def test_accepted_packets_keep_bit_errors(whole_run):
-    run, erased = whole_run(*ACCEPT), whole_run()
+def test_accepted_packets_keep_bit_errors(simulated, whole_run):
+    run, erased = simulated(*ACCEPT), whole_run()
     summary = sound(run)
     assert summary["packets_lost"] == 0
     for what in ("packets_corrupted", "bit_errors", "air_s", "joules"):
@@ -226,8 +231,8 @@ def test_accepted_packets_keep_bit_errors(whole_run):
     assert max(np.abs(x).max() for x in run.parameters().values()) < 20
 
 
-def test_mobility_changes_links_after_round_0(whole_run):
-    run, still = whole_run(*WALK), whole_run()
+def test_mobility_changes_links_after_round_0(simulated, whole_run):
+    run, still = simulated(*WALK), whole_run()
     summary = sound(run)
     begun, stayed = both_sides(run), both_sides(still)
     assert all(begun[link] == stayed[link] for link in begun if link[0] == 0)
@@ -236,8 +241,8 @@ def test_mobility_changes_links_after_round_0(whole_run):
         assert summary[what] == still.summary[what]
 
 
-def test_ideal_radio(whole_run):
-    summary = sound(whole_run("radio.kind=ideal"), packets_sent=6 * 8 * UNCHECKED_PACKETS)
+def test_ideal_radio(simulated):
+    summary = sound(simulated("radio.kind=ideal"), packets_sent=6 * 8 * UNCHECKED_PACKETS)
     assert summary["packets_lost"] == summary["tx_air_s"] == 0
 
 
@@ -299,7 +304,7 @@ def test_run_continues_after_terminal_closes(hold, commands, small, tmp_path):
     redirect = f"import os; end = os.open({os.ttyname(end)!r}, os.O_RDWR | os.O_NOCTTY)"
     redirect += "; os.dup2(end, 1); os.dup2(end, 2)"
     hold.after(0)
-    process = commands.start("run", small, "--set=rounds=20", "--no-figure", "--out", out, before=redirect)
+    process = commands.start("run", small, "--no-figure", "--out", out, before=redirect)
     try:
         wait_until(lambda: events(out, "report"), process)
         os.close(terminal)
@@ -308,14 +313,38 @@ def test_run_continues_after_terminal_closes(hold, commands, small, tmp_path):
     finally:
         os.close(end)
         end_session(process)
-    assert json.loads((out / "summary.json").read_text())["rounds"] == 20
+    assert json.loads((out / "summary.json").read_text())["rounds"] == 6
     assert len(parameters(out)) == 4
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_interrupt_before_start(hearsay, small, number):
+SLOW_LIBRARY = """
+import signal, time
+
+while not signal.sigpending():  # the fork server has blocked them, or else it dies
+    time.sleep(0.02)
+"""
+
+
+def test_interrupt_before_start(hearsay, small):
     run = hearsay(small, LONG, preloaded=False)
     run.wait_until(lambda: len(session(run.process)) > 2)  # the fork server is loading
+    assert_ends_early(run, signal.SIGINT)
+
+
+def test_termination_while_fork_server_loads(commands, small, tmp_path, request):
+    (tmp_path / "slow_library.py").write_text(SLOW_LIBRARY)
+    program = (
+        f"import sys; sys.path.append({str(tmp_path)!r})\n"
+        "from coordinator.launch.fork_server import PRELOAD; PRELOAD.append('slow_library')\n"
+        f"{WARM_UP}\n{HEARSAY}"
+    )
+    run = Run(partial(commands.python, program), [small, "--set", LONG], tmp_path / "run")
+    request.addfinalizer(partial(end_session, run.process))
+    run.wait_until(lambda: (run.out / "logs").exists())
+    assert_ends_early(run, signal.SIGTERM)
+
+
+def assert_ends_early(run, number):
     os.killpg(run.process.pid, number)
     code, stdout, stderr = run.finish()
     assert code == 128 + number, stderr
@@ -379,29 +408,29 @@ def test_run_outlives_fork_server(hearsay, small):
 def test_devices_finish_without_coordinator(hold, hearsay, shell, small, whole_run):
     """`hearsay report` then adds to the log what they reported meanwhile."""
     hold.after(2)
-    run = hearsay(small, "rounds=20")
+    run = hearsay(small)
     pids = run.wait_for_round(2)
     run.process.kill()
     run.process.wait()
     hold.release()
     wait_until(lambda: not alive(pids))
-    assert same(run, whole_run("rounds=20"))
+    assert same(run, whole_run())
     code, stdout, stderr = shell("report", run.out, "--json", "--no-figure")
     assert code == 0, stderr
     summary = json.loads(stdout)
-    assert (summary["how"], summary["rounds"], summary["devices_lost"]) == ("finished", 20, [])
+    assert (summary["how"], summary["rounds"], summary["devices_lost"]) == ("finished", 6, [])
     assert sorted((e["device"], e["round"]) for e in run.events("report")) == [
-        (device, round_) for device in range(4) for round_ in range(20)
+        (device, round_) for device in range(4) for round_ in range(6)
     ]
     assert [e["distance"] for e in run.events("consensus")] == [
-        e["distance"] for e in whole_run("rounds=20").events("consensus")
+        e["distance"] for e in whole_run().events("consensus")
     ]
     assert not (run.out / "unsent").exists()
 
 
 def test_killed_device(hold, hearsay, small):
     hold.after(3)
-    run = hearsay(small, "rounds=20", "graph.kind=complete", "runtime.restarts=0")
+    run = hearsay(small, "rounds=8", "graph.kind=complete", "runtime.restarts=0")
     pids = run.wait_for_round(3)
     os.kill(pids[2], signal.SIGKILL)
     hold.release()
@@ -409,17 +438,17 @@ def test_killed_device(hold, hearsay, small):
     assert code == 0, stderr
     summary = json.loads(stdout)
     assert summary["devices_lost"] == [2]
-    assert summary["rounds"] == 20
+    assert summary["rounds"] == 8
     assert summary["frames_missing_dead"] > 0
     assert summary["frames_missing_wall"] == 0  # known from the operating system, not from a time-out
     [died] = run.events("died")
     assert died["device"] == 2
     assert died["reason"] == "killed by SIGKILL"
-    assert died["rounds"] < 20
+    assert died["rounds"] < 8
 
 
 def test_all_devices_killed(hearsay, small):
-    run = hearsay(small, LONG, "runtime.restarts=0")
+    run = hearsay(small, LONG, PACED, "runtime.restarts=0")
     for pid in run.wait_for_round(1):
         os.kill(pid, signal.SIGKILL)
     code, _, stderr = run.finish()
@@ -428,19 +457,10 @@ def test_all_devices_killed(hearsay, small):
     assert run.events("ended")[0]["how"] == "failed"
 
 
-def test_hung_device_costs_one_deadline(hearsay, small):
+def test_hung_device_costs_one_deadline(simulated):
     settings = ("graph.kind=complete", "runtime.liveness_wall_s=2", "runtime.restarts=0")
-    run = hearsay(small, LONG, PACED, *settings)
-    pids = run.wait_for_round(3)
-    os.kill(pids[1], signal.SIGSTOP)
-    run.wait_until(lambda: run.events("died"))
-    seen = max(r["round"] for r in run.events("report"))
-    run.wait_until(lambda: max(r["round"] for r in run.events("report")) > seen + 20)
-    run.process.send_signal(signal.SIGINT)
-    code, stdout, stderr = run.finish()
-    assert code == 130, stderr
-    summary = json.loads(stdout)
-    assert summary["devices_lost"] == [1]
+    run = simulated("rounds=25", *settings, faults=[during(3, "pause", 1)])
+    assert run.summary["devices_lost"] == [1]
     others = [r for r in run.events("report") if r["device"] != 1]
     waited = [r["device"] for r in others if r["wall_s"] > 1.9]
     assert sorted(waited) == [0, 2, 3]  # one deadline once, then nothing
@@ -461,12 +481,12 @@ def test_compare_adds_isolated_and_ideal_runs(hearsay, small):
     assert (run.out / "compare" / "ideal" / "events.jsonl").exists()
 
 
-def test_frames_after_air_deadline(whole_run):
-    at_once = whole_run("aggregation.round_deadline_air_s=1e-6", "radio.access=parallel").summary
+def test_frames_after_air_deadline(simulated):
+    at_once = simulated("aggregation.round_deadline_air_s=1e-6", "radio.access=parallel").summary
     assert at_once["frames_missing_air"] == 4 * 2 * 6
     # With slots, one of two neighbours has finished before the other begins, so that the other is late. With
     # symmetric losses, a link on which one direction is late loses all packets.
-    in_turn = whole_run("aggregation.round_deadline_air_s=1e-6").summary
+    in_turn = simulated("aggregation.round_deadline_air_s=1e-6").summary
     assert in_turn["frames_missing_air"] == 4 * 1 * 6
     for summary in (at_once, in_turn):
         assert summary["frames_missing_wall"] == 0
@@ -480,30 +500,16 @@ def test_missing_coordinator_is_reported(node):
     assert "no coordinator responded at tcp://127.0.0.1:9" in stderr
 
 
-def test_suspended_device_catches_up(hearsay, small):
-    # It counts as lost after twice this time: the others need some rounds before that, on a busy host, too.
-    run = hearsay(small, LONG, "graph.kind=complete", "runtime.liveness_wall_s=6")
-    pids = run.wait_for_round(3)
-    os.kill(pids[1], signal.SIGSTOP)
-
-    def left_behind():
-        """Return whether the others have continued without it, so that it must skip training to catch up."""
-        without_it = [r["round"] for r in run.events("report") if r["device"] != 1 and _unheard(r, "1")]
-        return len(without_it) > 15 and max(without_it) - min(without_it) > 5
-
-    run.wait_until(left_behind)
-    os.kill(pids[1], signal.SIGCONT)
-
-    def in_step():
-        newest = {r["device"]: r for r in run.events("report")}
-        return all(not h["missing"] for r in newest.values() for h in r["links"].values())
-
-    run.wait_until(in_step)
-    run.process.send_signal(signal.SIGINT)
-    code, stdout, stderr = run.finish()
-    assert code == 130, stderr
-    summary = json.loads(stdout)
-    assert summary["devices_lost"] == []
+def test_suspended_device_catches_up(simulated):
+    """It is back after the others have gone on without it, and before it counts as lost."""
+    pause = during(2, "pause", 1, lasts_s=10.5)
+    run = simulated("rounds=18", "graph.kind=complete", "runtime.liveness_wall_s=6", faults=[pause])
+    without_it = [r["round"] for r in run.events("report") if r["device"] != 1 and _unheard(r, "1")]
+    assert len(without_it) > 15
+    assert max(without_it) - min(without_it) > 5
+    newest = {r["device"]: r for r in run.events("report")}
+    assert all(not h["missing"] for r in newest.values() for h in r["links"].values())
+    assert run.summary["devices_lost"] == []
     skipped = [r for r in run.events("report") if r["loss"] is None]
     assert {r["device"] for r in skipped} == {1}  # it did not train until it had caught up
 
@@ -516,7 +522,7 @@ def _unheard(report, neighbour):
 def test_run_suspended_past_deadlines(hold, hearsay, small, whole_run, who):
     """As by Ctrl-Z and fg, or in a frozen container: no device counts as silent, and no message is lost."""
     hold.after(3, device=0)  # its neighbours wait for its frame
-    run = hearsay(small, "rounds=20", "runtime.liveness_wall_s=2", "runtime.coordinator_grace_s=0.5")
+    run = hearsay(small, "rounds=9", "runtime.liveness_wall_s=2", "runtime.coordinator_grace_s=0.5")
     run.wait_for_round(3)
     stop = os.killpg if who == "run" else os.kill
     stop(run.process.pid, signal.SIGSTOP)
@@ -528,13 +534,13 @@ def test_run_suspended_past_deadlines(hold, hearsay, small, whole_run, who):
     summary = json.loads(stdout)
     assert summary["devices_lost"] == []
     assert summary["frames_missing_wall"] == 0
-    assert len(run.events("report")) == 4 * 20
-    assert same(run, whole_run("rounds=20"))
+    assert len(run.events("report")) == 4 * 9
+    assert same(run, whole_run("rounds=9"))
 
 
 def test_terminated_device_leaves_at_once(hold, hearsay, small):
     hold.after(3)
-    run = hearsay(small, "rounds=20", "graph.kind=complete")
+    run = hearsay(small, "rounds=8", "graph.kind=complete")
     pids = run.wait_for_round(3)
     os.kill(pids[2], signal.SIGTERM)
     hold.release()
@@ -549,11 +555,12 @@ def test_terminated_device_leaves_at_once(hold, hearsay, small):
 
 
 def test_interrupt_with_suspended_device(hearsay, small):
-    run = hearsay(small, LONG)
+    run = hearsay(small, LONG, PACED)
     pids = run.wait_for_round(3)
     os.kill(pids[1], signal.SIGSTOP)
     run.process.send_signal(signal.SIGINT)
     run.wait_until(lambda: len(list(run.out.glob("device-*.safetensors"))) == 3)
+    Event().wait(AGAIN_WALL_S)  # an earlier signal would count as the same request
     run.process.send_signal(signal.SIGINT)  # the second interrupt does not wait
     code, stdout, stderr = run.finish()
     assert code == 130, stderr
@@ -563,7 +570,7 @@ def test_interrupt_with_suspended_device(hearsay, small):
 
 
 def test_second_interrupt_with_all_suspended(hearsay, small):
-    run = hearsay(small, LONG, options=("--figure",))
+    run = hearsay(small, LONG, PACED, options=("--figure",))
     pids = run.wait_for_round(3)
     for pid in pids:
         os.kill(pid, signal.SIGSTOP)

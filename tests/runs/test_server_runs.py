@@ -1,4 +1,4 @@
-"""Runs with a server as real processes: devices that die, and statistics of BatchNorm."""
+"""Runs with a server: devices that die, and statistics of BatchNorm."""
 
 import json
 
@@ -62,16 +62,14 @@ def test_after_the_death_of_an_edge_server_all_resume_bit_for_bit(hearsay, small
     [(True, "none"), (False, "none"), (True, "random")],
     ids=["returns", "stays dead", "returns under a policy"],
 )
-def test_scaffold_finds_the_minimum_of_the_clients_that_live(hold, hearsay, tmp_path, returns, policy):
+def test_scaffold_finds_the_minimum_of_the_clients_that_live(simulated, tmp_path, returns, policy):
     file = with_kill(tmp_path / "quadratic.toml", QUADRATIC.read_text(), 3, 10)
     settings = ("devices=4", "data.num_samples=4", "rounds=120", "training.local_steps=5")
-    hold.after(20)
-    run = hearsay(file, *SCAFFOLD, *settings, f"runtime.restarts={int(returns)}", f"policy.kind={policy}")
-    run.wait_until(lambda: run.events("returned" if returns else "died"))
-    hold.release()
-    code, stdout, stderr = run.finish()
-    assert code == 0, stderr
-    assert json.loads(stdout)["devices_lost"] == ([] if returns else [3])
+    run = simulated(
+        *SCAFFOLD, *settings, f"runtime.restarts={int(returns)}", f"policy.kind={policy}", file=file
+    )
+    assert (len(run.events("died")), len(run.events("returned"))) == (1, returns)
+    assert run.summary["devices_lost"] == ([] if returns else [3])
     expected = minimum(load(run.out).experiment, None if returns else [0, 1, 2])
     np.testing.assert_allclose(run.parameters()["device-0.safetensors"], expected, atol=1e-4)
 

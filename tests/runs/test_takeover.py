@@ -24,6 +24,7 @@ from protocol.wire.file_transfer import DEVICE_ID_BYTES
 from protocol.wire.messages.from_coordinator import DeviceDied, DeviceReturned, Schedule, Start, Stop
 from protocol.wire.messages.from_device import Gains, Hello, Rejoin
 from tests.support.builders import make_ready, make_report
+from tests.support.run_settings import LONG, PACED
 from tests.support.runs import RUN_WALL_S, alive, end_session, events, parameters, wait_until
 
 
@@ -35,30 +36,30 @@ def kill(run):
 @pytest.mark.processes
 def test_coordinator_is_killed_twice(hold, hearsay, small, whole_run):
     """Every report is in the log once, and the parameters are those of a run that nobody disturbed."""
-    hold.after(3)
-    run = hearsay(small, "rounds=20")
-    pids = run.wait_for_round(3)
+    hold.after(2)
+    run = hearsay(small, "rounds=9")
+    pids = run.wait_for_round(2)
     kill(run)
-    hold.after(8)
-    second = hearsay(small, "rounds=20", options=("--resume",))
-    second.wait_for_round(8)
+    hold.after(4)
+    second = hearsay(small, "rounds=9", options=("--resume",))
+    second.wait_for_round(4)
     assert alive(pids) == pids
     kill(second)
     state = state_file(run.events("started")[0]["run_id"])  # as release 0.2 writes it
     state.write_text(
         json.dumps({k: v for k, v in json.loads(state.read_text()).items() if k != "is_gathering"})
     )
-    hold.after(13)
-    third = hearsay(small, "rounds=20", options=("--resume",))
-    third.wait_for_round(13)
+    hold.after(6)
+    third = hearsay(small, "rounds=9", options=("--resume",))
+    third.wait_for_round(6)
     hold.release()
     code, stdout, stderr = third.finish()
     assert code == 0, stderr
     summary = json.loads(stdout)
     assert (summary["how"], summary["devices_lost"], summary["pids"]) == ("finished", [], pids)
     reports = sorted((e["device"], e["round"]) for e in events(run.out, "report"))
-    assert reports == [(device, round_) for device in range(4) for round_ in range(20)]
-    whole = whole_run("rounds=20")
+    assert reports == [(device, round_) for device in range(4) for round_ in range(9)]
+    whole = whole_run("rounds=9")
     assert [e["distance"] for e in run.events("consensus")] == [
         e["distance"] for e in whole.events("consensus")
     ]
@@ -122,28 +123,28 @@ def dies_before(event):
 @pytest.mark.processes
 def test_coordinator_dies_before_its_devices_begin(hold, hearsay, small, whole_run):
     """They are ready and hold their locks, but cannot join a new one. It waits until they have left."""
-    settings = ("rounds=20", "runtime.checkpoint_every=10", "runtime.coordinator_grace_s=60")
-    hold.after(10)
+    settings = ("rounds=9", "runtime.checkpoint_every=4", "runtime.coordinator_grace_s=60")
+    hold.after(4)
     run = hearsay(small, *settings)
-    run.wait_for_round(10)
+    run.wait_for_round(4)
     end_session(run.process)
     hold.release()
     second = hearsay(small, *settings, options=("--resume",), before=dies_before("started"))
     assert second.process.wait(RUN_WALL_S) == -9
     code, _, stderr = hearsay(small, *settings, options=("--resume",)).finish()
     assert code == 0, stderr
-    assert (run.events("died"), [event["round"] for event in run.events("resumed")]) == ([], [10])
-    expected = whole_run("rounds=20").parameters()
+    assert (run.events("died"), [event["round"] for event in run.events("resumed")]) == ([], [4])
+    expected = whole_run("rounds=9").parameters()
     assert all((x == expected[name]).all() for name, x in run.parameters().items())
 
 
 @pytest.mark.processes
 def test_coordinator_dies_after_its_last_device(hold, hearsay, small):
     """A device that is still ending holds its lock, so the run is taken over; it must not wait for any."""
-    settings = ("rounds=20", "runtime.checkpoint_every=10", "graph.kind=complete")
-    hold.after(10)
+    settings = ("rounds=6", "runtime.checkpoint_every=3", "graph.kind=complete")
+    hold.after(3)
     run = hearsay(small, *settings, before=dies_before("ended"))
-    pids = run.wait_for_round(10)
+    pids = run.wait_for_round(3)
     run.process.send_signal(signal.SIGSTOP)  # or the first dead device might return to a living one
     for pid in pids:
         os.kill(pid, 9)
@@ -157,13 +158,13 @@ def test_coordinator_dies_after_its_last_device(hold, hearsay, small):
         assert any("all devices start again" in line for line in second.process.stderr)
     code, stdout, stderr = second.finish()
     assert code == 0, stderr
-    assert (json.loads(stdout)["rounds"], run.events("resumed")[0]["round"]) == (20, 10)
+    assert (json.loads(stdout)["rounds"], run.events("resumed")[0]["round"]) == (6, 3)
 
 
 @pytest.mark.processes
 def test_stop(hearsay, shell, small):
     """The devices of a dead coordinator write their parameters; one of them was killed meanwhile."""
-    run = hearsay(small, "rounds=1000000", "graph.kind=complete")
+    run = hearsay(small, LONG, PACED, "graph.kind=complete")
     pids = run.wait_for_round(3)
     kill(run)
     os.kill(pids[2], 9)

@@ -156,10 +156,10 @@ def test_devices_leave_after_coordinator_death(hearsay, small):
 @pytest.mark.long
 def test_devices_finish_without_coordinator(hold, hearsay, small, whole_run):
     hold.after(2)
-    run = hearsay(small, "rounds=20", GLOO)
+    run = hearsay(small, "rounds=9", GLOO)
     pids = run.wait_for_round(2)
     run.process.kill()
     run.process.wait()
     hold.release()
     wait_until(lambda: not alive(pids))
-    assert same(run, whole_run("rounds=20"))
+    assert same(run, whole_run("rounds=9"))

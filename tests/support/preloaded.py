@@ -17,6 +17,7 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from concurrent.futures import TimeoutError as NotYet
 from contextlib import suppress
+from functools import cache
 from importlib import import_module
 from multiprocessing import resource_tracker
 from multiprocessing.connection import wait
@@ -24,6 +25,7 @@ from pathlib import Path
 from select import select
 
 import psutil
+import typer.main
 
 from coordinator.__main__ import _environment
 from coordinator.launch.fork_server import remove_socket
@@ -49,6 +51,8 @@ PRELOAD = (
     "coordinator.results.summary.table",
     "coordinator.terminal.live_view",
     "pandas",
+    "scipy.signal",  # with scipy.stats, most of the time that a private device needs to import Opacus
+    "node.device_options",
     "node.commands.describe",
     "node.learning.tables.formats",
     "node.learning.tables.roles",
@@ -239,11 +243,18 @@ def rehearse_once():
         rehearse(experiment_of(rounds=3, resources={"gpus": "none"}))
 
 
+def build_command_line():
+    """Let commands share the parser, which Typer would build from the type hints of all commands again."""
+    typer.main.get_command = cache(typer.main.get_command)
+    typer.main.get_command(import_module("coordinator.cli").app)
+
+
 def main():
     """Load everything, and turn each fork into a command."""
     for module in PRELOAD:
         import_module(module)
     rehearse_once()
+    build_command_line()
     hold.install()
     resource_tracker.ensure_running()  # or each command would start a Python for it
     use_huge_pages()

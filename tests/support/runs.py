@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from multiprocessing.connection import wait
 from pathlib import Path
 from select import select
-from time import monotonic
+from time import monotonic, thread_time
 
 import numpy as np
 import psutil
@@ -190,12 +190,14 @@ def wait_until(condition, process=None, wall_s=RUN_WALL_S):
     """Poll a condition, for at most wall_s or until a process exits."""
     deadline = monotonic() + wall_s
     while monotonic() < deadline:
+        began_s = thread_time()
         if condition():
             return
         if process is not None and process.poll() is not None:
             assert condition(), process.communicate()
             return
-        threading.Event().wait(LOOK_WALL_S)
+        # Reading a long log again and again would take a core from the run.
+        threading.Event().wait(min(LOOK_WALL_S + 4 * (thread_time() - began_s), 0.5))
     pytest.fail(f"nothing happened within {wall_s} s")
 
 
@@ -211,7 +213,7 @@ def alive(pids):
 
 def session(process):
     """Return all processes in the session of a run."""
-    return [p.pid for p in psutil.process_iter() if _session_of(p.pid) == process.pid]
+    return [pid for pid in psutil.pids() if _session_of(pid) == process.pid]
 
 
 def _session_of(pid):
