@@ -91,7 +91,8 @@ class Timeline:
             joules += link.tx_j + link.rx_j
             if link.packets_sent or link.attempts or link.missing or link.tx_air_s or link.packets_lost:
                 pair = pairs.setdefault((device, other) if device < other else (other, device), len(pairs))
-                self._links += (round_, pair, 1, bool(link.missing), link.packets_sent, link.packets_lost)
+                sent = 0 if link.missing == "dead" else link.packets_sent
+                self._links += (round_, pair, 1, bool(link.missing), sent, link.packets_lost)
         loss, score = nan if report.loss is None else report.loss, report.metrics.get(self._score, nan)
         self._reports += (round_, device, loss, score, cost.air_s, wall_s, report.bytes_sent, joules)
         self._reports += grouped(report.stages_wall_s)
