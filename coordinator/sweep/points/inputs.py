@@ -73,6 +73,10 @@ def has_same_inputs(inputs: dict[str, Path], folder: Path) -> bool:
         if stored and stamps:
             digest, until_ns = stored[key] if isinstance(stored[key], list) else (stored[key], inf)
             has_changed = digest != _hash(inputs[key], _older(stamps, until_ns))
+            if not has_changed and until_ns < inf:
+                note(
+                    f"note: {folder.parent}: the points write to {key}, so files added there are not compared"
+                )
         else:  # of an earlier release, or deleted, in which case the point could not run again
             has_changed = any(one[2] > (folder / SUMMARY).stat().st_mtime_ns for one in stamps)
             if not has_changed and key in MODELS:

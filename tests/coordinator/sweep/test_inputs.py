@@ -73,7 +73,7 @@ def test_outputs_do_not_count(point):
     assert has_same_inputs(inputs, point)
 
 
-def test_data_beside_a_cache_count(point):
+def test_data_beside_a_cache_count(point, capsys):
     inputs = {"--data": (folder := point.parent / "in")}
     (folder / "rows.csv").write_text("1")
     os.utime(folder / "rows.csv", (1, 1))
@@ -82,6 +82,7 @@ def test_data_beside_a_cache_count(point):
     for name in ("cache", "cache of another point", "rows.csv"):
         (folder / name).write_text("2")
         assert has_same_inputs(inputs, point) == (name != "rows.csv")
+    assert "files added there are not compared" in capsys.readouterr().err
 
 
 def test_point_without_hashes_goes_by_time(point, capsys):
