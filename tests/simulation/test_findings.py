@@ -72,3 +72,10 @@ def test_a_site_that_reports_after_the_last_round_of_the_others_is_not_called_id
     faults = Fault("late", 2, 1), Fault("partition", 2, 2, lasts_s=1.5, others=(COORDINATOR,))
     with simulate(Plan("sites", faults, {"rounds": 4, "runtime": {"start_devices": 2}}, 0.6)) as fleet:
         assert "no local step was taken" not in fleet.coordinators[0].output
+
+
+def test_a_pause_that_breaks_a_tree_leaves_the_run_valid():
+    settings = {"rounds": 6, "aggregation": {"kind": "tree", "epoch_rounds": 3}}
+    with simulate(Plan("local", (Fault("pause", 1, 1, lasts_s=6, delay_s=0.2),), settings, 0.4)) as fleet:
+        assert fleet.summary.frames_missing_wall
+        assert fleet.summary.valid

@@ -198,8 +198,8 @@ def _missed_deadlines(run: History, experiment: Experiment) -> str:
 def _silent_links(run: History, experiment: Experiment) -> str:
     """Check each direction of links between devices that never died: the host must have delivered a frame.
 
-    A device that returned may be out of step with a neighbour to the end of a short run. A planned fault
-    may hit all rounds in which a link is used: beside a tree, that is only while the tree is broken.
+    A device that returned may be out of step with a neighbour to the end of a short run. A pause or a
+    fault may hit all rounds in which a link is used: beside a tree, that is only while the tree is broken.
     """
     if isfinite(experiment.runtime.round_deadline_wall_s):  # leaving a slow link out is what it asks for
         return ""
@@ -209,6 +209,7 @@ def _silent_links(run: History, experiment: Experiment) -> str:
         for (receiver, sender), link in run.links.items()
         if link.is_silent
         and (not run.started.links_change or link.missing["wall"] >= MIN_MEETINGS)
+        and (not experiment.aggregation.is_scheduled or 2 * link.missing["wall"] > run.num_rounds)
         and lost.isdisjoint((receiver, sender))
         and not any(fault.hits(sender, receiver) for fault in experiment.fault)
     )
