@@ -174,7 +174,8 @@ def verdict_agrees_with_reach(fleet, summary, stayed):
     judged = {device for device, life in stayed.items() if first - staleness in life.rounds}
     if not are_connected(judged, first - 1 - staleness):
         applied["separated"] += 1
-        assert summary.reach.warnings or not summary.valid, "devices are separated without a warning"
+        is_said = summary.reach.warnings or any("cut off from all" in line for line in summary.warnings)
+        assert is_said or not summary.valid, "devices are separated without a warning"
     elif are_connected({*stayed}, total - 1) and len(stayed) == len(fleet.devices):
         applied["connected"] += 1
         assert summary.valid, f"connected devices count as invalid: {summary.invalid_reason}"

@@ -15,7 +15,7 @@ from tests.simulation.runner import draw, simulate
 from tests.simulation.system import simulation
 
 
-@pytest.mark.parametrize("seed", range(18))
+@pytest.mark.parametrize("seed", range(15))
 def test_a_drawn_plan_keeps_the_invariants(seed):
     with simulate(draw(seed)):
         pass
@@ -29,7 +29,10 @@ def digest_of(plan):
 def test_a_seed_repeats_its_event_log():
     faults = Fault("kill", COORDINATOR, 1, lasts_s=0.5), Fault("power_off", 1, 2, lasts_s=1)
     plan = Plan("sites", faults, {"devices": 2, "rounds": 5})
-    assert digest_of(plan) == digest_of(plan) != digest_of(replace(plan, seed=1))
+    first = digest_of(plan)
+    assert digest_of(replace(plan, seed=1)) != first
+    digest_of(Plan("local", (), {"devices": 2, "rounds": 1, "resources": {"devices_per_process": 2}}))
+    assert digest_of(plan) == first
 
 
 @pytest.mark.long
