@@ -145,3 +145,20 @@ def test_sites_that_all_died_continue_once_the_missing_one_is_revoked():
     faults = Fault("kill", 0, 1), Fault("power_off", ALL, 5, lasts_s=1)
     with simulate(Plan("standalone", faults, {"rounds": 6, "runtime": {"join_wall_s": 20}})) as fleet:
         assert exit_codes(fleet) == [[-9], *[[-9, EXIT_FAILED, 0]] * 2]
+
+
+def test_a_returning_site_replaces_a_donor_that_dies():
+    """Site 1 is paused at first, so that site 0 is asked; that one dies before its next round."""
+    faults = Fault("kill", 2, 1, 0.1), Fault("pause", 1, 1, 0.8), Fault("kill", 0, 1, delay_s=0.75)
+    with simulate(Plan("standalone", faults, {"rounds": 6}, step_s=1)) as fleet:
+        assert exit_codes(fleet) == [[-9], [0], [-9, 0]]
+
+
+@pytest.mark.parametrize("stale", [0, 1])
+def test_sites_that_all_died_continue_from_the_newest_checkpoint_of_any(stale):
+    """Either site may be the first to learn that both are ready."""
+    faults = Fault("full_disk", stale, 3, 1), Fault("kill", 0, 6, lasts_s=1), Fault("kill", 1, 6, lasts_s=2)
+    with simulate(Plan("standalone", faults, {"devices": 2, "rounds": 8})) as fleet:
+        assert "a checkpoint cannot be written" in fleet.started[stale][0].output
+        assert exit_codes(fleet) == [[-9, 0]] * 2
+        assert min(min(life.rounds) for life in finishers(fleet).values()) == 4
