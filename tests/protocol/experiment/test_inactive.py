@@ -28,6 +28,7 @@ from protocol.experiment.sections.aggregation import Aggregation
 from tests.support import ROOT
 from tests.support.rehearsal import experiment_of, rehearse
 
+pytestmark = pytest.mark.usefixtures("few_sampled_rounds")
 BASE = {
     "devices": 4,
     "rounds": 2,
@@ -217,6 +218,7 @@ WITH = {
 CONTENDED = {"radio.access": "csma", "radio.cast": "unicast"}
 SHARE_SLOTS = {"devices": 6, "graph.kind": "ring"}
 BESIDE = {
+    "mobility.kind": {"rounds": 3, "mobility.round_s": 30.0},
     "device.sleep_power_w": {"graph.sleep_share": 0.4},
     "aggregation.correction_scale": {
         "aggregation.correction": "exact_diffusion",
@@ -236,12 +238,15 @@ BESIDE = {
 }
 """Key -> other settings that the key needs."""
 SMALLEST = {"devices": 2, "rounds": 1}
-NEEDS_MORE = re.compile(
-    r"graph\.|mobility.kind|training.(averaging|device_weights|reset_momentum|decay_)"
-    r"|aggregation.(tolerated|epoch_rounds|correction_|step_exponent|.*momentum)"
-    r"|radio.(coherence_|burst_share|cast|contention.(window_max|max_repeats)|analog.gain_threshold)"
-)
-"""Keys that have no effect in the smallest run."""
+NEEDS_MORE = {
+    "devices": r"graph\.|mobility.kind|training.(averaging|device_weights)"
+    r"|aggregation.(tolerated|correction_scale|step_exponent)"
+    r"|radio.(coherence_|burst_share|cast|contention.(window_max|max_repeats)|analog.gain_threshold)",
+    "rounds": r"graph.sleep|mobility.kind|training.(averaging|reset_momentum|decay_)"
+    r"|radio.(coherence_rounds|burst_share|contention.(window_max|max_repeats))"
+    r"|aggregation.(tolerated|epoch_rounds|correction_|step_exponent|.*momentum)",
+}
+"""Patterns of the keys that have no effect with the smallest number of devices, or of rounds."""
 ANY_BUT = {
     "aggregation.clusters": 2,
     "aggregation.kind": "gossip",
@@ -334,7 +339,8 @@ ALTERNATIVES = [
 
 @pytest.mark.parametrize(("key", "other", "value"), ALTERNATIVES, ids=map(str, ALTERNATIVES))
 def test_effect_where_needs_are_met(key, other, value):
-    settings = ({} if NEEDS_MORE.match(key) else SMALLEST) | active(other, value) | BESIDE.get(key, {})
+    sizes = {size: least for size, least in SMALLEST.items() if not re.match(NEEDS_MORE[size], key)}
+    settings = sizes | active(other, value) | BESIDE.get(key, {})
     if key.startswith("radio.analog."):
         settings["radio.kind"] = "analog"
     if (key, other) == ("graph.kind", "aggregation.clusters"):  # fewer servers have only one graph
@@ -406,14 +412,22 @@ SWITCHES = {
 }
 
 
+def accepted(settings, keys):
+    """Return the other values of those keys that can be set together, by bisection."""
+    changes, half = {key: OTHER[key] for key in keys}, len(keys) // 2
+    with suppress(ValidationError):
+        built(settings, changes)
+        return changes
+    if not half:
+        return {}
+    first = accepted(settings, keys[:half])
+    return first | accepted(settings | first, keys[half:])
+
+
 @pytest.mark.parametrize("settings", SWITCHES.values(), ids=SWITCHES)
 def test_inactive_keys_have_no_effect(settings):
-    without, values = {}, flat(built(settings))
-    for key, value in OTHER.items():
-        if find_inactive(values, key):
-            with suppress(ValidationError):  # some keys cannot be set together
-                built(settings, without, {key: value})
-                without[key] = value
+    values = flat(built(settings))
+    without = accepted(settings, [key for key in OTHER if find_inactive(values, key)])
     assert len(without) > 10
     assert outcome(settings, without) == outcome(settings)
 
