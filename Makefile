@@ -3,7 +3,7 @@
 # make test-long  the long tests: statistics of many runs, benchmarks, whole pages
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
 # make check      formatter, linter, types, import contracts, Dockerfile, scripts of the page
-# make simulate   1,000 seeded plans of faults in one process: about ten minutes
+# make simulate   1,000 seeded plans of faults in one process: up to 15 minutes
 # make chaos      200 random plans of faults, which no run may hang or lose results in: an hour
 # make reproduce  the quick pages of the papers that need no download, in runs/: minutes on two cores
 # make methods    the table of all methods, and five of them as docs/figures/methods.png: seven minutes
