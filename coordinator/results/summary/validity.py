@@ -204,12 +204,14 @@ def _silent_links(run: History, experiment: Experiment) -> str:
     if isfinite(experiment.runtime.round_deadline_wall_s):  # leaving a slow link out is what it asks for
         return ""
     lost = {event.device for event in run.died} | run.incarnations.keys()
+    # A run from before format 5 keeps its verdict: it has no reach that would show a separation.
+    spares_rare_links = experiment.aggregation.is_scheduled and run.influence.is_known
     silent = sorted(
         (sender, receiver)
         for (receiver, sender), link in run.links.items()
         if link.is_silent
         and (not run.started.links_change or link.missing["wall"] >= MIN_MEETINGS)
-        and (not experiment.aggregation.is_scheduled or 2 * link.missing["wall"] > run.num_rounds)
+        and (not spares_rare_links or 2 * link.missing["wall"] > run.num_rounds)
         and lost.isdisjoint((receiver, sender))
         and not any(fault.hits(sender, receiver) for fault in experiment.fault)
     )

@@ -229,6 +229,18 @@ def test_silent_link_invalidates_run():
     )
 
 
+@pytest.mark.parametrize(
+    ("sources", "num_used", "is_valid"), [((), 2, True), ((), 3, False), (None, 2, False)]
+)
+def test_rarely_used_link_of_a_tree_may_be_silent_if_reach_is_known(sources, num_used, is_valid):
+    silent = {1: heard(0, "wall", attempts=0)}
+    rounds = [
+        report(0, r, sources=sources, links={2: heard(0)} | (silent if r < num_used else {}))
+        for r in range(4)
+    ]
+    assert summary_of(*rounds, rounds=4, aggregation={"kind": "tree"}).valid is is_valid
+
+
 def test_planned_fault_explains_silent_link():
     reason = links("wall", "wall", fault=({"kind": "mute", "devices": (0,), "round": 0},)).invalid_reason
     assert "from device 0 to 1" not in reason
