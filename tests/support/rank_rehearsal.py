@@ -37,7 +37,7 @@ class RealTime:
             self._num_seen[device] = self.num_messages
         assert not self._errors
 
-    def run(self, programs):
+    def run(self, programs, *, threads=True):
         def live(program):
             try:
                 program()
