@@ -459,7 +459,8 @@ class Control:
         said = self.send_last(done)
         while not (self.has_bye or self._terminated.is_set()):
             attend()
-            is_there = self._ensure_joined()
+            if is_there := self._ensure_joined():
+                self._send_reports()  # after a rejoin, Done is among them
             message = self._receive(self._clock() + SLICE_WALL_S)
             if isinstance(message, Bye):  # it may arrive after the lifeline was lost
                 return

@@ -79,3 +79,10 @@ def test_a_pause_that_breaks_a_tree_leaves_the_run_valid():
     with simulate(Plan("local", (Fault("pause", 1, 1, lasts_s=6, delay_s=0.2),), settings, 0.4)) as fleet:
         assert fleet.summary.frames_missing_wall
         assert fleet.summary.valid
+
+
+def test_a_site_that_has_finished_tells_a_new_coordinator():
+    faults = Fault("pause", 1, 3, lasts_s=8, delay_s=0.1), Fault("kill", COORDINATOR, 3, 0.5, delay_s=3.7)
+    with simulate(Plan("sites", faults, {"devices": 2, "rounds": 4})) as fleet:
+        assert len(fleet.coordinators) == 2
+        assert not fleet.summary.devices_lost
