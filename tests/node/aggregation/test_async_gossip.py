@@ -10,7 +10,7 @@ from heapq import heappop, heappush
 
 import numpy as np
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from node.learning.training import Trained
@@ -479,6 +479,9 @@ SHARES = st.lists(st.floats(0.15, 1.2), min_size=4, max_size=4)
     ),
     idle_power_w=st.sampled_from([0.0, 0.1]),
     kind=st.sampled_from(["ring", "complete", "star"]),
+)
+@example(  # device 1 spends its budget in the last round, ahead of its neighbours
+    shares=[1.0, 0.2421875, 1.0, 1.0], of="seconds", radio={"symmetric": False}, idle_power_w=0.0, kind="ring"
 )
 def test_budgets_without_timeouts(shares, of, radio, idle_power_w, kind):
     chosen = RUN | {

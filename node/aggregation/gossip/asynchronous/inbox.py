@@ -286,7 +286,8 @@ class AsyncInbox:
 
     def _note_clock(self, sender: AsyncSender, header: Header) -> None:
         sender.not_before_air_s = max(sender.not_before_air_s, header.air_s + self._shortest_s)
-        if header.flags & FLAG_LEAVES:
+        # Nothing is awaited after a frame of the last round, so a later notice would count only by chance.
+        if header.flags & FLAG_LEAVES and header.round <= self._last_round:
             sender.left_air_s = -inf if self._airtimes_s is None else sender.not_before_air_s
 
     def _note_frame(self, sender: AsyncSender, frame: WholeFrame) -> FrameStatus | None:
