@@ -1,5 +1,7 @@
 """Plans with a coordinator that once violated an invariant; `simulate` checks all of them."""
 
+from pathlib import Path
+
 import pytest
 
 from protocol.errors import EXIT_BAD_INPUT, EXIT_LEFT
@@ -86,3 +88,15 @@ def test_a_site_that_has_finished_tells_a_new_coordinator():
     with simulate(Plan("sites", faults, {"devices": 2, "rounds": 4})) as fleet:
         assert len(fleet.coordinators) == 2
         assert not fleet.summary.devices_lost
+
+
+def test_a_run_keeps_its_id_although_its_start_was_never_logged():
+    faults = (
+        Fault("full_disk", COORDINATOR, -1, lasts_s=10.89, delay_s=0.744),
+        Fault("power_off", 0, 0, lasts_s=2.19, delay_s=0.995),
+        Fault("power_off", COORDINATOR, 0, lasts_s=11.97, delay_s=0.165),
+        Fault("late", 2, 4),
+    )
+    settings = {"devices": 3, "rounds": 16, "runtime": {"start_devices": 2}}
+    with simulate(Plan("scripts", faults, settings, step_s=0.8, seed=2788)) as fleet:
+        assert f"# run {fleet.summary.run_id}\n" in Path(fleet.summary.run_dir, "experiment.toml").read_text()

@@ -1,6 +1,7 @@
 """The run folder: the resolved experiment, the event log and the results."""
 
 import os
+import re
 import secrets
 import shutil
 import subprocess
@@ -142,7 +143,8 @@ class RunFolder:
             ):
                 remove_drafts(path)
                 point = find_resume_point(path, read_events(path), experiment)
-                run_id = find_run_id(path)
+                # The disk may have been full at the start, and sites that still run know the first id.
+                run_id = find_run_id(path, _id_at_creation(path))
                 drop_events(path, point.includes)
                 with EventLog.create(path, experiment.log) as log:
                     folder = cls(path, run_id, log, experiment)
@@ -282,9 +284,15 @@ def parameter_files(folder: Path) -> list[Path]:
     return [files[number] for number in sorted(filter(str.isdecimal, files), key=int)]
 
 
-def find_run_id(path: Path) -> str:
-    """Return the run id of the run in a folder."""
-    return next((event.run_id for event in read_events(path) if isinstance(event, Started)), path.name)
+def find_run_id(path: Path, default: str = "") -> str:
+    """Return the run id in a folder's log; without one, the default or the folder's name."""
+    logged = (event.run_id for event in read_events(path) if isinstance(event, Started))
+    return next(logged, default or path.name)
+
+
+def _id_at_creation(path: Path) -> str:
+    text = (path / EXPERIMENT).read_text(encoding="utf-8", errors="replace")
+    return found[1] if (found := re.search(r"^# run ([\w.-]+)$", text, re.MULTILINE)) else ""
 
 
 def has_living_devices(path: Path) -> bool:
