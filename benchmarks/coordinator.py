@@ -50,6 +50,7 @@ from protocol.wire.messages.from_device import (
     Stages,
     consensus_sample_size,
 )
+from protocol.wire.sources import EXCHANGE, TRAINING
 
 Socket: TypeAlias = zmq.asyncio.Socket
 Received = TypeVar("Received", bound=Message)
@@ -264,6 +265,8 @@ def _report(welcome: Welcome, start: Start, round_: int) -> Report:
         metrics={"accuracy": 0.9, "test_loss": 0.3},
         bytes_sent=4 * NUM_PARAMETERS * len(start.neighbours),
         links={neighbour.device: link for neighbour in start.neighbours},
+        sources=((TRAINING, welcome.device, 0), *((EXCHANGE, one.device, 0) for one in start.neighbours)),
+        mixing_has_effect=True,
         dropped={},
         cost=RoundCost(
             air_s=0.05 * (round_ + 1), compute_air_s=0.04, slot_wait_air_s=0.01, compute_j=0.1, idle_j=0.01

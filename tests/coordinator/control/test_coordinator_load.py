@@ -15,6 +15,8 @@ def test_simulated_devices(tmp_path):
     """All parameters of a device are its number, so the consensus distance is known."""
     summary = measure(tmp_path, DEVICES, ROUNDS, period_s=0.5, options=["--no-figure"]).summary
     assert (summary.valid, summary.rounds, summary.devices_lost) == (True, ROUNDS, ())
+    assert set(summary.reach.devices) == {1 + 4 + 8 + 12}, "those within three hops on a torus"
+    assert not summary.warnings
     distance = sqrt(NUM_PARAMETERS * (DEVICES**2 - 1) / 12)
     assert summary.consensus_distance == pytest.approx(distance)
     events = [json.loads(line) for line in (tmp_path / "run" / "events.jsonl").read_text().splitlines()]
