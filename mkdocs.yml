@@ -65,6 +65,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - tutorial.md
       - scripts.md
       - fleet.md
+      - site-models.md
       - faq.md
   - How-to guides:
       - Data and models:

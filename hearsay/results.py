@@ -30,6 +30,7 @@ from protocol.host.out_of_memory import explaining_out_of_memory
 from protocol.host.own_objects import SUFFIX, snapshots_in
 from protocol.host.storage.run_files import EXPERIMENT
 from protocol.stored.reading import stored_experiment
+from protocol.stored.site_models import model_in_use
 from protocol.stored.version import check_format
 
 if TYPE_CHECKING:
@@ -129,7 +130,7 @@ class Run:
         """
         with needing_node():
             from node.learning.trained import load_of_run
-        return load_of_run(self.experiment, self.folder, choose_devices(self.folder, device))
+        return load_of_run(*self._find_model(device))
 
     @explaining_out_of_memory()
     def save_model(self, folder: str | Path, device: int | Literal["mean"] = "mean") -> Path:
@@ -146,7 +147,7 @@ class Run:
         """
         with needing_node():
             from node.learning.export import export_model
-        export_model(self.experiment, self.folder, choose_devices(self.folder, device), Path(folder))
+        export_model(*self._find_model(device), Path(folder))
         return Path(folder)
 
     def predict(self, rows: object, device: int | Literal["mean"] = 0) -> "Array":
@@ -177,12 +178,18 @@ class Run:
         index = getattr(rows, "index", None) if is_frame else list(found.files) or None
         return pd.DataFrame(each, index=index, columns=list(found.output_names))
 
+    def _find_model(self, device: int | str) -> tuple[Experiment, Path, int | dict[int, int]]:
+        folder = model_in_use(self.folder)
+        experiment = self.experiment if folder == self.folder else stored_experiment(folder)
+        return experiment, folder, choose_devices(folder, device)
+
     @explaining_out_of_memory()
     def _predict(self, rows: object, device: int | str) -> "Prediction":
         with needing_node():
             from node.learning.prediction import predict
 
-        found = predict(self.experiment, self.folder, rows, choose_devices(self.folder, device))
+        experiment, folder, chosen = self._find_model(device)
+        found = predict(experiment, folder, rows, chosen)
         for warning in found.warnings:
             warnings.warn(warning, stacklevel=3)
         return found
@@ -345,6 +352,8 @@ def load(
 
 def _load(path: Path) -> Run:
     check_format(path)
+    if model_in_use(path) != path:  # a site folder lacks an experiment while its next run begins
+        return Run(path)
     if not (path / EXPERIMENT).is_file() and sites_in(path):
         path = merged_run([path])
     if stages := {name: Run(place) for name, place in stage_folders(path).items()}:

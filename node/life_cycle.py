@@ -12,10 +12,10 @@ For exit code 0, a site must have its model on its own disk, and an exchange nea
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from pathlib import Path
-from time import monotonic
+from time import monotonic, time
 from typing import Any
 
 from safetensors import SafetensorError
@@ -42,6 +42,7 @@ from protocol.experiment.sized import method_of
 from protocol.host.notes import say, take_warnings
 from protocol.host.own_code import code_hash
 from protocol.link.channel import frame_layout
+from protocol.stored.site_models import Finished
 from protocol.wire.messages.from_coordinator import Start, Welcome
 from protocol.wire.messages.from_device import Done, Ready, Routes
 
@@ -60,11 +61,16 @@ class Participant:
     transport: Transport
     files: RunFiles
     averager: Averager
+    score_name: str
+    metrics: dict[str, float] = field(default_factory=dict)
+    """The last reported value of each metric."""
 
     def create_reporter(self, *, has_own_test: bool = False) -> Reporter:
         """Return the reporter of this device's rounds."""
         parts = self.averager.model, self.averager.peers, self.averager.radio, self.averager.watch
-        return Reporter(self.welcome, self.session.supervisor, *parts, has_own_test=has_own_test)
+        return Reporter(
+            self.welcome, self.session.supervisor, *parts, latest=self.metrics, has_own_test=has_own_test
+        )
 
     def resume(self) -> int:
         """Continue where the start says, after any checkpoint has been loaded; return the first round."""
@@ -101,6 +107,11 @@ class Participant:
         alone_after = self.averager.alone_after(rounds)
         if alone_after is not None and (coordinator := self.session.coordinator):  # whose run may be over
             coordinator.grace_s = min(coordinator.grace_s, welcome.experiment.runtime.liveness_wall_s)
+        if has_finished and alone_after is None and self.averager.model.is_finite:
+            score = self.metrics.get(self.score_name)
+            self.files.finished = Finished(
+                time_s=time(), rounds=rounds, score_name=self.score_name, score=score
+            )
         parameters = save_parameters(self.averager.model, welcome, self.files)
         on_saved()
         self.files.finish()
@@ -198,7 +209,7 @@ def take_part(
             is_site=session.place.is_site,
             on_connected=take_first_model,
         )
-        yield Participant(session, welcome, start, transport, files, averager)
+        yield Participant(session, welcome, start, transport, files, averager, ready.score.name)
 
 
 def has_returned(start: Start) -> bool:

@@ -7,7 +7,7 @@ from pathlib import Path
 from pydantic import ValidationError
 
 from coordinator.results.history.energy_totals import joules_of
-from coordinator.results.sites.log_format import PROCESS_FILES, Header
+from coordinator.results.sites.log_format import PROCESS_FILES, Header, Trimmed
 from coordinator.results.sites.reader import Entry
 from node.host.site_folder import SiteFolder
 from protocol.errors import BadInput
@@ -58,5 +58,7 @@ class Past:
                     message = Entry.model_validate_json(line).message
                     if isinstance(message, Report):
                         self.spent_j += joules_of(message)
+                    elif isinstance(message, Trimmed):
+                        self.spent_j += message.joules
                     elif isinstance(message, Done):
                         self.done = message

@@ -15,6 +15,7 @@ from coordinator.results.folder.trace_record import keep_trace_record
 from coordinator.results.log.event_log import WAITING_BYTES
 from coordinator.results.log.events import Scheduled
 from coordinator.results.sites.log_format import PROCESS_FILES, SETUP, Header, has_sample, process_file
+from hearsay.standalone.log_trimming import trim
 from node.host.site_folder import SiteFolder
 from protocol.errors import RunError
 from protocol.host.notes import warn
@@ -47,6 +48,8 @@ class SiteLog:
         self._ready: Ready | None = None
         self._descriptor: int | None = None
         self._waiting = bytearray()
+        self._room_bytes = 0
+        """What may be written before the size of the log is checked again."""
         self._warnings: set[str] = set()
         self._began_s = monotonic()
 
@@ -146,6 +149,30 @@ class SiteLog:
             self._write()
         except OSError as error:
             self._warn(f"{error.strerror}; the log waits in memory until there is space")
+        self._room_bytes -= len(packed) + len(rest)
+        if self._room_bytes < 0 and (max_bytes := self._welcome.experiment.log.max_site_bytes):
+            try:
+                self._trim(max_bytes // 8)
+            except OSError as error:
+                self._warn(f"cannot be trimmed to log.max_site_bytes ({error.strerror})")
+
+    def _trim(self, step_bytes: int) -> None:
+        """Trim a log of more than two steps to one; with the copy, it takes at most four. Raises OSError."""
+        assert self._descriptor is not None
+        self._room_bytes, place = step_bytes, self.folder / SITE_LOG
+        for draft in place.glob(f".{PROCESS_FILES}.*"):
+            draft.unlink()
+        files = sorted(place.glob(PROCESS_FILES), key=lambda file: (len(file.name), file.name))
+        excess_bytes = sum(file.stat().st_size for file in files) - step_bytes
+        if excess_bytes <= step_bytes:
+            return
+        try:
+            for file in files:
+                if excess_bytes > 0:
+                    excess_bytes -= trim(file, excess_bytes)
+        finally:  # the file of this process may have been replaced
+            replaced, self._descriptor = self._descriptor, os.open(files[-1], os.O_WRONLY | os.O_APPEND)
+            os.close(replaced)
 
     def _warn(self, line: str) -> None:
         if line not in self._warnings:

@@ -1,6 +1,6 @@
 """Gets the models of `model.start_from` and `task.teacher` to a device whose host lacks their runs."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -18,6 +18,7 @@ from protocol.experiment.files.toml_file import with_parts_in
 from protocol.experiment.sections.learning import TaskSection
 from protocol.host.progress import advanced
 from protocol.stored.earlier_run import ModelFiles, parameters_file, start_files
+from protocol.stored.site_models import hold_model
 from protocol.wire.file_transfer import START_FROM, TEACHER, StartFiles, TeacherFiles
 from protocol.wire.messages.from_coordinator import Welcome
 
@@ -32,6 +33,7 @@ def open_start_files(control: Control | None, welcome: Welcome, named: Path | No
     with ExitStack() as stack:
         try:
             files = start_files(place, device) if place else {}
+            _hold(welcome, files)
         except BadInput as not_here:
             if control is None:
                 raise
@@ -41,6 +43,7 @@ def open_start_files(control: Control | None, welcome: Welcome, named: Path | No
             files = _download(stack, remote, START_FROM, offer.weights)
             if not files and (own := find_earlier_model(offer.run_id, device, named)):
                 files = {own: 1}
+                _hold(welcome, files)
             if not files and offer.run_id:
                 raise _not_found(f"model.start_from = {place}", device, offer.run_id) from not_here
             if not files:
@@ -57,7 +60,7 @@ def fetch_teacher(
     """
     name, device = welcome.experiment.task.teacher, welcome.device
     try:
-        parameters_file("task.teacher", name, device)
+        _hold(welcome, [parameters_file("task.teacher", name, device)])
     except BadInput as not_here:
         if control is None:
             raise
@@ -71,11 +74,18 @@ def fetch_teacher(
                 module = load_trained(experiment, file, offer.encoding)
                 return with_global_model_(module, files), experiment.task
         if own := find_earlier_model(offer.run_id, device, place.folder):
+            _hold(welcome, [own])
             return load_teacher(str(own), device)
         if not offer.run_id:
             raise
         raise _not_found(f"task.teacher = {name}", device, offer.run_id) from not_here
     return load_teacher(name, device)
+
+
+def _hold(welcome: Welcome, files: Iterable[Path]) -> None:
+    """Exempt models from the size limit, since a restart reads them again."""
+    for file in files if welcome.experiment.log.max_site_bytes else ():
+        hold_model(file)
 
 
 def _download(stack: ExitStack, remote: RemoteFolder, name: str, weights: Sequence[int]) -> ModelFiles:

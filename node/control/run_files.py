@@ -26,6 +26,7 @@ from protocol.host.network.connections import monitored
 from protocol.host.notes import warn
 from protocol.host.storage.files import atomic_file
 from protocol.host.storage.run_files import CHECKPOINTS, PRIVACY
+from protocol.stored.site_models import Finished
 from protocol.wire.file_transfer import PIECE_BYTES, ListedCheckpoints, PieceDone, ReadPiece, WritePiece
 from protocol.wire.messages.base import pack
 
@@ -46,6 +47,8 @@ class RunFiles(Protocol):
 
     lacks_model: bool = False
     """Whether the device has a site folder, and this process has not written its final parameters to it."""
+    finished: Finished | None = None
+    """Once it is set, a site folder puts the final parameters into use when they are written."""
     mirror: "RunFiles | None" = None
     """Gets a copy of checkpoints and parameters, so it can take those for which this disk has no room."""
 

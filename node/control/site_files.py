@@ -16,6 +16,7 @@ from node.control.control import REPORT_WALL_S, Control
 from node.control.run_files import RemoteFolder, RunFiles, SharedRunFolder
 from node.host.run_folder import sees_run_folder
 from node.host.site_folder import SiteFolder
+from node.host.site_limit import prune
 from node.host.turns import pause
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput, RunError
@@ -29,6 +30,7 @@ from protocol.host.storage.run_files import (
     privacy_file,
 )
 from protocol.stored.privacy_spent import read_privacy_spent
+from protocol.stored.site_models import add_snapshot
 from protocol.wire.file_transfer import PLACEHOLDER
 from protocol.wire.messages.from_coordinator import Welcome
 
@@ -86,6 +88,8 @@ class LocalFiles(RunFiles):
             self._folder.begin(self._experiment, data)
         except OSError as error:
             raise RunError(f"{self.path}: cannot be written ({error})") from error
+        finally:  # on a full disk, this makes room for the next attempt
+            prune(self.path, self._experiment.log.max_site_bytes)
 
     @contextmanager
     def writing(self, name: str, *, is_checkpoint: bool = False) -> Iterator[Path]:
@@ -97,6 +101,9 @@ class LocalFiles(RunFiles):
         if is_checkpoint:
             self._add_checkpoint(file)
         elif name == parameters_file(self._device):
+            if self.finished:
+                add_snapshot(self.path, self.path, self._folder.site, self.finished)
+                prune(self.path, self._experiment.log.max_site_bytes)
             self.lacks_model = False
             say(f"the model of device {self._device} is in {self.path}")
 

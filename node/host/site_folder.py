@@ -1,7 +1,6 @@
 """The site folder: where a device keeps its own files of a run, with all that `hearsay predict` needs."""
 
 import os
-import re
 import shutil
 from contextlib import suppress
 from dataclasses import dataclass
@@ -17,13 +16,11 @@ from protocol.experiment.sections.learning import Training
 from protocol.host.storage.files import atomic_file
 from protocol.host.storage.run_files import CHECKPOINTS, EXPERIMENT, SAMPLE, parameters_file, remove_drafts
 from protocol.host.storage.user_folders import state_folder
-from protocol.stored.site import SITE, SITE_LOG, Site, read_site
+from protocol.stored.site import EARLIER, PARTS, SITE, SITE_LOG, Site, read_site
+from protocol.stored.site_models import FINISHED_MODELS, adopt_model, site_models
 from protocol.stored.version import FORMAT_FILE, check_format, write_format
 from protocol.wire.messages.from_coordinator import Welcome
 
-PARTS = "parts"
-EARLIER = "earlier"
-"""Subfolder that takes the files of a run when another one begins in the same site folder."""
 OWN_FILES = (
     "device-*.safetensors",
     "device-*.json",
@@ -35,7 +32,7 @@ OWN_FILES = (
     FORMAT_FILE,
     SITE_LOG,
 )
-"""Patterns of all that a device writes besides `site.json`; other files in the folder are the user's."""
+"""Patterns of the files of one run besides `site.json`; the folder may also have files of the user."""
 MODEL_SETTINGS = ("name", "seed", "devices", "rounds", "folder", "data", "model", "task", "privacy")
 """Other settings may name files and custom components that only the coordinator has."""
 
@@ -52,7 +49,7 @@ class SiteFolder:
         """Create the folder that the user has named, or the default one; raises BadInput."""
         site = Site(run_id=welcome.run_id, device=welcome.device)
         if named is None:
-            path = _default_root() / _name_of(site)
+            path = _default_root() / site.folder_name
         elif current_turn():  # the devices of a worker share the option
             path = named / f"device-{site.device}"
         else:
@@ -69,6 +66,8 @@ class SiteFolder:
 
     def claim(self) -> None:
         """Move the files of another run aside, and mark the folder as this device's; raises OSError."""
+        adopt_model(self.path)
+        (self.path / FINISHED_MODELS).mkdir(exist_ok=True)
         if (found := read_site(self.path)) and found != self.site:
             self._move_aside(found)
         _write(self.path / SITE, self.site.model_dump_json() + "\n")
@@ -98,10 +97,10 @@ class SiteFolder:
 
     def _move_aside(self, found: Site) -> None:
         """Move `site.json` last, so that a move that was interrupted is continued."""
-        target, number = self.path / EARLIER / _name_of(found), 1
+        target, number = self.path / EARLIER / found.folder_name, 1
         while (target / SITE).exists():  # this run was moved aside before, and then resumed
             number += 1
-            target = target.with_name(f"{_name_of(found)}.{number}")
+            target = target.with_name(f"{found.folder_name}.{number}")
         target.mkdir(parents=True, exist_ok=True)
         for file in [*_own_files(self.path), self.path / SITE]:
             file.rename(target / file.name)
@@ -125,10 +124,10 @@ def find_earlier_model(run_id: str, device: int, named: Path | None) -> Path | N
     """Return a device's final parameters of another run, from in or beside `named` or the default folder."""
     folders = []
     for own in (named, named / f"device-{device}") if named else ():
-        folders += [own, *own.glob(f"{EARLIER}/*"), *own.parent.glob("*")]
+        folders += [*site_models(own), *own.parent.glob("*")]
     site = Site(run_id=run_id, device=device)
     with suppress(BadInput):
-        folders.append(_default_root() / _name_of(site))
+        folders.append(_default_root() / site.folder_name)
     for folder in folders:
         with suppress(BadInput):  # of a folder that is not this user's
             if read_site(folder) == site and (folder / parameters_file(device)).is_file():
@@ -138,11 +137,6 @@ def find_earlier_model(run_id: str, device: int, named: Path | None) -> Path | N
 
 def _default_root() -> Path:
     return state_folder().absolute() / "sites"
-
-
-def _name_of(site: Site) -> str:
-    """Return a file name; the run id comes from the coordinator, and must not lead to another folder."""
-    return f"{re.sub(r'[^A-Za-z0-9._-]', '_', site.run_id)}-device-{site.device}"
 
 
 def _own_files(folder: Path) -> list[Path]:

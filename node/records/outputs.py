@@ -61,8 +61,10 @@ class Reporter:
         radio: RadioState,
         watch: Stopwatch,
         *,
+        latest: dict[str, float] | None = None,
         has_own_test: bool = False,
     ) -> None:
+        self._latest = {} if latest is None else latest
         self._welcome = welcome
         self._control = control
         self._model = model
@@ -128,6 +130,7 @@ class Reporter:
     def send(self, pending: PendingReport, metrics: dict[str, float]) -> None:
         """Send the report of a round, with the metrics that were measured after it."""
         warnings = take_warnings()
+        self._latest.update(metrics)
 
         def build() -> Report:
             report = pending.build(metrics)

@@ -16,6 +16,7 @@ from protocol.host.storage import run_files
 from protocol.host.storage.decompression import limited
 from protocol.stored.format1 import Object
 from protocol.stored.reading import stored_experiment, stored_settings
+from protocol.stored.site_models import model_in_use
 from protocol.stored.version import check_format
 
 ModelFiles: TypeAlias = dict[Path, int]
@@ -30,7 +31,7 @@ def start_files(
     key: the setting that names the run. tell: gets a warning if some are missing, and others are used.
     Raises BadInput if there are none.
     """
-    file, folder = parameters_file(key, place_name, device), last_stage(Path(place_name))
+    file, folder = parameters_file(key, place_name, device), model_in_use(last_stage(Path(place_name)))
     settings = _settings(folder)
     aggregation = settings.get("aggregation", {})
     if aggregation.get("kind") != "server":
@@ -49,7 +50,7 @@ def parameters_file(key: str, place_name: str, device: int) -> Path:
 
     place_name: folder, or the file itself. key: the setting that names it. Raises BadInput if there is none.
     """
-    place = last_stage(Path(place_name))
+    place = model_in_use(last_stage(Path(place_name)))
     if not place.exists():
         raise BadInput(f"{key} = {place_name}: there is no such file or folder")
     if not place.is_dir():

@@ -1,5 +1,6 @@
 """`site.json`: marks the folder in which one device keeps its own files of one run."""
 
+import re
 from pathlib import Path
 
 from pydantic import BaseModel, NonNegativeInt
@@ -7,6 +8,9 @@ from pydantic import BaseModel, NonNegativeInt
 from protocol.host.storage.files import read_stored
 
 SITE = "site.json"
+PARTS = "parts"
+EARLIER = "earlier"
+"""Subfolder that takes the files of a run when another one begins in the same site folder."""
 SITE_LOG = "site-log"
 """Subfolder with the log of a device that has no coordinator."""
 
@@ -16,6 +20,11 @@ class Site(BaseModel, frozen=True):
 
     run_id: str
     device: NonNegativeInt
+
+    @property
+    def folder_name(self) -> str:
+        """A file name; the run id comes from the coordinator, and must not lead to another folder."""
+        return f"{re.sub(r'[^A-Za-z0-9._-]', '_', self.run_id)}-device-{self.device}"
 
 
 def read_site(folder: Path) -> Site | None:

@@ -6,8 +6,10 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file
 
+from node.host.site_folder import SiteFolder
 from protocol.host.storage.run_files import find_checkpoints
 from protocol.stored.privacy_spent import read_privacy_spent
+from protocol.stored.site import Site
 from protocol.wire.file_transfer import PLACEHOLDER
 from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S, end_session, wait_until
@@ -107,10 +109,13 @@ def test_sites_finish_and_predict_without_coordinator(hold, start, commands, tmp
         read_privacy_spent(folder / "device-1-privacy.json") for folder in (tmp_path / "site-1", run.out)
     )
     assert own.steps > uploaded.steps > 0
+    run_id = run.events("started")[0]["run_id"]
     shutil.rmtree(run.out)
     (lab / "net.py").unlink()
+    SiteFolder(tmp_path / "site-1", Site(run_id="next", device=1)).claim()
     predicted = commands.run("predict", tmp_path / "site-1", iris)
     assert predicted.returncode == 0, predicted.stderr
+    assert f"the model of run {run_id}\n" in predicted.stderr
     labels = [line.rpartition(",")[2] for line in iris.read_text().splitlines()[1:]]
     assert np.mean(np.array(predicted.stdout.splitlines()[1:]) == labels) > 0.6
     assert (

@@ -14,6 +14,7 @@ from safetensors.numpy import load_file
 from protocol.errors import EXIT_ALONE, EXIT_FAILED
 from protocol.experiment.outages import long_outage_rounds
 from protocol.host.storage.run_files import parameters_file
+from protocol.stored.site_models import model_in_use, read_finished, snapshots
 from tests.simulation.plan import ALL, COORDINATOR
 
 CALM_ROUNDS = 5
@@ -116,7 +117,23 @@ def holds(folder, life):
     return np.array_equal(np.sort(stored), np.sort(life.model))
 
 
+def only_finished_models_are_in_use(fleet):
+    for device in filter(fleet.site_folder, fleet.devices):
+        folder = fleet.site_folder(device)
+        lives = [life for life in fleet.truth.lives if life.device == device]
+        for place in snapshots(folder).values():
+            rounds = read_finished(place).rounds
+            assert rounds == fleet.experiment.rounds, f"an unfinished model was put into use: {device}"
+        if lives and lives[-1].has_finished and lives[-1].process.exit_code == 0:
+            place = model_in_use(folder)
+            assert place != folder, f"a finished model is not protected from the next run: {device}"
+            assert holds(place, lives[-1]), f"the finished model is not in use: {device}"
+        if all(life.process.exit_code == EXIT_ALONE for life in lives):
+            assert not snapshots(folder), f"a model that was trained alone was put into use: {device}"
+
+
 def sites_keep_their_models(fleet):
+    only_finished_models_are_in_use(fleet)
     for device, life in finishers(fleet).items():
         if (folder := fleet.site_folder(device)) and life.process not in fleet.struck:
             full_s = sum(f.lasts_s for _, f in fleet.applied if (f.kind, f.target) == ("full_disk", device))

@@ -4,6 +4,7 @@ import os
 import signal
 import socket
 import sys
+from contextlib import suppress
 from math import inf
 from pathlib import Path
 from typing import Annotated, NoReturn, TypeAlias
@@ -69,8 +70,14 @@ def join(
         from protocol.host.extras import require_torch
         from protocol.host.network.invitations import parse_address
         from protocol.host.network.peer_invitations import PeerInvitation, read_invitation
+        from protocol.stored.site_models import adopt_model
 
         found, options = read_invitation(invitation), device_options(port, advertise, folder)
+        if folder:
+            with suppress(
+                OSError
+            ):  # early, so that no prediction still reads the files that a run moves aside
+                adopt_model(folder)
         if isinstance(found, PeerInvitation):
             refuse_addresses(invitation, coordinator, advertise)
             require_torch()

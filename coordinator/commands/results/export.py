@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from coordinator.commands.exits import report_errors
-from coordinator.commands.results.trained import hand_to_node
+from coordinator.commands.results.trained import choose_model, hand_to_node
 from protocol.errors import BadInput
 
 
@@ -63,9 +63,8 @@ def export(
 
 def _export_model(run_dir: Path, device: str, out: Path) -> None:
     from coordinator.results.history.chosen_model import choose_devices
-    from protocol.experiment.files.stages import last_stage
     from protocol.wire.node_calls import ExportRequest
 
-    run_dir = last_stage(run_dir)
+    run_dir = choose_model(run_dir, "")
     request = ExportRequest(run_dir=str(run_dir), device=choose_devices(run_dir, device), out=str(out))
     hand_to_node("--export", request.model_dump_json())

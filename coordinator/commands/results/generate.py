@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from coordinator.commands.exits import report_errors
-from coordinator.commands.results.trained import find_trained, hand_to_node, named_device
+from coordinator.commands.results.trained import SiteRun, find_trained, hand_to_node, named_device
 from protocol.errors import BadInput
 
 
@@ -48,6 +48,7 @@ def generate(
             "--interactive", help="Read prompts line by line from a terminal or a pipe, until Ctrl-D."
         ),
     ] = False,
+    run_id: SiteRun = "",
 ) -> None:
     """Complete a prompt with a trained language model.
 
@@ -59,7 +60,7 @@ def generate(
     with report_errors():
         from protocol.wire.node_calls import GenerationRequest
 
-        run_dir, experiment, device = find_trained(run_dir, named_device(context, device))
+        run_dir, experiment, device = find_trained(run_dir, named_device(context, device), run_id)
         if not experiment.has_language_model:
             raise BadInput(f"{run_dir}: its model is {experiment.model.kind}; name a run of a language model")
         if bool(prompt) == interactive:

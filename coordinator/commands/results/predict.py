@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from coordinator.commands.exits import report_errors
-from coordinator.commands.results.trained import find_trained, hand_to_node, named_device
+from coordinator.commands.results.trained import SiteRun, find_trained, hand_to_node, named_device
 from protocol.errors import BadInput
 
 
@@ -37,6 +37,7 @@ def predict(
     separator: Annotated[
         str, typer.Option(metavar="CHARACTER", help="Separator of cells (default: the run's data.separator).")
     ] = "",
+    run_id: SiteRun = "",
 ) -> None:
     """Predict labels for new data with a trained model.
 
@@ -50,7 +51,7 @@ def predict(
     with report_errors():
         from protocol.wire.node_calls import PredictionRequest
 
-        run_dir, _, device = find_trained(run_dir, named_device(context, device))
+        run_dir, _, device = find_trained(run_dir, named_device(context, device), run_id)
         if not file.exists():
             raise BadInput(f"{file}: there is no such file or folder")
         if out and out.exists():

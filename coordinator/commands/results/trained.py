@@ -4,7 +4,7 @@ import os
 import signal
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, Annotated, NoReturn, TypeAlias
 
 import typer
 
@@ -13,6 +13,35 @@ from protocol.errors import BadInput
 if TYPE_CHECKING:
     from protocol.experiment.experiment import Experiment
 
+SiteRun: TypeAlias = Annotated[
+    str,
+    typer.Option(
+        "--run",
+        metavar="ID",
+        help="In a site folder, use the model of this run (default: the last finished one).",
+    ),
+]
+
+
+def choose_model(folder: Path, run_id: str) -> Path:
+    """Return the folder with the model to use, and name the run of a site's model; raises BadInput."""
+    from protocol.experiment.files.stages import last_stage
+    from protocol.host.storage.run_files import parameters_file
+    from protocol.stored.site_models import FINISHED, hold_model, site_models
+
+    models = site_models(folder)
+    for place, site in models.items():
+        if run_id in ("", site.run_id):
+            hold_model(place / parameters_file(site.device))
+            doubt = "" if (place / FINISHED).exists() else ", which this site is not known to have finished"
+            sys.stderr.write(f"hearsay: using the model of run {site.run_id}{doubt}\n")
+            return place
+    if run_id:
+        known = ", ".join(dict.fromkeys(site.run_id for site in models.values()))
+        remedy = f"use one of {known}" if known else "name a site folder with a model, or leave it out"
+        raise BadInput(f"--run {run_id}: {folder} has no such model; {remedy}")
+    return last_stage(folder)
+
 
 def named_device(context: typer.Context, device: int) -> int | None:
     """Return the value of --device; None if the user has not given it."""
@@ -20,18 +49,17 @@ def named_device(context: typer.Context, device: int) -> int | None:
     return None if source and source.name == "DEFAULT" else device
 
 
-def find_trained(run_dir: Path, device: int | None) -> "tuple[Path, Experiment, int]":
+def find_trained(run_dir: Path, device: int | None, run_id: str = "") -> "tuple[Path, Experiment, int]":
     """Return folder, experiment and device of a run or its last stage; raises BadInput without a model.
 
     device: None: that of a site folder, else 0.
     """
     from protocol.experiment.checks.script import require_known_model
-    from protocol.experiment.files.stages import last_stage
     from protocol.host.storage.run_files import parameters_file
     from protocol.stored.reading import stored_experiment
     from protocol.stored.site import read_site
 
-    run_dir = last_stage(run_dir)
+    run_dir = choose_model(run_dir, run_id)
     experiment = stored_experiment(run_dir)
     require_known_model(experiment, run_dir)
     site = read_site(run_dir)

@@ -36,6 +36,13 @@ class Header(FrozenWithInf):
     """The planned network; all other devices are absent in it."""
 
 
+class Trimmed(FrozenWithInf):
+    """Stands for reports that `log.max_site_bytes` has removed; an energy budget still counts them."""
+
+    kind: Literal["trimmed"] = "trimmed"
+    joules: float
+
+
 def process_file(number: int) -> str:
     """Return the name of the file of a device's process; they count from 1."""
     return PROCESS_FILES.replace("*", str(number))

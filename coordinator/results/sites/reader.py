@@ -10,7 +10,7 @@ from typing import Annotated
 from pydantic import BaseModel, Field, FiniteFloat, ValidationError
 
 from coordinator.results.log.events import Scheduled
-from coordinator.results.sites.log_format import LOG_FORMAT, PROCESS_FILES, SETUP, Header
+from coordinator.results.sites.log_format import LOG_FORMAT, PROCESS_FILES, SETUP, Header, Trimmed
 from protocol.errors import BadInput
 from protocol.host.storage.run_files import EXPERIMENT
 from protocol.stored.site import SITE, SITE_LOG
@@ -28,7 +28,7 @@ class Entry(BaseModel):
     """A line of a log."""
 
     wall_s: FiniteFloat
-    message: Annotated[Report | Scheduled | DeviceDied | Done | Failed, Field(discriminator="kind")]
+    message: Annotated[Report | Scheduled | DeviceDied | Done | Failed | Trimmed, Field(discriminator="kind")]
     sample: str = ""
     stopped: bool = False
 
@@ -56,6 +56,7 @@ class Process:
     end: Done | Failed | None = None
     """None if it was killed, or if it was still running when the file was copied."""
     was_stopped: bool = False
+    is_trimmed: bool = False
     scheduled: list[Scheduled] = field(default_factory=list)
     deaths: set[tuple[int, int]] = field(default_factory=set)
     """Device and incarnation of the neighbours that it gave up."""
@@ -215,6 +216,8 @@ def _read_process(file: Path) -> Process | None:
                     raise _damaged(file, number, "a round out of order, or an unknown neighbour")
                 first = process.rounds.start if process.rounds else message.round
                 process.rounds = range(first, message.round + 1)
+            case Trimmed():
+                process.is_trimmed = True
             case Scheduled():
                 process.scheduled.append(message)
             case DeviceDied():

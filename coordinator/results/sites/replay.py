@@ -143,6 +143,11 @@ class Replay:
             lines.append(f"{name_devices(list(failed))} failed{which} with {failed[min(failed)]!r}")
         if repeated := [d for d, ps in sites.items() if _repeats_rounds(ps)]:
             lines.append(f"rounds were repeated by {name_devices(repeated)}; only the last time counts")
+        if trimmed := [d for d, ps in sites.items() if any(p.is_trimmed for p in ps)]:
+            lines.append(
+                f"log.max_site_bytes has removed earlier rounds of {name_devices(trimmed)}, which curves, "
+                "totals and reach leave out"
+            )
         return lines
 
     def _begin(self, step: _Step) -> None:

@@ -89,6 +89,9 @@ class Log(Section):
     keep_every: Annotated[int, Field(ge=1, le=10_000_000)] = 1
     """Rotated parts of the log keep only every n-th round. The loss, metrics and consensus distance of the
     other rounds are dropped; their energy, time and packets remain as sums."""
+    max_site_bytes: Annotated[int, Field(ge=0, le=2**50)] = 0
+    """Size limit in bytes of the logs and earlier models in each site folder; the oldest are deleted. The
+    model in use and the files that a restart needs are always kept. 0 means no limit."""
     former_fields: bool = False
     """Whether events also have the field names of the first release, such as `heard` beside `links`."""
     sinks: tuple[OrOwn[Literal["tensorboard", "wandb", "trackio"]], ...] = ()

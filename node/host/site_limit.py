@@ -1,0 +1,48 @@
+"""Deletes the files of earlier runs from a site folder that exceeds `log.max_site_bytes`."""
+
+import shutil
+from pathlib import Path
+
+from protocol.host.notes import say, warn
+from protocol.host.storage.files import holding_lock
+from protocol.host.storage.run_files import CHECKPOINTS
+from protocol.stored.site import SITE_LOG
+from protocol.stored.site_models import earlier_runs, model_in_use, snapshots
+
+
+def prune(folder: Path, max_bytes: int) -> None:
+    """Delete checkpoints, logs and then models of earlier runs, oldest first, until the rest fits."""
+    if not max_bytes:
+        return
+    if (folder / SITE_LOG).is_dir():
+        max_bytes //= 2  # the other half is for the growing log
+    in_use = model_in_use(folder)
+    places = [*earlier_runs(folder), *snapshots(folder).values()]
+    places = [place for place in places if place != in_use and not place.is_symlink()]
+    for place in (*(run / name for name in (CHECKPOINTS, SITE_LOG) for run in places), *places):
+        if not place.is_dir() or place.is_symlink():
+            continue
+        try:
+            if _size_bytes(places, in_use) <= max_bytes:
+                return
+            _delete(place)
+            say(f"deleted {place} (log.max_site_bytes)")
+        except BlockingIOError:
+            pass  # see `hold_model`
+        except OSError as error:
+            warn(f"{place}: cannot be deleted for log.max_site_bytes ({error})")
+
+
+def _size_bytes(places: list[Path], in_use: Path) -> int:
+    """Count hard links once, and those to the model in use not at all."""
+    sizes = {one.st_ino: one.st_size for place in places for one in map(Path.lstat, place.rglob("*"))}
+    sizes |= {file.stat().st_ino: 0 for file in in_use.glob("*.safetensors")}
+    return sum(sizes.values())
+
+
+def _delete(place: Path) -> None:
+    """Remove the model first, so that no reader chooses what a kill leaves of the folder."""
+    for file in place.glob("*.safetensors"):
+        with holding_lock(file, wait=False):
+            file.unlink()
+    shutil.rmtree(place)
