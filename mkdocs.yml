@@ -89,6 +89,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - Deployment:
           - operations.md
           - networks.md
+          - metered.md
           - no-coordinator.md
           - docker.md
           - clusters.md

@@ -266,7 +266,7 @@ def _serve(
     with (
         zmq.Context() as context,
         control_socket(context, launcher.bind, keys, num_devices=experiment.devices) as (socket, url),
-        relay_of_run(launcher.relay, url, keys) as relay,
+        relay_of_run(launcher.relay, url, keys, experiment.runtime.keepalive_wall_s) as relay,
         watch() as view,
         launcher.launch(experiment, url, join_key, folder.logs) as processes,
         CoordinatorState(
@@ -278,6 +278,7 @@ def _serve(
             packet_errors=prepared.packet_errors,
             gpus=prepared.gpus,
             worker_size=prepared.worker_size,
+            keepalive_wall_s=experiment.runtime.keepalive_wall_s,
             fork_socket=server_socket(),  # known only after the launch
             is_gathering=not folder.is_taken_over,
         ).kept(folder.run_id) as on_start,

@@ -119,6 +119,7 @@ def open_transport(session: Session[Supervisor], ready: Ready) -> Iterator[Trans
             keys=Keys(expected=control.expected_keys) if control.has_key and not is_alone else None,
             relay=control.resolve(welcome.relay),
             skips_congested=isfinite(experiment.runtime.round_deadline_wall_s),
+            keepalive_wall_s=experiment.runtime.keepalive_wall_s,
         )
 
     if place.worker:

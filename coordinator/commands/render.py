@@ -12,6 +12,7 @@ from coordinator.commands.fleet.join import (
     Advertise,
     Coordinator,
     DevicePort,
+    Keepalive,
     SiteFolder,
     device_options,
     refuse_addresses,
@@ -152,6 +153,7 @@ def systemd(
     ] = False,
     out: Out = None,
     force: Force = False,
+    keepalive_wall_s: Keepalive = 0,
 ) -> None:
     """Write a systemd unit that keeps a site running across reboots.
 
@@ -173,6 +175,7 @@ def systemd(
             refuse_addresses(invitation, coordinator, advertise)
         if relay and options:
             raise BadInput(f"{options[0]}: has no effect with --relay")
+        options += [f"--keepalive-wall-s={keepalive_wall_s}"] * bool(keepalive_wall_s)
         what = (
             f"relay at {RelayKey.read(invitation).url}"
             if relay

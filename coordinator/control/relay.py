@@ -58,6 +58,7 @@ class Relay:
 
     listener: socket.socket
     secret: bytes = field(repr=False)
+    keepalive_wall_s: int = 0
     counts: Counter[str] = field(default_factory=Counter)
     """`links` that were spliced, `bytes` that were passed on, and connections that were `refused`."""
     _unnamed: "deque[asyncio.Task[None]]" = field(default_factory=deque)
@@ -107,7 +108,7 @@ class Relay:
         if named is None:
             raise ConnectionError("not a ticket")
         link, end = named
-        _tune(connection)
+        _tune(connection, self.keepalive_wall_s or SILENT_WALL_S - 15)
         ends = {end: _End(connection, first[:SIGNATURE_BYTES])}
         if old := self._pairs.get(link):  # a device that dials again has given up its earlier connection
             if list(old.ends) == [not end]:
@@ -163,16 +164,18 @@ async def _until_closed(connection: socket.socket) -> None:
         await asyncio.get_running_loop().sock_recv(connection, 1)
 
 
-def _tune(connection: socket.socket) -> None:
+def _tune(connection: socket.socket, idle_wall_s: int) -> None:
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for name, value in (("TCP_KEEPIDLE", SILENT_WALL_S - 15), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3)):
+    for name, value in (("TCP_KEEPIDLE", idle_wall_s), ("TCP_KEEPINTVL", 5), ("TCP_KEEPCNT", 3)):
         if hasattr(socket, name):
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 @contextmanager
-def relay_of_run(url: str, control_url: str, keys: Keys | None) -> Iterator[RelayAccess | None]:
+def relay_of_run(
+    url: str, control_url: str, keys: Keys | None, keepalive_wall_s: int = 0
+) -> Iterator[RelayAccess | None]:
     """Yield the relay for the devices of a run, and run it if it is on this host; raises BadInput.
 
     url: as in `RelayAccess`, with port 0 for any; empty: no relay. A run without keys has none either, nor
@@ -184,12 +187,14 @@ def relay_of_run(url: str, control_url: str, keys: Keys | None) -> Iterator[Rela
     elif where.hostname:
         yield RelayAccess(url, derive_relay_secret(keys.own.secret))
     else:
-        with running_relay(host, where.port or 0, derive_relay_secret(keys.own.secret)) as relay:
+        with running_relay(
+            host, where.port or 0, derive_relay_secret(keys.own.secret), keepalive_wall_s
+        ) as relay:
             yield RelayAccess(tcp_url("", relay.port), relay.secret)
 
 
 @contextmanager
-def running_relay(host: str, port: int, secret: bytes) -> Iterator[Relay]:
+def running_relay(host: str, port: int, secret: bytes, keepalive_wall_s: int = 0) -> Iterator[Relay]:
     """Run a relay in a thread while the context is open; port 0: any. Raises BadInput if it cannot listen."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
@@ -207,7 +212,7 @@ def running_relay(host: str, port: int, secret: bytes) -> Iterator[Relay]:
     with listener, stop, stopping:
         listener.setblocking(False)
         stop.setblocking(False)
-        relay = Relay(listener, secret)
+        relay = Relay(listener, secret, keepalive_wall_s)
         thread = start_thread("relay", lambda: asyncio.run(relay.serve(stop)))
         try:
             yield relay

@@ -24,7 +24,7 @@ from coordinator.launch.local import LocalProcesses
 from coordinator.results.folder.run_folder import find_run_id, has_living_devices
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.host.network.connections import Keys, Socket, monitored
+from protocol.host.network.connections import CONNECT_TIMEOUT_MS, Keys, Socket, monitored
 from protocol.host.network.invitations import KNOCK
 from protocol.host.network.keys import JoinKey, KeyPair, key_file
 from protocol.host.network.own_runs import OwnRun, this_process
@@ -45,6 +45,7 @@ class CoordinatorState(OwnRun):
     packet_errors: tuple[PacketErrorTable, ...]
     gpus: tuple[GpuAssignment, ...]
     worker_size: int = 1
+    keepalive_wall_s: int = 0
     relay: str = ""
     """URL of the relay, as devices were given it."""
     fork_socket: str = ""
@@ -95,9 +96,9 @@ def some_devices_live(path: Path) -> bool:
     return takeover.had_begun and (hold_lock or takeover.hears_devices())
 
 
-def _hears_more_than_knocks(router: Socket, handshakes: Socket) -> bool:
+def _hears_more_than_knocks(router: Socket, handshakes: Socket, pause_wall_s: int = 0) -> bool:
     """Say whether a device connects, which it does twice; `hearsay join` knocks before it has started one."""
-    deadline, num_connections = monotonic() + RECONNECT_WALL_S, 0
+    deadline, num_connections = monotonic() + RECONNECT_WALL_S + pause_wall_s, 0
     while (left_s := deadline - monotonic()) > 0:
         if router.poll(round(1000 * left_s)):
             num_connections -= router.recv_multipart()[1:] == [KNOCK]
@@ -131,6 +132,9 @@ class TakeoverLauncher:
         """Listen for devices that hold no lock in the run folder, since they do not see it."""
         if SEEN not in self.state.gpus:  # all devices were started on this host
             return False
+        if pause_s := self.state.keepalive_wall_s:
+            pause_s += CONNECT_TIMEOUT_MS // 1000  # an attempt may just be failing
+            sys.stderr.write(f"hearsay: listening {pause_s} s for running sites (runtime.keepalive_wall_s)\n")
         with zmq.Context() as context, context.socket(zmq.ROUTER) as router:
             if self.state.own_key:
                 router.set(zmq.CURVE_SERVER, 1)
@@ -140,8 +144,8 @@ class TakeoverLauncher:
                     router.set(zmq.IPV6, "[" in self.bind)
                     router.bind(self.bind)
                     if self.state.invitations:
-                        return _hears_more_than_knocks(router, monitor)
-                    return monitor.poll(round(1000 * RECONNECT_WALL_S)) > 0
+                        return _hears_more_than_knocks(router, monitor, pause_s)
+                    return monitor.poll(round(1000 * (RECONNECT_WALL_S + pause_s))) > 0
                 except zmq.ZMQError:  # another process uses the address
                     return False
 

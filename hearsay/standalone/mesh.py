@@ -52,6 +52,8 @@ class Mesh:
         self.contact = Contact(tcp_url(host, self._port), settings.keys.own.public if settings.keys else None)
         self._links: dict[int, Link] = {}
         self._dialers: dict[Socket, int] = {}
+        self.rerouted: set[int] = set()
+        """Neighbours that may have missed messages, since a connection was replaced."""
         self._woken, self._waking = alarm
         self._poller = zmq.Poller()
         self._poller.register(router, zmq.POLLIN)
@@ -60,7 +62,13 @@ class Mesh:
     @classmethod
     @contextmanager
     def open(
-        cls, device: int, key: KeyPair | None, place: ProcessInfo, port: int, relay: str
+        cls,
+        device: int,
+        key: KeyPair | None,
+        place: ProcessInfo,
+        port: int,
+        relay: str,
+        keepalive_wall_s: int = 0,
     ) -> Iterator["Mesh"]:
         """Listen at a port (0: any) of this host; raises BadInput if it is in use."""
         bind, keys = tcp_url(place.listens_at, port or "*"), Keys(own=key) if key else None
@@ -75,7 +83,7 @@ class Mesh:
             router.set(zmq.ROUTER_MANDATORY, 1)
             router.set(zmq.ROUTER_HANDOVER, 1)  # without keys, a new process has the routing id of the old
             router.set(zmq.IPV6, needs_ipv6(bind))
-            keep_alive(router)
+            keep_alive(router, keepalive_wall_s)
             with protected(router, QUEUED_MESSAGES * MAX_MESSAGE_BYTES, keys, is_remote=True):
                 try:
                     router.bind(bind)
@@ -83,7 +91,15 @@ class Mesh:
                     raise BadInput(
                         f"cannot listen at {bind} ({error.strerror}); end the program that uses the port"
                     ) from error
-                settings = DialSettings(context, str(device), keys, QUEUED_MESSAGES, MAX_MESSAGE_BYTES, relay)
+                settings = DialSettings(
+                    context,
+                    str(device),
+                    keys,
+                    QUEUED_MESSAGES,
+                    MAX_MESSAGE_BYTES,
+                    relay,
+                    keepalive_wall_s=keepalive_wall_s,
+                )
                 mesh = cls(router, settings, place.advertised_host, alarm)
                 try:
                     yield mesh
@@ -132,9 +148,10 @@ class Mesh:
                     if not int(source.get(zmq.EVENTS)) & zmq.POLLIN:
                         break
                     messages += self._read(source)
-        for link in self._links.values():
+        for device, link in self._links.items():
             link.refresh(())
-            link.update(monotonic())
+            if link.update(monotonic()):
+                self.rerouted.add(device)
         return messages
 
     def _read(self, source: Socket) -> list[tuple[int, bytes]]:

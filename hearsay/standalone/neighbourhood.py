@@ -259,6 +259,13 @@ class Neighbourhood:
         self.num_changes += 1
         return True
 
+    def is_covered(self, round_: int, now_s: float) -> bool:
+        """Say whether another device's recent heartbeat makes this one's unnecessary, on metered links."""
+        since_s = now_s - self.experiment.runtime.keepalive_wall_s
+        return any(
+            d != self.device and at <= round_ and s > since_s for d, (_, at, s) in self._working.items()
+        )
+
     def enter(self, phase: SitePhase) -> None:
         """Note that this device has reported a round, or is done."""
         self.phase, self._donor, self._may_lack_model = phase, None, False

@@ -18,10 +18,10 @@ from protocol.host.running_clock import RunningClock
 from protocol.host.threads import start_thread
 from protocol.wire.messages.base import pack
 from protocol.wire.messages.from_coordinator import News
-from protocol.wire.presence import read_presence
+from protocol.wire.presence import Presence, read_presence
 
 HEARTBEAT_WALL_S = 1.0
-"""Longest time between two presences for a neighbour, and between two looks at the revocations."""
+"""Longest time between two presences, unless links are metered, and between two looks at the revocations."""
 TICK_WALL_S = 0.25
 """Longest time between two looks at the connections."""
 
@@ -48,8 +48,8 @@ class PresenceThread:
         self._lock = threading.Lock()
         self._state: Neighbourhood | None = None
         self._thread: threading.Thread | None = None
-        self._sent: dict[int, tuple[int, float]] = {}
-        """For each neighbour: the number of changes in its last presence, and when that was sent."""
+        self._sent: dict[int, tuple[int, float, Presence | None]] = {}
+        """For each neighbour: the number of changes in its last presence, and its time and state."""
 
     @classmethod
     @contextmanager
@@ -137,8 +137,15 @@ class PresenceThread:
             state.revoke(revoked)
 
     def _send(self, state: Neighbourhood, now_s: float) -> None:
+        keepalive_s = state.experiment.runtime.keepalive_wall_s
+        while keepalive_s and self._mesh.rerouted:
+            self._sent.pop(self._mesh.rerouted.pop(), None)
         for device in filter(self._mesh.reaches, state.links):
-            num_changes, sent_s = self._sent.get(device, (-1, -inf))
-            is_due = num_changes != state.num_changes or now_s >= sent_s + HEARTBEAT_WALL_S
-            if is_due and self._mesh.send(device, pack(state.presence_for(device, now_s))):
-                self._sent[device] = state.num_changes, now_s
+            num_changes, sent_s, sent = self._sent.get(device, (-1, -inf, None))
+            has_changed = num_changes != state.num_changes
+            if has_changed or now_s >= sent_s + HEARTBEAT_WALL_S:
+                presence = state.presence_for(device, now_s)
+                lasting = presence.model_copy(update={"working": {}})
+                is_due = has_changed or lasting != sent or now_s >= sent_s + 2 * keepalive_s
+                if is_due and self._mesh.send(device, pack(presence)):
+                    self._sent[device] = state.num_changes, now_s, lasting

@@ -84,7 +84,16 @@ def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
         welcome = welcome.model_copy(update={"data_before": before})
     with ExitStack() as stack:
         log = stack.enter_context(SiteLog.open(folder, welcome, setup.terminated.is_set))
-        mesh = stack.enter_context(Mesh.open(device, setup.key, setup.place, setup.control_port, setup.relay))
+        mesh = stack.enter_context(
+            Mesh.open(
+                device,
+                setup.key,
+                setup.place,
+                setup.control_port,
+                setup.relay,
+                experiment.runtime.keepalive_wall_s,
+            )
+        )
         contacts = setup.directory(mesh.contact)
         context = stack.enter_context(create_context())
         supervisor = Standalone(

@@ -240,12 +240,13 @@ class Standalone:
         with self.thread.locked() as state:
             return Schedule(round=gains.round, place=first.place) if first and not state.epoch else None
 
-    def say_working(self, working: Working) -> None:
+    def say_working(self, working: Working | None) -> None:
         """Send a heartbeat, which spreads to all devices; raises as `check`."""
         self.check()
-        if self._start is not None:
+        if working and self._start is not None:
             with self.thread.locked(changes=True) as state:
-                state.note_work(state.device, time_ns(), working.round, self.thread.now_s)
+                if not state.is_covered(working.round, self.thread.now_s):
+                    state.note_work(state.device, time_ns(), working.round, self.thread.now_s)
 
     def others_work(self) -> bool:
         """Say whether the heartbeat of a slow device has arrived since the news were last read."""

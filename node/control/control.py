@@ -109,6 +109,7 @@ class Control:
         self,
         dealer: Socket,
         follower: ConnectionFollower,
+        lifeline: Socket,
         monitor: Socket,
         url: str,
         terminated: threading.Event,
@@ -121,7 +122,7 @@ class Control:
         """Empty: a device that returns learns all keys at its start, and lets its neighbours dial first."""
         self._key = key
         self._id = bytes(dealer.get(zmq.ROUTING_ID))
-        self._monitor = monitor
+        self._lifeline, self._monitor = lifeline, monitor
         self._has_event, self._has_message = _poller(monitor), _poller(dealer)
         self._url = url
         self._deflates = is_remote(url)
@@ -142,6 +143,7 @@ class Control:
         self._rejoin: Rejoin | None = None
         self._scheduled_until = self._correction_epoch = 0
         self._is_revoked = False
+        self._keepalive_wall_s = 0
         self.has_bye = False
         """Whether the coordinator wants nothing more of this process."""
         self._stopped_grace_s = START_GRACE_WALL_S
@@ -176,7 +178,7 @@ class Control:
             monitored(lifeline, events) as monitor,
             ConnectionFollower.open(dealer) as follower,
         ):
-            control = cls(dealer, follower, monitor, url, terminated, key)
+            control = cls(dealer, follower, lifeline, monitor, url, terminated, key)
             try:
                 _connect(dealer, url)
                 _connect(lifeline, url)
@@ -189,6 +191,8 @@ class Control:
         """Open another connection, which the coordinator knows as this device's; any thread may call this."""
         dealer = _kept_alive(self.socket.context, self._key)
         dealer.set(zmq.ROUTING_ID, self._id + _random_id())
+        if self._keepalive_wall_s:
+            _slow_down(dealer, self._keepalive_wall_s)
         dealer.set(zmq.TCP_MAXRT, round(1000 * FILE_STALL_WALL_S))
         try:
             _connect(dealer, self._url)
@@ -250,6 +254,8 @@ class Control:
                 runtime = answer.experiment.runtime
                 self.grace_s = min(START_GRACE_WALL_S, runtime.coordinator_grace_s)
                 self.checkpoint_every = 0 if runtime.checkpoint_every == "auto" else runtime.checkpoint_every
+                if runtime.keepalive_wall_s:
+                    self._use_keepalive(runtime.keepalive_wall_s)
                 return answer
             case Refuse():
                 raise BadInput(f"the coordinator at {self._url} refused: {answer.reason}")
@@ -264,6 +270,23 @@ class Control:
                 )
             case _:
                 raise RunError(f"the coordinator at {self._url} replied to Hello with {answer.kind}")
+
+    def _use_keepalive(self, wall_s: int) -> None:
+        """Dial again with the experiment's interval, since ZeroMQ applies options only to later dials."""
+        self._keepalive_wall_s = wall_s
+        self._wait_for_lifeline()  # so that no event of the old connection comes later
+        self._follower.has_lost_one()
+        self._follower.connection, self._absent_since = None, self._clock()
+        for one in (self.socket, self._lifeline):
+            one.disconnect(self._url)
+            _slow_down(one, wall_s)
+            one.connect(self._url)
+        self._wait_for_lifeline()
+
+    def _wait_for_lifeline(self) -> None:
+        deadline = self._clock() + GONE_WALL_S
+        while self.absent and self._clock() < deadline:
+            self._has_event(round(1000 * SLICE_WALL_S))
 
     def _receive_unless_gone(self, deadline: float) -> FromCoordinator:
         """Return the answer to Hello; raises Leave if the coordinator has gone, or stays silent."""
@@ -360,9 +383,9 @@ class Control:
         self._scheduled_until = gains.round + 1
         return schedule
 
-    def say_working(self, working: Working) -> None:
+    def say_working(self, working: Working | None) -> None:
         """Send a heartbeat; amid the rounds, raises as `news` does."""
-        if self._ensure_joined():
+        if self._ensure_joined() and working:
             self.send(working)
         self.others_work()
         self.check()
@@ -617,6 +640,13 @@ def _kept_alive(context: Context, key: JoinKey | None) -> Socket:
     dealer.set(zmq.TCP_KEEPALIVE_INTVL, KEEPALIVE_WALL_S)
     dealer.set(zmq.TCP_KEEPALIVE_CNT, MAX_UNANSWERED)
     return dealer
+
+
+def _slow_down(dealer: Socket, wall_s: int) -> None:
+    """Probe an idle connection, and dial an absent coordinator, only every wall_s."""
+    dealer.set(zmq.TCP_KEEPALIVE_IDLE, wall_s)
+    dealer.set(zmq.TCP_KEEPALIVE_INTVL, 3 * KEEPALIVE_WALL_S)  # an idle modem takes seconds to wake up
+    dealer.set(zmq.RECONNECT_IVL_MAX, 1000 * wall_s)
 
 
 def _connect(dealer: Socket, url: str) -> None:

@@ -5,7 +5,7 @@ from time import monotonic
 
 from node.control.supervisor import Supervisor
 from node.host.turns import of_worker
-from protocol.experiment.sections.runtime import Runtime
+from protocol.experiment.sections.runtime import HEARTBEAT_WALL_S, Runtime
 from protocol.wire.messages.base import Working
 
 
@@ -24,6 +24,7 @@ class Heartbeats:
         """Let short rounds send signs, too, if always: others may then wait many rounds ahead."""
         self._control, self._interval_s, self._always = control, runtime.heartbeat_wall_s, always
         self._round, self._said_s = 0, monotonic()
+        self._polled_s = self._said_s
         self.tell_neighbours: Callable[[int], object] = lambda _: None
         """Sends a heartbeat for a round over the links, while no coordinator passes it on."""
         # Each heartbeat wakes all devices of the run, so a worker sends no more than the timeouts need.
@@ -49,6 +50,9 @@ class Heartbeats:
         if now_s - self._said_s >= self._interval_s:
             self._said_s = now_s
             self._say([self])
+        elif self._said_s <= now_s - HEARTBEAT_WALL_S >= self._polled_s:  # a stop must not wait for rare ones
+            self._polled_s = now_s
+            self._control.say_working(None)
         if worker and now_s - worker.checked_s >= self._worker_interval_s:
             worker.checked_s, latest_s = now_s, now_s - self._worker_interval_s
             if silent := [one for one in worker.devices if one._said_s <= latest_s]:

@@ -81,8 +81,8 @@ class ReportSink(Protocol):
     def has_reported(self) -> bool:
         """Whether this process has sent the report of a round."""
 
-    def say_working(self, working: Working) -> None:
-        """Send a heartbeat, so that devices that wait for this one keep waiting."""
+    def say_working(self, working: Working | None) -> None:
+        """Send a heartbeat, so that devices that wait for this one keep waiting; None: only check."""
 
     def say_cut_off(self) -> None:
         """Send a heartbeat while this device waits for lost neighbours; no other device waits for it."""

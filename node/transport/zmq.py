@@ -84,6 +84,7 @@ class ZmqTransport(Transport):
         relay: str,
         stream_port: int,
         skips_congested: bool,
+        keepalive_wall_s: int,
     ) -> None:
         self.address = router.get_string(zmq.LAST_ENDPOINT)
         self.public_key = keys.own.public if keys else None
@@ -113,7 +114,14 @@ class ZmqTransport(Transport):
         )
         self.large_payload_bytes = self._ways.large_payload_bytes
         settings = DialSettings(
-            context, name, keys, limits.num_payloads, limits.payload_bytes, relay, skips_congested
+            context,
+            name,
+            keys,
+            limits.num_payloads,
+            limits.payload_bytes,
+            relay,
+            skips_congested,
+            keepalive_wall_s,
         )
         self._remote = RemoteLinks(settings, router, self._ways, (self._poller, self._frame_poller))
         self._awaited: Awaited = tuple
@@ -141,6 +149,7 @@ class ZmqTransport(Transport):
         keys: Keys | None = None,
         relay: str = "",
         skips_congested: bool = False,
+        keepalive_wall_s: int = 0,
     ) -> Iterator[Self]:
         """Bind to an address (`tcp://HOST:*` lets the system choose the port); closes all sockets at the end.
 
@@ -150,8 +159,8 @@ class ZmqTransport(Transport):
         frames per round, if a round needs more than one; queues also hold those of two rounds, with their
         acknowledgements. shares_memory: whether large payloads may stay in shared memory. folder: where they
         lie then; None: in anonymous files. keys: None: frames are neither encrypted nor authenticated.
-        relay, skips_congested: as in `DialSettings`. With a fixed port, streams use the next one. Raises
-        BadInput if that port is in use.
+        relay, skips_congested, keepalive_wall_s: as in `DialSettings`. With a fixed port, streams use the
+        next one. Raises BadInput if that port is in use.
         """
         router: Socket = context.socket(zmq.ROUTER)
         queue_frames = max(MIN_QUEUED_FRAMES, queue_bytes // frame_bytes) + 4 * num_pieces
@@ -163,7 +172,7 @@ class ZmqTransport(Transport):
         router.set(zmq.ROUTER_MANDATORY, 1)  # for reversed links: a frame is refused instead of dropped
         is_reachable = bind.startswith("tcp:")  # by strangers
         if is_remote(bind):
-            keep_alive(router)
+            keep_alive(router, keepalive_wall_s)
         linger_s = 0.0
         try:
             router.set(zmq.IPV6, needs_ipv6(bind))
@@ -181,6 +190,7 @@ class ZmqTransport(Transport):
                     relay=relay,
                     stream_port=port and port + 1,
                     skips_congested=skips_congested,
+                    keepalive_wall_s=keepalive_wall_s,
                 )
                 if host:
                     transport.address = tcp_url(host, transport.address.rpartition(":")[2])

@@ -41,6 +41,16 @@ Advertise: TypeAlias = Annotated[
 SiteFolder: TypeAlias = Annotated[
     Path | None, typer.Option(metavar="DIR", help="Folder for this site's checkpoints and model.")
 ]
+Keepalive: TypeAlias = Annotated[
+    int,
+    typer.Option(
+        metavar="S",
+        min=0,
+        max=3600,
+        help="For metered links: the value of runtime.keepalive_wall_s, for a site that waits for its "
+        "coordinator, or for a relay. See docs/metered.md.",
+    ),
+]
 
 
 def join(
@@ -58,6 +68,7 @@ def join(
             "sites (default: runtime.join_wall_s).",
         ),
     ] = None,
+    keepalive_wall_s: Keepalive = 0,
 ) -> None:
     """Join a run as one site, with the data in the current folder.
 
@@ -88,7 +99,9 @@ def join(
         if port:
             _require_free_ports(port)  # later, the failure of one device would refuse the whole run
         try:
-            wait_for_coordinator(url, found.key, inf if wait_wall_s is None else wait_wall_s)
+            wait_for_coordinator(
+                url, found.key, inf if wait_wall_s is None else wait_wall_s, keepalive_wall_s
+            )
         except KeyboardInterrupt:
             raise typer.Exit(EXIT_SIGNAL + signal.SIGINT) from None
         if invitation.stat().st_mode & 0o077:

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 import typer
 
 from coordinator.commands.exits import report_errors
+from coordinator.commands.fleet.join import Keepalive
 from protocol.host.network.addresses import tcp_url
 
 LOOK_WALL_S = 0.1
@@ -24,6 +25,7 @@ def relay(
             metavar="HOST:PORT", help="Address to listen on (default: the port in FILE, on all interfaces)."
         ),
     ] = "",
+    keepalive_wall_s: Keepalive = 0,
 ) -> None:
     """Relay encrypted traffic between sites that cannot connect directly.
 
@@ -45,7 +47,10 @@ def relay(
             parts = urlsplit(parse_address(listen, "--listen"))
             host, port = parts.hostname or "", parts.port or 0
         raise_descriptor_limit()
-        with Interrupt.caught() as interrupt, running_relay(host, port, bytes.fromhex(key.secret)) as running:
+        with (
+            Interrupt.caught() as interrupt,
+            running_relay(host, port, bytes.fromhex(key.secret), keepalive_wall_s) as running,
+        ):
             typer.echo(
                 f"hearsay: relaying at {tcp_url(host, port)} for sites that connect to {key.url}; Ctrl-C "
                 "stops it",

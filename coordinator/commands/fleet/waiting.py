@@ -23,7 +23,7 @@ _REJECTED = "the handshake failed"
 _ZMTP_SIGNATURE = b"\xff"
 
 
-def wait_for_coordinator(url: str, key: JoinKey, wait_wall_s: float) -> None:
+def wait_for_coordinator(url: str, key: JoinKey, wait_wall_s: float, pause_wall_s: float = 0) -> None:
     """Return once the coordinator at url has admitted the key, and say why until then; raises BadInput."""
     deadline, said, num_rejections = monotonic() + wait_wall_s, "", 0
     while reason := _knock(url, key):
@@ -42,7 +42,7 @@ def wait_for_coordinator(url: str, key: JoinKey, wait_wall_s: float) -> None:
             if reason != said:
                 sys.stderr.write(f"hearsay: waiting for hearsay run at {url} ({reason})\n")
                 said = reason
-        sleep(PAUSE_WALL_S)
+        sleep(max(PAUSE_WALL_S, 0 if num_rejections else min(pause_wall_s, deadline - monotonic())))
 
 
 def _knock(url: str, key: JoinKey) -> str:

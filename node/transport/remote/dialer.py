@@ -47,12 +47,14 @@ class DialSettings:
     """URL of the relay; empty if there is none."""
     skips_congested: bool = False
     """Whether a link that is still busy with an earlier exchange gets no frames of the current one."""
+    keepalive_wall_s: int = 0
+    """As `runtime.keepalive_wall_s`."""
 
 
-def keep_alive(socket: Socket) -> None:
-    """Let the connections of a socket end if the host at the other end is gone."""
+def keep_alive(socket: Socket, idle_wall_s: int) -> None:
+    """Let the connections of a socket end if the host at the other end is gone; idle_wall_s 0: default."""
     socket.set(zmq.TCP_KEEPALIVE, 1)
-    socket.set(zmq.TCP_KEEPALIVE_IDLE, KEEPALIVE_WALL_S)
+    socket.set(zmq.TCP_KEEPALIVE_IDLE, idle_wall_s or KEEPALIVE_WALL_S)
     socket.set(zmq.TCP_KEEPALIVE_INTVL, KEEPALIVE_WALL_S)
     socket.set(zmq.TCP_KEEPALIVE_CNT, MAX_UNANSWERED)
 
@@ -84,7 +86,8 @@ class Dialer:
         self.socket.set(zmq.SNDHWM, settings.queue_frames)
         self.socket.set(zmq.RCVHWM, settings.queue_frames)
         self.socket.set(zmq.MAXMSGSIZE, settings.max_part_bytes)
-        keep_alive(self.socket)
+        self.socket.set(zmq.RECONNECT_IVL_MAX, 1000 * settings.keepalive_wall_s)
+        keep_alive(self.socket, settings.keepalive_wall_s)
 
     def dial(self, address: str, public_key: str | None) -> None:
         """Connect to the neighbour's own port. An empty message announces each new connection."""
@@ -94,7 +97,8 @@ class Dialer:
             self.socket.set_string(zmq.ROUTING_ID, self._settings.name)
         self.socket.set(zmq.PROBE_ROUTER, 1)
         self.socket.set(zmq.HANDSHAKE_IVL, round(1000 * REMOTE_HANDSHAKE_WALL_S))
-        self.socket.set(zmq.RECONNECT_IVL_MAX, round(1000 * MAX_REDIAL_WALL_S))
+        if not self._settings.keepalive_wall_s:
+            self.socket.set(zmq.RECONNECT_IVL_MAX, round(1000 * MAX_REDIAL_WALL_S))
         self.socket.set(zmq.IPV6, needs_ipv6(address))
         self.socket.connect(address)
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import zmq
 
-from node.transport.remote.connection import Connection
+from node.transport.remote.connection import STALLED_WALL_S, Connection
 from node.transport.remote.dialer import Dialer, DialSettings, Socket
 from protocol.wire.traffic import LinkTraffic, Route
 
@@ -182,7 +182,10 @@ class Link:
         known |= {one.descriptor for one in self._cut}
         self._connections += [Connection(descriptor) for descriptor in streams if descriptor not in known]
         for connection in self._connections:
-            if connection.is_open and connection.is_stalled:
+            # Between rare keepalives, silence is normal, and one retransmission would look like a stall.
+            idle_s = self._settings.keepalive_wall_s
+            is_overdue = not idle_s or connection.state.silent_wall_s > idle_s + STALLED_WALL_S
+            if connection.is_open and connection.is_stalled and is_overdue:
                 connection.cut()
                 self._cut.append(connection)
             if not connection.is_open:

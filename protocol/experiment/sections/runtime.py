@@ -1,5 +1,6 @@
 """Sections `transport`, `runtime` and `log` of an experiment: how it runs on real hosts."""
 
+from collections.abc import Iterator
 from math import inf
 from typing import Annotated, Literal
 
@@ -9,6 +10,9 @@ from protocol.experiment.base.condition import When
 from protocol.experiment.base.custom_component import Options, OrOwn
 from protocol.experiment.base.limits import MAX_DEVICES
 from protocol.experiment.base.section import OrAuto, Section
+
+HEARTBEAT_WALL_S = 3.0
+"""Longest time until a device in long work notices a stop, and by default between its heartbeats."""
 
 
 class Transport(Section):
@@ -39,6 +43,9 @@ class Runtime(Section):
     liveness_wall_s: Annotated[float, Field(gt=0, le=86_400)] = 30.0
     """Wall-clock seconds of silence after which a device stops waiting for a neighbour. After twice this
     time, the neighbour counts as lost."""
+    keepalive_wall_s: Annotated[int, Field(ge=0, le=3600)] = 0
+    """For metered links: wall-clock seconds between TCP keepalives, between heartbeats, and at most between
+    attempts to reconnect. 0 means every few seconds. Failures are noticed later; see docs/metered.md."""
     outage_wall_s: Annotated[float, Field(ge=0)] = 600.0
     """Wall-clock seconds for which a site that has lost all neighbours waits for them, once per outage,
     before it continues alone. Only devices with an invitation or `--folder` wait."""
@@ -77,8 +84,16 @@ class Runtime(Section):
 
     @property
     def heartbeat_wall_s(self) -> float:
-        """Host seconds between two heartbeats of a device in long work; it also notices a stop then."""
-        return min(3.0, self.liveness_wall_s / 4, self.join_wall_s / 4)
+        """Host seconds between two heartbeats of a device in long work."""
+        return min(self.keepalive_wall_s or HEARTBEAT_WALL_S, self.liveness_wall_s / 4, self.join_wall_s / 4)
+
+    def _conflicts(self) -> Iterator[str]:
+        for name in ("liveness_wall_s", "join_wall_s"):
+            if getattr(self, name) < (least := 4 * self.keepalive_wall_s):
+                yield (
+                    f"runtime.{name} = {getattr(self, name):g}: must be at least four times "
+                    f"runtime.keepalive_wall_s; use {least} or more"
+                )
 
 
 class Log(Section):

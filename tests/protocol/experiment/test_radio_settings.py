@@ -173,6 +173,7 @@ BAD_VALUES = {
     },
     "runtime": {
         "liveness_wall_s": ("0", "must be > 0 and <= 86400 seconds"),
+        "keepalive_wall_s": ("-1", "must be >= 0 and <= 3600 seconds"),
         "outage_wall_s": ("-1", "must be >= 0 seconds"),
         "coordinator_grace_s": ("-1", "must be >= 0 seconds"),
         "round_deadline_wall_s": ("0", "must be > 0 seconds"),
@@ -652,6 +653,7 @@ SETTINGS = Experiment(
         liveness_wall_s=20,
         coordinator_grace_s=7,
         outage_wall_s=8,
+        keepalive_wall_s=5,
         site_files="local",
         restarts=5,
         join_wall_s=60,
