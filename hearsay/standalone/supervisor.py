@@ -50,6 +50,7 @@ class Standalone:
     on_ready: Callable[[Introduction], None] = lambda _: None
     on_report: Callable[[Report], None] = lambda _: None
     has_reported: bool = False
+    num_checks: int = 0
     expected_keys: dict[int, str | None] = field(default_factory=dict)
     _summary: DataSummary | None = None
     """Of data that only this device has."""
@@ -225,6 +226,7 @@ class Standalone:
 
     def check(self) -> None:
         """Raise Terminated after a signal, or the error with which the device must end."""
+        self.num_checks += 1
         if self.terminated.is_set():
             raise Terminated("terminated")
         if self.thread.failure:

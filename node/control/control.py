@@ -144,6 +144,7 @@ class Control:
         self._scheduled_until = self._correction_epoch = 0
         self._is_revoked = False
         self._keepalive_wall_s = 0
+        self.num_checks = 0
         self.has_bye = False
         """Whether the coordinator wants nothing more of this process."""
         self._stopped_grace_s = START_GRACE_WALL_S
@@ -449,6 +450,7 @@ class Control:
 
         Raises BadInput if the coordinator no longer admits its key.
         """
+        self.num_checks += 1
         if self._terminated.is_set():
             raise Terminated("terminated")
         now_s = monotonic()

@@ -43,6 +43,9 @@ class Startup(Protocol):
 class NewsFeed(Protocol):
     """What a device learns of the run and of other devices."""
 
+    num_checks: int
+    """Calls of `check`; they stop if the device hangs."""
+
     @property
     def absent(self) -> bool:
         """Whether no news can arrive at present."""
@@ -76,6 +79,8 @@ class NewsFeed(Protocol):
 
 class ReportSink(Protocol):
     """Takes the heartbeats and results of a device."""
+
+    on_report: Callable[[Report], None]
 
     @property
     def has_reported(self) -> bool:
