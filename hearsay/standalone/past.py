@@ -11,6 +11,7 @@ from coordinator.results.sites.log_format import PROCESS_FILES, Header, Trimmed
 from coordinator.results.sites.reader import Entry
 from node.host.site_folder import SiteFolder
 from protocol.errors import BadInput
+from protocol.host.storage.checksums import intact_checkpoints
 from protocol.host.storage.run_files import find_checkpoints
 from protocol.stored.site import SITE_LOG, read_site
 from protocol.wire.messages.from_device import Done, Report
@@ -39,7 +40,8 @@ class Past:
         """Read the site's log; a damaged line does not keep the device from its run. Raises BadInput."""
         past = cls()
         if read_site(folder.path) == folder.site:
-            past.saved_rounds = max(find_checkpoints(folder.path).get(folder.site.device, [0]))
+            saved = find_checkpoints(folder.path).get(folder.site.device, [])
+            past.saved_rounds = max(intact_checkpoints(folder.path, folder.site.device, saved), default=0)
             files = (folder.path / SITE_LOG).glob(PROCESS_FILES)
             for file in sorted(files, key=lambda file: (len(file.name), file.name)):
                 try:

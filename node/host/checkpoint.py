@@ -18,6 +18,7 @@ from safetensors import SafetensorError, safe_open
 from safetensors.torch import save_file
 
 from protocol.errors import RunError
+from protocol.host.storage.checksums import UNSEALED, is_intact, seal
 from protocol.stored.version import FORMAT, refuse_newer
 
 State: TypeAlias = dict[str, Any]
@@ -42,6 +43,10 @@ _TYPES: dict[str, tuple[type, Callable[[Any], object], Callable[[Any], object]]]
 """Types that JSON lacks, with a function that takes a value apart, and one that puts it together."""
 
 
+class DamagedCheckpoint(RunError):
+    """A checkpoint cannot be read."""
+
+
 class Stateful(Protocol):
     """A part of a device that keeps something between rounds."""
 
@@ -56,7 +61,7 @@ def write_checkpoint(file: Path, state: State) -> None:
     """Write a state; raises OSError."""
     tensors: dict[str, torch.Tensor] = {}
     rest = json.dumps(_without_tensors(state, tensors))
-    metadata = {"hearsay_format": str(FORMAT), "state": rest}
+    metadata = {"hearsay_format": str(FORMAT), "state": rest, **UNSEALED}
     if not all(tensor.is_cpu for tensor in tensors.values()):
         metadata[ON_HOST] = json.dumps([name for name, tensor in tensors.items() if tensor.is_cpu])
     copies = {name: one.cpu().clone(memory_format=torch.contiguous_format) for name, one in tensors.items()}
@@ -64,6 +69,7 @@ def write_checkpoint(file: Path, state: State) -> None:
         save_file(copies, file, metadata=metadata)
     except SafetensorError as error:
         raise OSError(str(error)) from error
+    seal(file)
 
 
 def read_checkpoint(file: Path, processor: torch.device) -> State:
@@ -75,13 +81,15 @@ def read_checkpoint(file: Path, processor: torch.device) -> State:
         with safe_open(file, framework="pt") as opened:
             metadata = opened.metadata() or {}
             refuse_newer(file, int(metadata.get("hearsay_format", 2)))
+            if not is_intact(file):
+                raise ValueError("wrong checksum")
             on_host = set(json.loads(metadata.get(ON_HOST, "[]")))
             state = _with_tensors(
                 json.loads(metadata["state"]),
                 lambda name: opened.get_tensor(name).to("cpu" if name in on_host else processor),
             )
     except (OSError, SafetensorError, KeyError, ValueError) as error:
-        raise RunError(f"{file}: not a complete checkpoint ({error})") from error
+        raise DamagedCheckpoint(f"{file}: not a complete checkpoint ({error})") from error
     assert isinstance(state, dict)
     return state
 

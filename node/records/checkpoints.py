@@ -7,7 +7,7 @@ import torch
 
 from node.control.run_files import RunFiles
 from node.control.supervisor import NewsFeed
-from node.host.checkpoint import State, Stateful, read_checkpoint, write_checkpoint
+from node.host.checkpoint import DamagedCheckpoint, State, Stateful, read_checkpoint, write_checkpoint
 from node.host.stopwatch import Stopwatch
 from node.peers.outage import Outage
 from protocol.errors import BadInput
@@ -95,6 +95,13 @@ class Checkpoints:
                     f"start device {self.welcome.device} on the host and with the --folder that it had"
                 ) from error
             warn(f"{error}: is missing; the device continues without its earlier state")
+            state = {}
+        except DamagedCheckpoint as error:
+            if not (start.joins or start.parameters):
+                raise DamagedCheckpoint(
+                    f"{error}; restore it, or start the device again while a neighbour runs"
+                ) from error
+            warn(f"{error}; the device continues without its earlier state")
             state = {}
         for name, part in self.parts.items():
             if name in state and not (start.anew and name in ("aggregator", "corrector")):

@@ -27,6 +27,7 @@ from coordinator.results.log.events import (
     Transferred,
 )
 from protocol.experiment.experiment import Experiment
+from protocol.host.storage.checksums import intact_checkpoints
 from protocol.host.storage.run_files import checkpoint_file, find_checkpoints
 from protocol.wire.messages.from_coordinator import Resume
 from protocol.wire.messages.from_device import Report
@@ -223,6 +224,14 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
     logged = _Logged([0] * len(devices), [0] * len(devices))
     for event in events:
         logged.add(event)
+    died = set(logged.died)
+    intact = {device: intact_checkpoints(folder, device, own) for device, own in saved.items()}
+    if not any(_usable_cuts(intact, logged, experiment)):  # they take the parameters of another device
+        logged.died.update(device for device, own in intact.items() if own != saved[device])
+    if any(_usable_cuts(intact, logged, experiment)):
+        saved = intact
+    else:  # the run fails at the damaged file, rather than discard all its rounds
+        logged.died = died
     cuts = list(_usable_cuts(saved, logged, experiment))
     if not cuts:
         return ResumePoint(0)
