@@ -19,9 +19,11 @@ from node.device_options import add_device_options, check_device_options, find_k
 from protocol.errors import (
     EXIT_ALONE,
     EXIT_BAD_INPUT,
+    EXIT_CANNOT_JOIN,
     EXIT_FAILED,
     EXIT_LEFT,
     BadInput,
+    CannotJoin,
     EndedAlone,
     HearsayError,
     RunError,
@@ -167,6 +169,8 @@ def exit_code_of(run: Callable[[], int], program: str) -> int:
     name_program(program)
     try:
         return run()
+    except CannotJoin:
+        return EXIT_CANNOT_JOIN
     except HearsayError as error:
         say(explain_out_of_memory(error) or str(error))
         if isinstance(error, BadInput):

@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 
 from node.assembly import run_device
 from node.connecting import Session, session_of
-from node.control.control import Control, Leave, as_failed
+from node.control.backoff import back_off
+from node.control.control import Control, Leave, OtherProtocol, as_failed
 from node.control.supervisor import Supervisor
 from node.host.addresses import own_address
 from node.host.process_info import SHARED_PROCESS, ProcessInfo, torchrun
@@ -21,10 +22,11 @@ from node.host.site_progress import SiteProgress
 from node.host.turns import TurnScheduler
 from node.learning.global_state.device_globals import DeviceGlobals
 from node.transport.zmq import Context, create_context
-from protocol.errors import EXIT_FAILED, BadInput, EndedAlone, HearsayError
+from protocol.errors import EXIT_FAILED, BadInput, CannotJoin, EndedAlone, HearsayError, SiteUnusable
 from protocol.experiment.workers import num_workers, worker_of, worker_size
 from protocol.host.extras import explain_missing
 from protocol.host.network.keys import JoinKey
+from protocol.host.notes import say
 from protocol.host.out_of_memory import OutOfMemory, explaining_out_of_memory
 from protocol.host.own_code import explain_own_error
 from protocol.host.system import raise_descriptor_limit
@@ -55,31 +57,50 @@ def serve(
     shows_progress: whether `hearsay join` has started this process, once the coordinator had answered.
     folder: site folder; None: the default.
     parts: folder with components; None: the run folder. Raises BadInput if no coordinator answers at url, or
-    if it refuses the process.
+    if it refuses the process; under `hearsay join`, CannotJoin unless no other run would help.
     """
-    context = create_context()
+    context, run_id = create_context(), ""
     open_control = partial(Control.open, context, url, terminated, key)
     with context, open_control() as control:
-        among = torchrun(os.environ)
-        welcome = control.join(
-            connect_wall_s, among, device=device, worker=worker, has_answered=shows_progress
-        )
-        if shows_progress:
-            progress = SiteProgress(welcome)
-            progress.joined(urlsplit(url).hostname or "")
-            control.on_report, control.on_absence = progress.report, progress.coordinator_changed
-            folder = folder or SiteFolder.create(welcome, None).path  # also on the coordinator's host
-        experiment = welcome.experiment
-        if num_workers(experiment) == 1 and (experiment.devices > 1 or experiment.transport.kind == "memory"):
-            place = replace(SHARED_PROCESS, parts=parts, folder=folder)
-        else:
-            place = ProcessInfo(
-                own_address(urlsplit(url).hostname or ""), among, advertised, parts, port, folder
+        try:
+            among = torchrun(os.environ)
+            welcome = control.join(
+                connect_wall_s, among, device=device, worker=worker, has_answered=shows_progress
             )
-            if worker_size(experiment) == 1:
-                return run_and_report(session_of(control, welcome, context, place))
-        place = replace(place, worker=worker_of(experiment, welcome.device))
-        return _Worker(open_control, connect_wall_s, context, place).run(control, welcome)
+            if shows_progress:
+                run_id = welcome.run_id
+                progress = SiteProgress(welcome)
+                progress.joined(urlsplit(url).hostname or "")
+                control.on_report, control.on_absence = progress.report, progress.coordinator_changed
+                folder = _site_folder(welcome, folder)  # also on the coordinator's host
+            experiment = welcome.experiment
+            if num_workers(experiment) == 1 and (
+                experiment.devices > 1 or experiment.transport.kind == "memory"
+            ):
+                place = replace(SHARED_PROCESS, parts=parts, folder=folder)
+            else:
+                place = ProcessInfo(
+                    own_address(urlsplit(url).hostname or ""), among, advertised, parts, port, folder
+                )
+                if worker_size(experiment) == 1:
+                    return run_and_report(
+                        session_of(control, welcome, context, place), is_invited=shows_progress
+                    )
+            place = replace(place, worker=worker_of(experiment, welcome.device))
+            return _Worker(open_control, connect_wall_s, context, place).run(control, welcome)
+        except (BadInput, OtherProtocol) as error:
+            if not shows_progress or isinstance(error, SiteUnusable):
+                raise
+            say(str(error))
+            back_off(control, terminated, folder, run_id, str(error))
+            raise CannotJoin(str(error)) from error
+
+
+def _site_folder(welcome: Welcome, named: Path | None) -> Path:
+    try:
+        return SiteFolder.create(welcome, named).path
+    except BadInput as error:
+        raise SiteUnusable(str(error)) from error
 
 
 class _DeviceFailed(Exception):
@@ -132,7 +153,7 @@ class _Worker:
             self.left = leave
 
 
-def run_and_report(session: Session[Supervisor]) -> int:
+def run_and_report(session: Session[Supervisor], *, is_invited: bool = False) -> int:
     """Run one device; if it fails, send the reason to its supervisor."""
     control, welcome = session.supervisor, session.welcome
     try:
@@ -153,12 +174,14 @@ def run_and_report(session: Session[Supervisor]) -> int:
     except HearsayError as error:
         control.send_last(as_failed(error))
         raise
-    except Exception as error:  # noqa: BLE001  # any failure is reported, and ends the process
+    except Exception as error:  # any failure is reported, and ends the process
         own = explain_missing(error) or explain_own_error(error)
         if not own:
             traceback.print_exc()
         control.send_last(
             Failed(reason=own or f"{type(error).__name__}: {error}", bad_input=bool(own), is_exception=True)
         )
+        if own and is_invited:
+            raise BadInput(own) from error
         return EXIT_FAILED
     return 0

@@ -2,6 +2,8 @@
 
 HearsayError
  +-- BadInput      unusable user input: one line, exit code 2
+ |    +-- SiteUnusable  no other run would help: a revoked invitation, a folder or a port
+ +-- CannotJoin    an invited site cannot take part in this run: one line, exit code 5
  +-- FrameError    received bytes that are not a frame of this run: counted and dropped
  +-- RunError      a run could not start or failed: one line, exit code 1
  |    +-- DevicesLost   no device can continue alone, but all may from their checkpoints
@@ -18,6 +20,7 @@ EXIT_BAD_INPUT = 2
 EXIT_LEFT = 3
 """A device left before its start, or a script amid its loop: stopped, or too long without a coordinator."""
 EXIT_ALONE = 4
+EXIT_CANNOT_JOIN = 5
 
 
 class HearsayError(Exception):
@@ -26,6 +29,14 @@ class HearsayError(Exception):
 
 class BadInput(HearsayError):
     """A setting, file or argument is invalid. The message says what, where, and what would work."""
+
+
+class SiteUnusable(BadInput):
+    """A site needs its owner, whatever the coordinator runs."""
+
+
+class CannotJoin(HearsayError):
+    """A site cannot take part in the coordinator's present run. The reason has been printed."""
 
 
 class FrameError(HearsayError):

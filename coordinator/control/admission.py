@@ -157,7 +157,7 @@ class Admission:
             return []
         if self._roster.phase is RunPhase.GATHERING or not member.active:  # else its loss is shown
             self._roster.notices.append(f"device {device}: {LOST}")
-        stop = OutgoingMessage(member.peer, Stop(failure=REVOKED, bad_input=True))
+        stop = OutgoingMessage(member.peer, Stop(failure=REVOKED, bad_input=True, is_final=True))
         return [stop, *self._roster.expel(device, LOST)]
 
     def _cut_revoked(self) -> None:

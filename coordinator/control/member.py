@@ -56,6 +56,8 @@ class Member:
     """When a new process took the place of this lost device; that process has to load data and model."""
     is_loading: bool = False
     """Whether that process has neither begun its rounds nor been refused."""
+    is_candidate: bool = False
+    """Whether this is a second process of a site, which replaces the first only once it is accepted."""
     donor: "Member | None" = None
     """Neighbour that sends its parameters to this device, which has returned and reported no round yet."""
     has_waited: bool = False

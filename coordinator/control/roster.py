@@ -7,6 +7,7 @@ Invariants (docs/developers/architecture.md has the states):
 
 - The phase only advances. From the start on, each device has one `Member`; an absent one counts as lost.
 - A member stands for one process. A new one gets a higher incarnation, and the old one is no longer heard.
+  While a site may be alive, its new process is only a candidate, so that refusing it costs the run nothing.
 - Each loss is announced to all active neighbours, or ends the run if no device can continue without it.
 - Corrections are reset after each loss, and again once all devices are in step after a return or an outage.
 - A device that waits for parameters has an active donor; if none is left, it is lost again.
@@ -14,7 +15,7 @@ Invariants (docs/developers/architecture.md has the states):
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 
 from coordinator.control.checkpoints import CheckpointSchedule
@@ -82,6 +83,9 @@ from protocol.wire.messages.mean_model import MeanMetrics, ModelPiece
 
 TOO_LATE = Loss("rejoined, but no neighbour was left from which to copy the model")
 ENDED = "the run has ended before this device could take part"
+REPLACED = Stop(
+    failure="another process has joined with this invitation, and replaces this one", bad_input=True
+)
 RESTARTED = Loss("its process was restarted", "restarted")
 CLOSED = Loss("its connection was closed", "disconnected")
 
@@ -130,6 +134,9 @@ class Roster:
     relay: RelayAccess | None = None
     _waiting: dict[int, Ready] = field(default_factory=dict)
     """Late devices that are ready, and have no neighbour with parameters yet."""
+    _candidates: dict[int, Member] = field(default_factory=dict)
+    _noticed: dict[int | None, str] = field(default_factory=dict)
+    """The last refusal of each device, which its service may repeat for days."""
     _balance: CorrectionBalance = field(default_factory=CorrectionBalance)
     _ended_loops: EndedLoops = field(default_factory=EndedLoops)
 
@@ -277,9 +284,14 @@ class Roster:
 
     def _refuse(self, member: Member, reason: str) -> OutgoingMessage:
         """Give up a process that has not begun its rounds; return the message that tells it why."""
+        if member.is_candidate:
+            self._notice(member.device, f"a second process of device {member.device} is refused: {reason}")
+            return self._drop_candidate(member.device, Stop(failure=reason, bad_input=True))[0]
         if member.is_loading or not member.was_terminated:
             named = reason if f"device {member.device}" in reason else f"device {member.device}: {reason}"
-            self.notices.append(f"{named}; the run continues, and device {member.device} can start again")
+            self._notice(
+                member.device, f"{named}; the run continues, and device {member.device} can start again"
+            )
         member.was_terminated, member.is_loading, member.loads_since_s = True, False, float("-inf")
         self._data.withdraw(member.device)
         self._waiting.pop(member.device, None)
@@ -287,14 +299,46 @@ class Roster:
             member.ready, member.has_summarised = None, False
         return OutgoingMessage(member.peer, Stop(failure=reason, bad_input=True))
 
+    def _notice(self, device: int | None, line: str) -> None:
+        if self._noticed.get(device) != line:
+            self._noticed[device] = line
+            self.notices.append(line)
+
+    def _drop_candidate(self, device: int, stop: Stop) -> list[OutgoingMessage]:
+        if (candidate := self._candidates.pop(device, None)) is None:
+            return []
+        del self.members.by_peer[candidate.peer]
+        return [OutgoingMessage(candidate.peer, stop)]
+
+    def _promote(self, candidate: Member, message: DataRead | Ready, now_s: float) -> list[OutgoingMessage]:
+        """Let a candidate replace the process of its site, and handle its message as that of the site."""
+        member = self.of(candidate.device)
+        if member.done:
+            return self._drop_candidate(member.device, Stop(failure=ENDED))
+        del self._candidates[member.device]
+        messages = [OutgoingMessage(member.peer, REPLACED)]
+        if self.phase is RunPhase.GATHERING:
+            member.ready, member.was_terminated = None, False
+        else:
+            messages += self.lose(member.device, RESTARTED)
+            # The log reads the state of a member later, when this one has returned.
+            self.changed = [replace(m) if m is member else m for m in self.changed]
+            member.loads_since_s, member.is_loading = now_s, True
+        member.incarnation = candidate.incarnation
+        self.members.connect(member, candidate.peer, candidate.pid, candidate.host)
+        return messages + self._prepare(member, message, now_s)
+
     def _prepare(self, member: Member, message: DataRead | Ready, now_s: float) -> list[OutgoingMessage]:
         """Handle a step of a device towards its first round; amid a run, wrong data end only this device."""
+        if self.phase is RunPhase.GATHERING and member.is_candidate:  # any data may still become the run's
+            return self._promote(member, message, now_s)
         if self.phase is RunPhase.GATHERING and member.was_terminated:  # sent before its refusal arrived
             return []
         try:
             if isinstance(message, DataRead):
                 member.has_summarised = not message.pieces_left
-                peers = [self.of(device).peer for device in self._data.add(member.device, message)]
+                devices = self._data.add(member.device, message)
+                peers = [(member if one == member.device else self.of(one)).peer for one in devices]
                 data, refused, self._data.refused = self.data, self._data.refused, {}
                 agreed = [OutgoingMessage(peer, DataAgreed(encoding=data.encoding)) for peer in peers if data]
                 return agreed + [self._refuse(self.of(device), why) for device, why in refused.items()]
@@ -304,6 +348,11 @@ class Roster:
             if self.phase is RunPhase.GATHERING and not (is_dispensable or self._data.spares_others):
                 raise
             return [self._refuse(member, str(error))]
+        is_site_back = member.lost and self._data.spares_others
+        if is_site_back and (failure := self._returns.find_other_model(member.device, message)):
+            return [self._refuse(member, failure)]
+        if member.is_candidate:
+            return self._promote(member, message, now_s)
         if member.lost:
             return self._readmit(member, message, now_s) + self._admit_waiting(now_s)
         member.last_heard_s, member.ready, member.was_terminated = now_s, message, False
@@ -504,13 +553,24 @@ class Roster:
     def _welcome(self, peer: bytes, hello: Hello, now_s: float) -> list[OutgoingMessage]:
         if hello.protocol != PROTOCOL_VERSION:
             reason = f"it uses protocol version {PROTOCOL_VERSION}, this device version {hello.protocol}"
+            if self._data.spares_others:
+                self._notice(hello.rank, f"device {hello.rank} has another release; install this one there")
             return [OutgoingMessage(peer, Refuse(reason=reason))]
         is_gathering = self.phase is RunPhase.GATHERING
         if is_gathering:
             self._numbers.check_world_size(hello)
         messages, hello = [], self._numbers.resolve(hello, now_s)
         member = self._numbers.restarted(hello, is_gathering=is_gathering)
-        if member is not None and member.pid != hello.pid:  # perhaps someone started the same device twice
+        if member is not None and self._data.spares_others:
+            messages += self._drop_candidate(member.device, REPLACED)
+            if (member.active and not member.was_terminated) or self.was_only_silent(member):
+                new = Member(member.device, peer, hello.pid, hello.host, now_s, member.incarnation + 1)
+                new.lost, new.is_loading, new.is_candidate = RESTARTED, True, True
+                self._candidates[new.device] = self.members.by_peer[peer] = new
+                return [*messages, self._welcome_of(new)]
+            if not member.done:
+                messages.append(OutgoingMessage(member.peer, REPLACED))
+        elif member is not None and member.pid != hello.pid:  # perhaps someone started the same device twice
             messages.append(OutgoingMessage(member.peer, Stop()))
         if member is not None and is_gathering:
             member.last_heard_s, member.ready, member.was_terminated = now_s, None, False
@@ -536,6 +596,9 @@ class Roster:
         self.members.connect(member, peer, hello.pid, hello.host)
         member.has_summarised = member.is_unreachable = False
         self._waiting.pop(member.device, None)
+        return [*messages, self._welcome_of(member)]
+
+    def _welcome_of(self, member: Member) -> OutgoingMessage:
         welcome = Welcome(
             run_id=self.run_id,
             correction_epoch=self._balance.epoch,
@@ -546,12 +609,12 @@ class Roster:
             folder_id=folder_id(self.run_dir),
             gpu=self.gpus[member.device] if self.gpus else None,
             num_parameters=self.num_parameters,
-            is_running=not is_gathering,
+            is_running=self.phase is not RunPhase.GATHERING,
             statistics_apart=self.statistics_apart,
             data_before=self.data_before,
             relay=self.relay.url if self.relay else "",
         )
-        return [*messages, OutgoingMessage(peer, welcome)]
+        return OutgoingMessage(member.peer, welcome)
 
     def take_over(self, run: History, now_s: float) -> None:
         """Continue a run whose coordinator died; those of its devices that live will rejoin."""
@@ -579,7 +642,8 @@ class Roster:
         if member is None or self.phase is RunPhase.GATHERING:
             return [OutgoingMessage(peer, Bye())]  # its site can join the resumed run once it has ended
         if member.ready is not None and member.peer != peer:
-            return [OutgoingMessage(peer, Stop())]  # it went on unseen, and another process took its place
+            # It went on unseen, and another process took its place.
+            return [OutgoingMessage(peer, REPLACED if self._data.spares_others else Stop())]
         if member.lost and not self.was_only_silent(member):
             return []
         if member.lost:
@@ -647,5 +711,6 @@ class Roster:
         if self.phase is not RunPhase.RUNNING or any(m.active for m in self.members):
             return []
         self.phase = RunPhase.OVER
-        too_late = [OutgoingMessage(m.peer, Stop(failure=ENDED)) for m in self.members if m.is_loading]
+        processes = (*self.members, *self._candidates.values())
+        too_late = [OutgoingMessage(m.peer, Stop(failure=ENDED)) for m in processes if m.is_loading]
         return [OutgoingMessage(m.peer, Bye()) for m in self.members if m.done] + too_late

@@ -32,6 +32,7 @@ from protocol.host.network.addresses import is_local
 from protocol.host.network.connections import Keys, new_key_pair, protected, receive_parts
 from protocol.host.network.invitations import KNOCK
 from protocol.host.network.keys import JoinKey, KeyPair
+from protocol.host.network.large_messages import LARGE_LOST, describe_large_loss
 from protocol.host.out_of_memory import sigkill_hint
 from protocol.host.running_clock import RunningClock
 from protocol.host.storage.unsent import take_unsent
@@ -282,15 +283,18 @@ class Server:
             if interrupt.count:  # a signal to the process group stops devices, too: Done is then no loss
                 self._roster.stopped = True
             if self._admission is None:
-                self._receive(peer, parts)
+                if parts != [LARGE_LOST]:  # a refusal would count as the answer to a knock
+                    self._receive(peer, parts)
             elif (sender := self._admission.sender(peer, frames[0], self._clock())) is None:
                 continue
             elif parts == [KNOCK]:
                 self._socket.send_multipart([peer, KNOCK], zmq.NOBLOCK)
+            elif parts == [LARGE_LOST]:
+                self._roster.notices.append(describe_large_loss(f"device {sender}"))
             else:
                 self._receive(peer, parts, sender)
             self._meter.count(peer, sent=parts)
-            if not sentinels and (member := self._roster.member(peer)):
+            if not sentinels and (member := self._roster.member(peer)) and not member.is_candidate:
                 self._connections.hear(member.device, frames[-1])
         return False
 

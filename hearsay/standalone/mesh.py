@@ -115,7 +115,9 @@ class Mesh:
         for device, one in contacts.items():
             endpoint = Endpoint(one.address, one.public_key, one.control_ticket)
             watch = partial(self._watch, device)
-            self._links[device] = Link(self._settings, self._router, endpoint, watch, dial_s=monotonic())
+            self._links[device] = Link(
+                self._settings, self._router, endpoint, watch, device=device, dial_s=monotonic()
+            )
 
     def _watch(self, device: int, dialer: Dialer, is_new: bool) -> None:
         for one in (dialer.socket, dialer.monitor):

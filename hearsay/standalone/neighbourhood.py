@@ -143,15 +143,13 @@ class Neighbourhood:
         known = self._living.get(device)
         if known and presence.process < known.presence.process:  # it has been replaced
             return
-        if known and presence.process > known.presence.process:
-            self.lose(device, "was started again")
-            known = None
-        if known is None:
+        if known is None or presence.process > known.presence.process:
             if presence.introduction is None:  # it sends that again once it sees that it is unknown here
                 return
             if line := find_difference(self.introduction, presence.introduction, device):
                 self._differ(device, line, now_s, has_begun=presence.phase != "waiting")
                 return
+            self.lose(device, "was started again")  # only now: a copy that differs replaces nothing
             self._differences.pop(device, None)
             known = self._living[device] = _Process(presence.introduction, presence, now_s)
             self.public_keys[device] = presence.introduction.ready.public_key

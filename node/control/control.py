@@ -1,6 +1,6 @@
 """A device's connection to the coordinator: for start-up, reports and control, never for gossip.
 
-A second connection, the lifeline, shows whether the coordinator is alive; it carries no messages. The
+A second connection, the lifeline, shows whether the coordinator is alive; it carries only knocks. The
 coordinator's operating system closes it when the coordinator dies, and answers its keepalives as long as the
 coordinator lives, even if it is stopped or frozen. If the coordinator's host is gone, keepalives remain
 unanswered. Losing the lifeline never cuts off messages that are in transit on the first connection.
@@ -24,14 +24,16 @@ import zmq
 from zmq.utils.monitor import recv_monitor_message
 
 from node.control.outbox import MAX_KEPT_BYTES, Outbox
+from node.control.path_check import PathCheck
 from node.host.addresses import look_up, needs_ipv6
 from node.host.process_info import TorchrunEnv
 from node.host.run_folder import sees_run_folder
 from node.host.turns import Poller, current_turn, device_time
 from node.transport.remote.connection_follower import ConnectionFollower
+from node.transport.remote.redial import REDIAL_EVENTS, Redial
 from node.transport.transport import PeerLost
 from protocol.data.schema import DataSummary, Schema
-from protocol.errors import BadInput, FrameError, HearsayError, RunError
+from protocol.errors import BadInput, FrameError, HearsayError, RunError, SiteUnusable
 from protocol.host.network.addresses import is_remote, tcp_url
 from protocol.host.network.connections import CONNECT_TIMEOUT_MS, monitored, use_key
 from protocol.host.network.invitations import REVOKED
@@ -94,6 +96,10 @@ class RunAborted(RunError):
     """The coordinator has stopped the device because the run has failed elsewhere."""
 
 
+class OtherProtocol(RunError):
+    """The coordinator has sent a message that this release does not know."""
+
+
 class Leave(HearsayError):
     """The device must break off the round: it was stopped, or the coordinator has been away for too long."""
 
@@ -139,6 +145,10 @@ class Control:
         self._was_away = False
         """Whether the coordinator may have missed messages, or be a new one."""
         self._follower = follower
+        self._lifeline_redial, self._path = Redial(lifeline), PathCheck(lifeline, url)
+        self._introduction: list[list[bytes]] = []
+        """Messages before the start that no connection has taken yet."""
+        self._awaits_welcome = False
         self._outbox: Outbox | None = None
         self._rejoin: Rejoin | None = None
         self._scheduled_until = self._correction_epoch = 0
@@ -172,7 +182,7 @@ class Control:
         # A routing id of its own, by which the coordinator recognises the device after a reconnect.
         dealer.set(zmq.ROUTING_ID, _random_id())
         lifeline.set(zmq.LINGER, 0)
-        events = zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.HANDSHAKE_FAILED_AUTH | zmq.Event.DISCONNECTED
+        events = REDIAL_EVENTS | zmq.Event.HANDSHAKE_FAILED_AUTH
         with (
             dealer,
             lifeline,
@@ -188,16 +198,17 @@ class Control:
                 dealer.set(zmq.LINGER, 0 if control.absent else round(FLUSH_WALL_S * 1000))
 
     @contextmanager
-    def connect_again(self) -> Iterator[Socket]:
-        """Open another connection, which the coordinator knows as this device's; any thread may call this."""
+    def connect_again(self) -> Iterator[tuple[Socket, Socket]]:
+        """Yield another connection of this device, and a monitor of its end; any thread may call this."""
         dealer = _kept_alive(self.socket.context, self._key)
         dealer.set(zmq.ROUTING_ID, self._id + _random_id())
         if self._keepalive_wall_s:
             _slow_down(dealer, self._keepalive_wall_s)
         dealer.set(zmq.TCP_MAXRT, round(1000 * FILE_STALL_WALL_S))
         try:
-            _connect(dealer, self._url)
-            yield dealer
+            with monitored(dealer, zmq.Event.DISCONNECTED) as lost:
+                _connect(dealer, self._url)
+                yield dealer, lost
         finally:
             dealer.close(linger=0)
 
@@ -216,6 +227,7 @@ class Control:
         while self._has_event(0):
             was_absent, found = self._absent_since is not None, recv_monitor_message(self._monitor)
             event = found["event"]
+            self._lifeline_redial.note(event)
             self._is_revoked |= event == zmq.Event.HANDSHAKE_FAILED_AUTH and found["value"] == ZAP_REFUSED
             if event == zmq.Event.HANDSHAKE_SUCCEEDED:
                 self._absent_since = None
@@ -223,7 +235,24 @@ class Control:
                 self._absent_since, self._was_away = self._clock(), True
             if self._is_amid_rounds and self._was_away and was_absent != (self._absent_since is not None):
                 self.on_absence(not was_absent)
+        if not self._is_revoked:
+            self._lifeline_redial.dial_if_due(self._url)
         return self._absent_since is not None
+
+    def _attend_connection(self) -> None:
+        """Replace a connection that ZeroMQ has given up, and check the path of one that is stuck."""
+        is_there, follower = not self.absent, self._follower
+        self._must_rejoin()  # reads the events
+        if follower.connection:
+            self._introduction.clear()
+        elif not self._is_revoked and follower.redial.dial_if_due(self._url):
+            self._was_away |= self._rejoin is not None
+            lost, self._introduction = self._introduction, []
+            for parts in lost:
+                self._send(parts)
+        one = follower.connection if is_there else None
+        is_stuck = one is not None and one.refresh() and (self._awaits_welcome or one.is_stalled)
+        self._path.update(self._clock(), is_stuck=is_stuck)
 
     def join(
         self,
@@ -242,6 +271,7 @@ class Control:
         rank, world_size = (torchrun.rank, torchrun.world_size) if torchrun else (device, None)
         host = socket.gethostname()
         self.send(Hello(pid=os.getpid(), host=host, rank=rank, world_size=world_size, worker=worker))
+        self._awaits_welcome = True
         deadline = self._clock() + wait_wall_s
         answer = self._receive(min(deadline, self._clock() + NAME_WALL_S))
         if answer is None and has_answered:
@@ -252,6 +282,9 @@ class Control:
             answer = self._receive(deadline)
         match answer:
             case Welcome():
+                self._awaits_welcome, self._introduction = False, []
+                if self.absent:  # the lifeline may still be dialing
+                    self._absent_since = self._clock()
                 runtime = answer.experiment.runtime
                 self.grace_s = min(START_GRACE_WALL_S, runtime.coordinator_grace_s)
                 self.checkpoint_every = 0 if runtime.checkpoint_every == "auto" else runtime.checkpoint_every
@@ -341,7 +374,7 @@ class Control:
             if isinstance(message, Working):
                 deadline = self._clock() + wait_wall_s
             if isinstance(message, Stop) and message.bad_input:
-                raise BadInput(message.failure)
+                raise _error_of(message)
             if isinstance(message, Stop | Bye):
                 why = message.failure if isinstance(message, Stop) else ""
                 raise Leave(f"stopped by the coordinator before the start{why and f': {why}'}")
@@ -351,7 +384,7 @@ class Control:
         """Continue without the coordinator from now on, for as long as the experiment says."""
         self.grace_s = welcome.experiment.runtime.coordinator_grace_s
         self._stopped_grace_s = welcome.experiment.runtime.liveness_wall_s
-        self._is_amid_rounds = True
+        self._is_amid_rounds, self._introduction = True, []
         if current_turn():
             self._report_wall_s = min(WORKER_REPORT_WALL_S, welcome.experiment.runtime.heartbeat_wall_s)
         self._outbox = Outbox(welcome.run_dir if sees_run_folder(welcome) else "", welcome.device)
@@ -437,7 +470,7 @@ class Control:
         elif isinstance(message, CheckpointEvery):
             self.checkpoint_every = message.rounds
         elif isinstance(message, Stop) and message.failure:
-            raise (BadInput if message.bad_input else RunAborted)(message.failure)
+            raise _error_of(message)
         elif isinstance(message, Stop | Bye):
             raise Leave("stopped by the coordinator")
 
@@ -457,9 +490,10 @@ class Control:
         if self._is_amid_rounds and self._absent_since is None and now_s - self._checked_s < CHECK_WALL_S:
             return
         self._checked_s = now_s
+        self._attend_connection()
         if self.absent and self._absent_since is not None:
             if self._is_revoked:
-                raise BadInput(REVOKED)
+                raise SiteUnusable(REVOKED)
             away_s = self._clock() - self._absent_since
             if away_s > self.grace_s:
                 raise Leave(f"the coordinator has been unreachable for {away_s:.1f} s")
@@ -575,10 +609,8 @@ class Control:
 
     def _must_rejoin(self) -> bool:
         """Say whether messages of the rounds may be lost; their connection can end before the lifeline."""
-        if self._rejoin is None:
-            return False
-        self._was_away |= self._follower.has_lost_one()
-        return self._was_away
+        self._was_away |= self._follower.has_lost_one() and self._rejoin is not None
+        return self._was_away and self._rejoin is not None
 
     def _replace_lost_connection(self) -> None:
         """Dial again if the connection has lost its path, as after a change of this host's address.
@@ -593,6 +625,8 @@ class Control:
             self._follower.connection = None
 
     def _send(self, parts: list[bytes]) -> bool:
+        if self._rejoin is None:
+            self._introduction.append(parts)
         try:
             self.socket.send_multipart(parts, flags=zmq.NOBLOCK)
         except zmq.Again:
@@ -605,6 +639,8 @@ class Control:
         while True:
             left_s = max(0.0, deadline - self._clock())
             if not self._has_message(round(min(left_s, SLICE_WALL_S) * 1000)):
+                if left_s:
+                    self._attend_connection()
                 if left_s <= SLICE_WALL_S or self._terminated.is_set():
                     return None
                 continue
@@ -612,12 +648,18 @@ class Control:
             try:
                 message = from_coordinator(head)
             except FrameError as error:
-                raise RunError(f"{self._url} does not use protocol {PROTOCOL_VERSION}: {error}") from error
+                raise OtherProtocol(
+                    f"{self._url} does not use protocol {PROTOCOL_VERSION}: {error}"
+                ) from error
             if isinstance(message, Stop | Bye):  # no other coordinator will ask for this process
                 self.grace_s = min(self.grace_s, self._stopped_grace_s)
                 self.has_bye |= isinstance(message, Bye)
             self.on_message(message, b"".join(payload))
             return message
+
+
+def _error_of(stop: Stop) -> HearsayError:
+    return (SiteUnusable if stop.is_final else BadInput if stop.bad_input else RunAborted)(stop.failure)
 
 
 def _poller(socket: Socket) -> Callable[[int], object]:

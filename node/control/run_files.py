@@ -7,7 +7,7 @@ site_files.py has the folder that it keeps itself.
 import os
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -22,7 +22,6 @@ from node.host.turns import has_ended
 from node.transport.zmq import Socket
 from protocol.data.stored import StoredData
 from protocol.errors import RunError
-from protocol.host.network.connections import monitored
 from protocol.host.notes import warn
 from protocol.host.storage.files import atomic_file
 from protocol.host.storage.run_files import CHECKPOINTS, PRIVACY
@@ -225,7 +224,7 @@ class RemoteFolder(RunFiles):
         """Exchange a file; if the connection is lost, or the coordinator is a new one, begin anew."""
         num_unknown = 0
         while num_unknown < MAX_UNKNOWN and not self._control.has_bye:
-            with self._control.connect_again() as dealer, monitored(dealer, zmq.Event.DISCONNECTED) as lost:
+            with self._control.connect_again() as (dealer, lost):
                 try:
                     exchange(partial(self._ask, dealer, lost))
                     return
@@ -240,7 +239,8 @@ class RemoteFolder(RunFiles):
         self, dealer: Socket, lost: Socket, request: ReadPiece | WritePiece, piece: bytes
     ) -> tuple[int, bytes]:
         """Send a request; return the size of the file and the piece of it that is the answer."""
-        dealer.send_multipart([pack(request), piece])
+        with suppress(zmq.Again):  # ZeroMQ has given up the connection, as `lost` shows
+            dealer.send_multipart([pack(request), piece], zmq.NOBLOCK)
         while not dealer.poll(round(1000 * SLICE_WALL_S)):
             if self._is_closed.is_set():
                 raise OSError("the coordinator does not respond")

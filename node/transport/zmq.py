@@ -33,7 +33,7 @@ from node.transport.streams.incoming import IncomingStreams, Limits
 from node.transport.streams.outgoing import OutgoingStreams
 from node.transport.transport import Awaited, Delivery, Outlook, Transport
 from node.transport.ways import MAX_PARTS, PayloadWays
-from protocol.errors import BadInput
+from protocol.errors import SiteUnusable
 from protocol.host.network.addresses import is_remote, tcp_url
 from protocol.host.network.connections import CONNECT_TIMEOUT_MS, Keys, protected, receive_parts, use_key
 from protocol.host.system import batch_scheduling
@@ -468,7 +468,7 @@ def _bind(router: Socket, bind: str) -> int:
     except zmq.ZMQError as error:
         if not port.isdecimal():
             raise
-        raise BadInput(
+        raise SiteUnusable(
             f"--port {port}: cannot listen at {bind} ({error.strerror}); end the program that uses the port, "
             f"or choose another one"
         ) from error

@@ -60,6 +60,8 @@ class TcpState(NamedTuple):
     has_unsent: bool = False
     min_round_trip_wall_s: float = 0.0
     """The shortest recent one, which has little time in queues."""
+    num_retransmissions: int = 0
+    """Of the oldest unacknowledged segment."""
 
 
 def num_cores() -> int:
@@ -210,6 +212,7 @@ def tcp_state(stream: socket.socket) -> TcpState | None:
         has_unacknowledged=unacked > 0,
         has_unsent=unsent > 0,
         min_round_trip_wall_s=min_us / 1e6,
+        num_retransmissions=retransmits,
     )
 
 

@@ -8,6 +8,7 @@ import sys
 import traceback
 from time import process_time
 
+from tests.simulation.drawing import with_service_fault
 from tests.simulation.invariants import applied
 from tests.simulation.runner import FLEETS, draw, simulate
 
@@ -17,6 +18,7 @@ def main(arguments=None):
     parser.add_argument("--plans", type=int, default=100, help="number of seeds (default: %(default)s)")
     parser.add_argument("--first-seed", type=int, default=0)
     parser.add_argument("--mode", choices=FLEETS, nargs="+", default=FLEETS, help="skip the other plans")
+    parser.add_argument("--service", action="store_true", help="add faults of unattended sites to each plan")
     parser.add_argument("--stop", action="store_true", help="stop at the first failure")
     parser.add_argument("--verbose", action="store_true", help="print the transcript of each plan")
     args = parser.parse_args(arguments)
@@ -29,6 +31,7 @@ def main(arguments=None):
         if (plan := draw(seed)).mode not in args.mode:
             continue
         num_plans += 1
+        plan = with_service_fault(plan) if args.service else plan
         try:
             with simulate(plan) as fleet:
                 if args.verbose:
@@ -38,7 +41,8 @@ def main(arguments=None):
             if args.verbose:
                 traceback.print_exc(file=sys.stdout)
             print(f"seed {seed}: {traceback.format_exception_only(error)[0].splitlines()[0]}\n  {plan}")
-            print(f"  replay: {parser.prog} --first-seed {seed} --plans 1 --verbose")
+            options = "--plans 1 --verbose" + " --service" * args.service
+            print(f"  replay: {parser.prog} --first-seed {seed} {options}")
             if args.stop:
                 break
         if num_plans % 250 == 0 and num_plans < args.plans:

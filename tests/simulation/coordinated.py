@@ -4,7 +4,7 @@ import os
 import shutil
 import signal
 import socket
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import cached_property
 from multiprocessing.connection import wait
 from pathlib import Path
@@ -26,6 +26,7 @@ from coordinator.results.summary.summary import Summary
 from coordinator.results.summary.table import print_summary
 from coordinator.terminal.live_view import LiveView
 from node.__main__ import main
+from protocol.experiment.files.resolve import parse
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.workers import worker_of
 from protocol.host.loss import UNKNOWN_EXIT
@@ -33,7 +34,7 @@ from protocol.host.system import has_output_in
 from tests.simulation import invariants
 from tests.simulation.fleet import Fleet
 from tests.simulation.kernel import running
-from tests.simulation.plan import COORDINATOR
+from tests.simulation.plan import COORDINATOR, SMALL
 from tests.simulation.sockets import poll
 from tests.simulation.system import nothing, process
 
@@ -69,6 +70,7 @@ class Coordinated(Fleet):
         super().__init__(plan)
         self.targets.append(COORDINATOR)
         self.loaded = self.experiment
+        self._mistyped = None, None
         self.coordinators = []
         self.is_finished = False
         view = SimpleNamespace(shows_scores=True, show=self._show, tick=nothing)
@@ -124,13 +126,24 @@ class Coordinated(Fleet):
         if self.truth.lives:
             resume(self.folder, figure=False)
             return
+        for fault in self.plan.faults:
+            if fault.kind == "typo" and len(self.coordinators) == 1:
+                self._run_with_typo(fault.lasts_s)
         if not has_run(self.folder):
             shutil.rmtree(self.folder, ignore_errors=True)
         run(self.file, out=self.folder, resumes=True, figure=False)
 
+    def _run_with_typo(self, duration_s):
+        data = {"kind": "table", "file": "stie-{device}.csv", "label": "state"}
+        settings = {"devices": len(self.devices), "data": data, "runtime": {"join_wall_s": duration_s}}
+        self._mistyped = process(), parse(SMALL | settings, source="the plan")
+        with suppress(typer.Exit):
+            run(self.file, out=self.folder.with_name("typo"), figure=False)
+        self._mistyped = None, None
+
     def _load(self, file, *_, **__):
         """Return the experiment without parsing it again, which would take a fifth of the time."""
-        return self.loaded
+        return self._mistyped[1] if self._mistyped[0] is process() else self.loaded
 
     def _show(self, event):
         if event.kind in ("died", "returned", "joined", "resumed", "ended"):

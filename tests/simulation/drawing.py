@@ -1,5 +1,6 @@
 """Draws the plan of a seed."""
 
+from dataclasses import replace
 from math import inf
 from random import Random
 
@@ -54,3 +55,20 @@ def draw_coordinated(seed, mode, methods=METHODS):
         runtime["start_devices"] = len(devices) - 1
         faults.append(Fault("late", random.choice(devices), random.randrange(6)))
     return Plan(mode, tuple(faults), settings | ({"runtime": runtime} if runtime else {}), step_s, seed)
+
+
+def with_service_fault(plan):
+    """Add a fault of unattended sites. It has its own random stream, so the rest of the plan stays."""
+    random = Random(f"service {plan.seed}")  # noqa: S311
+    faults, device = [], random.randrange(plan.settings["devices"])
+    kinds = ["proxy_error", "wrong_mtu", "copy", *["typo"] * (plan.mode == "sites")]
+    if plan.mode != "local":
+        kind = random.choice(kinds)
+        may_hit_coordinator = kind != "copy" and plan.mode != "standalone"
+        target = COORDINATOR if may_hit_coordinator and random.random() < 0.5 else device
+        faults.append(Fault(kind, target, random.randrange(6), random.choice(DURATIONS_S[1:])))
+    servers = [0] * (plan.settings.get("aggregation", {}).get("kind") == "server")
+    for one in plan.faults:  # nothing can replace the checkpoint of a server, or those of all devices
+        if one.kind in ("kill", "power_off") and one.target in (device, ALL) and device not in servers:
+            faults.append(Fault("damage", device, one.round, delay_s=one.delay_s))
+    return replace(plan, faults=(*plan.faults, *faults))

@@ -2,12 +2,16 @@
 
 import signal
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from hashlib import sha256
 from itertools import product
 from math import inf
 
 from coordinator.results.log.event_log import has_log, read_lines
+from protocol.host.own_code import code_hash
+from protocol.host.storage.run_files import checkpoint_file, find_checkpoints
+from tests.simulation.kernel import running
 from tests.simulation.plan import ALL, COORDINATOR
 from tests.simulation.system import simulation
 from tests.simulation.truth import Truth
@@ -22,6 +26,8 @@ class Fleet:
         self.targets = [*self.devices]
         self.truth = Truth(len(self.devices), self.experiment.rounds, plan.step_s, self._on_round)
         self.substitutes = dict(self.truth.substitutes)
+        self.substitutes[code_hash] = lambda parts: code_hash(parts) + "other" * self.is_copy()
+        self.copies = []
         self.world = self.folder = None
         """The latter is the run folder."""
         self.processes = {}
@@ -71,7 +77,10 @@ class Fleet:
         return self.world.host("192.0.2.1" if target == COORDINATOR else f"192.0.2.{10 + target}")
 
     def site_folder(self, device):
-        return self.host(device).disk / "site"
+        return (running.thread.process.host if self.is_copy() else self.host(device)).disk / "site"
+
+    def is_copy(self):
+        return bool(running.thread) and running.thread.process in self.copies
 
     def start(self, target):
         """Start the process of a target, unless it runs."""
@@ -94,7 +103,7 @@ class Fleet:
                 ends.append(at_s + 2 * self.experiment.runtime.liveness_wall_s * (self.plan.mode != "local"))
             elif fault.kind == "partition":  # TCP doubles its pauses
                 ends.append(at_s + 2 * fault.lasts_s + 2)
-            elif fault.kind not in ("late", "full_disk"):
+            elif fault.kind not in ("late", "full_disk", "damage"):
                 ends.append(at_s + fault.lasts_s + 1)
         return max(ends)
 
@@ -116,7 +125,10 @@ class Fleet:
 
     def _apply(self, fault):
         self.world.note("plan", f"[{fault}]")
-        self.applied.append((self.world.now_s, fault))
+        if fault.kind in ("proxy_error", "wrong_mtu"):  # the invariants allow what a partition may cost
+            self.applied.append((self.world.now_s, replace(fault, kind="partition")))
+        elif fault.kind not in ("copy", "typo"):  # these must cost nothing
+            self.applied.append((self.world.now_s, fault))
         for target in self.targets if fault.target == ALL else [fault.target]:
             if fault.kind == "late":
                 self.start(target)
@@ -125,8 +137,23 @@ class Fleet:
             elif fault.kind == "full_disk":
                 self.host(target).is_full = True
                 self.later(fault.lasts_s, setattr, self.host(target), "is_full", False)
-            elif (process := self.processes.get(target)) and process.is_alive:
+            elif fault.kind in ("proxy_error", "wrong_mtu"):
+                self._disturb_path(self.host(target), fault)
+            elif fault.kind == "damage":
+                folder = self.site_folder(target) or self.folder
+                for rounds in find_checkpoints(folder).get(target, [])[-1:]:
+                    checkpoint_file(folder, target, rounds).write_bytes(b"")
+            elif fault.kind == "copy":
+                self.copies.append(self.host(100 + target).spawn("copy", partial(self.program, target)))
+            elif fault.kind != "typo" and (process := self.processes.get(target)) and process.is_alive:
                 self._strike(target, process, fault)
+
+    def _disturb_path(self, host, fault):
+        setattr(host, f"has_{fault.kind}", True)
+        self.later(fault.lasts_s, setattr, host, f"has_{fault.kind}", False)
+        for listener in host.listeners.values() if fault.kind == "proxy_error" else ():
+            for session in list(listener.sessions):
+                session.shutdown()
 
     def _partition(self, target, fault):
         """Cut the others off from the target, and from all that are not among them."""

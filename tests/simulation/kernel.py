@@ -133,6 +133,7 @@ class Host:
         self.is_on = True
         self.is_full = False
         """Whether writes fail."""
+        self.has_proxy_error = self.has_wrong_mtu = False
         self.listeners = {}
         self.ports = count(40_000)
 

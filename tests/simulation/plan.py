@@ -26,6 +26,9 @@ class Fault:
     kill, terminate, power_off: of a process; after `lasts_s` it starts again, unless it has a launcher.
     pause, full_disk: of a process, or its host. late: a site starts only now.
     partition: between the target and the `others`; by default all.
+    proxy_error: connections to the target end, and new ones get a foreign answer. wrong_mtu: large messages
+    from and to it are lost. damage: its newest checkpoint becomes empty. copy: another host joins with its
+    invitation and another model. typo: before the plan's run, the coordinator has one with a missing file.
     """
 
     kind: str

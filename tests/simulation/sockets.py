@@ -135,7 +135,7 @@ class Socket(Closing):
         self.set(option, value.encode())
 
     def get(self, option):
-        return int(self.is_readable) if option == zmq.EVENTS else self.options[option]
+        return int(self.is_readable) if option == zmq.EVENTS else self.options.get(option, 0)
 
     get_string = get
 
@@ -343,6 +343,9 @@ class Dealer(Socket):
         if waited_s < timeout_s and not self.world.connects(self.host, host):
             next_s = min(2 * waited_s + SYN_S, timeout_s)
             self.process.after(next_s - waited_s, self._dial, target, next_s)
+        elif waited_s < timeout_s and host.has_proxy_error:  # ZeroMQ gives up after a protocol error
+            self._target, self._pending = None, []
+            self._emit(zmq.Event.DISCONNECTED)
         elif waited_s >= timeout_s or port not in host.listeners:
             self._emit(zmq.Event.CLOSED)
             self._redial()
@@ -354,6 +357,7 @@ class Dealer(Socket):
             own.write([self.options.get(option, b"") for option in greeting])
 
     def _redial(self):
+        self._emit(zmq.Event.CONNECT_RETRIED)
         self._dial_in(self._pause_s + REDIAL_S * self.world.random.random())
         self._pause_s = max(
             REDIAL_S, min(2 * self._pause_s, self.options.get(zmq.RECONNECT_IVL_MAX, 0) / 1000)
@@ -382,6 +386,8 @@ class Dealer(Socket):
             self.sessions.remove(session)
             if self.options.get(zmq.IMMEDIATE):
                 self._drop_unread()
+            if self._target and not session.is_ready:
+                self._emit(zmq.Event.HANDSHAKE_FAILED_NO_DETAIL)
             self._emit(zmq.Event.DISCONNECTED, session.descriptor)
             if self._target:
                 self._redial()

@@ -52,8 +52,9 @@ class Standalone(Fleet):
         )
 
     def program(self, device, **options):
-        self.started[device].append(running.thread.process)
-        self._started_s[device] = self.world.now_s
+        if not self.is_copy():
+            self.started[device].append(running.thread.process)
+            self._started_s[device] = self.world.now_s
         try:
             return join(self.invitations[device], folder=self.site_folder(device), **options)
         except typer.Exit as error:

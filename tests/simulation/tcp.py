@@ -11,6 +11,7 @@ LOOPBACK_S, NETWORK_S = 1e-4, 4e-3
 FIRST_RETRY_S, MAX_RETRY_S = 0.2, 120.0
 UNWRITTEN_S = 1e-3
 """A message may still be in the memory of its sender for so long."""
+MTU_BYTES = 1300
 FIN = None
 
 
@@ -74,13 +75,14 @@ class End:
             silent_wall_s=(self.world.now_s - self._heard_s) % (self._keepalive[0] if is_answered else inf),
             is_unanswered=self._num_retries > 0 or self._num_probes > 1,
             has_unacknowledged=bool(self._unacknowledged),
+            num_retransmissions=self._num_retries,
         )
 
     def _transmit(self):
         queue, peer, world = self._unacknowledged, self.peer, self.world
         if not queue:
             return
-        if not world.connects(self.host, peer.host):
+        if not world.connects(self.host, peer.host) or self._is_too_large():
             if world.now_s - queue[0][0] > self._max_retry_s:
                 self._abort()
             world.after(min(FIRST_RETRY_S * 2**self._num_retries, MAX_RETRY_S), self._transmit)
@@ -93,11 +95,18 @@ class End:
             return
         self._deliver()
 
+    def _is_too_large(self):
+        is_limited = self.host.has_wrong_mtu or self.peer.host.has_wrong_mtu
+        return is_limited and sum(map(len, self._unacknowledged[0][1] or ())) > MTU_BYTES
+
     def _deliver(self):
         peer = self.peer
         self._heard_s = peer._heard_s = self.world.now_s
         self._num_retries = self._num_probes = peer._num_probes = 0
         while self._unacknowledged and peer.is_open:
+            if self._is_too_large():
+                self.world.after(0.0, self._transmit)
+                return
             _, parts = self._unacknowledged.popleft()
             if parts is FIN:
                 peer._abort()

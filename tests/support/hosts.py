@@ -130,6 +130,14 @@ class Machine:
         """Let the switch pass or drop all packets of this machine."""
         self._network.switch.do(f"ip link set {self.name} {'master switch' if is_connected else 'nomaster'}")
 
+    def drop_large_packets(self):
+        """Lose arriving packets above 1,300 bytes without an ICMP error, until `pass_large_packets`."""
+        chain = "chain arriving { type filter hook input priority filter; meta length > 1300 drop; }"
+        self.host.do(f"nft 'table ip mtu {{ {chain}; }}'")
+
+    def pass_large_packets(self):
+        self.host.do("nft delete table ip mtu")
+
     def change_address(self):
         """Give the machine, or its router, a new address."""
         old, self.address = self.address, self._network.new_address()

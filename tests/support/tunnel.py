@@ -2,11 +2,12 @@
 
 import os
 import socket
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import zmq
 
 TIMEOUT_S = 20.0
+BAD_GATEWAY = b"HTTP/1.1 502 Bad Gateway\r\n\r\n"
 
 
 class Tunnel:
@@ -19,6 +20,14 @@ class Tunnel:
     def hang_up(self, num_connections):
         for _ in range(num_connections):
             self._server.accept()[0].close()
+
+    def answer(self, text, num_connections):
+        """Answer with a text, and wait until the client has hung up."""
+        for _ in range(num_connections):
+            with self._server.accept()[0] as connection, suppress(ConnectionError):
+                connection.sendall(text)
+                while connection.recv(4096):
+                    pass
 
     def lead_to(self, router):
         """Hand the port over; it is never free, so no other test can take it."""

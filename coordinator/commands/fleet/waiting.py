@@ -55,7 +55,7 @@ def _knock(url: str, key: JoinKey) -> str:
             is_ipv6 = stream.family == socket.AF_INET6
     except (OSError, UnicodeError) as error:
         return str(getattr(error, "strerror", "") or error).lower()
-    ends = zmq.Event.HANDSHAKE_FAILED_AUTH | zmq.Event.DISCONNECTED
+    ends = zmq.Event.HANDSHAKE_FAILED_AUTH | zmq.Event.HANDSHAKE_FAILED_NO_DETAIL | zmq.Event.DISCONNECTED
     with (
         zmq.Context() as context,
         context.socket(zmq.DEALER) as dealer,
@@ -65,7 +65,7 @@ def _knock(url: str, key: JoinKey) -> str:
         dealer.set(zmq.LINGER, 0)
         dealer.set(zmq.IPV6, is_ipv6)
         dealer.connect(url)
-        began_s, is_known = monotonic(), False
+        began_s = monotonic()
         poller = zmq.Poller()
         poller.register(dealer, zmq.POLLIN)
         poller.register(monitor, zmq.POLLIN)
@@ -75,9 +75,10 @@ def _knock(url: str, key: JoinKey) -> str:
             event = recv_monitor_message(monitor)["event"]
             if event == zmq.Event.HANDSHAKE_FAILED_AUTH:
                 raise BadInput(REVOKED)
-            if event == zmq.Event.DISCONNECTED:
-                is_rejected = not is_known and monotonic() - began_s < REJECTION_WALL_S
+            if event != zmq.Event.HANDSHAKE_SUCCEEDED:
+                # A server with another key hangs up. After a foreign answer, ZeroMQ itself disconnects.
+                has_hung_up = event == zmq.Event.HANDSHAKE_FAILED_NO_DETAIL
+                is_rejected = has_hung_up and monotonic() - began_s < REJECTION_WALL_S
                 return _REJECTED if is_rejected else "connection closed"
-            is_known = True
             dealer.send(KNOCK)
     return "no response"

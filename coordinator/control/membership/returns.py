@@ -14,6 +14,7 @@ from coordinator.results.folder.resume_point import after_faults
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.workers import worker_size
+from protocol.host.storage.checksums import intact_checkpoints
 from protocol.host.storage.run_files import checkpoint_file, find_checkpoints
 from protocol.wire.messages.from_coordinator import ChangeAddress, DeviceDied, DeviceReturned, Resume, Stop
 from protocol.wire.messages.from_device import Ready
@@ -52,8 +53,7 @@ class Returns:
                 )
             ]
         others = {m.device: m.ready for m in self.starts.members if m.ready is not None and m is not member}
-        if usual := next((one for one in others.values() if one.schema_hash != ready.schema_hash), None):
-            failure = f"it has built a different model: {model_difference(ready, usual, 'the others:')}"
+        if failure := self.find_other_model(member.device, ready):
             return [OutgoingMessage(member.peer, Stop(failure=failure))]
         try:
             detours = find_address_changes([ready, *others.values()], [member.device, *others])
@@ -65,6 +65,15 @@ class Returns:
         member.donor, member.has_waited = donor, False
         start = self.starts.of(member.device, None, self._resume(member))
         return [OutgoingMessage(member.peer, start), *self.reconnect(member)]
+
+    def find_other_model(self, device: int, ready: Ready) -> str:
+        """Return how the model of a new process differs from that of the others; empty if it does not."""
+        for other in self.starts.members:
+            if other.device != device and other.ready and other.ready.schema_hash != ready.schema_hash:
+                return (
+                    f"it has built a different model: {model_difference(ready, other.ready, 'the others:')}"
+                )
+        return ""
 
     def has_donor(self, member: Member) -> bool:
         """Say whether a device could get its parameters now."""
@@ -85,6 +94,8 @@ class Returns:
         """Return where a device continues after its death."""
         device = member.device
         checkpoints = find_checkpoints(self.run_dir).get(device, [])
+        if self._is_isolated:  # other devices can do without theirs
+            checkpoints = intact_checkpoints(self.run_dir, device, checkpoints)
         last = member.rounds if self._is_isolated else inf  # it repeats rounds that were not reported
         saved = max((rounds for rounds in checkpoints if rounds <= last), default=0)
         checkpoint = str(checkpoint_file("", device, saved)) if saved else ""

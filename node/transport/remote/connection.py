@@ -11,6 +11,8 @@ STALLED_WALL_S = 8.0
 
 A slow link acknowledges something in every round trip, and the host of a stopped process still answers.
 """
+STALLED_RETRANSMISSIONS = 6
+"""They take at least 12 s. A path that loses only large segments is not silent meanwhile."""
 
 
 class Connection:
@@ -35,8 +37,9 @@ class Connection:
 
     @property
     def is_stalled(self) -> bool:
-        """Whether the other host has stopped answering."""
-        return self.state.is_unanswered and self.state.silent_wall_s > STALLED_WALL_S
+        """Whether the other host has stopped acknowledging."""
+        is_silent = self.state.is_unanswered and self.state.silent_wall_s > STALLED_WALL_S
+        return is_silent or self.state.num_retransmissions >= STALLED_RETRANSMISSIONS
 
     @property
     def has_descriptor(self) -> bool:

@@ -2,7 +2,6 @@
 
 from contextlib import ExitStack
 from dataclasses import dataclass
-from time import monotonic
 from typing import TypeAlias
 from urllib.parse import urlsplit
 
@@ -11,6 +10,7 @@ from zmq.utils.monitor import recv_monitor_message
 
 from node.host.addresses import needs_ipv6
 from node.transport.remote.connection import Connection
+from node.transport.remote.redial import REDIAL_EVENTS, Redial
 from node.transport.remote.ticket_thread import showing_ticket
 from protocol.host.network.connections import (
     CONNECT_TIMEOUT_MS,
@@ -28,9 +28,7 @@ KEEPALIVE_WALL_S = 2
 MAX_UNANSWERED = 6
 MAX_REDIAL_WALL_S = 2.0
 """Longest pause between two attempts to reach a neighbour directly."""
-MIN_REDIAL_WALL_S = 0.1
-"""Shortest time between two attempts whose handshakes fail, as in ZeroMQ."""
-_EVENTS = zmq.Event.CONNECTED | zmq.Event.HANDSHAKE_SUCCEEDED | zmq.Event.DISCONNECTED | zmq.Event.CLOSED
+_EVENTS = REDIAL_EVENTS | zmq.Event.CONNECTED | zmq.Event.CLOSED
 
 
 @dataclass(frozen=True)
@@ -78,8 +76,7 @@ class Dialer:
         """The connection that has shown its ticket, and waits for the neighbour's."""
         self.has_failed = False
         """Whether an attempt to connect has failed since the last handshake."""
-        self._is_server = self._has_stopped = False
-        self._dialed_s = 0.0
+        self._redial, self._url = Redial(self.socket), settings.relay
         self.socket.set(zmq.CONNECT_TIMEOUT, CONNECT_TIMEOUT_MS)
         self.socket.set(zmq.IMMEDIATE, 1)
         self.socket.set(zmq.RCVTIMEO, 0)  # the end of a connection takes its unread messages away
@@ -101,6 +98,7 @@ class Dialer:
             self.socket.set(zmq.RECONNECT_IVL_MAX, round(1000 * MAX_REDIAL_WALL_S))
         self.socket.set(zmq.IPV6, needs_ipv6(address))
         self.socket.connect(address)
+        self._url = address
 
     def dial_relay(self, public_key: str) -> None:
         """Connect through the relay, which passes bytes on once the neighbour has dialed it, too.
@@ -111,8 +109,7 @@ class Dialer:
         """
         keys, relay = self._settings.keys, self._settings.relay
         assert keys is not None
-        self._is_server = keys.own.public < public_key
-        if self._is_server:
+        if keys.own.public < public_key:
             require_keys(self.socket, keys.own)
             # If ZeroMQ dialed again after a broken handshake, the guard's answer about the old connection
             # could reach the new one, and libzmq 4.3.5 would abort the process. `update` dials instead.
@@ -122,7 +119,6 @@ class Dialer:
         self.socket.set(zmq.IPV6, needs_ipv6(relay))
         self.socket.set(zmq.HANDSHAKE_IVL, 0)  # the neighbour may come much later
         self.socket.connect(relay)
-        self._dialed_s = monotonic()
 
     def update(self) -> None:
         """Handle the events of the connection."""
@@ -130,6 +126,7 @@ class Dialer:
         while int(self.monitor.get(zmq.EVENTS)) & zmq.POLLIN:
             event = recv_monitor_message(self.monitor)
             is_new, self._at_relay = event["event"] == zmq.Event.CONNECTED, None
+            self._redial.note(event["event"])
             match event["event"]:
                 case zmq.Event.CONNECTED:
                     self._descriptor = event["value"]
@@ -138,14 +135,9 @@ class Dialer:
                 case zmq.Event.DISCONNECTED if self.connection:
                     self.connection.is_open = False
                     self.connection = None
-                case zmq.Event.DISCONNECTED:
-                    self._has_stopped = self._is_server
                 case zmq.Event.CLOSED:
                     self.has_failed = True
-        if self._has_stopped and monotonic() >= self._dialed_s + MIN_REDIAL_WALL_S:
-            self.socket.disconnect(self._settings.relay)  # otherwise `connect` does nothing
-            self.socket.connect(self._settings.relay)
-            self._has_stopped, self._dialed_s = False, monotonic()
+        self._redial.dial_if_due(self._url)
         if is_new and self._relay_port:
             new = Connection(self._descriptor)
             self._at_relay = new if new.remote_port == self._relay_port else None  # or it was reused

@@ -16,8 +16,10 @@ from typing import NamedTuple
 
 import zmq
 
-from node.transport.remote.connection import STALLED_WALL_S, Connection
+from node.transport.remote.connection import STALLED_RETRANSMISSIONS, STALLED_WALL_S, Connection
 from node.transport.remote.dialer import Dialer, DialSettings, Socket
+from protocol.host.network.large_messages import describe_large_loss
+from protocol.host.notes import warn
 from protocol.wire.traffic import LinkTraffic, Route
 
 DIRECT_WALL_S = 2.0
@@ -26,6 +28,8 @@ CLOSED_WALL_S = 1.0
 """A neighbour that has closed its connections counts as dead unless it is back within this time."""
 PROGRESS_BYTES = 1024
 """Bytes of an incomplete message that count as progress; more than a handshake or a heartbeat."""
+EARLY_BYTES, NUM_STALLS = 4096, 3
+"""Large packets are lost if so many connections in a row stall, each new one within its first bytes."""
 DISTANT_WALL_S, SLOW_BYTES_PER_S = 0.005, 100e6 / 8
 """A link with a longer round trip and a lower throughput is slow. On a near one, the throughput that was
 measured may only show that frames were small."""
@@ -50,11 +54,12 @@ class Link:
         endpoint: Endpoint,
         watch: Callable[[Dialer, bool], None],
         *,
+        device: int,
         dial_s: float,
     ) -> None:
         """watch: is called with each dialer, and whether it is new or about to be closed.
 
-        dial_s: when to dial, unless the neighbour does so earlier.
+        device: the neighbour. dial_s: when to dial, unless the neighbour does so earlier.
         """
         self._settings, self._router, self._endpoint, self._watch = settings, router, endpoint, watch
         self._dial_s = self._down_since_s = dial_s
@@ -69,6 +74,9 @@ class Link:
         self._last: dict[Route, Connection] = {}
         self._received_bytes = 0
         self._was_closed = False
+        self._device, self._num_stalls = device, 0
+        self._before_stall: list[Connection] = []
+        """The connections at the last stall; a single outage stalls them all."""
         self.route: Route | None = None
         self.has_had_route = False
 
@@ -185,12 +193,21 @@ class Link:
             # Between rare keepalives, silence is normal, and one retransmission would look like a stall.
             idle_s = self._settings.keepalive_wall_s
             is_overdue = not idle_s or connection.state.silent_wall_s > idle_s + STALLED_WALL_S
+            is_overdue |= connection.state.num_retransmissions >= STALLED_RETRANSMISSIONS
             if connection.is_open and connection.is_stalled and is_overdue:
+                self._count_stall(connection)
                 connection.cut()
                 self._cut.append(connection)
             if not connection.is_open:
                 self._ended += _traffic_of(connection)
         self._connections = [one for one in self._connections if one.is_open]
+
+    def _count_stall(self, connection: Connection) -> None:
+        if connection.state.has_unacknowledged and connection not in self._before_stall:
+            self._before_stall = list(self._connections)
+            self._num_stalls = 1 if connection.state.bytes_acked > EARLY_BYTES else self._num_stalls + 1
+            if self._num_stalls == NUM_STALLS:
+                warn(describe_large_loss(f"device {self._device}"))
 
     @property
     def traffic(self) -> LinkTraffic:

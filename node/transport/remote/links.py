@@ -94,9 +94,8 @@ class RemoteLinks:
 
     def open(self, device: int, endpoint: Endpoint, *, delay_s: float = 0.0) -> None:
         """Open the link to a neighbour; delay_s: how long to let the neighbour dial first."""
-        link = Link(
-            self._settings, self._router, endpoint, partial(self._watch, device), dial_s=monotonic() + delay_s
-        )
+        watch, dial_s = partial(self._watch, device), monotonic() + delay_s
+        link = Link(self._settings, self._router, endpoint, watch, device=device, dial_s=dial_s)
         self._remotes[device] = _Remote(link)  # first, so that it is closed also if the address is invalid
         self.update(device)
 

@@ -15,7 +15,7 @@ from protocol.radio.delivery import Delivery
 from protocol.radio.modulation import ROBUST
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.radio.replay import Replay
-from protocol.wire.messages.base import Flops, Message, Working, describe_error
+from protocol.wire.messages.base import PROTOCOL_VERSION, Flops, Message, Working, describe_error
 from protocol.wire.messages.mean_model import MeanModel, Receipt
 
 GpuAssignment: TypeAlias = NonNegativeInt | Literal["seen"] | None
@@ -53,6 +53,8 @@ class Refuse(Message):
 
     kind: Literal["refuse"] = "refuse"
     reason: str
+    protocol: int = PROTOCOL_VERSION
+    """Release 0.4 takes this field for another protocol, and exits with 1, which does not stop its unit."""
 
 
 class DataAgreed(Message):
@@ -289,6 +291,8 @@ class Stop(Message):
     """Reason if the run failed, in which case nothing is written; empty if a user stopped the run."""
     bad_input: bool = False
     """Whether the device is refused for its own data, while the run continues."""
+    is_final: bool = False
+    """Whether later runs will refuse it, too."""
 
 
 class Bye(Message):

@@ -114,7 +114,7 @@ def test_revoked_device_is_told_cut_and_replaced(fleet, monkeypatch):
     ask(old, Hello(pid=1, host="old"))
     with monitored(old, zmq.Event.DISCONNECTED) as ends:
         update_invitations(fleet.folder, 3, replace=[1])
-        assert from_coordinator(old.recv()) == Stop(failure=REVOKED, bad_input=True)
+        assert from_coordinator(old.recv()) == Stop(failure=REVOKED, bad_input=True, is_final=True)
         assert ends.poll(WAIT_MS)
     with pytest.raises(BadInput, match="was revoked"):
         waiting.wait_for_coordinator(fleet.url, key, 30)
