@@ -112,8 +112,10 @@ class Participant:
             self.files.finished = Finished(
                 time_s=time(), rounds=rounds, score_name=self.score_name, score=score
             )
-        parameters = save_parameters(self.averager.model, welcome, self.files)
-        on_saved()
+        parameters, saves = "", welcome.experiment.rounds > 0
+        if saves:
+            parameters = save_parameters(self.averager.model, welcome, self.files)
+            on_saved()
         self.files.finish()
         has_choice = welcome.experiment.transport.kind in ("zmq", "gloo")
         done = Done(
@@ -121,7 +123,7 @@ class Participant:
             device=welcome.device,
             rounds=rounds,
             parameters=parameters,
-            lacks_model=self.files.lacks_model or not parameters,
+            lacks_model=self.files.lacks_model or (saves and not parameters),
             alone_after=alone_after,
             why_early=why_early,
             warnings=take_warnings(),
