@@ -1,6 +1,7 @@
 """Slows the restarts of a site that cannot take part in a run; its unit restarts it after a fixed time."""
 # See docs/decisions/0110-a-refused-site-tries-again.md
 
+import os
 import re
 import threading
 from pathlib import Path
@@ -26,11 +27,12 @@ def back_off(
         if not file.exists() or file.read_bytes() != record:
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_bytes(record)
+            os.utime(file, (time(), time()))  # a file server has a clock of its own
             return
         pause_s = min(max(MIN_PAUSE_WALL_S, time() - file.stat().st_mtime), MAX_PAUSE_WALL_S)
     except (OSError, BadInput):
         pause_s = MIN_PAUSE_WALL_S
     say(f"ending in {pause_s:.0f} s or with this run, so that a service does not retry too often")
     end_s = monotonic() + pause_s
-    while monotonic() < end_s and not (control.absent or terminated.is_set()):
+    while monotonic() < end_s and not (control.was_away or terminated.is_set()):
         terminated.wait(SLICE_WALL_S)

@@ -239,6 +239,12 @@ class Control:
             self._lifeline_redial.dial_if_due(self._url)
         return self._absent_since is not None
 
+    @property
+    def was_away(self) -> bool:
+        """Whether the coordinator has gone since this device last joined it; a new one may be there."""
+        _ = self.absent  # reads the events
+        return self._was_away
+
     def _attend_connection(self) -> None:
         """Replace a connection that ZeroMQ has given up, and check the path of one that is stuck."""
         is_there, follower = not self.absent, self._follower

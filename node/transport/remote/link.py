@@ -12,6 +12,7 @@ dialed; without keys, a link is direct or has no route.
 # See docs/decisions/0075-links-find-their-own-route.md
 
 from collections.abc import Callable, Iterable
+from time import monotonic
 from typing import NamedTuple
 
 import zmq
@@ -28,8 +29,8 @@ CLOSED_WALL_S = 1.0
 """A neighbour that has closed its connections counts as dead unless it is back within this time."""
 PROGRESS_BYTES = 1024
 """Bytes of an incomplete message that count as progress; more than a handshake or a heartbeat."""
-EARLY_BYTES, NUM_STALLS = 4096, 3
-"""Large packets are lost if so many connections in a row stall, each new one within its first bytes."""
+NUM_STALLS, EARLY_BYTES, EARLY_WALL_S = 3, 4096, 60.0
+"""Large packets are lost if so many connections in a row stall, each new one so early."""
 DISTANT_WALL_S, SLOW_BYTES_PER_S = 0.005, 100e6 / 8
 """A link with a longer round trip and a lower throughput is slow. On a near one, the throughput that was
 measured may only show that frames were small."""
@@ -74,7 +75,7 @@ class Link:
         self._last: dict[Route, Connection] = {}
         self._received_bytes = 0
         self._was_closed = False
-        self._device, self._num_stalls = device, 0
+        self._device, self._num_stalls, self._stalled_s = device, 0, 0.0
         self._before_stall: list[Connection] = []
         """The connections at the last stall; a single outage stalls them all."""
         self.route: Route | None = None
@@ -205,7 +206,9 @@ class Link:
     def _count_stall(self, connection: Connection) -> None:
         if connection.state.has_unacknowledged and connection not in self._before_stall:
             self._before_stall = list(self._connections)
-            self._num_stalls = 1 if connection.state.bytes_acked > EARLY_BYTES else self._num_stalls + 1
+            is_soon, self._stalled_s = monotonic() < self._stalled_s + EARLY_WALL_S, monotonic()
+            is_early = is_soon and connection.state.bytes_acked <= EARLY_BYTES
+            self._num_stalls = self._num_stalls + 1 if is_early else 1
             if self._num_stalls == NUM_STALLS:
                 warn(describe_large_loss(f"device {self._device}"))
 
