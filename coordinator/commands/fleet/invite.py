@@ -88,7 +88,7 @@ def invite(
     Example: hearsay invite experiment.toml --address coordinator.example.org:7470
     """
     with report_errors(result_on_stdout=False):
-        from coordinator.commands.fleet.issuing import update_invitations
+        from coordinator.commands.fleet.issuing import RELAY_KEY, update_invitations
         from coordinator.launch.invited import invitations_of
         from coordinator.launch.launcher import require_zmq
         from protocol.experiment.files.toml_file import load
@@ -125,6 +125,8 @@ def invite(
         _say_written(written, has_script=bool(experiment and experiment.has_script))
         if experiment is None:
             return
+        if 0 < len(new := [one for one in written if one.name != RELAY_KEY]) < experiment.devices:
+            _explain_growth(folder, new)
         typer.echo(
             f"{len(found.admitted)} invitations are valid, and {len(found.revoked)} revoked; sites "
             f"connect to {found.url}" + (f", and the relay at {found.relay}" if found.relay else "")
@@ -132,6 +134,20 @@ def invite(
         _warn_of_short_wait(experiment)
         words = [str(file), *(word for one in overrides or () for word in ("--set", one))]
         typer.echo(f"next: hearsay run {shlex.join(words + (['--invitations', str(out)] if out else []))}")
+
+
+def _explain_growth(folder: Path, new: list[Path]) -> None:
+    """Say when further sites can join: a run starts only once all its devices have invitations."""
+    from protocol.host.network.own_runs import own_runs
+
+    is_running = any(
+        run.invitations and run.invitations.parent.resolve() == folder.resolve() for run in own_runs()
+    )
+    which = "the run in progress" if is_running else "a run that has already started"
+    typer.echo(
+        f"{', '.join(file.stem.replace('-', ' ') for file in new)} can only join the next run, since {which} "
+        "keeps its number of devices; runtime.start_devices reserves places (docs/fleet.md)"
+    )
 
 
 def _invite_peers(folder: Path, experiment: "Experiment", peers: list[str], relay: str) -> None:
