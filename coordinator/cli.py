@@ -12,6 +12,7 @@ from coordinator.commands.doctor.command import doctor
 from coordinator.commands.fleet.invite import invite
 from coordinator.commands.fleet.join import join
 from coordinator.commands.fleet.relay import relay
+from coordinator.commands.fleet.status import status
 from coordinator.commands.init.command import init
 from coordinator.commands.launch import launch
 from coordinator.commands.link.command import link
@@ -57,6 +58,7 @@ app.command(rich_help_panel=_MODELS)(generate)
 app.command(rich_help_panel=_DEPLOY)(invite)
 app.command(rich_help_panel=_DEPLOY)(join)
 app.command(rich_help_panel=_DEPLOY)(relay)
+app.command(rich_help_panel=_DEPLOY)(status)
 app.add_typer(render, name="render", rich_help_panel=_DEPLOY)
 app.command(rich_help_panel=_TOOLS)(doctor)
 app.command(rich_help_panel=_TOOLS)(link)

@@ -16,6 +16,7 @@ from coordinator.control.interrupt import Interrupt
 from coordinator.control.recorder import View
 from coordinator.control.relay import relay_of_run
 from coordinator.control.roster import Roster
+from coordinator.control.run_status import keeping_run_status
 from coordinator.control.server import Server, control_socket
 from coordinator.launch.fork_server import server_socket
 from coordinator.launch.invited import launcher_to_resume
@@ -264,6 +265,7 @@ def _serve(
     keys, join_key = launcher.keys()
     experiment = with_worker_size(folder.experiment, prepared.worker_size)
     with (
+        keeping_run_status(folder),
         zmq.Context() as context,
         control_socket(context, launcher.bind, keys, num_devices=experiment.devices) as (socket, url),
         relay_of_run(launcher.relay, url, keys, experiment.runtime.keepalive_wall_s) as relay,

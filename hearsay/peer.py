@@ -7,7 +7,7 @@ import gc
 import os
 import shlex
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from pathlib import Path
 from threading import Event
@@ -251,26 +251,31 @@ def _find_run(
     if file is not None and _is_invitation(file):
         from protocol.host.network.peer_invitations import has_no_coordinator
 
+        place = Path(folder) if folder else None
         if has_no_coordinator(file):
             from hearsay.standalone.invited import read_setup
             from hearsay.standalone.session import open_session
 
-            return open_session(read_setup(file, terminated, Path(folder) if folder else None))
+            return _as_site(lambda: open_session(read_setup(file, terminated, place)), place)
         from coordinator.commands.fleet.waiting import wait_for_coordinator
         from node.script.session import with_coordinator
         from protocol.host.network.invitations import Invitation
 
         invitation = Invitation.read(file)
-        wait_for_coordinator(invitation.coordinator, invitation.key, CONNECT_WALL_S)
         given = {
             "coordinator": invitation.coordinator,
             "invitation": file,
             "parts": Path.cwd(),
             "connect-wall-s": CONNECT_WALL_S,
-            "folder": folder and Path(folder),
+            "folder": place,
         }
         options = [f"--{name}={value}" for name, value in given.items() if value]
-        return with_coordinator(options, terminated, source=str(file))
+
+        def connect() -> AbstractContextManager[Session[Supervisor]]:
+            wait_for_coordinator(invitation.coordinator, invitation.key, CONNECT_WALL_S)
+            return with_coordinator(options, terminated, source=str(file))
+
+        return _as_site(connect, place)
     if file is not None and (_has_other_ranks() or "TORCHELASTIC_RUN_ID" in os.environ):
         from hearsay.standalone.ranks import among_ranks
 
@@ -281,6 +286,18 @@ def _find_run(
     if file is not None:
         note(f"this script runs alone; for the devices of {file}, start it with hearsay launch or torchrun")
     return None
+
+
+@contextmanager
+def _as_site(
+    connect: Callable[[], AbstractContextManager[Session[Supervisor]]], folder: Path | None
+) -> Iterator[Session[Supervisor]]:
+    from node.control.control import Leave
+    from protocol.host.status import keeping_status
+    from protocol.stored.site import status_folder
+
+    with keeping_status(status_folder(folder), Leave), connect() as session:
+        yield session
 
 
 def _has_other_ranks() -> bool:

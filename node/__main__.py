@@ -35,8 +35,11 @@ from protocol.host.notes import name_program, say
 from protocol.host.out_of_memory import explain_out_of_memory
 from protocol.host.output import require_output, tolerate_lost_output
 from protocol.host.own_code import explain_own_error
+from protocol.host.status import keeping_status
 from protocol.host.storage.user_folders import stand_in_for_account
+from protocol.metrics import serving_metrics
 from protocol.radio.packet_errors import PacketErrorTable
+from protocol.stored.site import status_folder
 from protocol.wire.node_calls import ExportRequest, GenerationRequest, PredictionRequest
 
 EXIT_SIGNAL = 128
@@ -95,6 +98,7 @@ def create_parser() -> argparse.ArgumentParser:
         help="write the model of a finished run to a folder",
     )
     add_device_options(parser)
+    parser.add_argument("--metrics", default="", help=argparse.SUPPRESS)  # from `hearsay join`
     parser.add_argument(
         "--worker",
         type=int,
@@ -109,7 +113,14 @@ def main(arguments: list[str] | None = None) -> int:
     """Run one device, or prepare or inspect a run; return the exit code."""
     args = create_parser().parse_args(arguments)
     is_users = args.generate or args.predict or args.export or args.invitation
-    return exit_code_of(partial(_run, args), "hearsay" if is_users else "node")
+    return exit_code_of(
+        partial(_run_site if args.invitation else _run, args), "hearsay" if is_users else "node"
+    )
+
+
+def _run_site(args: argparse.Namespace) -> int:
+    with serving_metrics(args.metrics), keeping_status(status_folder(args.folder), Leave):
+        return _run(args)
 
 
 def _run(args: argparse.Namespace) -> int:

@@ -33,6 +33,7 @@ from node.host.turns import once, pause
 from node.learning.model.flat_model import FlatModel
 from node.peers.membership import Membership
 from node.records.outputs import Reporter, save_parameters, write_parameters
+from node.records.site_status import follow_rounds
 from node.transport.transport import Transport
 from protocol.data.stored import StoredData
 from protocol.errors import EndedAlone, HearsayError
@@ -41,6 +42,7 @@ from protocol.experiment.files.own_options import device_parts
 from protocol.experiment.sized import method_of
 from protocol.host.notes import say, take_warnings
 from protocol.host.own_code import code_hash
+from protocol.host.status import StatusKeeper, own_status
 from protocol.link.channel import frame_layout
 from protocol.stored.site_models import Finished
 from protocol.wire.messages.from_coordinator import Start, Welcome
@@ -64,6 +66,7 @@ class Participant:
     score_name: str
     metrics: dict[str, float] = field(default_factory=dict)
     """The last reported value of each metric."""
+    status: StatusKeeper = field(default_factory=own_status)
 
     def create_reporter(self, *, has_own_test: bool = False) -> Reporter:
         """Return the reporter of this device's rounds."""
@@ -74,7 +77,9 @@ class Participant:
 
     def resume(self) -> int:
         """Continue where the start says, after any checkpoint has been loaded; return the first round."""
-        return self.averager.resume(self.start.resume) if self.start.resume else 0
+        first_round = self.averager.resume(self.start.resume) if self.start.resume else 0
+        self.status.update(round=first_round)
+        return first_round
 
     def find_routes(self, round_: int) -> None:
         """Find the routes of links to other hosts before the first round, and report them; raises Leave."""
@@ -104,6 +109,7 @@ class Participant:
         the wait for Bye.
         """
         control, welcome, transport = self.session.supervisor, self.welcome, self.transport
+        self.status.update(state="finishing")
         alone_after = self.averager.alone_after(rounds)
         if alone_after is not None and (coordinator := self.session.coordinator):  # whose run may be over
             coordinator.grace_s = min(coordinator.grace_s, welcome.experiment.runtime.liveness_wall_s)
@@ -134,12 +140,18 @@ class Participant:
             transport.serve_links()
             attend()
 
+        if done.lacks_model:
+            self.status.fail("the model cannot be stored; free disk space for the site folder")
         transport.leave()
         control.wait_for_bye(done, serve)
         if control.absent and has_finished:
             transport.flush(FLUSH_WALL_S)  # without Bye, neighbours may still need the last frames
         if self.session.place.is_site and has_finished and done.lacks_model:
             _keep_saving(self.averager.model, welcome, self.files, control, done)
+        if has_finished and not self.averager.model.is_finite:
+            self.status.fail("training has diverged: the parameters are not finite")
+        elif not self.files.lacks_model:
+            self.status.update(state="finished" if has_finished else "stopped", round=rounds)
         return done
 
 
@@ -175,6 +187,10 @@ def take_part(
         payload_bytes=frame_layout(experiment, len(part.values), part.num_statistics).payload_bytes,
         **announced,
     )
+    status = own_status()
+    status.folder = session.place.folder  # the default one is named after the run
+    status.update(run_id=welcome.run_id, device=welcome.device, rounds=experiment.planned_rounds)
+    status.update(state="waiting", detail="for the other sites")
     with (
         open_run_files(session.coordinator, welcome, session.place.folder) as files,
         get_ready(session, ready) as (transport, start),
@@ -211,6 +227,8 @@ def take_part(
             is_site=session.place.is_site,
             on_connected=take_first_model,
         )
+        if averager.outages:
+            follow_rounds(status, averager.outages)
         yield Participant(session, welcome, start, transport, files, averager, ready.score.name)
 
 

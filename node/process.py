@@ -29,6 +29,7 @@ from protocol.host.network.keys import JoinKey
 from protocol.host.notes import say
 from protocol.host.out_of_memory import OutOfMemory, explaining_out_of_memory
 from protocol.host.own_code import explain_own_error
+from protocol.host.status import own_status
 from protocol.host.system import raise_descriptor_limit
 from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wire.messages.from_device import Failed
@@ -92,6 +93,7 @@ def serve(
             if not shows_progress or isinstance(error, SiteUnusable):
                 raise
             say(str(error))
+            own_status().fail(str(error))
             back_off(control, terminated, folder, run_id, str(error))
             raise CannotJoin(str(error)) from error
 
@@ -156,6 +158,7 @@ class _Worker:
 def run_and_report(session: Session[Supervisor], *, is_invited: bool = False) -> int:
     """Run one device; if it fails, send the reason to its supervisor."""
     control, welcome = session.supervisor, session.welcome
+    own_status().update(run_id=welcome.run_id, device=welcome.device)
     try:
         if welcome.experiment.has_script:
             raise BadInput(
@@ -178,9 +181,8 @@ def run_and_report(session: Session[Supervisor], *, is_invited: bool = False) ->
         own = explain_missing(error) or explain_own_error(error)
         if not own:
             traceback.print_exc()
-        control.send_last(
-            Failed(reason=own or f"{type(error).__name__}: {error}", bad_input=bool(own), is_exception=True)
-        )
+        own_status().fail(reason := own or f"{type(error).__name__}: {error}")
+        control.send_last(Failed(reason=reason, bad_input=bool(own), is_exception=True))
         if own and is_invited:
             raise BadInput(own) from error
         return EXIT_FAILED

@@ -13,6 +13,13 @@ Overrides = Annotated[
 Figure = Annotated[
     bool, typer.Option("--figure/--no-figure", help="Draw report.png, which takes a few seconds.")
 ]
+Metrics = Annotated[
+    str,
+    typer.Option(
+        metavar="[HOST:]PORT",
+        help="Serve Prometheus metrics, on 127.0.0.1 unless HOST is given. See docs/monitoring.md.",
+    ),
+]
 AsJson = Annotated[
     bool,
     typer.Option(

@@ -17,7 +17,7 @@ from coordinator.commands.fleet.join import (
     device_options,
     refuse_addresses,
 )
-from coordinator.commands.options import File, Overrides
+from coordinator.commands.options import File, Metrics, Overrides
 from coordinator.commands.script_command import WithScript, command_after_dashes
 
 render = typer.Typer(help="Write files for Docker Compose, Slurm, Kubernetes or systemd.")
@@ -154,6 +154,7 @@ def systemd(
     out: Out = None,
     force: Force = False,
     keepalive_wall_s: Keepalive = 0,
+    metrics: Metrics = "",
 ) -> None:
     """Write a systemd unit that keeps a site running across reboots.
 
@@ -167,6 +168,7 @@ def systemd(
         from protocol.errors import BadInput
         from protocol.host.network.invitations import RelayKey, parse_address
         from protocol.host.network.peer_invitations import has_no_coordinator, read_invitation
+        from protocol.metrics import metrics_address
 
         options = device_options(port, advertise, folder)
         if coordinator:
@@ -176,6 +178,9 @@ def systemd(
         if relay and options:
             raise BadInput(f"{options[0]}: has no effect with --relay")
         options += [f"--keepalive-wall-s={keepalive_wall_s}"] * bool(keepalive_wall_s)
+        if metrics:
+            metrics_address(metrics)
+            options.append(f"--metrics={metrics}")
         what = (
             f"relay at {RelayKey.read(invitation).url}"
             if relay

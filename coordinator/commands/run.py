@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from coordinator.commands.exits import EXIT_SIGNAL, report_errors
-from coordinator.commands.options import AsJson, Figure, File, Overrides
+from coordinator.commands.options import AsJson, Figure, File, Metrics, Overrides
 from coordinator.commands.results.serve import Port
 from protocol.errors import BadInput, RunError
 from protocol.host.network.addresses import MAX_PORT
@@ -145,6 +145,7 @@ def run(
     as_json: AsJson = False,
     live: Live = False,
     port: Port = None,
+    metrics: Metrics = "",
 ) -> None:
     """Run an experiment, by default with one process per device.
 
@@ -166,6 +167,7 @@ def run(
     from protocol.experiment.experiment import Experiment
     from protocol.experiment.files.toml_file import load, load_stages
     from protocol.experiment.workers import full_worker_size
+    from protocol.metrics import serving_metrics
 
     console = open_console(stderr=as_json)
     # The replicas start anyway: they must learn why there is no run.
@@ -220,6 +222,7 @@ def run(
         with (
             Interrupt.caught() as interrupt,
             serving_page(out or Path("runs"), console, live=live, port=port),
+            serving_metrics(metrics),
         ):
             if as_many_as:
                 number = count_addresses(as_many_as, experiment.runtime.join_wall_s, interrupt)
@@ -263,6 +266,7 @@ def resume(
     as_json: AsJson = False,
     live: Live = False,
     port: Port = None,
+    metrics: Metrics = "",
 ) -> None:
     """Resume an interrupted run, or extend a finished one.
 
@@ -275,6 +279,7 @@ def resume(
     from coordinator.control.interrupt import Interrupt
     from coordinator.results.folder.run_folder import has_run, is_unfinished, owes_models
     from coordinator.terminal.console import open_console
+    from protocol.metrics import serving_metrics
     from protocol.stored.reading import stored_experiment
 
     console = open_console(stderr=as_json)
@@ -282,7 +287,7 @@ def resume(
         is_finished = has_run(folder) and not (is_unfinished(folder) or owes_models(folder))
         if rounds is None and is_finished and not stored_experiment(folder).has_script:
             raise BadInput(f"{folder}: this run is finished; give it more rounds with --rounds N")
-        with serving_page(folder, console, live=live, port=port):
+        with serving_page(folder, console, live=live, port=port), serving_metrics(metrics):
             summary = _continue(folder, console, interrupt, figure=figure, rounds=rounds)
     print_outcome(console, interrupt, summary, folder, as_json=as_json)
 

@@ -51,6 +51,7 @@ from protocol.experiment.workers import worker_size
 from protocol.host.loss import Loss, left_after
 from protocol.host.network.relay_tickets import RelayAccess
 from protocol.host.out_of_memory import sigkill_hint
+from protocol.host.status import own_status
 from protocol.host.storage.run_files import folder_id
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.messages.base import PROTOCOL_VERSION, Working
@@ -300,6 +301,7 @@ class Roster:
         return OutgoingMessage(member.peer, Stop(failure=reason, bad_input=True))
 
     def _notice(self, device: int | None, line: str) -> None:
+        own_status().note("last_error", line)
         if self._noticed.get(device) != line:
             self._noticed[device] = line
             self.notices.append(line)

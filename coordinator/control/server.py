@@ -21,6 +21,7 @@ from coordinator.control.membership.restarts import Restarts
 from coordinator.control.membership.returns import can_return
 from coordinator.control.recorder import Recorder, View
 from coordinator.control.roster import CLOSED, Roster, RunPhase
+from coordinator.control.run_status import update_run_status
 from coordinator.control.start.script_runs import LateScripts, early_end
 from coordinator.control.traffic_meter import TrafficMeter
 from coordinator.results.folder.run_folder import RunFolder
@@ -35,6 +36,7 @@ from protocol.host.network.keys import JoinKey, KeyPair
 from protocol.host.network.large_messages import LARGE_LOST, describe_large_loss
 from protocol.host.out_of_memory import sigkill_hint
 from protocol.host.running_clock import RunningClock
+from protocol.host.status import LOOK_WALL_S, own_status
 from protocol.host.storage.unsent import take_unsent
 from protocol.wire.deflate import inflate
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
@@ -145,7 +147,7 @@ class Server:
         self._num_logged = 0
         """Rounds that devices know to be logged."""
         self._acknowledged_s = 0.0
-        self._done_s = float("-inf")
+        self._done_s = self._status_s = float("-inf")
         self._restarts = Restarts(roster.experiment.runtime.restarts)
         self._watched: Sequence[int] = []
         self._poller = zmq.Poller()
@@ -230,6 +232,9 @@ class Server:
             elif self._roster.phase is RunPhase.GATHERING and now_s > join_deadline:
                 raise RunError(self._who_is_missing(processes.logs))
             self._log_traffic(now_s)
+            if now_s >= self._status_s + LOOK_WALL_S:
+                self._status_s = now_s
+                update_run_status(self._roster, self._folder.history, now_s)
             self._view.tick()
         self._send(self._last_messages, holds_last=False)
         for member in self._roster.members:
@@ -463,6 +468,7 @@ class Server:
         changed, self._roster.changed = self._roster.changed, []
         for member in changed:
             if member.lost:
+                own_status().note("last_error", f"device {member.device} was lost: {member.lost}")
                 self._files.drop_draft(member.device)
                 self._recorder.died(member, member.lost, ran_elsewhere=not self._watched)
             else:

@@ -8,10 +8,14 @@ from dataclasses import replace
 from pathlib import Path
 
 from node.__main__ import Termination, exit_code_of
+from node.control.control import Leave
 from node.host.site_progress import SiteProgress
 from protocol.errors import BadInput
 from protocol.host.output import tolerate_lost_output
+from protocol.host.status import keeping_status, own_status
 from protocol.host.storage.user_folders import stand_in_for_account
+from protocol.metrics import serving_metrics
+from protocol.stored.site import status_folder
 
 
 def run_site(arguments: list[str] | None = None) -> int:
@@ -21,7 +25,13 @@ def run_site(arguments: list[str] | None = None) -> int:
     parser.add_argument("--folder", type=Path)
     parser.add_argument("--port", type=int, default=0)
     parser.add_argument("--wait-wall-s", type=float)
+    parser.add_argument("--metrics", default="")
     args, terminated = parser.parse_args(arguments), Termination()
+    with serving_metrics(args.metrics), keeping_status(status_folder(args.folder), Leave):
+        return _run(args, terminated)
+
+
+def _run(args: argparse.Namespace, terminated: Termination) -> int:
     gc.disable()  # collections would take a third of the time that torch needs to load
     from hearsay.standalone.invited import read_setup
     from hearsay.standalone.session import open_session
@@ -43,6 +53,7 @@ def run_site(arguments: list[str] | None = None) -> int:
                 raise supervisor.no_run_left(f"device {setup.device} has done all rounds")
         elif done and done.parameters and (done.why_early or done.rounds == setup.experiment.rounds):
             sys.stderr.write(f"hearsay: {setup.run_id} is finished; the model is in {place.folder}\n")
+            own_status().update(state="finished", run_id=setup.run_id, device=setup.device, round=done.rounds)
             return 0
         progress = SiteProgress(session.welcome)
         progress.joined()

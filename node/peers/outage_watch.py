@@ -29,6 +29,11 @@ class OutageWatch:
     control: Supervisor
     _is_announced: bool = False
 
+    @property
+    def is_isolated(self) -> bool:
+        """Whether the site has lost all neighbours for more than a moment."""
+        return self._is_announced
+
     def end_round(self, round_: int, missing: Mapping[int, str]) -> None:
         """Note which frames of a round are missing, and why."""
         # A codec with a memory also counts a frame there of which it has mixed a part.

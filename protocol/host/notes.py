@@ -28,7 +28,10 @@ def warn(line: str) -> None:
 
     Leave out the device's number and the round, so that the summary can merge equal warnings.
     """
+    from protocol.host.status import own_status  # a script that runs alone loads no pydantic
+
     say(f"warning: {line}")
+    own_status().note("last_warning", line)
     _unreported.set((*_unreported.get(), line[:MAX_WARNING_CHARACTERS].encode(errors="replace").decode()))
 
 

@@ -11,6 +11,7 @@ import pytest
 from protocol.host.network.invitations import CoordinatorKey, Invitation
 from tests.support.fleet import NO_EXEC
 from tests.support.runs import RUN_WALL_S, end_session, events, wait_until
+from tests.support.status import scrape, status_of
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
@@ -22,6 +23,7 @@ def free_address():
 
 def test_sites_join_and_one_is_replaced(commands, hold, tmp_path):
     out, invitations = tmp_path / "run", tmp_path / "experiment.invitations"
+    ports = {name: free_address().partition(":")[2] for name in ("relay", "run", "site0")}
     with ExitStack() as stack:
 
         def start(*words, cwd=tmp_path):
@@ -41,23 +43,49 @@ def test_sites_join_and_one_is_replaced(commands, hold, tmp_path):
             return join_again(name)
 
         def join_again(name):
-            return start("join", "invitation", "--folder", "model", cwd=tmp_path / name)
+            return start(
+                "join",
+                "invitation",
+                "--folder",
+                "model",
+                f"--metrics={ports.get(name, '')}",
+                cwd=tmp_path / name,
+            )
 
         finish(start("init", "--example", "sites"))
         finish(start("invite", "--address", free_address(), "--relay", free_address()))
-        relay = start("relay", invitations / "relay.key")
+        relay = start("relay", invitations / "relay.key", "--metrics", ports["relay"])
         assert "relaying at" in relay.stderr.readline()
         hold.after(3)
         sites = [join(device, f"site{device}") for device in range(3)]
         assert "waiting for hearsay run at" in sites[0].stderr.readline()
-        first = start("run", "experiment.toml", "--set", "rounds=30", "--out", out, "--no-figure")
+        assert scrape(ports["site0"])["hearsay_healthy"] == 1
+        assert scrape(ports["relay"])["hearsay_relay_bytes_total"] == 0
+        first = start(
+            "run",
+            "experiment.toml",
+            "--set",
+            "rounds=30",
+            "--out",
+            out,
+            "--no-figure",
+            "--metrics",
+            ports["run"],
+        )
         wait_until(lambda: len({e["device"] for e in events(out, "report")}) == 3, first)
+        wait_until(lambda: all(scrape(ports[one]).get("hearsay_round") for one in ("run", "site0")), first)
+        wait_until(
+            lambda: status_of(out)["state"] == status_of(tmp_path / "site0/model")["state"] == "training",
+            first,
+        )
         first.kill()
         first.wait(RUN_WALL_S)
+        assert status_of(out)["state"] == "dead"
 
         finish(start("invite", "--replace", "2"))
         second = start("resume", out, "--no-figure", "--json")
         assert "this invitation was revoked" in finish(sites[2], 2).splitlines()[-1]
+        assert "revoked" in status_of(tmp_path / "site2/model")["last_error"]["message"]
         shutil.copy(tmp_path / "site2/site-2.csv", tmp_path)
         sites[2] = join(2, "other")
         wait_until(lambda: events(out, "returned"), second)

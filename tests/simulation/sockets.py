@@ -95,7 +95,9 @@ class Session(End):
 
     def __init__(self, socket, port):
         get = socket.options.get
-        keepalive = get(zmq.TCP_KEEPALIVE) and (get(zmq.TCP_KEEPALIVE_INTVL), get(zmq.TCP_KEEPALIVE_CNT))
+        keepalive = get(zmq.TCP_KEEPALIVE) and tuple(
+            map(get, (zmq.TCP_KEEPALIVE_IDLE, zmq.TCP_KEEPALIVE_INTVL, zmq.TCP_KEEPALIVE_CNT))
+        )
         super().__init__(socket, port, keepalive, get(zmq.TCP_MAXRT, inf) / 1000)
         self.user = self.routing_id = None
         self.is_ready = False

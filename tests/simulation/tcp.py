@@ -23,7 +23,7 @@ class End:
     """One end of a connection. Its owner has `on_message(end, parts)` and `on_close(end)`."""
 
     def __init__(self, owner, port, keepalive=None, max_retry_s=inf):
-        """keepalive: the interval of probes, and how many may remain unanswered."""
+        """keepalive: the idle time before probes, their interval, and how many may remain unanswered."""
         self.owner, self.process, self.port = owner, owner.process, port
         self.host, self.world = self.process.host, self.process.world
         self.descriptor = self.world.new_descriptor(self)
@@ -131,7 +131,7 @@ class End:
             self.world.after(self._keepalive[0] - idle_s, self._probe)
 
     def _probe(self):
-        interval_s, max_probes = self._keepalive
+        _, interval_s, max_probes = self._keepalive
         if not self.is_open:
             return
         if not self._unacknowledged:  # else the retransmission timer runs instead

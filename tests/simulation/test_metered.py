@@ -42,6 +42,8 @@ def test_sites_are_quiet_in_long_steps_and_still_stop_at_once(mode, monkeypatch)
         monkeypatch.setattr(End, "write", lambda end, parts: written.append(parts) or write(end, parts))
         fleet.world.run_for(20)
         assert 0 < len(written) <= 9
+        ends = [one for one in fleet.world.descriptors.values() if isinstance(one, End) and one.is_open]
+        assert {end._keepalive[0] for end in ends if end._keepalive} == {20}
         fleet.processes[COORDINATOR if mode == "sites" else 0].signal(signal.SIGTERM)
         fleet.world.run(lambda: not fleet.processes[0].is_alive, limit_s=5)
 

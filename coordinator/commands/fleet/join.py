@@ -12,6 +12,7 @@ from typing import Annotated, NoReturn, TypeAlias
 import typer
 
 from coordinator.commands.exits import EXIT_SIGNAL, report_errors
+from coordinator.commands.options import Metrics
 from protocol.errors import BadInput
 from protocol.host.network.addresses import MAX_PORT, is_host
 
@@ -69,6 +70,7 @@ def join(
         ),
     ] = None,
     keepalive_wall_s: Keepalive = 0,
+    metrics: Metrics = "",
 ) -> None:
     """Join a run as one site, with the data in the current folder.
 
@@ -81,9 +83,13 @@ def join(
         from protocol.host.extras import require_torch
         from protocol.host.network.invitations import parse_address
         from protocol.host.network.peer_invitations import PeerInvitation, read_invitation
+        from protocol.host.status import keeping_status
+        from protocol.metrics import serving_metrics
+        from protocol.stored.site import status_folder
         from protocol.stored.site_models import adopt_model
 
         found, options = read_invitation(invitation), device_options(port, advertise, folder)
+        options += [f"--metrics={metrics}"] * bool(metrics)
         if folder:
             with suppress(
                 OSError
@@ -96,12 +102,13 @@ def join(
             _become("hearsay.standalone", [*options, "--", str(invitation)])
         url = parse_address(coordinator, "--coordinator") if coordinator else found.coordinator
         require_torch()
-        if port:
-            _require_free_ports(port)  # later, the failure of one device would refuse the whole run
         try:
-            wait_for_coordinator(
-                url, found.key, inf if wait_wall_s is None else wait_wall_s, keepalive_wall_s
-            )
+            with serving_metrics(metrics), keeping_status(status_folder(folder), device=found.device):
+                if port:
+                    _require_free_ports(port)  # later, the failure of one device would refuse the whole run
+                wait_for_coordinator(
+                    url, found.key, inf if wait_wall_s is None else wait_wall_s, keepalive_wall_s
+                )
         except KeyboardInterrupt:
             raise typer.Exit(EXIT_SIGNAL + signal.SIGINT) from None
         if invitation.stat().st_mode & 0o077:

@@ -9,9 +9,11 @@ import typer
 
 from coordinator.commands.exits import report_errors
 from coordinator.commands.fleet.join import Keepalive
+from coordinator.commands.options import Metrics
 from protocol.host.network.addresses import tcp_url
 
 LOOK_WALL_S = 0.1
+COUNTS = {"bytes": "Bytes forwarded.", "links": "Links connected.", "refused": "Connections refused."}
 
 
 def relay(
@@ -26,6 +28,7 @@ def relay(
         ),
     ] = "",
     keepalive_wall_s: Keepalive = 0,
+    metrics: Metrics = "",
 ) -> None:
     """Relay encrypted traffic between sites that cannot connect directly.
 
@@ -40,6 +43,13 @@ def relay(
         from coordinator.launch.invited import listening_address
         from protocol.host.network.invitations import RelayKey, parse_address
         from protocol.host.system import raise_descriptor_limit
+        from protocol.metrics import Sample, serving_metrics
+
+        def samples() -> list[Sample]:
+            totals: list[Sample] = [
+                (f"relay_{k}_total", text, {}, running.counts[k]) for k, text in COUNTS.items()
+            ]
+            return [("healthy", "1 while the relay runs.", {}, 1), *totals]
 
         key = RelayKey.read(file)
         host, port = listening_address(key.url)
@@ -50,6 +60,7 @@ def relay(
         with (
             Interrupt.caught() as interrupt,
             running_relay(host, port, bytes.fromhex(key.secret), keepalive_wall_s) as running,
+            serving_metrics(metrics, samples),
         ):
             typer.echo(
                 f"hearsay: relaying at {tcp_url(host, port)} for sites that connect to {key.url}; Ctrl-C "

@@ -12,6 +12,7 @@ from protocol.errors import BadInput
 from protocol.host.network.connections import monitored, use_key
 from protocol.host.network.invitations import KNOCK, REVOKED
 from protocol.host.network.keys import JoinKey
+from protocol.host.status import own_status
 
 PAUSE_WALL_S = 1.0
 ANSWER_WALL_S = 10.0
@@ -41,6 +42,7 @@ def wait_for_coordinator(url: str, key: JoinKey, wait_wall_s: float, pause_wall_
                 )
             if reason != said:
                 sys.stderr.write(f"hearsay: waiting for hearsay run at {url} ({reason})\n")
+                own_status().update(state="waiting", detail=f"for the coordinator at {url} ({reason})")
                 said = reason
         sleep(max(PAUSE_WALL_S, 0 if num_rejections else min(pause_wall_s, deadline - monotonic())))
 

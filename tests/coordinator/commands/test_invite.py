@@ -6,12 +6,14 @@ import socket
 import stat
 import subprocess
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from coordinator.launch.invited import InvitedLauncher
 from protocol.errors import BadInput
 from protocol.host.network.invitations import CoordinatorKey, Invitation, RelayKey
+from protocol.host.network.own_runs import OwnRun, this_process
 from protocol.host.network.relay_tickets import derive_relay_secret
 from tests.support.cli import invoke
 
@@ -33,6 +35,29 @@ def port(tmp_path, monkeypatch):
         port = unused.getsockname()[1]
         assert hearsay(f"invite --address 127.0.0.1:{port} --relay 127.0.0.1:{port}").exit_code == 0
         yield port
+
+
+def test_a_further_site_is_told_to_wait_for_the_next_run(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    assert "next run" not in hearsay("invite").output + hearsay("invite --out new").output
+    assert "device 3 can only join the next run, since a run" in hearsay("invite --set devices=4").output
+    running = OwnRun(url="", join_key=None, invitations=OWN.absolute(), process=this_process())
+    Path("hearsay").mkdir()
+    Path("hearsay/run.json").write_text(running.model_dump_json())
+    assert "since the run in progress" in hearsay("invite --set devices=5").output
+
+
+def test_a_unit_keeps_the_options_for_metrics_and_metered_links():
+    unit = hearsay(f"render systemd {FIRST} --metrics 9470 --keepalive-wall-s 240").output
+    assert "--metrics=9470" in unit
+    assert "--keepalive-wall-s=240" in unit
+    assert hearsay(f"render systemd {FIRST} --metrics x").exit_code == 2
+
+
+def test_a_metered_site_knocks_seldom():
+    with patch("coordinator.commands.fleet.waiting.sleep", side_effect=KeyboardInterrupt) as sleep:
+        hearsay(f"join {FIRST} --keepalive-wall-s 240")
+    sleep.assert_called_once_with(240)
 
 
 def test_each_file_has_only_its_own_secret(port):

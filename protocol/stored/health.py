@@ -1,0 +1,41 @@
+"""A status as operators see it: with a verdict, and with the model in use."""
+
+from contextlib import suppress
+from pathlib import Path
+
+from pydantic import BaseModel
+
+from protocol.errors import BadInput
+from protocol.host.status import Status
+from protocol.host.storage.run_files import parameters_file
+from protocol.stored.site_models import read_finished, site_models
+
+HEALTHY = ("waiting", "starting", "training", "finishing", "finished")
+
+
+class ModelInUse(BaseModel):
+    """The model with which `hearsay predict` would answer."""
+
+    run_id: str
+    age_s: float
+    score_name: str = ""
+    score: float | None = None
+
+
+class Health(Status):
+    """The output of `hearsay status`."""
+
+    healthy: bool
+    model: ModelInUse | None
+
+
+def health_of(status: Status, folder: Path | None, now_s: float) -> Health:
+    """Return the health of the process with a status and a folder; now_s: Unix time."""
+    model = None
+    for place, site in list(site_models(folder).items() if folder else ())[:1]:
+        with suppress(OSError, BadInput):
+            written_s = (place / parameters_file(site.device)).stat().st_mtime
+            model = ModelInUse(run_id=site.run_id, age_s=now_s - written_s)
+            if finished := read_finished(place):
+                model.score_name, model.score = finished.score_name, finished.score
+    return Health(**dict(status), healthy=status.state in HEALTHY, model=model)
