@@ -75,6 +75,19 @@ class Lock:
     __enter__, __exit__ = acquire, release
 
 
+class Observer(Thread):
+    """A thread that only watches. It draws no random numbers, so a seed gives the same run without it."""
+
+    def wake_in(self, delay_s):
+        self.process.after(delay_s, self._wake, self._wait_number)
+
+    join = nothing
+
+
+def _start_thread(name, target, *arguments):
+    return (Observer if name == "status" else Thread)(process(), partial(target, *arguments))
+
+
 class Executor(Closing):
     """A pool with one thread."""
 
@@ -189,7 +202,7 @@ IMPORTED = {
     time.sleep: lambda duration_s: running.thread.sleep(duration_s),
     threading: SimpleNamespace(**vars(threading) | {"Lock": _choose(threading.Lock, Lock)}),
     threading.get_ident: lambda: id(running.thread),
-    start_thread: lambda _, target, *arguments: Thread(process(), partial(target, *arguments)),
+    start_thread: _start_thread,
     ThreadPoolExecutor: Executor,
     protected: _protected,
     borrowed: lambda descriptor: nullcontext(process().world.descriptors[descriptor]),
