@@ -134,14 +134,16 @@ def main() -> None:
     """Measure the busiest site of each case over two keepalive intervals, and at least a minute."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.metered", description=__doc__)
     parser.add_argument("--keepalive-wall-s", type=int, default=240, help="0: the default settings")
+    parser.add_argument("--case", action="append", choices=[one.name for one in CASES], help="default: all")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     args = parser.parse_args()
     if not args.inside:
         setup = 'mount -t tmpfs none /run && echo 1 > /proc/sys/net/ipv4/ip_forward && exec "$@" --inside'
         sys.exit(subprocess.call(["unshare", "-rnm", "sh", "-c", setup, "sh", *sys.orig_argv]))
+    cases = [one for one in CASES if not args.case or one.name in args.case]
     wall_s = max(60, 2 * args.keepalive_wall_s)
     with ExitStack() as stack:
-        sites = {case.name: _start(case, args.keepalive_wall_s, stack) for case in CASES}
+        sites = {case.name: _start(case, args.keepalive_wall_s, stack) for case in cases}
         print(f"all sites have started; the measurement takes {1.5 * wall_s:g} s", flush=True)
         sleep(wall_s / 2)  # the pauses between dials grow to their limit
         before = {site: _count_bytes(site) for group in sites.values() for site in group}

@@ -322,6 +322,7 @@ class Control:
             _slow_down(one, wall_s)
             one.connect(self._url)
         self._wait_for_lifeline()
+        self._lifeline.get(zmq.EVENTS)  # the old connection ends only once its socket is used again
 
     def _wait_for_lifeline(self) -> None:
         deadline = self._clock() + GONE_WALL_S

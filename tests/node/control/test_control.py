@@ -1,13 +1,15 @@
 """The connection to the coordinator, against a real ROUTER socket: joining, messages and disconnects."""
 
 import os
+import socket
 import threading
 import zlib
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from time import monotonic
 from types import SimpleNamespace
 
+import psutil
 import pytest
 import zmq
 
@@ -17,6 +19,7 @@ from node.transport.transport import Outlook
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.runtime import Runtime
+from protocol.host.network.connections import borrowed
 from protocol.host.storage.run_files import EXPERIMENT, folder_id
 from protocol.host.storage.unsent import take_unsent
 from protocol.wire.messages.base import PROTOCOL_VERSION, pack
@@ -132,6 +135,23 @@ def until(condition):
             return False
         pause.wait(0.005)
     return True
+
+
+@pytest.mark.skipif(not hasattr(socket, "TCP_KEEPIDLE"), reason="the option has another name here")
+def test_no_connection_keeps_its_frequent_keepalives_on_a_metered_link(coordinator, control):
+    def idle_times():
+        control.wait(0)
+        for one in psutil.Process().net_connections():
+            if one.raddr and coordinator.url.endswith(f":{one.raddr.port}"):
+                with suppress(OSError), borrowed(one.fd) as stream:
+                    yield stream.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)
+
+    coordinator.router.set(zmq.ROUTER_HANDOVER, 1)  # as in a real coordinator
+    experiment = Experiment(runtime=Runtime(keepalive_wall_s=7))
+    join(coordinator, control, WELCOME.model_copy(update={"experiment": experiment}))
+    assert until(lambda: list(idle_times()) == [7, 7]), list(idle_times())
+    control.send(Waiting())
+    assert coordinator.receive()[0] == Waiting()
 
 
 def news_of(control):
