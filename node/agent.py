@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
+from node.aggregation.aggregator import Outcome
 from node.aggregation.duties import Duties
 from node.averager import Averager
 from node.host.turns import of_worker
@@ -46,6 +47,8 @@ class Agent:
         averager, planner = self.averager, self.averager.planner
         shared = of_worker(SharedArrays)
         averager.signs.begin(self.rounds_done)
+        if self.experiment.is_evaluation:
+            self.report_scores()
         while self.rounds_done < self.experiment.rounds and not planner.leave_reason:
             round_ = self.rounds_done
             if not averager.begin_round(round_):
@@ -72,6 +75,11 @@ class Agent:
         averager.end(self.rounds_done, leaves=bool(planner.leave_reason))
         if planner.leave_reason and self.mean_model:
             self.mean_model.leave(self.rounds_done)
+
+    def report_scores(self) -> None:
+        """Evaluate the model as it is, and report that as a round without steps or exchange."""
+        metrics, unchanged = self.evaluate(0), LocalUpdate(None, None, finite=True)
+        self.reporter.send(self.reporter.prepare(0, unchanged, Outcome(), (), is_last=True), metrics)
 
     def train(self, round_: int) -> LocalUpdate:
         """Take the local steps of a round; charge their time and energy to simulated clock and ledger."""

@@ -18,8 +18,9 @@ from node.custom_components import has_custom_exchange, try_averaging_parts, wit
 from node.host.checkpoint import Stateful
 from node.host.processor import prepare_cuda, select_processor
 from node.host.turns import once, without_globals
-from node.learning.data.datasets import forget_data, open_data
+from node.learning.data.datasets import forget_data, open_data, require_fit
 from node.learning.data.flipped import as_attacked
+from node.learning.data.leakage import warn_of_leakage
 from node.learning.global_state.device_globals import require_own_tensors, separate_variables
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import FlatModel, as_begun
@@ -77,6 +78,8 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
         raise BadInput(OWN_TEST_SETS)
     schema = agree_on_data(control, welcome, summary)
     mine = as_attacked(data.share(schema), experiment, schema.labels, device)
+    if experiment.is_evaluation and before:
+        warn_of_leakage(data, mine, before)
     if not summary.is_local:  # in a worker, only the first device has called a custom function for them
         separate_variables("loaded", experiment)
     is_untried = summary.is_local or (experiment.data.is_users and not device_parts(experiment))
@@ -192,7 +195,10 @@ def agree_on_data(control: Startup, welcome: Welcome, summary: DataSummary) -> S
         control.send_summary(summary)
     if summary.is_local:
         return control.wait_for_schema(experiment.runtime.join_wall_s)
-    if (before := welcome.data_before) and before.fingerprint(welcome.device) == summary.fingerprint:
+    if (before := welcome.data_before) and experiment.is_evaluation:
+        require_fit(summary, before.encoding, experiment)
+        return before.encoding
+    if before and before.fingerprint(welcome.device) == summary.fingerprint:
         return before.encoding
     return agree([summary], as_decoded(experiment, before).data, is_private=experiment.privacy.is_on)
 

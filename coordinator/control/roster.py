@@ -613,7 +613,7 @@ class Roster:
             num_parameters=self.num_parameters,
             is_running=self.phase is not RunPhase.GATHERING,
             statistics_apart=self.statistics_apart,
-            data_before=self.data_before,
+            data_before=self._data.evaluated or self.data_before,
             relay=self.relay.url if self.relay else "",
         )
         return OutgoingMessage(member.peer, welcome)

@@ -29,6 +29,7 @@ from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.server.replay import price_server
 from coordinator.schedule.routes.costs import Cost
+from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.conflicts import MAX_PAIRED_DEVICES
 from protocol.experiment.cycles import cycles_warnings, with_flops
@@ -79,6 +80,8 @@ def make_plan(
     Raises BadInput for anything that would keep the run from starting, RunError if model and data cannot be
     described.
     """
+    if experiment.is_evaluation:
+        raise BadInput("rounds = 0: an evaluation has no rounds to plan; start it with hearsay run")
     check_sinks(experiment)
     require_memory_for_graph(experiment)
     tables = packet_error_tables(experiment)

@@ -130,6 +130,8 @@ def read_outcome(folder: Path) -> Outcome:
         sys.stderr.write(
             f"hearsay: {folder}: its log has no end: the run is in progress, or its coordinator died\n"
         )
+    if experiment.is_evaluation:
+        return outcome
     if unwritten and experiment.runtime.site_files == "local":
         sys.stderr.write(f"hearsay: {folder}: models are at the sites, so there is no consensus distance\n")
     elif unwritten:

@@ -136,6 +136,8 @@ class LiveView:
         sent, lost = sum(row.packets_sent for row in rows), sum(row.packets_lost for row in rows)
         share = f", packets lost {lost / sent:.1%}" if sent else ""
         figures = f"{self._means()}{share}{self._missing()}"
+        if self._experiment.is_evaluation:
+            return f"{self._phase}: evaluation{figures}"
         of = "" if self._experiment.has_script else f" of {self._experiment.rounds}"
         return f"{self._phase}: round {completed}{of}{figures}"
 

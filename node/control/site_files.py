@@ -61,6 +61,9 @@ def open_run_files(control: Control | None, welcome: Welcome, named: Path | None
                 yield SharedRunFolder(Path(welcome.run_dir))
                 return
         remote = stack.enter_context(RemoteFolder.open(control))
+        if welcome.experiment.is_evaluation:  # it leaves the site folder as it is
+            yield remote
+            return
         try:
             files = SiteFiles(control, welcome, SiteFolder.create(welcome, named), remote)
         except BadInput as error:

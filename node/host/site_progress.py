@@ -56,7 +56,10 @@ class SiteProgress:
         self._printed_s = monotonic()
         self._look_at_address()
         values = ({} if report.loss is None else {"loss": report.loss}) | report.metrics
-        parts = [f"round {done}/{rounds}", *(f"{name} {value:.4g}" for name, value in values.items())]
+        parts = [
+            f"round {done}/{rounds}" if rounds else "evaluated",
+            *(f"{name} {value:.4g}" for name, value in values.items()),
+        ]
         if missing := [str(device) for device, link in report.links.items() if link.missing]:
             *others, last = missing
             named = f"devices {', '.join(others)} and {last}" if others else f"device {last}"

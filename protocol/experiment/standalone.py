@@ -8,6 +8,11 @@ from protocol.experiment.experiment import Experiment
 
 def require_standalone(experiment: Experiment, broken: tuple[Trait, ...] = WITHOUT_COORDINATOR) -> None:
     """Raise BadInput that names each setting with which devices cannot run without a coordinator."""
+    if experiment.is_evaluation:
+        raise BadInput(
+            "a coordinator is needed for rounds = 0; invite the sites with one, and name the folder that "
+            "hearsay report has merged in model.start_from"
+        )
     if reasons := [
         f"{part.setting(experiment)}: it needs {trait.text}; {part.advice}"
         for part, trait in needing(experiment, *broken)

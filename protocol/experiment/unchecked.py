@@ -22,6 +22,8 @@ from protocol.experiment.sections.runtime import Log, Runtime, Transport
 from protocol.experiment.sections.theory import Theory
 from protocol.experiment.sections.trace import Trace
 
+_ONLY_FOR_TRAINING = ("codec", "graph", "policy", "mobility", "trace", "device", "budget", "fault", "attack")
+
 
 class UncheckedExperiment(Section):
     """The base class of `Experiment`, on which its checks are defined."""
@@ -33,9 +35,10 @@ class UncheckedExperiment(Section):
     """Seed of all random numbers."""
     devices: Annotated[int, Field(ge=1, le=MAX_DEVICES)] = 8
     """Number of devices."""
-    rounds: Annotated[int, Field(ge=1, le=MAX_ROUNDS)] = 30
+    rounds: Annotated[int, Field(ge=0, le=MAX_ROUNDS)] = 30
     """Number of rounds, each with local steps and one aggregation. It does not apply to training scripts,
-    whose loop ends the run."""
+    whose loop ends the run. 0 only evaluates the model of `model.start_from` on each device's test set, and
+    ignores the settings of training and communication."""
     folder: str = ""
     """With custom components: the folder in which their relative paths start. If empty, it is the folder of
     the experiment file."""
@@ -64,10 +67,23 @@ class UncheckedExperiment(Section):
     """Each attack is a table `[[attack]]`."""
 
     def model_post_init(self, _context: object, /) -> None:
-        """Give a run of scripts an open end and no checkpoints, before settings are checked together."""
+        """Give scripts an open end, and an evaluation no exchange, before settings are checked together."""
         if self.has_script:
             runtime = self.runtime.model_copy(update={"checkpoint_every": 0})
             self.__dict__.update(rounds=MAX_ROUNDS, runtime=runtime)  # the model is frozen
+        elif self.is_evaluation:
+            self.__dict__.update(
+                {name: type(self).model_fields[name].default for name in _ONLY_FOR_TRAINING},
+                training=Training(batch_size=self.training.batch_size),  # a trial step must fit into memory
+                aggregation=Aggregation(kind="none"),
+                radio=Radio(),
+                runtime=self.runtime.model_copy(update={"checkpoint_every": 0, "clock": "wall"}),
+            )
+
+    @property
+    def is_evaluation(self) -> bool:
+        """Whether the run only scores the model of `model.start_from`."""
+        return self.rounds == 0
 
     @property
     def planned_rounds(self) -> int | None:

@@ -62,6 +62,8 @@ def find_trained(run_dir: Path, device: int | None, run_id: str = "") -> "tuple[
     run_dir = choose_model(run_dir, run_id)
     experiment = stored_experiment(run_dir)
     require_known_model(experiment, run_dir)
+    if experiment.is_evaluation:
+        raise BadInput(f"{run_dir}: an evaluation stores no model; name {experiment.model.start_from}")
     site = read_site(run_dir)
     if device is None:
         device = site.device if site else 0

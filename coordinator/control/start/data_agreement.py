@@ -15,6 +15,7 @@ from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
 from protocol.host.own_code import short
+from protocol.stored.evaluated_run import evaluated_data
 from protocol.wire.messages.from_device import DataRead
 
 MAX_SUSPECTS = 16
@@ -61,6 +62,9 @@ class DataAgreement:
         self.has_begun = self.agreed is not None
         file = self.experiment.data.schema_from
         self._given = read_given_schema(file) if file and not self.has_begun else None
+        self.evaluated = evaluated_data(self.experiment) if self.experiment.is_evaluation else None
+        if self.evaluated:
+            self._given = self.evaluated.encoding
 
     def add(self, device: int, read: DataRead) -> list[int]:
         """Take a summary, or a piece of it; return the devices that get the schema now. Raises BadInput."""
@@ -138,6 +142,7 @@ class DataAgreement:
         else:
             schema = self._given
             warnings = [line for device in devices for line in self._fit(device, summaries[device], schema)]
+            warnings += schema.warnings
         schema = with_balanced_weights(schema, ones, experiment)
         num_train = sum(one.num_train for one in ones)
         if ones[0].is_local:

@@ -69,6 +69,8 @@ def _restore(path: Path, texts: dict[Path, str], ends: list[Ended]) -> None:
 
 def _check(path: Path, ran: Experiment, rounds: int) -> None:
     """Raise BadInput unless the run can end as if it had had so many rounds from the start."""
+    if ran.is_evaluation:
+        raise BadInput(f"{path}: has an evaluation, which cannot get rounds; train in a new folder")
     if rounds < ran.rounds:
         raise BadInput(
             f"{path}: has a run of {ran.rounds} rounds, not {rounds}; ask for {ran.rounds} or more, "

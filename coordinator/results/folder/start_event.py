@@ -67,7 +67,8 @@ def start_event(
 
 def as_weights(num_test: tuple[int, ...], experiment: Experiment) -> tuple[int, ...]:
     """Return `Started.num_test` for the test samples of each device."""
-    return num_test if experiment.data.allow_new_rows or len(set(num_test)) > 1 else ()
+    is_needed = experiment.data.allow_new_rows or experiment.is_evaluation or len(set(num_test)) > 1
+    return num_test if is_needed else ()
 
 
 def with_notes(

@@ -105,6 +105,10 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """With two classes: ROC AUC, mean over the surviving devices whose test set has both."""
     roc_auc_per_device: tuple[float | None, ...] = ()
     """ROC AUC of each device on its test set, or None where it is undefined; empty if no device has one."""
+    metrics_per_device: tuple[dict[str, float], ...] = ()
+    """With `rounds = 0`: the metrics of each device on its test set; empty for one that reported none."""
+    num_test_per_device: tuple[int, ...] = ()
+    """With `rounds = 0`: the test samples of each device."""
     mean_model_score: float | None = None
     """With `training.evaluate = "mean"`: score of the averaged model at the last evaluation."""
     mean_model_metrics: dict[str, float] = {}

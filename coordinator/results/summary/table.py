@@ -12,6 +12,7 @@ from coordinator.results.summary.data_lines import data_lines
 from coordinator.results.summary.differences import shown
 from coordinator.results.summary.fields import SummaryFields
 from coordinator.results.summary.majority import majority_notes
+from coordinator.results.summary.site_scores import site_table
 from coordinator.results.summary.table_parts import add_groups_, left_table, or_dash
 from coordinator.results.summary.traffic_tables import traffic_tables
 from protocol.data.epsilon_caveats import MARK
@@ -48,7 +49,7 @@ def summary_parts(summary: SummaryFields) -> list[Table | Text]:
     """Return the tables of a run and the lines below them, for a terminal or a notebook."""
     sample = Path(summary.run_dir) / SAMPLE
     return [
-        summary_table(summary),
+        site_table(summary) if summary.metrics_per_device else summary_table(summary),
         *(traffic_tables(summary.real_traffic) if summary.real_traffic else ()),
         *map(Text, majority_notes(summary)),
         *map(Text, data_lines(summary.epsilon_caveats, ())),

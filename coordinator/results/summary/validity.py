@@ -9,6 +9,7 @@ from contextlib import suppress
 from math import isfinite
 from pathlib import Path
 
+from coordinator.results.history.device_warnings import name_devices
 from coordinator.results.history.history import History
 from coordinator.results.summary.majority import majority_warnings
 from coordinator.results.summary.outages import ended_exchange, is_only_slow, network_warnings
@@ -49,6 +50,10 @@ def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
 
 def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = True) -> tuple[str, ...]:
     """Return what only the rounds have shown to be wrong with a run that is valid."""
+    if experiment.is_evaluation:
+        unscored = [device for device, one in enumerate(run.devices) if not one.metrics]
+        line = "no scores of {}: lost, stopped, or not among the first runtime.start_devices"
+        return (line.format(name_devices(unscored)),) if unscored else ()
     return (
         *(reach_warnings(run, experiment) if of_scores else ()),
         *network_warnings(run, experiment),

@@ -38,12 +38,14 @@ from protocol.data.class_weights import balanced_weights, class_weights, with_ba
 from protocol.data.given_schema import read_given_schema
 from protocol.data.labels import LabelKind, add_counts
 from protocol.data.schema import DataSummary, Schema, agree, common_form
+from protocol.data.schema_fit import check_fit
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Data, Model
 from protocol.partition import Indices, Labels, partition
+from protocol.stored.evaluated_run import evaluated_data
 
 _opening = Lock()
 """Threads of one process open the same data once."""
@@ -199,12 +201,23 @@ def open_all(experiment: Experiment, label_kind: LabelKind) -> tuple[list[Device
     devices = range(experiment.devices if is_local(experiment) else 1)
     opened = [open_data(experiment, label_kind, device) for device in devices]
     summaries = [one.summary for one in opened]
-    if file := experiment.data.schema_from:
+    if experiment.is_evaluation:
+        schema = evaluated_data(experiment).encoding
+        require_fit(summaries[0], schema, experiment)
+    elif file := experiment.data.schema_from:
         num_train = sum(one.num_train for one in summaries)
         schema = read_given_schema(file).model_copy(update={"num_train": num_train})
     else:
         schema = agree(summaries, experiment.data, is_private=experiment.privacy.is_on)
     return opened, with_balanced_weights(schema, summaries, experiment)
+
+
+def require_fit(summary: DataSummary, schema: Schema, experiment: Experiment) -> None:
+    """Raise BadInput if the model of an evaluation cannot use the data."""
+    try:
+        check_fit(summary, schema, experiment.data)
+    except BadInput as error:
+        raise BadInput(f"model.start_from = {experiment.model.start_from}: the data set {error}") from error
 
 
 def forget_data() -> None:

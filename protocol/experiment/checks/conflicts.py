@@ -25,6 +25,8 @@ def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
     if refused := [refusal for refusal in unmet if refusal.is_of_script]:
         yield from refused
         return  # other checks would advise settings that a script cannot have
+    if experiment.is_evaluation and not experiment.model.start_from:
+        yield "rounds = 0: evaluates a finished model; name its run in model.start_from, or use 1 or more"
     yield from _check_graph(experiment)
     yield from check_changing_graph(experiment)
     if experiment.devices > MAX_PAIRED_DEVICES:

@@ -41,7 +41,7 @@ class Welcome(Message):
     is_running: bool = False
     """Whether the other devices have begun their rounds."""
     data_before: StoredData | None = None
-    """The data with which a resumed run began; its devices keep that encoding, whichever release made it."""
+    """The data of a resumed or evaluated run; devices keep that encoding, whichever release made it."""
     relay: str = ""
     """URL of the relay; without a host, it is on that of the coordinator. Empty if there is none."""
     statistics_apart: bool = True

@@ -74,7 +74,7 @@ def test_nearest():
         ("devices = true", "devices = True: does not accept true or false"),
         ("[budget]\njoules = true", "budget.joules = True: does not accept true or false"),
         ("devices = 0", "devices = 0: must be >= 1 and <= 16384"),
-        ("rounds = 100000000", "rounds = 100000000: must be >= 1 and <= 10000000"),
+        ("rounds = 100000000", "rounds = 100000000: must be >= 0 and <= 10000000"),
         ("seed = -1", "seed = -1: must be >= 0 and < 9223372036854775808"),
         ("[radio]\ntx_power_dbm = 300", "radio.tx_power_dbm = 300: must be >= -60 and <= 60 dBm"),
         ("[radio]\nbandwidth_hz = -1", "radio.bandwidth_hz = -1: must be >= 1 and <= 1e+12 Hz"),

@@ -549,7 +549,7 @@ def test_invalid_settings_beside_settings_without_effect(resolved):
     without_effect = "  graph.radius_m has no effect with graph.kind = ring; it needs graph.kind = geometric"
     assert resolved(f"rounds = -1\n{ring}").splitlines() == [
         "2 errors",
-        "  rounds = -1: must be >= 1 and <= 10000000",
+        "  rounds = -1: must be >= 0 and <= 10000000",
         without_effect,
     ]
     assert resolved(f"{ring}\n[radio]\nsnr = 'matrix'").splitlines() == [

@@ -1,0 +1,71 @@
+"""What an evaluation (`rounds = 0`) takes from the run of its model, besides the parameters."""
+
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from protocol.data.stored import DATA, StoredData, read_data
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.stages import last_stage
+from protocol.experiment.files.toml_file import without_files
+from protocol.stored.reading import stored_experiment
+from protocol.stored.site_models import model_in_use
+
+
+def evaluated_data(experiment: Experiment) -> StoredData:
+    """Return the schema of the model, and the hashes of data whose test rows it has never trained on.
+
+    Raises BadInput if the schema is missing.
+    """
+    folder = _folder(experiment)
+    if (data := read_data(folder)) is None:
+        raise BadInput(
+            f"model.start_from = {experiment.model.start_from}: rounds = 0 needs the schema in "
+            f"{folder / DATA}, which is missing; name the folder of a finished run"
+        )
+    safe, warnings = data.fingerprints, list[str]()
+    try:
+        lineage = dict(_lineage(experiment))
+    except BadInput:  # without the settings of an earlier run, its test rows are unknown
+        safe, lineage = (), {}
+    for place, earlier in lineage.items():
+        read = read_data(place)
+        is_alike = _split(earlier) == _split(experiment) and not earlier.data.allow_new_rows
+        safe = (
+            tuple(one * (one == read.fingerprint(d)) for d, one in enumerate(safe))
+            if read and is_alike
+            else ()
+        )
+        if (file := experiment.data.test_file) and file == earlier.data.file:
+            warnings.append(f"test rows may have been training rows: {place} has trained on {file}")
+    with suppress(BadInput):
+        ran, asked = (dict(without_files(one).model) for one in (stored_experiment(folder), experiment))
+        warnings += [
+            f"model.{name} differs from that of {folder}, so the scores may be those of another model"
+            for name in ran
+            if ran[name] != asked[name]
+        ]
+    notes = (f"columns, classes and scaling: as in {folder}",)
+    schema = data.encoding.model_copy(update={"notes": notes, "warnings": tuple(warnings)})
+    return data.model_copy(update={"fingerprints": safe, "encoding": schema})
+
+
+def _folder(experiment: Experiment) -> Path:
+    place = model_in_use(last_stage(Path(experiment.model.start_from)))
+    return place.parent if place.is_file() else place
+
+
+def _lineage(experiment: Experiment) -> Iterator[tuple[Path, Experiment]]:
+    """Yield the run of the model, then the run from which that one started, and so on."""
+    seen = set[Path]()
+    while experiment.model.start_from and (folder := _folder(experiment)) not in seen:
+        seen.add(folder)
+        experiment = stored_experiment(folder)
+        yield folder, experiment
+
+
+def _split(experiment: Experiment) -> object:
+    """Return the settings that choose the test rows."""
+    data = experiment.data
+    return data.test or (experiment.seed, data.test_fraction, data.test_by, data.group)
