@@ -71,9 +71,12 @@ class Participant:
     def create_reporter(self, *, has_own_test: bool = False) -> Reporter:
         """Return the reporter of this device's rounds."""
         parts = self.averager.model, self.averager.peers, self.averager.radio, self.averager.watch
-        return Reporter(
+        reporter = Reporter(
             self.welcome, self.session.supervisor, *parts, latest=self.metrics, has_own_test=has_own_test
         )
+        if self.averager.outages:  # only a site has them
+            follow_rounds(self.status, self.averager.outages, reporter)
+        return reporter
 
     def resume(self) -> int:
         """Continue where the start says, after any checkpoint has been loaded; return the first round."""
@@ -227,8 +230,6 @@ def take_part(
             is_site=session.place.is_site,
             on_connected=take_first_model,
         )
-        if averager.outages:
-            follow_rounds(status, averager.outages)
         yield Participant(session, welcome, start, transport, files, averager, ready.score.name)
 
 

@@ -43,8 +43,9 @@ class Startup(Protocol):
 class NewsFeed(Protocol):
     """What a device learns of the run and of other devices."""
 
-    num_checks: int
-    """Calls of `check`; they stop if the device hangs."""
+    @property
+    def num_checks(self) -> int:
+        """Calls of `check`; they stop if the device hangs."""
 
     @property
     def absent(self) -> bool:
@@ -79,8 +80,6 @@ class NewsFeed(Protocol):
 
 class ReportSink(Protocol):
     """Takes the heartbeats and results of a device."""
-
-    on_report: Callable[[Report], None]
 
     @property
     def has_reported(self) -> bool:

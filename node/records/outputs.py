@@ -72,6 +72,7 @@ class Reporter:
         self._radio = radio
         self._watch = watch
         self._has_own_test = has_own_test
+        self.on_report: Callable[[Report], None] | None = None
         self._read_sample = _reader(model.x, consensus_sample(welcome.experiment, model.x.numel()))
 
     def prepare(
@@ -134,6 +135,8 @@ class Reporter:
 
         def build() -> Report:
             report = pending.build(metrics)
+            if self.on_report:
+                self.on_report(report)
             return report.model_copy(update={"warnings": warnings}) if warnings else report
 
         self._control.report(build, pending.sample, is_urgent=pending.has_checkpoint or bool(warnings))

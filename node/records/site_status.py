@@ -3,20 +3,20 @@
 from time import monotonic, time
 
 from node.peers.outage_watch import OutageWatch
+from node.records.outputs import Reporter
 from protocol.host.status import StatusKeeper
 from protocol.wire.messages.from_device import Report
 
 MIN_STALL_WALL_S = 60.0
 
 
-def follow_rounds(keeper: StatusKeeper, watch: OutageWatch) -> None:
+def follow_rounds(keeper: StatusKeeper, watch: OutageWatch, reporter: Reporter) -> None:
     """Keep the status of a site up to date from its first round on."""
     control, outage = watch.control, watch.outage
     limit_s = max(MIN_STALL_WALL_S, 4 * outage.experiment.runtime.liveness_wall_s)
-    show, num_checks, checked_s = control.on_report, -1, 0.0
+    num_checks, checked_s = -1, 0.0
 
     def add(report: Report) -> None:
-        show(report)
         heard = {device: time() for device, link in report.links.items() if link.missing in ("", "air")}
         before = keeper.status
         keeper.update(
@@ -39,4 +39,4 @@ def follow_rounds(keeper: StatusKeeper, watch: OutageWatch) -> None:
 
     earlier = {device: keeper.status.heard_time_s.get(device) for device in watch.peers.neighbours}
     keeper.update(state="training", detail="", heard_time_s=earlier)
-    control.on_report, keeper.observe = add, observe
+    reporter.on_report, keeper.observe = add, observe
