@@ -17,6 +17,7 @@ from protocol.experiment.standalone import require_standalone
 from tests.simulation.coordinated import Sites
 from tests.simulation.invariants import no_process_crashes
 from tests.simulation.plan import COORDINATOR, Fault, Plan
+from tests.support import ROOT
 from tests.support.sites import write_sites, write_table
 
 pytestmark = pytest.mark.long
@@ -129,3 +130,7 @@ def test_an_evaluation_needs_a_model_and_a_coordinator(file):
         load(file, ["rounds=0"])
     with pytest.raises(BadInput, match="a coordinator is needed"):
         require_standalone(load(file, ["rounds=0", "model.start_from=first"]))
+
+
+def test_an_evaluation_ignores_a_radio_profile():
+    assert load(ROOT / "experiments/real-radios.toml", ["rounds=0", "model.start_from=first"]).is_evaluation

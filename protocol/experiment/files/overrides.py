@@ -111,7 +111,7 @@ def with_overrides(
         experiment, ignored = resolve(layered.table, origins, source=source), {}
     for warning in mislabelled(experiment, chosen):
         tell(f"warning: {warning}")
-    if profile is not None:
+    if profile is not None and not experiment.is_evaluation:
         check_effect(experiment, profile, keys + axes, source)
         if layered.replaced or shows_method:
             tell(f"note: {layered.note}")
