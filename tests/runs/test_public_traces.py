@@ -25,6 +25,8 @@ hidden = [16]
 [training]
 learning_rate = 0.2
 evaluate_every = 0
+[resources]
+devices_per_process = 100
 [runtime]
 liveness_wall_s = 300
 join_wall_s = 300
@@ -65,7 +67,6 @@ def test_fifty_devices_in_grenoble(shell, tmp_path):
     file = public_trace("grenoble.k7.gz")
     text = f'devices = 50\nrounds = {HOURS}\n[trace]\nlinks = "{file}"\nround_s = 3600\n'
     summary = run(shell, tmp_path, text + "[codec]\npacket_bytes = 100\n")
-    assert len(set(events(tmp_path / "run", "started")[0]["pids"])) == 50
     assert summary["accuracy_mean"] > 0.75
     sent, failed = Counter(), Counter()
     for report in events(tmp_path / "run", "report"):
@@ -89,9 +90,8 @@ def test_fifty_devices_in_grenoble(shell, tmp_path):
 
 
 def test_ninety_two_persons_in_an_office(shell, tmp_path):
-    """Devices are threads: so many processes would take longer to start than to learn."""
     file = public_trace("workplace.tij")
-    text = 'devices = 92\nrounds = 23\n[transport]\nkind = "memory"\n'
+    text = "devices = 92\nrounds = 23\n"
     together = run(shell, tmp_path, text + f'[trace]\ncontacts = "{file}"\nround_s = 43200\n')
     table = np.loadtxt(file, dtype=int)
     names = np.unique(table[:, 1:]).tolist()

@@ -43,6 +43,7 @@ def test_steps_are_the_published_ones(
         f"data.zeta2={heterogeneity}",
         f"training.learning_rate={2 * printed_rate}",
         f"rounds={steps}",
+        "resources.devices_per_process=32",
     )
     run = hearsay("record.toml", *method, *settings, "resources.gpus=none")
     code, _, stderr = run.finish()

@@ -11,6 +11,7 @@ import tomli_w
 from tests.support.quadratic import QUADRATIC
 from tests.support.run_settings import LONG, PACED
 from tests.support.runs import LISTEN, node_arguments, parameters
+from tests.support.simulated import during
 from tests.tools.chaos.one_host import METHODS
 
 pytestmark = pytest.mark.processes
@@ -27,25 +28,21 @@ def overrides_of(settings):
 @pytest.mark.parametrize(
     "setting", ["codec.kind=float32", "codec.kind=rotated", "aggregation.method=gradient_tracking"]
 )
-def test_corrected_gossip_finds_minimum_after_return(hold, hearsay, tmp_path, setting):
+def test_corrected_gossip_finds_minimum_after_return(simulated, tmp_path, setting):
     """Also after a partition and a pause: only one end of a link may then have mixed."""
     partition = {"kind": "partition", "devices": [0, 1, 2, 3], "round": 100, "rounds": 5}
-    pause = {"kind": "pause", "devices": [6], "round": 130, "wall_s": 0.5}
+    pause = during(130, "pause", 6, lasts_s=0.5)
     file = tmp_path / "quadratic.toml"
-    file.write_text(QUADRATIC.read_text() + tomli_w.dumps({"fault": [KILL, partition, pause]}))
-    hold.after(30)
-    run = hearsay(file, "rounds=290", "training.local_steps=5", "runtime.liveness_wall_s=5", setting)
-    run.wait_until(lambda: run.events("returned"))
-    hold.release()
-    code, stdout, stderr = run.finish()
-    assert code == 0, stderr
+    file.write_text(QUADRATIC.read_text() + tomli_w.dumps({"fault": [KILL, partition]}))
+    settings = "rounds=290", "training.local_steps=5", "runtime.liveness_wall_s=5", setting
+    run = simulated(*settings, faults=[pause], file=file)
     assert [event["device"] for event in run.events("returned")][:1] == [3]
     found = np.array(list(run.parameters().values()))
     i, k = np.meshgrid(np.arange(8), np.arange(8), indexing="ij")
     a, b = 0.5 + (3 * i + 5 * k) % 8 / 8, (5 * i + 3 * k) % 8 - 3.5
     minimum = (a * b).sum(axis=0) / a.sum(axis=0)
     np.testing.assert_allclose(found, np.tile(minimum, (8, 1)), atol=1e-4)
-    assert json.loads(stdout)["devices_lost"] == []
+    assert run.summary["devices_lost"] == []
 
 
 @pytest.mark.parametrize(

@@ -290,7 +290,8 @@ def run_long(commands):
 def test_text_is_learned_together(run_long, tmp_path):
     """With seeds 1 to 3 the worst device reaches 2.69, 2.61 and 2.49; an isolated one 2.90, 2.88 and 2.74."""
     file = EXPERIMENTS / "deepseek-v3.toml"
-    summary = json.loads(run_long(file, "--compare", "isolated", "--json", "--out", tmp_path / "run"))
+    options = "--set=training.evaluate_every=0", "--compare=isolated", "--json"
+    summary = json.loads(run_long(file, *options, "--out", tmp_path / "run"))
     assert summary["score_worst"] < 2.8
     assert summary["compare"]["isolated"]["score_worst"] > summary["score_worst"] + 0.15
     assert summary["metrics_mean"]["load_above_mean"] < 1
