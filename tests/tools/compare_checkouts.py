@@ -269,7 +269,8 @@ def kept(result: object, unordered: set[str]) -> object:
     """Leave out what depends on the host."""
     if isinstance(result, dict):
         return {
-            RENAMED_FIELDS.get(k, k): kept(v, unordered)
+            # Payloads take the socket until their receiver has opened the shared buffer.
+            RENAMED_FIELDS.get(k, k): sum(v.values()) if k == "large_payload_bytes" else kept(v, unordered)
             for k, v in result.items()
             if k not in OF_THE_HOST | unordered
         }
