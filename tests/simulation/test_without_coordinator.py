@@ -162,3 +162,15 @@ def test_sites_that_all_died_continue_from_the_newest_checkpoint_of_any(stale):
         assert "a checkpoint cannot be written" in fleet.started[stale][0].output
         assert exit_codes(fleet) == [[-9, 0]] * 2
         assert min(min(life.rounds) for life in finishers(fleet).values()) == 4
+
+
+def test_the_summary_names_a_site_whose_return_lasts_until_the_end():
+    """Its frames are late at first, and the last one is of another correction epoch."""
+    faults = (
+        Fault("kill", 0, 4, 0.24, 0.851),
+        Fault("pause", 3, 8, 0.19, 0.338),
+        Fault("power_off", 2, 10, 0.15, 0.682),
+    )
+    with simulate(Plan("standalone", faults, {"devices": 4, "rounds": 16}, step_s=0.8, seed=3953)) as fleet:
+        assert fleet.summary.valid
+        assert "mixing has not resumed on links 2 to 1, 2 to 3" in str(fleet.summary.reach.warnings)

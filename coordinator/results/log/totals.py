@@ -45,14 +45,18 @@ class LinkTotals(RunningCounts):
     """Those of them since `last_mixed_round`."""
     missing_streak: int = 0
     """The latest consecutive rounds in which its frame was missing as `wall` or `dead`."""
+    missing_since_mixed: int = 0
+    """All such rounds since `last_mixed_round`."""
 
     def add_outcome(self, link: LinkReport, round_: int, *, is_mixed: bool) -> None:
         """Add whether any value of the neighbour was mixed in a round."""
         if is_mixed:
             self.rounds_mixed += 1
             self.last_mixed_round, self.failed_streak, self.missing_streak = round_, 0, 0
+            self.missing_since_mixed = 0
         elif link.missing in ("wall", "dead"):
             self.missing_streak += 1
+            self.missing_since_mixed += 1
         else:
             has_failed, self.missing_streak = bool(link.attempts or link.missing), 0
             self.rounds_failed += has_failed
@@ -82,6 +86,8 @@ class LinkTotals(RunningCounts):
         self.last_mixed_round = max(self.last_mixed_round, later.last_mixed_round)
         self.rounds_failed += later.rounds_failed
         self.failed_streak = later.failed_streak + self.failed_streak * (not later.rounds_mixed)
+        earlier = 0 if later.rounds_mixed else self.missing_since_mixed
+        self.missing_since_mixed = earlier + later.missing_since_mixed
         continues = later.missing_streak == later.missing.total()
         self.missing_streak = later.missing_streak + self.missing_streak * continues
 

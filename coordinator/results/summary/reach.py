@@ -17,6 +17,7 @@ _CAUSES: dict[Cause, str] = {
     "network": "the real network delivered no frames on {links}; " + REMEDY,
     "host": "no frames arrived in time on {links}; see the devices' logs, or raise runtime.liveness_wall_s",
     "wall_deadline": "all frames were late on {links}; raise runtime.round_deadline_wall_s",
+    "outage": "mixing has not resumed on {links} after an outage or a restart; raise rounds",
     "fault": "a planned fault cut {links}",
     "lost": "lost or absent devices cut {links}; restart them, or use a graph with more links",
     "budget": "devices with spent budgets cut {links}; raise their budgets, or use a graph with more links",

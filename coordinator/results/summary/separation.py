@@ -27,6 +27,7 @@ Cause: TypeAlias = Literal[
     "network",
     "host",
     "wall_deadline",
+    "outage",
     "fault",
     "lost",
     "budget",
@@ -79,7 +80,8 @@ class Separation:
 
         for ends in others:
             if link := self.links.get(ends):
-                failures[border(*ends)] += link.failed_streak + link.missing_streak
+                missing = link.missing_since_mixed if self._is_recovering(link) else link.missing_streak
+                failures[border(*ends)] += link.failed_streak + missing
         is_by_chance = bool(self._working or failures.total()) and not (
             self.policy_skips_devices or self._skips_links()
         )
@@ -155,13 +157,29 @@ class Separation:
         last_rounds = [self._run.devices[end].last_round for end in ends if end in self._stayed]
         if min(last_rounds, default=0) - link.last_mixed_round < self._long_rounds:
             return True
-        if link.missing_streak >= (1 if self._run.started.links_change else self._long_rounds):
+        if self._is_missing(link) or self._is_recovering(link):
             return False
         num_before = link.rounds_mixed + link.rounds_failed - link.failed_streak
         failure_rate = 1 - (link.rounds_mixed + 1) / (num_before + 2)
         # Among many devices, some have a run of bad luck.
         is_unlikely = failure_rate**link.failed_streak < SIGNIFICANCE / self._run.num_devices
         return link.failed_streak < self._long_rounds or not (is_unlikely or link.failed_streak > num_before)
+
+    def _is_missing(self, link: LinkTotals) -> bool:
+        return link.missing_streak >= (1 if self._run.started.links_change else self._long_rounds)
+
+    def _is_recovering(self, link: LinkTotals) -> bool:
+        """Say whether missing frames and unusable ones together make a long outage.
+
+        After a fault, frames arrive but are discarded until both ends have reset their corrections.
+        """
+        if not (link.missing_since_mixed and link.failed_streak) or self._is_missing(link):
+            return False
+        if link.failed_streak >= self._long_rounds:  # the radio alone may explain these
+            return self._experiment.radio.kind == "ideal" and not (
+                link.missing["air"] or link.packets_not_finite
+            )
+        return link.missing_since_mixed + link.failed_streak >= self._long_rounds
 
     def _skips_links(self) -> bool:
         """Say whether a policy, a custom method or movement has left more links unused than chance would."""
@@ -201,6 +219,8 @@ class Separation:
         has_ended = not (ends.isdisjoint(self._left) and ends.isdisjoint(self._ended))
         if has_ended and not link.failed_streak:
             return "budget" if ends & self._left else "ended"
+        if self._is_recovering(link) and not has_ended:
+            return "outage"
         devices = self._run.devices
         num_after_end = max(devices[receiver].last_round - devices[sender].last_round, 0)
         if link.missing_streak - num_after_end > link.failed_streak and not has_ended:

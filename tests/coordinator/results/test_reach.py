@@ -194,6 +194,31 @@ def test_outages_that_separate_no_devices(events):
     assert not summary.reach.warnings
 
 
+@pytest.mark.parametrize(
+    ("end", "warns"),
+    [
+        ("m" * 30 + "d", True),
+        ("mmmdd", True),
+        ("ddmmm", True),
+        ("mddddd", True),
+        ("mmdd", False),
+        ("mmmmm.dd", False),
+    ],
+)
+def test_discarded_frames_do_not_end_an_outage(end, warns):
+    """In the last rounds, frames are missing (m), discarded (d) or mixed (.)."""
+    logs = {"m": sites(after_10), "d": sites(after_10, why=""), ".": sites(lambda _: False)}
+    first, *others = logs["."]
+    events = [first, *(logs[end.rjust(ROUNDS, ".")[one.round]][k] for k, one in enumerate(others, 1))]
+    lines = [event.model_dump_json().encode() for event in events]
+    for log in (lines, thin(lambda: lines, 100, ROUNDS)):
+        summary = verdict([*map(parse_event, log)], **IDEAL)
+        assert summary.valid
+        assert ["mixing has not resumed on link 1-2" in one for one in summary.reach.warnings] == [
+            True
+        ] * warns
+
+
 CRASH = Died(device=1, rounds=10, reason="", cause="disconnected", wall_s=1.0)
 
 
