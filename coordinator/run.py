@@ -19,7 +19,7 @@ from coordinator.control.roster import Roster
 from coordinator.control.run_status import keeping_run_status
 from coordinator.control.server import Server, control_socket
 from coordinator.launch.fork_server import server_socket
-from coordinator.launch.invited import launcher_to_resume
+from coordinator.launch.invited import launcher_files, launcher_to_resume
 from coordinator.launch.launcher import Launcher, LocalLauncher, Prepared
 from coordinator.launch.resources.memory import require_memory_for_graph, require_memory_for_trace
 from coordinator.launch.same_data import refuse_other_data
@@ -165,7 +165,8 @@ def run(
     Raises BadInput, Interrupted or RunError.
     """
     if out is None or not resumes or not has_run(out):
-        return _run(experiment, RunFolder.create(experiment, out), watch, interrupt, launcher, draws=draws)
+        created = RunFolder.create(experiment, out, launcher_files(launcher))
+        return _run(experiment, created, watch, interrupt, launcher, draws=draws)
     launcher = launcher_to_resume(out, launcher)
     rounds = stored_experiment(out).rounds
     refuse_another(out, experiment.model_copy(update={"rounds": rounds}))

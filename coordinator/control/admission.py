@@ -111,9 +111,10 @@ class Admission:
         admitted = self._read_if_changed()
         if admitted is None:
             return []
+        stored = None
         if self._devices is None:
-            record = Record.of(self._folder)
-            self._devices = {key: device for device, key in record.admitted.items()} if record else {}
+            stored = Record.of(self._folder)
+            self._devices = {key: device for device, key in stored.admitted.items()} if stored else {}
         revoked = [device for key, device in self._devices.items() if admitted.get(device) != key]
         self._devices = {key: device for device, key in admitted.items()}
         self._keys.admitted.update({key: key for key in self._devices})
@@ -121,8 +122,8 @@ class Admission:
             del self._keys.admitted[key]
             self._cut_s = now_s + CUT_WALL_S
         try:
-            record = Record(file=self._keys.file, admitted=admitted)
-            write_whole(self._folder / RECORD, record.model_dump_json(indent=2))
+            if (record := Record(file=self._keys.file, admitted=admitted)) != stored:
+                write_whole(self._folder / RECORD, record.model_dump_json(indent=2))
         except RunError as error:
             self._roster.notices.append(str(error))
         return [message for device in revoked for message in self._expel(device)]

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from coordinator.control.admission import InvitedKeys, Record
+from coordinator.control.admission import RECORD, InvitedKeys, Record
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.launcher import ExternalLauncher, ExternalProcesses, Launcher, Prepared, require_zmq
 from protocol.errors import BadInput
@@ -96,6 +96,14 @@ class InvitedLauncher(ExternalLauncher):
                 f"hearsay: device {device} is revoked; hearsay invite --replace {device} invites a new one\n"
             )
         yield ExternalProcesses()
+
+
+def launcher_files(launcher: Launcher) -> dict[str, str]:
+    """Return name and text of the files that `launcher_to_resume` needs in a new run folder."""
+    if not isinstance(launcher, InvitedLauncher):
+        return {}
+    record = Record(file=launcher.file.absolute(), admitted=CoordinatorKey.read(launcher.file).admitted)
+    return {RECORD: record.model_dump_json(indent=2)}
 
 
 def launcher_to_resume(folder: Path, launcher: Launcher) -> Launcher:

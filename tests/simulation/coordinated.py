@@ -123,14 +123,13 @@ class Coordinated(Fleet):
 
     def _coordinate(self):
         self.coordinators.append(process())
-        if self.truth.lives:
+        if has_run(self.folder):
             resume(self.folder, figure=False)
             return
         for fault in self.plan.faults:
             if fault.kind == "typo" and len(self.coordinators) == 1:
                 self._run_with_typo(fault.lasts_s)
-        if not has_run(self.folder):
-            shutil.rmtree(self.folder, ignore_errors=True)
+        shutil.rmtree(self.folder, ignore_errors=True)
         run(self.file, out=self.folder, resumes=True, figure=False)
 
     def _run_with_typo(self, duration_s):

@@ -86,8 +86,12 @@ class RunFolder:
 
     @classmethod
     @contextmanager
-    def create(cls, experiment: Experiment, out: Path | None) -> "Iterator[RunFolder]":
+    def create(
+        cls, experiment: Experiment, out: Path | None, files: Mapping[str, str] | None = None
+    ) -> "Iterator[RunFolder]":
         """Create the folder (default: `runs/<run id>`) with the resolved experiment and the files it reads.
+
+        files: name -> text of further files, which are written before the folder can be resumed.
 
         Raises BadInput if the folder is not empty or cannot be created. If the run ends with BadInput or
         Interrupted before its first round, all its files are removed, and a new folder, too.
@@ -109,6 +113,8 @@ class RunFolder:
             with ExitStack() as log:
                 try:
                     write_format(path)
+                    for name, text in (files or {}).items():
+                        write_whole(path / name, text)
                     copied = store_experiment(path, experiment, run_id)
                     log.enter_context(shared_lock(path / EXPERIMENT))
                     folder = cls(path, run_id, log.enter_context(EventLog.create(path, copied.log)), copied)
