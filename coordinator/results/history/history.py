@@ -118,6 +118,7 @@ class History(Attendance):
                     self.transferred[device] += counts
             case Scheduled():
                 self.aggregations.add(event.aggregation)
+                self.influence.add_schedule(event)
             case Died() if event.fault is not None:
                 self.devices[event.device].faults.add(event.fault)
             case Resumed():

@@ -13,7 +13,7 @@ from heapq import heappop, heappush
 from math import inf
 from typing import TypeAlias
 
-from coordinator.results.log.events import Thinned
+from coordinator.results.log.events import Scheduled, Thinned
 from protocol.wire.sources import TRAINING, Source
 
 Time: TypeAlias = tuple[int, int]
@@ -44,6 +44,8 @@ class Influence:
         self._staleness_rounds = staleness_rounds
         self._reported = defaultdict[int, dict[int, tuple[Source, ...]]](dict)
         """Round -> device -> its sources, until the round is closed."""
+        self._members: dict[int, int] = {}
+        """First round of a schedule -> the set of devices in its tree or ring."""
         self._everyone, self._num_incomplete = (1 << num_devices) - 1, num_devices
         self.is_known = True
         """False if some rounds were logged before format 5."""
@@ -65,6 +67,16 @@ class Influence:
         for start, stop, sources in event.sources:
             for round_ in range(start, stop):
                 self.add(event.device, round_, sources)
+
+    def add_schedule(self, event: Scheduled) -> None:
+        """Add a schedule, which tells what a device without a report may have passed on."""
+        in_tree = (device for device, parent in enumerate(event.parents) if parent >= -1)
+        members = sum(1 << device for device in event.order or in_tree)
+        if members != self._members_in(event.round):
+            self._members[event.round] = members
+
+    def _members_in(self, round_: int) -> int:
+        return next((one for first, one in reversed(self._members.items()) if first <= round_), 0)
 
     def close(self, last_round: float = inf) -> None:
         """Apply the rounds up to one of which no more reports are expected; by default all."""
@@ -91,6 +103,7 @@ class Influence:
                     # Its report is missing, as after a kill. It may have trained, and mixed these values too.
                     presumed[sender] |= {(TRAINING, sender, age), (step, device, 0)}
         for device, guessed in presumed.items():
+            self._grow(devices[device], (round_, TRAINING), self._members_in(round_))
             devices[device].queue += [
                 ((round_ - max(age, 0), step), sender, (round_, step))
                 for step, sender, age in sorted(guessed)
@@ -127,6 +140,9 @@ class Influence:
         time, sender, sent = own.queue.popleft()
         other = self._devices[sender]
         added = 1 << device if sender == device else other.sets[bisect_left(other.times, sent)]
+        self._grow(own, time, added)
+
+    def _grow(self, own: _Device, time: Time, added: int) -> None:
         grown = own.sets[-1] | added
         if grown == own.sets[-1]:
             return
