@@ -210,6 +210,7 @@ def _silent_links(run: History, experiment: Experiment) -> str:
         return ""
     lost = {event.device for event in run.died} | run.incarnations.keys()
     # A run from before format 5 keeps its verdict: it has no reach that would show a separation.
+    lost |= run.absent if run.influence.is_known else set()
     spares_rare_links = experiment.aggregation.is_scheduled and run.influence.is_known
     silent = sorted(
         (sender, receiver)
