@@ -58,6 +58,10 @@ def healthy_devices_finish(fleet, stayed):
     """No fault of others costs a device its run."""
     hit = {one for _, fault in fleet.applied for one in (fault.target, *fault.others)}
     hit |= {d for d in fleet.devices if fleet.processes.get(d) in fleet.struck}
+    if any((f.kind, f.target) == ("terminate", COORDINATOR) for _, f in fleet.applied):
+        # That stops the devices too, and neither a takeover nor a resume with a quorum waits for them.
+        hit |= {e.device for e in fleet.events if e.kind == "died" and e.cause == "terminated"}
+        hit |= {*fleet.summary.devices_absent} if fleet.experiment.runtime.start_devices else set()
     is_cut = any(
         f.kind == "partition" and (f.target == COORDINATOR or f.others[1:]) for _, f in fleet.applied
     )

@@ -100,3 +100,45 @@ def test_a_run_keeps_its_id_although_its_start_was_never_logged():
     settings = {"devices": 3, "rounds": 16, "runtime": {"start_devices": 2}}
     with simulate(Plan("scripts", faults, settings, step_s=0.8, seed=2788)) as fleet:
         assert f"# run {fleet.summary.run_id}\n" in Path(fleet.summary.run_dir, "experiment.toml").read_text()
+
+
+def test_a_run_admits_only_its_sites_from_the_moment_that_it_can_be_resumed(monkeypatch):
+    monkeypatch.setattr("coordinator.run.keep_trace_record", lambda *_: running.thread.sleep(1))
+    killed = Fault("kill", COORDINATOR, -1, lasts_s=1, delay_s=0.5)
+    with simulate(Plan("sites", (killed,), {"devices": 2, "rounds": 1})) as fleet:
+        assert "for the sites of" in fleet.coordinators[1].output
+
+
+@pytest.mark.parametrize("kind", ["tree", "ring"])
+def test_reach_passes_through_a_device_whose_report_of_an_all_reduce_is_lost(kind):
+    faults = (
+        Fault("kill", COORDINATOR, 0, lasts_s=1),
+        Fault("kill", 0, 1, delay_s=0.1),
+        Fault("kill", 1, 1, delay_s=0.1),
+    )
+    with simulate(Plan("sites", faults, {"rounds": 2, "aggregation": {"kind": kind}})) as fleet:
+        assert {event.device for event in fleet.events if event.kind == "report"} == {2}
+        assert fleet.summary.reach.devices[2] == 3
+
+
+def test_a_site_that_misses_a_resume_leaves_the_run_valid():
+    faults = (
+        Fault("late", 1, 2),
+        Fault("terminate", COORDINATOR, 6, lasts_s=2, delay_s=0.2),
+        *(Fault("terminate", device, 6, lasts_s=1, delay_s=0.4) for device in (1, 2)),
+    )
+    with simulate(Plan("sites", faults, {"rounds": 8, "runtime": {"start_devices": 2}}, 0.8)) as fleet:
+        assert fleet.summary.devices_absent == (0,)
+        assert fleet.summary.valid
+
+
+def test_a_takeover_names_the_devices_that_an_incomplete_stop_has_ended():
+    faults = (
+        Fault("partition", 0, 1, lasts_s=1.5, others=(COORDINATOR,)),
+        Fault("terminate", COORDINATOR, 1, delay_s=0.05),
+        Fault("power_off", COORDINATOR, 1, lasts_s=1, delay_s=1),
+    )
+    with simulate(
+        Plan("sites", faults, {"devices": 2, "rounds": 4, "runtime": {"outage_wall_s": 1}})
+    ) as fleet:
+        assert fleet.summary.devices_lost == (1,)
