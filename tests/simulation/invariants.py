@@ -199,6 +199,8 @@ def verdict_agrees_with_reach(fleet, summary, stayed):
         assert is_said or not summary.valid, "devices are separated without a warning"
     elif are_connected({*stayed}, total - 1) and len(stayed) == len(fleet.devices):
         applied["connected"] += 1
-        assert summary.valid, f"connected devices count as invalid: {summary.invalid_reason}"
+        is_cut_early = any(fault.kind == "partition" and fault.round <= 0 for _, fault in fleet.applied)
+        has_dead_link = is_cut_early and "no frame arrived in any round" in str(summary.invalid_reason)
+        assert summary.valid or has_dead_link, f"connected devices count as invalid: {summary.invalid_reason}"
         if all(len(fleet.truth.reach(life)) == len(stayed) for life in stayed.values()):
             assert not summary.reach.warnings, f"connected devices get a warning: {summary.reach.warnings}"

@@ -174,3 +174,11 @@ def test_the_summary_names_a_site_whose_return_lasts_until_the_end():
     with simulate(Plan("standalone", faults, {"devices": 4, "rounds": 16}, step_s=0.8, seed=3953)) as fleet:
         assert fleet.summary.valid
         assert "mixing has not resumed on links 2 to 1, 2 to 3" in str(fleet.summary.reach.warnings)
+
+
+def test_a_link_that_never_delivers_invalidates_a_run_of_connected_sites():
+    with simulate(
+        Plan("standalone", (Fault("partition", 0, 0, 9, 0.2, others=(1,)),), {"rounds": 4})
+    ) as fleet:
+        assert fleet.summary.reach.devices == (3, 3, 3)
+        assert "no frame arrived in any round from device 0 to 1" in fleet.summary.invalid_reason
