@@ -348,7 +348,7 @@ class Server:
         for part, sample in zip(parts[::2], [*parts[1::2], b""], strict=False):
             try:
                 member = self._roster.member(peer)
-                max_bytes = self._max_message_bytes if member else MAX_HELLO_BYTES
+                max_bytes = self._max_message_bytes if member or sender is not None else MAX_HELLO_BYTES
                 if member and not member.has_summarised and part.startswith(DATA_READ):
                     member.has_summarised, max_bytes = True, MAX_PART_BYTES
                 if len(part) > max_bytes:
@@ -356,6 +356,10 @@ class Server:
                 message = from_device(line := inflate(part, max_bytes))
                 if self._admission and sender is not None:
                     message = self._admission.bind(message, sender)
+                    is_foreign = isinstance(message, Report | Done) and message.run_id != self._roster.run_id
+                    if is_foreign and member is None:  # a site that has missed the end of an earlier run
+                        self._send([OutgoingMessage(peer, Bye())] if isinstance(message, Done) else [])
+                        continue
                 if isinstance(message, Report) and member is None:  # a device that has to rejoin
                     raise FrameError("control message: a report before Hello")
             except FrameError as error:

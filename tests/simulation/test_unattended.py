@@ -4,7 +4,10 @@ from functools import partial
 
 import pytest
 
+from coordinator.commands.run import run
 from protocol.errors import EXIT_CANNOT_JOIN
+from protocol.experiment.sections.runtime import Runtime
+from protocol.stored.site_models import snapshots
 from tests.simulation.kernel import running
 from tests.simulation.plan import ALL, COORDINATOR, Fault, Plan
 from tests.simulation.runner import FLEETS, simulate
@@ -28,6 +31,19 @@ def test_sites_retry_a_mistyped_run_ever_more_slowly_and_join_the_next_at_once()
         assert times_of(fleet, "stie-1.csv")[0] < 3
         assert fleet.coordinators[0].output.count("device 1 can start again") == 1
         assert fleet.truth.lives[0].began_s < 145
+
+
+@pytest.mark.parametrize(("files", "pause_s"), [("local", 15), ("local", 0.5), (Runtime().site_files, 15)])
+def test_sites_whose_run_is_never_resumed_finish_it_and_join_the_next(files, pause_s):
+    plan = Plan("sites", (Fault("kill", COORDINATOR, 2),), TWO | {"runtime": {"site_files": files}})
+    with FLEETS["sites"].launch(plan) as fleet:
+        fleet.world.run(lambda: fleet.applied)
+        fleet.world.run_for(pause_s)
+        start = partial(run, fleet.file, out=fleet.folder.with_name("next"), figure=False)
+        coordinator = fleet.host(COORDINATOR).spawn("next", start)
+        fleet.world.run(lambda: not coordinator.is_alive)
+        assert [len(snapshots(fleet.site_folder(device))) for device in range(2)] == [2, 2]
+        assert coordinator.exit_code == exit_codes(fleet, "device 1")[0] == 0
 
 
 def test_a_site_of_another_release_tries_again(monkeypatch):
