@@ -630,11 +630,21 @@ class Roster:
             self._balance.disturb(m.device for m in self.members if m.active)
 
     def end_if_none_rejoins(self, now_s: float) -> list[OutgoingMessage]:
-        """End a run that was taken over without an active device; silent devices get time to rejoin."""
+        """End an evaluation, or a run that was taken over, once no device is active or expected."""
         earliest_s = now_s - self.silence_timeout_s
         if any(m.lost and m.last_heard_s >= earliest_s and self.was_only_silent(m) for m in self.members):
             return []
-        return self._end_if_none_is_active()
+        if self.experiment.is_evaluation and any(self._may_be_scored(m, now_s) for m in self.members):
+            return []
+        return self._end_if_none_is_active(has_waited=True)
+
+    def _may_be_scored(self, member: Member, now_s: float) -> bool:
+        """Say whether an evaluation, which takes only a moment, still waits for a late or lost device."""
+        if member.is_loading:
+            is_expected = now_s < member.loads_since_s + self.experiment.runtime.join_wall_s
+        else:
+            is_expected = not member.was_terminated and now_s < self.started_s + self.silence_timeout_s
+        return is_expected and self.can_return(member.device)
 
     def _rejoin(self, peer: bytes, rejoin: Rejoin, now_s: float) -> list[OutgoingMessage]:
         """Take a device back that has been without a coordinator; tell it who died meanwhile."""
@@ -676,6 +686,8 @@ class Roster:
         self._begin_with([sizes.get(d, 0) for d in range(self.experiment.devices)], ready[0].flops_per_sample)
         places = self._scheduler.begin(ready[0])
         absent = add_absent(self.members, self.experiment.devices, self.resumes_at, now_s)
+        if absent and self.experiment.is_evaluation:
+            self.notices.append(f"the other devices have {self.silence_timeout_s:g} s to join the evaluation")
         self._routes.num_devices = len(first) - len(handover.donors)
         for taker, donor in handover.donors.items():
             self.of(taker).donor = self.of(donor)
@@ -709,8 +721,10 @@ class Roster:
         self._scheduler.experiment = self._starts.experiment = experiment
         self._starts.flops_per_sample = flops_per_sample
 
-    def _end_if_none_is_active(self) -> list[OutgoingMessage]:
+    def _end_if_none_is_active(self, *, has_waited: bool = False) -> list[OutgoingMessage]:
         if self.phase is not RunPhase.RUNNING or any(m.active for m in self.members):
+            return []
+        if self.experiment.is_evaluation and not has_waited:  # `end_if_none_rejoins` ends it
             return []
         self.phase = RunPhase.OVER
         processes = (*self.members, *self._candidates.values())

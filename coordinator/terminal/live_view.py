@@ -137,7 +137,7 @@ class LiveView:
         share = f", packets lost {lost / sent:.1%}" if sent else ""
         figures = f"{self._means()}{share}{self._missing()}"
         if self._experiment.is_evaluation:
-            return f"{self._phase}: evaluation{figures}"
+            return f"{self._phase}: evaluation{self._missing()}"
         of = "" if self._experiment.has_script else f" of {self._experiment.rounds}"
         return f"{self._phase}: round {completed}{of}{figures}"
 

@@ -26,7 +26,9 @@ class SiteProgress:
     def joined(self, coordinator_host: str = "") -> None:
         """Say what the device does before its first round."""
         welcome, experiment = self._welcome, self._welcome.experiment
-        if welcome.is_running:
+        if experiment.is_evaluation:
+            then = "evaluating the model of an earlier run"
+        elif welcome.is_running:
             then = "copying the model of a neighbour, since training has already started"
         elif experiment.has_late_devices:
             then = f"starting as soon as {experiment.start_devices} of them are ready"

@@ -6,6 +6,7 @@ from contextlib import nullcontext
 import numpy as np
 import pytest
 from rich.console import Console
+from safetensors.numpy import load_file
 from sklearn import metrics
 
 import hearsay
@@ -14,11 +15,12 @@ from node.learning.data import datasets
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.standalone import require_standalone
+from protocol.stored.site_models import model_in_use
 from tests.simulation.coordinated import Sites
 from tests.simulation.invariants import no_process_crashes
 from tests.simulation.plan import COORDINATOR, Fault, Plan
 from tests.support import ROOT
-from tests.support.sites import write_sites, write_table
+from tests.support.sites import EXPERIMENT, write_sites, write_table
 
 pytestmark = pytest.mark.long
 
@@ -53,7 +55,10 @@ def run_sites(file, name, *settings, faults=()):
 
     with Lasting.run(FromFile("sites", faults)) as fleet:
         no_process_crashes(fleet)
-        assert faults or {process.exit_code for process in fleet.processes.values()} == {0}
+        assert fleet.struck or all(
+            process.exit_code == (target == COORDINATOR and not fleet.summary.valid)
+            for target, process in fleet.processes.items()
+        )
         return fleet.summary
 
 
@@ -101,6 +106,58 @@ def test_scores_equal_those_of_scikit_learn(file):
         assert found == pytest.approx(expected, rel=1e-5)  # float32
     Console(file=(text := io.StringIO())).print(site_table(summary))
     assert f"2│42│{summary.metrics_per_device[2]['accuracy']:.4f}" in text.getvalue().replace(" ", "")
+
+
+@pytest.fixture(scope="module")
+def regression(tmp_path_factory):
+    """Finish a run of two sites that differ in size and noise."""
+    lab, rng = tmp_path_factory.mktemp("regression"), np.random.default_rng(0)
+    for device, (size, noise) in enumerate([(60, 1), (25, 30)]):
+        for name in ("site", "test"):
+            x = rng.normal(size=size)
+            rows = np.c_[x, 100 + 20 * x + rng.normal(0, noise, size)]
+            np.savetxt(lab / f"{name}-{device}.csv", rows, delimiter=",", header="x,crop", comments="")
+    text = EXPERIMENT.replace("devices = 3", "devices = 2")
+    (file := lab / "sites.toml").write_text(text + 'task.kind = "regression"\nmodel.hidden = []')
+    run_sites(file, "first")
+    return file
+
+
+def test_regression_errors_equal_those_of_scikit_learn(regression):
+    lab = regression.parent
+    summary = evaluate(regression, "new", f"data.test_file={lab}/test-{{device}}.csv")
+    labels = [np.loadtxt(lab / f"test-{d}.csv", delimiter=",", skiprows=1)[:, 1] for d in range(2)]
+    each = [hearsay.load(lab / f"model-{d}").predict(lab / f"test-{d}.csv", d) for d in range(2)]
+    for found, true, predicted in zip(
+        (*summary.metrics_per_device, summary.metrics_mean),
+        (*labels, np.concatenate(labels)),
+        (*each, np.concatenate(each)),
+        strict=True,
+    ):
+        expected = {
+            "rmse": metrics.root_mean_squared_error(true, predicted),
+            "mae": metrics.mean_absolute_error(true, predicted),
+        }
+        assert found == pytest.approx(expected, rel=1e-5)  # float32
+    assert summary.score_mean == summary.metrics_mean["rmse"]
+
+
+def test_a_diverged_model_replaces_no_finished_one(regression):
+    folder = regression.parent / "model-0"
+    before = model_in_use(folder)
+    assert run_sites(regression, "diverged", "training.learning_rate=100").devices_diverged
+    assert not all(np.isfinite(one).all() for one in load_file(folder / "device-0.safetensors").values())
+    assert model_in_use(folder) == before
+
+
+def test_late_sites_are_scored_and_a_reserved_place_is_named(file):
+    late = Fault("late", 1, 0, delay_s=1), Fault("late", 3, 1)
+    settings = "devices=4", "runtime.start_devices=1", "runtime.liveness_wall_s=3"
+    summary = evaluate(file, "late", *settings, faults=late)
+    assert [bool(one) for one in summary.metrics_per_device] == [True, True, True, False]
+    assert summary.metrics_mean == pytest.approx(hearsay.load(file.parent / "first").summary.metrics_mean)
+    assert (summary.valid, summary.how) == (True, "finished")
+    assert [line.partition(":")[0] for line in summary.warnings] == ["no scores of device 3"]
 
 
 def test_the_same_split_repeats_the_last_scores_without_a_warning(file):

@@ -4,6 +4,7 @@ from rich.table import Table
 
 from coordinator.results.summary.fields import SummaryFields
 from coordinator.results.summary.table_parts import HEADING, left_table, or_dash
+from protocol.wire.class_counts import ROC_AUC
 
 
 def site_table(summary: SummaryFields) -> Table:
@@ -17,4 +18,6 @@ def site_table(summary: SummaryFields) -> Table:
         table.add_row(str(device), or_dash(rows or None, ","), *values)
     table.add_section()
     table.add_row("all", "", *(or_dash(summary.metrics_mean[name], ".4f") for name in names), style=HEADING)
+    if unpooled := [name.replace("_", " ") for name in names if name in (ROC_AUC, "f1")]:
+        table.caption = f"{', '.join(unpooled)} of all: the mean of the devices, weighted by test rows"
     return table

@@ -2,7 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterable
-from math import fsum, isfinite
+from math import fsum, isfinite, sqrt
 from pathlib import Path
 
 import numpy as np
@@ -59,6 +59,9 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
     score, loss = run.started.score, run.last_values(LOSS)
     metrics = {name: values for name in sorted(run.metrics) if (values := run.last_values(name))}
     means = {name: mean_over_devices(values, run.started.num_test) for name, values in metrics.items()}
+    if experiment.is_evaluation and "rmse" in metrics:  # of all test rows together
+        squares = {device: rmse * rmse for device, rmse in metrics["rmse"].items()}
+        means["rmse"] = sqrt(mean_over_devices(squares, run.started.num_test))
     scores = list(metrics.get(score.name, {}).values())
     mean, worst = (means[score.name], score.worst(scores)) if scores else (None, None)
     aucs = {device: auc for device, auc in metrics.get(ROC_AUC, {}).items() if isfinite(auc)}
