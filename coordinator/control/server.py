@@ -67,7 +67,7 @@ MAX_DEVICE_PARTS = 2**19
 MAX_OTHER_PARTS = 3
 """Parts that are read of other messages; valid ones have up to two."""
 MAX_HELLO_BYTES = 4096
-"""Limit for messages of processes that have not joined."""
+"""Limit for messages of processes that have neither joined nor proven an invitation."""
 MAX_MESSAGE_BYTES = 64 * 2**10
 """Limit for messages of devices, links in reports apart: faults in a message take 1,000 times its memory."""
 MAX_LINK_BYTES = 2**10

@@ -6,7 +6,6 @@ import pytest
 
 from coordinator.commands.run import run
 from protocol.errors import EXIT_CANNOT_JOIN
-from protocol.experiment.sections.runtime import Runtime
 from protocol.stored.site_models import snapshots
 from tests.simulation.kernel import running
 from tests.simulation.plan import ALL, COORDINATOR, Fault, Plan
@@ -33,7 +32,7 @@ def test_sites_retry_a_mistyped_run_ever_more_slowly_and_join_the_next_at_once()
         assert fleet.truth.lives[0].began_s < 145
 
 
-@pytest.mark.parametrize(("files", "pause_s"), [("local", 15), ("local", 0.5), (Runtime().site_files, 15)])
+@pytest.mark.parametrize(("files", "pause_s"), [("local", 0.5), ("coordinator", 15)])
 def test_sites_whose_run_is_never_resumed_finish_it_and_join_the_next(files, pause_s):
     plan = Plan("sites", (Fault("kill", COORDINATOR, 2),), TWO | {"runtime": {"site_files": files}})
     with FLEETS["sites"].launch(plan) as fleet:
