@@ -90,10 +90,8 @@ def join(
 
         found, options = read_invitation(invitation), device_options(port, advertise, folder)
         options += [f"--metrics={metrics}"] * bool(metrics)
-        if folder:
-            with suppress(
-                OSError
-            ):  # early, so that no prediction still reads the files that a run moves aside
+        if folder:  # early, so that no prediction still reads the files that a run moves aside
+            with suppress(OSError):
                 adopt_model(folder)
         if isinstance(found, PeerInvitation):
             refuse_addresses(invitation, coordinator, advertise)
@@ -106,9 +104,9 @@ def join(
             with serving_metrics(metrics), keeping_status(status_folder(folder), device=found.device):
                 if port:
                     _require_free_ports(port)  # later, the failure of one device would refuse the whole run
-                wait_for_coordinator(
-                    url, found.key, inf if wait_wall_s is None else wait_wall_s, keepalive_wall_s
-                )
+                wait_wall_s = inf if wait_wall_s is None else wait_wall_s
+                has_joined = _has_joined(invitation, folder)
+                wait_for_coordinator(url, found.key, wait_wall_s, keepalive_wall_s, has_joined=has_joined)
         except KeyboardInterrupt:
             raise typer.Exit(EXIT_SIGNAL + signal.SIGINT) from None
         if invitation.stat().st_mode & 0o077:
@@ -118,6 +116,16 @@ def join(
         options += [f"--coordinator={url}", f"--invitation={invitation}", f"--parts={Path.cwd()}"]
         options += [f"--connect-wall-s={CONNECT_WALL_S}"]
         _become("node", options)
+
+
+def _has_joined(invitation: Path, folder: Path | None) -> bool:
+    """Return whether the site has joined a run since it got this invitation."""
+    from protocol.stored.site import SITE
+
+    try:
+        return folder is not None and invitation.stat().st_mtime <= (folder / SITE).stat().st_mtime
+    except OSError:
+        return False
 
 
 def _become(module: str, arguments: list[str]) -> NoReturn:

@@ -24,10 +24,17 @@ _REJECTED = "the handshake failed"
 _ZMTP_SIGNATURE = b"\xff"
 
 
-def wait_for_coordinator(url: str, key: JoinKey, wait_wall_s: float, pause_wall_s: float = 0) -> None:
-    """Return once the coordinator at url has admitted the key, and say why until then; raises BadInput."""
+def wait_for_coordinator(
+    url: str, key: JoinKey, wait_wall_s: float, pause_wall_s: float = 0, *, has_joined: bool = False
+) -> None:
+    """Return once the coordinator at url has admitted the key, and say why until then; raises BadInput.
+
+    has_joined: whether the key has worked before. A coordinator with another key is then the one at fault.
+    """
     deadline, said, num_rejections = monotonic() + wait_wall_s, "", 0
     while reason := _knock(url, key):
+        if has_joined and reason == _REJECTED:
+            reason = "the coordinator there is ending, or uses other invitations"
         num_rejections = num_rejections + 1 if reason == _REJECTED else 0
         if num_rejections == MAX_REJECTIONS:
             raise BadInput(

@@ -1,16 +1,19 @@
 """A coordinator that admits invitations, on real sockets."""
 
+import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from threading import Event
 from time import monotonic
 
 import pytest
+import typer
 import zmq
 
 from coordinator.calibration import NullView
 from coordinator.commands.fleet import waiting
 from coordinator.commands.fleet.issuing import update_invitations
+from coordinator.commands.fleet.join import join
 from coordinator.control import admission
 from coordinator.control.admission import Admission, InvitedKeys
 from coordinator.control.interrupt import Interrupt
@@ -134,6 +137,20 @@ def test_invitation_of_another_coordinator(fleet, monkeypatch):
     dealer = fleet.dial(0, b"0")
     dealer.send(KNOCK)
     assert dealer.recv() == KNOCK
+
+
+@pytest.mark.parametrize(("joined_after_s", "error"), [(60, "within 0 s"), (-60, "is not for its run")])
+def test_invitation_that_has_worked_waits_out_another_coordinator(
+    fleet, tmp_path, monkeypatch, capsys, joined_after_s, error
+):
+    monkeypatch.setattr(waiting, "PAUSE_WALL_S", 0)
+    invitation, marker = Fleet(tmp_path / "other").folder / "device-0.invitation", tmp_path / "site/site.json"
+    marker.parent.mkdir()
+    marker.write_text('{"run_id": "first", "device": 0}')
+    os.utime(marker, (0, invitation.stat().st_mtime + joined_after_s))
+    with pytest.raises(typer.Exit):
+        join(invitation, coordinator=fleet.url.removeprefix("tcp://"), folder=marker.parent, wait_wall_s=0)
+    assert error in capsys.readouterr().err
 
 
 def test_new_coordinator_applies_revocations_of_its_absence(tmp_path):
