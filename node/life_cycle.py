@@ -273,5 +273,5 @@ def require_exchange(done: Done, folder: Path | None) -> None:
     if done.alone_after is not None:
         raise EndedAlone(
             f"device {done.device} has exchanged with no neighbour after round {done.alone_after}, so its "
-            f"model in {folder} lacks what the others have learned since"
+            f"model in {folder} lacks what the others have learned since, and replaces no finished model"
         )

@@ -25,6 +25,7 @@ def status_samples() -> Iterator[Sample]:
     yield "run_info", "The present run.", {"run_id": one.run_id or ""}, 1 if one.run_id else None
     yield "round", "Completed rounds.", {}, one.round
     yield "rounds", "Planned rounds.", {}, one.rounds
+    yield "active_devices", "Devices that are ready or take part.", {}, one.active_devices
     for name, value in one.metrics.items():
         yield "evaluation", "The last evaluation in this run.", {"metric": name}, value
     for device, time_s in one.heard_time_s.items():

@@ -42,6 +42,7 @@ def update_run_status(roster: Roster, run: History, now_s: float) -> None:
         state="waiting" if is_gathering else "training",
         detail=f"{num_there} of {len(heard)} devices {'are ready' if is_gathering else 'take part'}",
         round=run.num_rounds,
+        active_devices=num_there,
         metrics=with_pooled(means, run.last_classes().values()) if means else {},
         heard_time_s=heard,
     )

@@ -40,6 +40,7 @@ class Status(BaseModel):
     device: int | None = None
     round: int | None = None
     rounds: int | None = None
+    active_devices: int | None = None
     metrics: dict[str, float | None] = {}
     heard_time_s: dict[int, float | None] = {}
     last_error: Note | None = None

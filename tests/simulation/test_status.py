@@ -35,7 +35,11 @@ def test_status_follows_a_site_through_an_outage(mode, health):
         assert well.heard_time_s[2] < cut_s + 4 < well.heard_time_s[1]
         if mode == "sites":
             centre = health(fleet, COORDINATOR)
-            assert (centre.state, centre.run_id) == ("training", well.run_id)
+            assert (centre.state, centre.run_id, centre.active_devices) == (
+                "training",
+                well.run_id,
+                len(fleet.devices) - 1,
+            )
             assert centre.heard_time_s[2] < cut_s + 1 < centre.heard_time_s[1]
             assert "device 2 was lost" in centre.last_error.message
             assert 0 < centre.metrics["accuracy"] <= 1
@@ -46,6 +50,11 @@ def test_status_follows_a_site_through_an_outage(mode, health):
         if mode == "sites":
             centre = health(fleet, COORDINATOR)
             assert (centre.state, centre.model.score) == ("finished", fleet.summary.score_mean)
+
+
+def test_a_finished_run_names_its_lost_sites(health):
+    with FLEETS["sites"].run(Plan("sites", (Fault("kill", 2, 1),), {"rounds": 4})) as fleet:
+        assert health(fleet, COORDINATOR).last_error.message == "devices lost until the end: 2"
 
 
 def test_a_waiting_site_is_healthy_until_its_disk_is_full(health):

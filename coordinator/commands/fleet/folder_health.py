@@ -95,11 +95,12 @@ def _of_run(folder: Path) -> Health:
         status.state = how
     else:
         status.state = "dead" if not is_written(folder) else "waiting" if how == "starting" else "training"
-    if how == summary.get("how") == "finished" and (reason := summary.get("invalid_reason")):
-        status.state, status.last_error = (
-            "failed",
-            Note(message=reason, time_s=(folder / SUMMARY).stat().st_mtime),
-        )
+    if how == summary.get("how"):
+        ended_s = (folder / SUMMARY).stat().st_mtime
+        if how == "finished" and (reason := summary.get("invalid_reason")):
+            status.state, status.last_error = "failed", Note(message=reason, time_s=ended_s)
+        elif lost := ", ".join(map(str, summary.get("devices_lost", ()))):
+            status.last_error = Note(message=f"devices lost until the end: {lost}", time_s=ended_s)
     health = health_of(status, None, time())
     if files := parameter_files(folder):
         name, age_s = summary.get("score", {}).get("name", "accuracy"), time() - files[0].stat().st_mtime

@@ -35,7 +35,7 @@ def status(
                 f"device {d}": f"heard {_ago(now_s - s)}" if s else "not heard"
                 for d, s in one.heard_time_s.items()
             },
-            "model": "none",
+            "model": "none" if one.role == "site" else "none in this folder",
             "last error": "none",
         }
         if model := one.model:

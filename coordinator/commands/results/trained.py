@@ -37,8 +37,17 @@ def choose_model(folder: Path, run_id: str) -> Path:
             sys.stderr.write(f"hearsay: using the model of run {site.run_id}{doubt}\n")
             return place
     if run_id:
-        known = ", ".join(dict.fromkeys(site.run_id for site in models.values()))
-        remedy = f"use one of {known}" if known else "name a site folder with a model, or leave it out"
+        known: dict[str, str] = {}
+        for place, site in models.items():
+            remark = (
+                " (in use)" if not known else "" if (place / FINISHED).exists() else " (may be unfinished)"
+            )
+            known.setdefault(site.run_id, site.run_id + remark)
+        remedy = (
+            f"use one of {', '.join(known.values())}"
+            if known
+            else "name a site folder with a model, or leave it out"
+        )
         raise BadInput(f"--run {run_id}: {folder} has no such model; {remedy}")
     return last_stage(folder)
 

@@ -63,7 +63,7 @@ def test_only_a_finished_run_replaces_a_finished_model(tmp_path, capsys):
     for asked, line in ("", "run f\n"), ("c", "run c\n"), ("e", "not known to have finished\n"):
         assert in_use(choose_model(tmp_path, asked)) == (asked or "f")
         assert capsys.readouterr().err.endswith(line)
-    with pytest.raises(BadInput, match="use one of f, c, "):
+    with pytest.raises(BadInput, match=r"use one of f \(in use\), c, \w \(may be unfinished\)"):
         choose_model(tmp_path, "d")
 
 
