@@ -142,3 +142,12 @@ def test_a_takeover_names_the_devices_that_an_incomplete_stop_has_ended():
         Plan("sites", faults, {"devices": 2, "rounds": 4, "runtime": {"outage_wall_s": 1}})
     ) as fleet:
         assert fleet.summary.devices_lost == (1,)
+
+
+def test_a_site_has_contributed_although_the_reports_of_its_neighbour_are_lost():
+    faults = Fault("partition", 1, 0, lasts_s=2, others=(COORDINATOR,)), Fault("kill", 1, 1, delay_s=0.1)
+    with simulate(
+        Plan("sites", faults, {"devices": 2, "rounds": 5, "runtime": {"outage_wall_s": 1}})
+    ) as fleet:
+        [warning] = fleet.summary.reach.warnings
+        assert "device 0 trained alone after round 1" in warning

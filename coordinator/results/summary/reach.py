@@ -121,6 +121,8 @@ def _idle_devices(
 ) -> dict[str, list[int]]:
     """Return the devices whose training has reached no other device, and not by chance, by their reason."""
     heard = {sender for (_, sender), link in separation.links.items() if link.rounds_mixed}
+    # A receiver that was lost may have mixed values in rounds that it never reported.
+    heard |= {b for a, b in cuts if a in separation.lost and run.influence.of(a) >> b & 1}
     cut_off = {sender for _, sender in cuts} - heard
     is_sampled = experiment.aggregation.participation < 1 or experiment.graph.sleep_share > 0
     is_by_chance = (is_sampled or experiment.policy.is_active) and not separation.policy_skips_devices
