@@ -159,6 +159,9 @@ class Separation:
             return True
         if self._is_missing(link) or self._is_recovering(link):
             return False
+        has_returned = self._run.arrivals.get(ends[1], -1) > link.last_mixed_round
+        if self._experiment.aggregation.is_scheduled and link.missing_streak and has_returned:
+            return False  # a schedule that leaves the sender out expects no frame, so the streak stays short
         num_before = link.rounds_mixed + link.rounds_failed - link.failed_streak
         failure_rate = 1 - (link.rounds_mixed + 1) / (num_before + 2)
         # Among many devices, some have a run of bad luck.
