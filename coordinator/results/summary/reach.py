@@ -173,6 +173,9 @@ def _describe(
 
 def _explain(experiment: Experiment, separation: Separation, cuts: Collection[Link]) -> str:
     """Return the most frequent cause of some cuts, with its links and its remedy."""
+    if _memories_differ(experiment):  # unused links then need no other cut to explain them
+        present = [one for one in cuts if separation.cuts[one] != "lost"]
+        cuts = present or cuts
     counts = Counter(separation.cuts[one] for one in cuts)
     # A cut in a tree or a ring leaves the links behind it unused.
     cause = max(counts, key=lambda one: (one != "unused", counts[one]))
@@ -189,6 +192,12 @@ def _explain(experiment: Experiment, separation: Separation, cuts: Collection[Li
     return _CAUSES[cause].format(links=named, snr=snr, remedy=_remedy_for_unused(experiment))
 
 
+def _memories_differ(experiment: Experiment) -> bool:
+    """Say whether compressed gossip may have to rebuild its memories from zero before it first mixes."""
+    is_compressed_gossip = experiment.codec.has_memory and experiment.aggregation.kind == "gossip"
+    return is_compressed_gossip and bool(experiment.model.start_from)
+
+
 def _remedy_for_unused(experiment: Experiment) -> str:
     aggregation = experiment.aggregation
     if experiment.policy.kind != "none":
@@ -197,6 +206,11 @@ def _remedy_for_unused(experiment: Experiment) -> str:
         return f"check aggregation.method = {short(aggregation.method)}"
     if aggregation.has_buffer:
         return "faster clients filled the server's buffer, so raise aggregation.participation or rounds"
+    if _memories_differ(experiment):
+        return (
+            "devices that begin with different models (model.start_from) mix only once the memories of "
+            f'codec.kind = {short(experiment.codec.kind)} have settled, so raise rounds, or use "float32"'
+        )
     return "raise rounds" + ", or lower graph.sleep_share" * bool(experiment.graph.sleep_share)
 
 
