@@ -28,7 +28,7 @@ from node.learning.model.passes import advance_with
 from node.learning.privacy.steps import private_steps
 from node.learning.supervised import reports_progress
 from node.learning.tasks import create_task, introduce, score_of
-from node.learning.trained import build_model, find_custom_components
+from node.learning.trained import build_model, build_untrained, find_custom_components
 from node.learning.training import Trainer
 from node.learning.trial import try_step
 from node.learning.unused_results import unused_results
@@ -49,6 +49,7 @@ from protocol.host.notes import say, warn
 from protocol.host.progress import on_progress
 from protocol.host.system import return_free_memory
 from protocol.random_streams import Purpose, sub_seed
+from protocol.stored.earlier_run import MISSING_MODEL_REMEDY
 from protocol.wire.messages.from_coordinator import Welcome
 
 
@@ -86,7 +87,16 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
     flops_per_sample = try_step(experiment, mine.train, schema, device, checks=is_untried)
     unused = unused_results(experiment, task, mine.train, schema) if device == 0 else ()
     with open_start_files(coordinator, welcome, place.folder) as earlier:
-        model = as_begun(build_model(experiment, schema, device, earlier), welcome.num_parameters)
+        if needs_parameters := bool(experiment.model.start_from) and not earlier:
+            model = build_untrained(experiment, schema, device)
+        else:
+            model = build_model(experiment, schema, device, earlier)
+    model = as_begun(model, welcome.num_parameters)
+    if needs_parameters and model.frozen.hash:  # the earlier run may have trained them
+        raise BadInput(
+            f"model.start_from = {experiment.model.start_from}: device {device} lacks its model, and "
+            f"neighbours send no frozen weights; {MISSING_MODEL_REMEDY}"
+        )
     require_own_tensors(model)
     # A device keeps its share, and not those of the others. Building the model may still have read them.
     del data
@@ -124,6 +134,7 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
         score=score_of(task),
         flops_per_sample=flops_per_sample,
         warnings=unused,
+        needs_parameters=needs_parameters,
     ) as participant:
         welcome, averager, files = participant.welcome, participant.averager, participant.files
         experiment = welcome.experiment

@@ -165,13 +165,13 @@ class Averager:
             self.radio.catch_up(start.air_s, start.spent_j)
             self.radio.sources.add_donor(device_of_checkpoint(start.parameters))
         if start.joins:
-            frame = self.membership.receive_parameters()
+            frame = self.membership.receive_parameters(is_awaited=not start.anew)
             self.model.load_whole_(frame.payload)
             self.radio.sources.add_donor(frame.header.sender)
             self.radio.catch_up(frame.header.air_s, start.spent_j)
             round_ = max(round_, frame.header.round)
             self.faults.first_round = min(start.faults_from, round_ + 1)
-        if start.anew:
+        if start.anew or start.joins:
             self.membership.join(round_)
         self.membership.donate_to(start.donates_to)
         return round_

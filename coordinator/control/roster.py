@@ -54,6 +54,7 @@ from protocol.host.out_of_memory import sigkill_hint
 from protocol.host.status import own_status
 from protocol.host.storage.run_files import folder_id
 from protocol.radio.packet_errors import PacketErrorTable
+from protocol.stored.earlier_run import MISSING_MODEL_REMEDY
 from protocol.wire.messages.base import PROTOCOL_VERSION, Working
 from protocol.wire.messages.from_coordinator import (
     Bye,
@@ -672,10 +673,18 @@ class Roster:
 
     def _start(self, first: list[Member], now_s: float) -> list[OutgoingMessage]:
         """Begin the rounds with the devices that are ready, unless none of them has the run's model."""
-        handover = Handover.plan(self.experiment, self.network, self.resumes_at, [m.device for m in first])
+        starters = {m.device: m.ready for m in first if m.ready}
+        handover = Handover.plan(self.experiment, self.network, self.resumes_at, starters)
+        rounds, earlier = self.resumes_at.rounds, f"model.start_from = {self.experiment.model.start_from}"
+        if handover.stranded and not rounds and len(first) == self.experiment.devices:
+            why = f"{earlier}: has no model for it, and no neighbour can send one; {MISSING_MODEL_REMEDY}"
+            if not self._data.spares_others:
+                raise BadInput(f"device {min(handover.stranded)}: {why}")
+            return [self._refuse(self.of(device), why) for device in sorted(handover.stranded)]
         if handover.stranded and self.experiment.has_late_devices:
             if len(handover.stranded) == len(first):
-                self.notices.append(f"waiting for a site with the model of round {self.resumes_at.rounds}")
+                wanted = f"round {rounds}" if rounds else earlier
+                self.notices.append(f"waiting for a site with the model of {wanted}")
                 return []
             for member in first:  # they join once a neighbour takes part
                 if member.device in handover.stranded and member.ready is not None:
@@ -691,6 +700,10 @@ class Roster:
         self._routes.num_devices = len(first) - len(handover.donors)
         for taker, donor in handover.donors.items():
             self.of(taker).donor = self.of(donor)
+            if not rounds:
+                self.notices.append(
+                    f"{earlier}: device {taker} has no model, and takes that of device {donor}"
+                )
         self.num_parameters = min(r.num_parameters for r in ready)
         self.phase, self.started_s = RunPhase.RUNNING, now_s  # from here on nothing refuses the run
         runtime = self.experiment.runtime

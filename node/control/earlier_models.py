@@ -17,7 +17,7 @@ from protocol.experiment.files.own_options import device_parts
 from protocol.experiment.files.toml_file import with_parts_in
 from protocol.experiment.sections.learning import TaskSection
 from protocol.host.progress import advanced
-from protocol.stored.earlier_run import ModelFiles, parameters_file, start_files
+from protocol.stored.earlier_run import MISSING_MODEL_REMEDY, ModelFiles, parameters_file, start_files
 from protocol.stored.site_models import hold_model
 from protocol.wire.file_transfer import START_FROM, TEACHER, StartFiles, TeacherFiles
 from protocol.wire.messages.from_coordinator import Welcome
@@ -27,7 +27,8 @@ from protocol.wire.messages.from_coordinator import Welcome
 def open_start_files(control: Control | None, welcome: Welcome, named: Path | None) -> Iterator[ModelFiles]:
     """Yield the files of `model.start_from`: from this host, the coordinator, or an earlier site folder.
 
-    named: the value of --folder. Raises BadInput if none of them has the model.
+    named: the value of --folder. If none of them has the model, yields no files if a neighbour can send its
+    own, and raises BadInput otherwise.
     """
     place, device = welcome.experiment.model.start_from, welcome.device
     with ExitStack() as stack:
@@ -44,11 +45,16 @@ def open_start_files(control: Control | None, welcome: Welcome, named: Path | No
             if not files and (own := find_earlier_model(offer.run_id, device, named)):
                 files = {own: 1}
                 _hold(welcome, files)
-            if not files and offer.run_id:
-                raise _not_found(f"model.start_from = {place}", device, offer.run_id) from not_here
-            if not files:
+            if not files and not offer.run_id:
                 raise
+            if not files and not _can_start_from_neighbour(welcome.experiment):
+                raise _not_found(f"model.start_from = {place}", device, offer.run_id) from not_here
         yield files
+
+
+def _can_start_from_neighbour(experiment: Experiment) -> bool:
+    """Say whether devices exchange as peers, and have no personalised parts, which no neighbour sends."""
+    return experiment.aggregation.is_peer_to_peer and not (experiment.is_evaluation or experiment.model.local)
 
 
 def fetch_teacher(
@@ -97,7 +103,7 @@ def _download(stack: ExitStack, remote: RemoteFolder, name: str, weights: Sequen
 def _not_found(setting: str, device: int, run_id: str) -> BadInput:
     return BadInput(
         f"{setting}: neither the coordinator nor this host has the model of device {device} in run {run_id}; "
-        "start the device with the --folder of that run"
+        + MISSING_MODEL_REMEDY
     )
 
 

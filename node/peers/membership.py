@@ -1,5 +1,6 @@
 """Neighbours that die and return, and the return of this device itself."""
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from time import monotonic
 
@@ -12,7 +13,7 @@ from node.peers.frame_filter import Frame, signed_frame
 from node.peers.inbox import Inbox
 from node.peers.neighbours import Peers
 from node.transport.payloads import SendBuffer
-from node.transport.transport import Outlook, Transport
+from node.transport.transport import Delivery, Outlook, Transport
 from protocol.errors import FrameError, RunError
 from protocol.host.running_clock import RunningClock
 from protocol.wire.frame import (
@@ -22,6 +23,9 @@ from protocol.wire.frame import (
 from protocol.wire.messages.base import Working
 from protocol.wire.messages.from_coordinator import DeviceDied, DeviceReturned, ResetCorrections, Welcome
 from protocol.wire.messages.from_device import Waiting
+
+MAX_EARLY_MESSAGES = 16
+"""Messages per neighbour that a device keeps while it waits for its first parameters."""
 
 
 class Membership:
@@ -91,15 +95,18 @@ class Membership:
             reached = self._peers.send_model(self._in_need, model, round_, air_s)
             self._in_need = [d for d in self._in_need if d not in reached and not self._inbox.is_dead(d)]
 
-    def receive_parameters(self) -> Frame:
+    def receive_parameters(self, *, is_awaited: bool = False) -> Frame:
         """Wait for the parameters of a neighbour, and drop frames that come earlier.
 
         Other neighbours are awaited only once they were heard: their frames of this round may be gone.
         The coordinator ends the wait if no neighbour is left: raises Leave as `handle_news`. Without a
         coordinator, raises RunError after the time for a silent device. Arriving bytes are progress.
+
+        is_awaited: all neighbours begin the run with this device, which thus keeps their frames of round 0.
         """
         clock, timeout_s = RunningClock(monotonic), 2 * self._liveness_wall_s
         progressed_s = 0.0
+        early = deque[Delivery](maxlen=is_awaited * MAX_EARLY_MESSAGES * len(self._peers.neighbours))
         while True:
             self.handle_news()
             is_due = clock() > progressed_s + self._liveness_wall_s / 4
@@ -109,7 +116,10 @@ class Membership:
                     self._control.send(Waiting())  # not Working: no other device waits for this one
             if self._control.absent and clock() > progressed_s + timeout_s:
                 raise RunError(f"no neighbour sent its parameters within {timeout_s:g} s")
-            if frame := self._receive_model():
+            if frame := self._receive_model(early):
+                if is_awaited and frame.header.round == 0 and len(early) != early.maxlen:
+                    self._peers.put_back(early)
+                    return frame
                 for device, neighbour in self._peers.neighbours.items():
                     if device != frame.header.sender and not self._inbox.is_dead(device):
                         self._inbox.returned(device, neighbour.incarnation)
@@ -142,14 +152,16 @@ class Membership:
         self.send_parameters(whole, 0, 0.0)
         self._peers.settle()
 
-    def _receive_model(self) -> Frame | None:
-        """Wait a moment for a frame; return it if it has a neighbour's model, else drop it."""
+    def _receive_model(self, others: deque[Delivery] | None = None) -> Frame | None:
+        """Wait a moment for a frame; return it if it has a neighbour's model, else add it to `others`."""
         delivery = self._transport.receive(SLICE_WALL_S)
         try:
             frame = None if delivery is None else signed_frame(delivery)
         except FrameError:
-            return None
+            frame = None
         is_model = frame is not None and frame.header.kind is Kind.MODEL and frame.header.run == self._run
+        if delivery is not None and others is not None and not is_model:
+            others.append(delivery)
         return frame if is_model else None
 
     def join(self, round_: int) -> None:

@@ -10,13 +10,13 @@ import numpy as np
 
 from node.control.control import SLICE_WALL_S
 from node.host.checkpoint import State
-from node.peers.bundles import Bundles
+from node.peers.bundles import BUNDLE, Bundles, unbundle
 from node.peers.correction_epoch import CorrectionEpoch
 from node.peers.frame_faults import FrameFaults
 from node.peers.frame_filter import FrameStatus, signed_frame
 from node.peers.inbox import Inbox
 from node.transport.payloads import BufferPool, SendBuffer
-from node.transport.transport import Outlook, Transport
+from node.transport.transport import Delivery, Outlook, Transport
 from protocol.arrays import Bytes
 from protocol.errors import FrameError
 from protocol.experiment.sections.radio import Modulation
@@ -258,6 +258,11 @@ class Peers(Generic[InboxT_co]):
         """Pass frames that have already come to the inbox, although they may not be awaited."""
         for _ in self._feed_inbox(0.0):
             pass
+
+    def put_back(self, deliveries: Iterable[Delivery]) -> None:
+        """Receive these messages next; they were taken from the transport before the first round."""
+        for delivery in deliveries:
+            self._bundles.unread += unbundle(delivery) if delivery.header == BUNDLE else [delivery]
 
     def _feed_inbox(self, timeout_s: float) -> Iterator[bool]:
         """Wait for one frame, then read a bounded batch; yield for each whether the inbox accepts it."""

@@ -21,6 +21,10 @@ from protocol.stored.version import check_format
 
 ModelFiles: TypeAlias = dict[Path, int]
 """Files with weights. A model has the tensors of the first, but the weighted mean of their shared tensors."""
+MISSING_MODEL_REMEDY = (
+    "start the device with the --folder of that run or, for a new site, copy another site's folder to the "
+    "coordinator and name its .safetensors file instead of the run"
+)
 
 
 def start_files(

@@ -1,7 +1,6 @@
 """`rounds = 0` scores a finished model at the sites, and leaves their folders alone."""
 
 import io
-from contextlib import nullcontext
 
 import numpy as np
 import pytest
@@ -11,55 +10,16 @@ from sklearn import metrics
 
 import hearsay
 from coordinator.results.summary.site_scores import site_table
-from node.learning.data import datasets
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.standalone import require_standalone
 from protocol.stored.site_models import model_in_use
-from tests.simulation.coordinated import Sites
-from tests.simulation.invariants import no_process_crashes
-from tests.simulation.plan import COORDINATOR, Fault, Plan
+from tests.simulation.consecutive import run_sites
+from tests.simulation.plan import COORDINATOR, Fault
 from tests.support import ROOT
 from tests.support.sites import EXPERIMENT, write_sites, write_table
 
 pytestmark = pytest.mark.long
-
-
-def run_sites(file, name, *settings, faults=()):
-    """Run an experiment whose folders are beside its file, and so outlast the simulation."""
-
-    class FromFile(Plan):
-        def experiment(self):
-            return load(file, ["runtime.site_files=local", "radio.kind=ideal", f"name={name}", *settings])
-
-    class Lasting(Sites):
-        def __init__(self, plan):
-            super().__init__(plan)
-            for traced in self.truth.substitutes:
-                del self.substitutes[traced]
-            self.substitutes[datasets._opening] = nullcontext()  # simulated processes share no lock
-            self.substitutes[load] = lambda path, *a, **k: (
-                self.loaded if path == self.file else load(path, *a, **k)
-            )
-
-        def prepare(self):
-            super().prepare()
-            self.folder = file.parent / name
-
-        def _show(self, event):
-            if event.kind == "started":
-                self._on_round(0)
-
-        def site_folder(self, device):
-            return file.parent / f"model-{device}"
-
-    with Lasting.run(FromFile("sites", faults)) as fleet:
-        no_process_crashes(fleet)
-        assert fleet.struck or all(
-            process.exit_code == (target == COORDINATOR and not fleet.summary.valid)
-            for target, process in fleet.processes.items()
-        )
-        return fleet.summary
 
 
 @pytest.fixture(scope="module")

@@ -115,6 +115,8 @@ class Ready(Message):
     """Of device 0: operations of a local step per sample; 0: not counted."""
     warnings: tuple[str, ...] = ()
     """Of device 0: results of custom components that the run does not use."""
+    needs_parameters: bool = False
+    """Whether the device has no model of `model.start_from`, and must get that of a neighbour."""
     optimiser: ScriptOptimiser | None = None
     """None unless the device is a user's script."""
     frozen_hash: str = ""

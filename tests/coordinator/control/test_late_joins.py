@@ -326,6 +326,16 @@ def test_resume_waits_for_a_site_with_the_model():
     assert resumed_with_local_files([1, 0], first=1, with_checkpoint=[0])[1][1].joins
 
 
+def test_a_run_does_not_start_if_no_device_has_the_earlier_model():
+    settings = parse({"devices": 2, "runtime": {"start_devices": 1}}, source="test")
+    roster = Roster(settings, "run-1", "/nowhere", lay_out(settings))
+    for device in range(2):
+        roster.receive(b"%d" % device, Hello(pid=device, host="h", rank=device), 0.0)
+    assert not roster.receive(b"0", make_ready(0, needs_parameters=True), 0.0)
+    with pytest.raises(BadInput, match="no neighbour can send one"):
+        roster.receive(b"1", make_ready(1, needs_parameters=True), 0.0)
+
+
 def test_first_devices_are_named_by_their_numbers(tmp_path):
     with (
         pytest.raises(BadInput, match="dates at device 3 and numbers at device 1"),

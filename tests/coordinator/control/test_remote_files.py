@@ -284,16 +284,17 @@ def test_start_from_reaches_site(exchange, site, tmp_path):
     (earlier / "events.jsonl").write_text("")
     (earlier / MODEL).write_bytes(LARGE)
 
-    def received():
-        welcome = welcome_to(exchange, model={"start_from": "/on/another/host"})
+    def received(**model):
+        welcome = welcome_to(exchange, model={"start_from": "/on/another/host", **model})
         welcome_to(exchange, model={"start_from": str(earlier)})
         with open_start_files(exchange.control, welcome, site) as files:
             return [file.read_bytes() for file in files]
 
     assert received() == [LARGE]
     (earlier / MODEL).unlink()
+    assert received() == []  # a neighbour sends its model
     with pytest.raises(BadInput, match="neither the coordinator nor this host"):
-        received()
+        received(local=["head"])
     for run_id in ("earlier", "later"):
         with site_files(exchange, site, run_id, runtime=LOCAL) as files:
             write(files, MODEL, run_id.encode())
