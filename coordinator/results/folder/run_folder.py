@@ -18,6 +18,7 @@ from coordinator.results.history.history import History
 from coordinator.results.log.event_log import EventLog, drop_events, has_log, is_written, read_events
 from coordinator.results.log.events import Ended, Event, Started
 from coordinator.results.log.undo import restored_if_refused
+from protocol.data.given_schema import read_given_schema
 from protocol.data.stored import DATA, StoredData, read_data
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
@@ -96,6 +97,8 @@ class RunFolder:
         Raises BadInput if the folder is not empty or cannot be created. If the run ends with BadInput or
         Interrupted before its first round, all its files are removed, and a new folder, too.
         """
+        if experiment.data.schema_from:  # or a failure to copy it would be blamed on the folder
+            read_given_schema(experiment.data.schema_from)
         run_id = new_run_id(experiment)
         path = out or Path("runs") / run_id
         try:

@@ -375,3 +375,9 @@ def test_restart_with_new_rows(tmp_path, is_allowed):
 def test_refused_settings(settings, message):
     with pytest.raises(BadInput, match=message):
         experiment(**settings)
+
+
+def test_run_folder_in_place_of_its_schema(tmp_path):
+    error = r"^data\.schema_from = .* name the data\.json"
+    with pytest.raises(BadInput, match=error), fleet(tmp_path, data={"schema_from": str(tmp_path)}):
+        pass
