@@ -153,9 +153,10 @@ def test_a_site_has_contributed_although_the_reports_of_its_neighbour_are_lost()
         assert "device 0 trained alone after round 1" in warning
 
 
-def test_a_returned_site_that_the_last_tree_leaves_out_gets_a_warning():
-    faults = Fault("kill", 0, 4, 0.1, delay_s=0.1), Fault("pause", 0, 5, lasts_s=0.6, delay_s=0.2)
+@pytest.mark.parametrize(("mode", "round_", "step_s"), [("scripts", 4, 0.5), ("local", 2, 0.4)])
+def test_a_returned_site_that_the_last_tree_leaves_out_gets_a_warning(mode, round_, step_s):
+    faults = Fault("kill", 0, round_, 0.1, delay_s=0.1), Fault("pause", 0, 5, lasts_s=0.6, delay_s=0.2)
     settings = {"rounds": 8, "aggregation": {"kind": "tree", "epoch_rounds": 3}}
-    with simulate(Plan("scripts", faults, settings)) as fleet:
-        assert "after round 4 of 8 ([1, 2], [0])" in fleet.summary.reach.warnings[0]
+    with simulate(Plan(mode, faults, settings, step_s)) as fleet:
+        assert f"after round {round_} of 8 ([1, 2], [0])" in fleet.summary.reach.warnings[0]
         assert fleet.summary.valid

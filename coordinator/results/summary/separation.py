@@ -87,6 +87,7 @@ class Separation:
         )
         needed = self._needed_failures() * is_by_chance
         down = {(a, b) for a, b in others if failures[border(a, b)] >= needed or self.lost & {a, b}}
+        down.update(filter(self._is_left_out, others))
         labels = self._labels(self._expected - down)
         return {(a, b): self._cause(a, b) for a, b in sorted(down) if labels[a] != labels[b]}
 
@@ -159,14 +160,20 @@ class Separation:
             return True
         if self._is_missing(link) or self._is_recovering(link):
             return False
-        has_returned = self._run.arrivals.get(ends[1], -1) > link.last_mixed_round
-        if self._experiment.aggregation.is_scheduled and link.missing_streak and has_returned:
-            return False  # a schedule that leaves the sender out expects no frame, so the streak stays short
+        if self._is_left_out(ends):
+            return False
         num_before = link.rounds_mixed + link.rounds_failed - link.failed_streak
         failure_rate = 1 - (link.rounds_mixed + 1) / (num_before + 2)
         # Among many devices, some have a run of bad luck.
         is_unlikely = failure_rate**link.failed_streak < SIGNIFICANCE / self._run.num_devices
         return link.failed_streak < self._long_rounds or not (is_unlikely or link.failed_streak > num_before)
+
+    def _is_left_out(self, ends: Link) -> bool:
+        """Say whether no tree or ring has used a link since its sender returned, so few frames failed."""
+        link = self.links.get(ends)
+        if not (self._experiment.aggregation.is_scheduled and link and link.missing_streak):
+            return False
+        return self._run.arrivals.get(ends[1], -1) > link.last_mixed_round
 
     def _is_missing(self, link: LinkTotals) -> bool:
         return link.missing_streak >= (1 if self._run.started.links_change else self._long_rounds)
