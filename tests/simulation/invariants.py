@@ -5,7 +5,7 @@ That the run ends is checked by `World.run`.
 
 import signal
 from collections import Counter
-from itertools import permutations
+from itertools import dropwhile, permutations
 
 import networkx as nx
 import numpy as np
@@ -110,6 +110,11 @@ def corrections_are_balanced(fleet):
             return
     if min(life.rounds[calm[0]].ended_s for life in lives.values()) < fleet.settled_s():
         return
+    if any(f.target == COORDINATOR and f.kind in ("kill", "power_off") for _, f in fleet.applied):
+        # Only a coordinator resets for a loss, and a new one measures silence from its own start.
+        later = dropwhile(lambda event: event.kind != "report" or event.round < calm[0], fleet.events)
+        if any(event.kind == "died" and event.cause == "silent" for event in later):
+            return
     applied["corrections"] += 1
     drifts = np.array([life.rounds[last].drift for life in lives.values()])
     assert abs(drifts.sum(axis=0)).max() < 1e-5, "corrections do not sum to zero"

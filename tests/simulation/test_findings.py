@@ -6,6 +6,7 @@ import pytest
 
 from protocol.errors import EXIT_BAD_INPUT, EXIT_LEFT
 from tests.simulation.coordinated import RESTART_S
+from tests.simulation.invariants import applied
 from tests.simulation.kernel import running
 from tests.simulation.plan import COORDINATOR, Fault, Plan
 from tests.simulation.runner import simulate
@@ -160,3 +161,11 @@ def test_a_returned_site_that_the_last_tree_leaves_out_gets_a_warning(mode, roun
     with simulate(Plan(mode, faults, settings, step_s)) as fleet:
         assert f"after round {round_} of 8 ([1, 2], [0])" in fleet.summary.reach.warnings[0]
         assert fleet.summary.valid
+
+
+def test_a_new_coordinator_resets_corrections_for_a_site_that_died_before_its_start():
+    faults = Fault("kill", COORDINATOR, 2, lasts_s=0.5), Fault("power_off", 0, 2, delay_s=0.2)
+    settings = {"rounds": 14, "aggregation": {"correction": "exact_diffusion"}}
+    num_checked = applied["corrections"]
+    with simulate(Plan("sites", faults, settings, step_s=1.2)):
+        assert applied["corrections"] == num_checked + 1
