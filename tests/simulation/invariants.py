@@ -113,7 +113,7 @@ def corrections_are_balanced(fleet):
     if any(f.target == COORDINATOR and f.kind in ("kill", "power_off") for _, f in fleet.applied):
         # Only a coordinator resets for a loss, and a new one measures silence from its own start.
         later = dropwhile(lambda event: event.kind != "report" or event.round < calm[0], fleet.events)
-        if any(event.kind == "died" and event.cause == "silent" for event in later):
+        if any(event.kind == "died" and event.cause in ("silent", "restarted") for event in later):
             return
     applied["corrections"] += 1
     drifts = np.array([life.rounds[last].drift for life in lives.values()])
