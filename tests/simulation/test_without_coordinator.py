@@ -182,3 +182,10 @@ def test_a_link_that_never_delivers_invalidates_a_run_of_connected_sites():
     ) as fleet:
         assert fleet.summary.reach.devices == (3, 3, 3)
         assert "no frame arrived in any round from device 0 to 1" in fleet.summary.invalid_reason
+
+
+def test_the_summary_names_a_late_site_that_finished_before_the_others_began_again():
+    faults = Fault("kill", 0, 0, lasts_s=16.8), Fault("late", 1, 5)
+    settings = {"rounds": 16, "runtime": {"start_devices": 2}}
+    with simulate(Plan("standalone", faults, settings, step_s=0.05, seed=7025)) as fleet:
+        assert "device 1 never contributed to another model: lost or absent" in str(fleet.summary.warnings)

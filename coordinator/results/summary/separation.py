@@ -87,7 +87,7 @@ class Separation:
         )
         needed = self._needed_failures() * is_by_chance
         down = {(a, b) for a, b in others if failures[border(a, b)] >= needed or self.lost & {a, b}}
-        down.update(filter(self._is_left_out, others))
+        down.update(filter(self._is_left_out, others), filter(self._has_never_met, others))
         labels = self._labels(self._expected - down)
         return {(a, b): self._cause(a, b) for a, b in sorted(down) if labels[a] != labels[b]}
 
@@ -175,6 +175,16 @@ class Separation:
             return False
         return self._run.arrivals.get(ends[1], -1) > link.last_mixed_round
 
+    def _has_never_met(self, ends: Link) -> bool:
+        """Say whether a sender took part for long, but was absent in all rounds of its receiver.
+
+        Sites without a coordinator may repeat their rounds after a late one has finished.
+        """
+        run, sender = self._run, ends[1]
+        is_fixed = self._experiment.aggregation.kind == "gossip" and not run.started.links_change
+        took_part = sender in run.arrivals and run.devices[sender].num_rounds >= self._long_rounds
+        return is_fixed and took_part and ends not in self.links and not self._experiment.policy.is_active
+
     def _is_missing(self, link: LinkTotals) -> bool:
         return link.missing_streak >= (1 if self._run.started.links_change else self._long_rounds)
 
@@ -229,6 +239,8 @@ class Separation:
         has_ended = not (ends.isdisjoint(self._left) and ends.isdisjoint(self._ended))
         if has_ended and not link.failed_streak:
             return "budget" if ends & self._left else "ended"
+        if self._has_never_met((receiver, sender)):
+            return "lost"
         if self._is_recovering(link) and not has_ended:
             return "outage"
         devices = self._run.devices
