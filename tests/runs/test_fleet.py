@@ -6,6 +6,7 @@ import numpy as np
 import pytest
 from sklearn.datasets import load_digits
 
+from protocol.wire.file_transfer import PLACEHOLDER
 from tests.support.fleet import ROUNDS_IN_STEP, Fleet
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
@@ -71,7 +72,8 @@ def test_sites_learn_despite_late_join_lost_coordinator_and_new_address(commands
     assert sites[3].reports()[0]["round"] > 0
     assert [routes_before[link] for link in ((0, 1), (0, 3), (1, 2))] == ["reversed", "direct", "relayed"]
     assert [routes(sites)[link] for link in ((0, 1), (3, 0), (1, 2))] == ["relayed", "reversed", "relayed"]
-    assert not list(coordinator.folder.rglob("device-*.safetensors"))
+    # Whether a checkpoint falls due while the coordinator lives depends on the speed of the host.
+    assert {file.read_bytes() for file in coordinator.folder.rglob("*.safetensors")} <= {PLACEHOLDER}
     assert scores == pytest.approx([mean_accuracy(undisturbed)] * len(sites), abs=0.03)
     assert min(scores) > mean_accuracy(isolated) + 0.2
 
