@@ -32,6 +32,7 @@ from node.learning.trained import build_model, build_untrained, find_custom_comp
 from node.learning.training import Trainer
 from node.learning.trial import try_step
 from node.learning.unused_results import unused_results
+from node.learning.update_weights import averages_exactly
 from node.life_cycle import require_exchange, take_part
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
@@ -126,7 +127,7 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
         model.schema_hash,
         lambda declared, start: with_sizes(with_flops(declared, start.flops_per_sample), start.num_samples),
         data=StoredData(is_local=summary.is_local, fingerprints=(), encoding=schema),
-        weight=mine.weight,
+        weight=lambda _: mine.weight,
         signs=signs,
         num_samples=len(mine.train),
         num_test=len(mine.test),
@@ -219,12 +220,3 @@ def prepare_custom_components(experiment: Experiment) -> None:
     once(find_custom_components, experiment)
     separate_variables("imported", experiment)
     try_averaging_parts(experiment)
-
-
-def averages_exactly(experiment: Experiment) -> bool:
-    """Say whether each round is meant to end with the mean of all values over all devices."""
-    aggregation = experiment.aggregation
-    at_once = experiment.graph.kind == "complete" and aggregation.step == 1 and not experiment.links_change
-    return experiment.codec.parameters == "all" and (
-        aggregation.kind in ("tree", "ring", "server") or at_once
-    )

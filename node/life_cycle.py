@@ -166,7 +166,7 @@ def take_part(
     agree: Callable[[Experiment, Start], Experiment],
     *,
     data: StoredData | None = None,
-    weight: float = 1.0,
+    weight: Callable[[Start], float] = lambda _: 1.0,
     signs: Heartbeats | None = None,
     **announced: Any,  # noqa: ANN401  # Ready validates them
 ) -> Iterator[Participant]:
@@ -174,6 +174,7 @@ def take_part(
 
     agree: returns the experiment with what the start has decided. data: for a site folder. signs: if the
     device sends heartbeats already. announced: the fields of Ready that only the caller knows.
+    weight: returns the factor by which the device scales its updates.
     """
     control, welcome, experiment = session.supervisor, session.welcome, session.welcome.experiment
     apart = welcome.statistics_apart and needs_statistics_apart(experiment)
@@ -226,7 +227,7 @@ def take_part(
             part=part,
             signs=signs,
             num_samples=ready.num_samples,
-            weight=weight,
+            weight=weight(start),
             is_site=session.place.is_site,
             on_connected=take_first_model,
         )

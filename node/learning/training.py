@@ -27,6 +27,7 @@ from node.learning.privacy.steps import PrivateBatch, PrivateSteps
 from node.learning.schedule import Schedule
 from node.learning.supervised import Classification
 from node.learning.task import Samples, Task, as_numbers, overrides
+from node.learning.update_weights import scale_update_
 from protocol.experiment.sections.learning import Training
 from protocol.host.progress import advanced
 from protocol.random_streams import Purpose, stream, sub_seed
@@ -194,10 +195,7 @@ class Trainer:
         if private:
             num_samples = int(round(num_steps * private.batch_size, 6))  # never more than is planned
         self._model.gather_()
-        end = self._model.parameters.numel()
-        for part, factor in ((slice(end), scale), (slice(end, None), self._statistics_weight)):
-            if factor != 1:
-                x[part].sub_(start[part]).mul_(factor).add_(start[part])
+        scale_update_(self._model, start, parameters=scale, statistics=self._statistics_weight)
         losses = torch.stack(pending).tolist() if len(pending) > 1 else [loss.item() for loss in pending]
         return Trained(
             loss=sum(losses) / len(losses) if losses else None,

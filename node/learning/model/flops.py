@@ -11,6 +11,13 @@ from torch.utils.flop_counter import FlopCounterMode
 
 def count_flops(work: Callable[[], object]) -> int:
     """Return the operations of a call, by torch's counter."""
+    with create_counter() as counter:
+        work()
+    return int(counter.get_total_flops())
+
+
+def create_counter() -> FlopCounterMode:
+    """Return torch's counter with the formulas that it lacks."""
     aten = torch.ops.aten
     formulas = {  # the counter leaves these kernels out, and ignores groups in the gradient of a convolution
         aten._scaled_dot_product_flash_attention_for_cpu: _attention,
@@ -19,9 +26,7 @@ def count_flops(work: Callable[[], object]) -> int:
         aten.mkldnn_rnn_layer_backward: partial(_recurrent, 2),
         aten.convolution_backward: _convolution_backward,
     }
-    with FlopCounterMode(display=False, custom_mapping=formulas) as counter:
-        work()
-    return int(counter.get_total_flops())
+    return FlopCounterMode(display=False, custom_mapping=formulas)
 
 
 def _attention(query: torch.Size, key: torch.Size, value: torch.Size, *_: object, **__: object) -> int:
