@@ -32,6 +32,8 @@ if TYPE_CHECKING:  # a script that runs alone loads none of these
     from node.control.supervisor import Supervisor
     from node.script.rounds import ScriptRounds
 
+    _Part = torch.nn.Module | torch.nn.Parameter
+
 NODE_VARIABLE = "HEARSAY_NODE"
 """Set by `hearsay launch`: the arguments that `python -m node` would get."""
 LOCAL_STEPS = 5
@@ -39,6 +41,8 @@ LOCAL_STEPS = 5
 _STEPS_ALONE = "steps_alone"
 CONNECT_WALL_S = 300
 """How long the script of an invitation waits for the coordinator."""
+_launched = set[str]()
+"""The values of NODE_VARIABLE with which this process has joined."""
 
 
 class Peer:
@@ -178,7 +182,7 @@ class Peer:
 
 
 def join(
-    model: torch.nn.Module,
+    model: torch.nn.Module | Sequence[_Part] | Mapping[str, _Part],
     optimiser: torch.optim.Optimizer | Sequence[torch.optim.Optimizer] | None = None,
     file: str | os.PathLike[str] | None = None,
     *,
@@ -187,6 +191,7 @@ def join(
     folder: str | os.PathLike[str] | None = None,
     secret: str | os.PathLike[str] | None = None,
     insecure: bool = False,
+    optimiser_state: Sequence[str] = (),
 ) -> Peer:
     """Make this script a device of a run, and return when all devices have the same model.
 
@@ -195,7 +200,7 @@ def join(
     runs alone, and its result does not change.
 
     Args:
-        model: The model whose trained parameters are averaged.
+        model: The model whose trained parameters are averaged, or a list or dict of modules and parameters.
         optimiser: Its optimiser, or a list of optimisers. Drift corrections need it.
         file: An experiment file or an invitation. It is not read under `hearsay launch`.
         score: The metric of `Peer.log` that tables and curves show.
@@ -203,6 +208,8 @@ def join(
         folder: The folder in which a site keeps its files. Under torchrun, it replaces `runs`.
         secret: For ranks on several hosts, a file with the same secret on each host.
         insecure: Whether ranks on several hosts connect without authentication and encryption.
+        optimiser_state: Entries of the optimiser's state that are averaged too, such as `["z"]` for a
+            schedule-free optimiser. Each adds the size of the parameters to a frame.
 
     Raises:
         BadInput: The model, the optimiser or the file cannot be used. If the script does not catch it, it
@@ -225,7 +232,9 @@ def join(
             stack.callback(name_program, "node")
             session = stack.enter_context(opened)
             shown = Score(name=score, higher_is_better=higher_is_better)
-            peer._rounds = stack.enter_context(run_script(session, model, optimiser, shown, terminated))
+            peer._rounds = stack.enter_context(
+                run_script(session, model, optimiser, shown, terminated, optimiser_state)
+            )
             peer._stack = stack.pop_all()
     peer.device, peer.num_devices = session.welcome.device, session.welcome.experiment.devices
     peer._is_site = session.place.is_site
@@ -247,6 +256,12 @@ def _find_run(
     if arguments := os.environ.get(NODE_VARIABLE):
         from node.script.session import with_coordinator
 
+        if arguments in _launched:
+            raise BadInput(
+                "hearsay.join: under hearsay launch, a script can join only once; train all stages within "
+                "one join, or launch the script once for each"
+            )
+        _launched.add(arguments)
         return with_coordinator(shlex.split(arguments), terminated, source=NODE_VARIABLE)
     if file is not None and _is_invitation(file):
         from protocol.host.network.peer_invitations import has_no_coordinator

@@ -1,6 +1,6 @@
 """One device of a run, from Ready to Bye, around the loop of a user's script."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -15,6 +15,7 @@ from node.custom_components import try_averaging_parts, with_custom_components_f
 from node.life_cycle import has_returned, require_exchange, take_part
 from node.script.checks.checks import Checks
 from node.script.model import ScriptModel, adopt
+from node.script.optimiser_state import OptimiserState
 from node.script.optimisers import describe, unwrap, with_wrappers
 from node.script.rounds import ScriptRounds, plain_torch
 from protocol.errors import BadInput, EndedAlone, HearsayError
@@ -26,15 +27,21 @@ from protocol.wire.messages.from_device import Failed, Score
 
 @contextmanager
 def run_script(
-    session: Session[Supervisor], module: object, optimiser: object, score: Score, terminated: Event
+    session: Session[Supervisor],
+    module: object,
+    optimiser: object,
+    score: Score,
+    terminated: Event,
+    state_keys: Sequence[str],
 ) -> Iterator[ScriptRounds]:
     """Join a run with a script's model, yield its rounds, then write the parameters and leave.
 
-    terminated: the event of the session that ends its waits. Raises Leave if the run is stopped.
+    terminated: the event of the session that ends its waits. state_keys: the entries of the optimiser's
+    state that are averaged. Raises Leave if the run is stopped.
     """
     control = session.supervisor
     try:
-        with _run_script(session, module, optimiser, score, terminated) as rounds:
+        with _run_script(session, module, optimiser, score, terminated, state_keys) as rounds:
             yield rounds
     except (Leave, EndedAlone):
         raise
@@ -49,7 +56,12 @@ def run_script(
 
 @contextmanager
 def _run_script(
-    session: Session[Supervisor], module: object, optimiser: object, score: Score, terminated: Event
+    session: Session[Supervisor],
+    module: object,
+    optimiser: object,
+    score: Score,
+    terminated: Event,
+    state_keys: Sequence[str],
 ) -> Iterator[ScriptRounds]:
     welcome, place = session.welcome, session.place
     if not welcome.experiment.has_script:
@@ -61,7 +73,8 @@ def _run_script(
         welcome = with_custom_components_from_disk(welcome, place.parts)
     experiment, optimisers = welcome.experiment, unwrap(optimiser)
     try_averaging_parts(experiment)
-    own_optimiser, model = describe(optimisers), adopt(module, experiment.model)
+    state = OptimiserState(with_wrappers(optimiser), state_keys)
+    own_optimiser, model = describe(optimisers), adopt(module, experiment.model, state)
     with_optimiser(experiment, own_optimiser)  # refuses before any other device depends on this one
     if experiment.transport.kind == "nccl":
         _select_gpu(model)

@@ -1,5 +1,6 @@
 """The model of a user's script as a flat vector, whatever the types and places of its tensors."""
 
+from collections.abc import Mapping
 from itertools import accumulate
 
 import numpy as np
@@ -11,6 +12,7 @@ from torch.nn.parameter import is_lazy
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.frozen import Frozen
 from node.learning.model.roles import Roles, find_roles, named_tensors
+from node.script.optimiser_state import SECOND_MOMENTS, WEIGHTS, OptimiserState
 from protocol.arrays import Bytes
 from protocol.errors import BadInput, RunError
 from protocol.experiment.sections.learning import Model
@@ -24,15 +26,27 @@ class ScriptModel(FlatModel):
     """A module that the script keeps using as it likes.
 
     Contiguous float32 tensors on the CPU lie in x. All others are copied into x before an exchange, and back
-    after it.
+    after it. So are averaged entries of the optimiser's state, which count as running statistics.
     """
 
-    def __init__(self, module: nn.Module, roles: Roles) -> None:
-        tensors = named_tensors(module)
-        size, processor = sum(tensors[n].numel() for n in roles.shared), tensors[roles.parameters[0]].device
+    def __init__(self, module: nn.Module, roles: Roles, optimiser_state: OptimiserState) -> None:
+        self.roles, self.optimiser_state, tensors = roles, optimiser_state, named_tensors(module)
+        self._entries = {
+            f"{name}.{key}": (number, key)
+            for key in optimiser_state.keys
+            for number, name in enumerate(roles.parameters)
+        }
+        size = sum(shape.numel() for shape in self._shapes_in_x(tensors).values())
+        processor = tensors[roles.parameters[0]].device
         self._copied: list[tuple[torch.Tensor, torch.Tensor]] = []
-        super().__init__(module, torch.empty(size, dtype=torch.float32, device=processor), roles)
+        super().__init__(module, torch.zeros(size, dtype=torch.float32, device=processor), roles)
         self._fixed = {n: one for n in roles.frozen if isinstance(one := tensors[n], nn.Parameter)}
+        self._variances += [self._views[name] for name in self._entries if name.endswith(SECOND_MOMENTS)]
+        self._note_variances(trained=False)
+
+    def _shapes_in_x(self, tensors: Mapping[str, torch.Tensor]) -> dict[str, torch.Size]:
+        shapes = super()._shapes_in_x(tensors)
+        return shapes | {name: shapes[self.roles.parameters[n]] for name, (n, _) in self._entries.items()}
 
     @property
     def has_copies(self) -> bool:
@@ -48,7 +62,7 @@ class ScriptModel(FlatModel):
     def gather_(self, *, trained: bool = True) -> None:
         """End local steps: x gets the values of all shared tensors."""
         self._copied = []
-        for place, (name, view) in zip(self._places, self._views.items(), strict=True):
+        for place, (name, view) in zip(self._places, self._views.items(), strict=False):
             tensor = getattr(*place)
             if tensor.data_ptr() == view.data_ptr():
                 continue
@@ -62,6 +76,12 @@ class ScriptModel(FlatModel):
                 tensor.data = torch.from_numpy(view.numpy())
             else:
                 self._copied.append((tensor, view))
+        for name, (number, key) in self._entries.items():
+            parameter, view = self.shared_tensor(number), self._views[name]
+            if (entry := self.optimiser_state.entry(parameter, key)) is not None:
+                self._copied.append((entry, view.copy_(entry.detach())))
+            elif key in WEIGHTS and (trained or not view.any()):  # any other keeps the last average
+                view.copy_(parameter.detach())
         self._note_variances(trained=trained)
 
     def scatter_(self) -> None:
@@ -108,16 +128,32 @@ class ScriptModel(FlatModel):
         ]
 
 
-def adopt(module: object, settings: Model) -> ScriptModel:
-    """Return the flat model of a script's module, in whatever mode; raises BadInput if it has none."""
+def _as_module(module: object, name: str = "the model") -> nn.Module:
+    """Return the argument of `join` as one module, with the names of an nn.ModuleList or nn.ModuleDict."""
+    if isinstance(module, list | tuple | Mapping) and not isinstance(module, nn.Module):
+        container = nn.Module()
+        for key, one in module.items() if isinstance(module, Mapping) else enumerate(module):
+            if not str(key) or "." in str(key) or hasattr(container, str(key)):
+                raise BadInput(f"hearsay.join: torch does not allow {key!r} as a module's name; use another")
+            part = one if isinstance(one, nn.Parameter) else _as_module(one, f"entry {key!r} of {name}")
+            setattr(container, str(key), part)
+        if not any(container.children()):  # list(model.parameters()) would leave out the buffers
+            raise BadInput(f"hearsay.join: {name} is a {type(module).__name__} without a module; add one")
+        return container
     module = getattr(module, "_orig_mod", module)  # of torch.compile, which prefixes all names
     if not isinstance(module, nn.Module):
-        raise BadInput(f"hearsay.join: the model is a {type(module).__name__}; pass a torch.nn.Module")
+        raise BadInput(f"hearsay.join: {name} is a {type(module).__name__}; pass a torch.nn.Module")
     if isinstance(module, DistributedDataParallel):
         raise BadInput(
-            "hearsay.join: the model is a DistributedDataParallel, which already averages gradients; "
+            f"hearsay.join: {name} is a DistributedDataParallel, which already averages gradients; "
             "remove the wrapper, and train the module itself"
         )
+    return module
+
+
+def adopt(given: object, settings: Model, optimiser_state: OptimiserState | None = None) -> ScriptModel:
+    """Return the flat model of a script's modules, in whatever mode; raises BadInput if they have none."""
+    module = _as_module(given)
     tensors = named_tensors(module)
     if empty := [name for name, tensor in tensors.items() if is_lazy(tensor) or tensor.is_meta]:
         raise BadInput(
@@ -139,7 +175,7 @@ def adopt(module: object, settings: Model) -> ScriptModel:
             f"hearsay.join: {wrong[0]} has the type {tensors[wrong[0]].dtype}, which cannot be averaged; use "
             f"real numbers, or name it in model.local"
         )
-    return ScriptModel(module, roles)
+    return ScriptModel(module, roles, optimiser_state or OptimiserState())
 
 
 def _has_strides(tensor: torch.Tensor, view: torch.Tensor) -> bool:

@@ -137,6 +137,14 @@ def test_what_cannot_be_averaged_is_named(given, words):
         rehearse(scripted(devices=2), script=lambda _: hearsay.join(*given()))
 
 
+def test_second_join_under_launch_is_refused_without_connecting(monkeypatch):
+    monkeypatch.setenv("HEARSAY_NODE", "--device 0")
+    monkeypatch.setattr("hearsay.peer._launched", set())
+    for words in ("required: --coordinator", "join only once"):
+        with pytest.raises(hearsay.BadInput, match=words):
+            hearsay.join(nn.Linear(1, 1))
+
+
 def test_step_after_the_block_is_refused_instead_of_training_alone():
     def script(_):
         with hearsay.join(nn.Linear(1, 1)) as peer:

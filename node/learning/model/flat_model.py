@@ -61,9 +61,12 @@ class FlatModel:
         self.frozen = Frozen(module, self.roles.frozen)
         self._move_into(x)
 
+    def _shapes_in_x(self, tensors: Mapping[str, torch.Tensor]) -> dict[str, torch.Size]:
+        return {name: tensors[name].shape for name in self.roles.shared}
+
     def _move_into(self, x: torch.Tensor) -> None:
         self.x, tensors = x, named_tensors(self.module)
-        self._shapes = {name: tensors[name].shape for name in self.roles.shared}
+        self._shapes = self._shapes_in_x(tensors)
         self.parameters = x[: sum(tensors[name].numel() for name in self.roles.parameters)]
         """The part of x that has gradients."""
         self._views = self.named_parts(x)

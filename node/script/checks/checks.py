@@ -17,7 +17,7 @@ from torch.utils.hooks import RemovableHandle
 from node.script.checks.probe import SAMPLE_SIZE, Probe, Row, checksum, name_tensors, on_host, sketch
 from node.script.checks.unshared import (
     Unshared,
-    holds_weights,
+    copy_of_weights,
     is_data_parallel,
     is_of_torch,
     parameters_of,
@@ -188,6 +188,8 @@ class Checks:
         is_trained = self._mark is None or model == hash(on_host(self._mark).tobytes())
         if known:
             self._logged[model] = known._replace(metrics=known.metrics | metrics)
+        elif self._model.optimiser_state.is_evaluating:
+            self._logged[model] = _Logged(metrics, drifts=False)
         elif is_trained:
             is_early = self._last is None or self._num_steps < MOMENTUM_STEPS
             self._logged[model] = _Logged(metrics, not is_average and (is_early or self._drifts()))
@@ -287,6 +289,8 @@ class Checks:
         """
         if self._last is None or sample.tobytes() == expected.tobytes():
             return ""
+        if self._model.optimiser_state.is_evaluating:
+            return ""
         with np.errstate(all="ignore"):
             mixed, edit = self._last.average - self._last.own, sample - expected
             is_mixed = abs(mixed) > ROUNDING * abs(expected)
@@ -344,16 +348,24 @@ class Checks:
             )
         every: Collection[int] = {row for rows in self._rows.values() for row in rows}
         holders = [*self._rows.items(), *((one, every or range(len(self._first))) for one in self._given)]
+        state = self._model.optimiser_state
         for optimiser, rows in holders if self._num_steps >= MIN_STEPS else ():
-            if holds_weights(optimiser, self._probe, rows):
+            if (key := copy_of_weights(optimiser, self._probe, rows, state)) is not None:
+                remedy = f"pass optimiser_state={[*state.keys, key]} to hearsay.join or the callback"
                 self._warn(
                     f"the optimiser {type(optimiser).__name__} holds a copy of the weights, which is not "
-                    "averaged and can undo the averages; use one without a copy, such as torch.optim.AdamW"
+                    "averaged and can undo the averages; "
+                    + (remedy if key else "use one without a copy, such as torch.optim.AdamW")
                 )
         is_late = self._num_steps >= (MIN_STEPS if has_ended else MAX_IDLE_STEPS)
         if is_late and self._num_rounds and self._must_train and not self._has_trained:
             self._warn(
                 "no step has changed the joined model; train that module, not a copy, at a rate above 0"
+            )
+        elif is_late and self._has_trained and state.unseen:
+            known = {key for one in state.of(self._probe.tensor(self._marked)) for key in one}
+            self._warn(
+                f"optimiser_state: no optimiser has {min(state.unseen)!r}; choose from {sorted(known)}"
             )
 
     def _check_unshared(self) -> None:

@@ -13,6 +13,7 @@ from torch.optim import Optimizer
 from node.learning.model.roles import named_tensors
 from node.script.checks.probe import Probe, checksum, name_tensors
 from node.script.model import FLOATS, ScriptModel
+from node.script.optimiser_state import OptimiserState
 
 MAX_CACHE_CHANGES = 2
 """A buffer that the model does not save counts as a cache, unless more checks find it changed."""
@@ -22,8 +23,8 @@ NEW = "added or replaced after hearsay.join, and not averaged; create all layers
 FROZEN = "changed, but not averaged; list in model.shared, or in model.local to keep one on each device"
 INTEGERS = "changed, but only floats are averaged; use floats and model.shared, or list in model.local"
 OUTSIDE = (
-    "trained by an optimiser outside the joined model, and not averaged; pass hearsay.join one module with "
-    "all trained parameters, such as an nn.ModuleList, and list personal parts in model.local. If these are "
+    "trained by an optimiser outside the joined model, and not averaged; pass hearsay.join a list or dict "
+    "of all trained modules, such as [backbone, head], and list personal parts in model.local. If these are "
     "copies or master weights, let the optimiser train the model's own parameters"
 )
 
@@ -100,19 +101,27 @@ def is_of_torch(optimiser: object) -> bool:
     return type(optimiser).__module__.startswith("torch.optim.")
 
 
-def holds_weights(optimiser: object, probe: Probe, rows: Collection[int]) -> bool:
-    """Say whether an optimiser or its wrapper has a tensor close to the largest of these parameters."""
+def copy_of_weights(
+    optimiser: object, probe: Probe, rows: Collection[int], averaged: OptimiserState
+) -> str | None:
+    """Find a tensor of an optimiser or its wrapper that is close to the largest of these parameters.
+
+    Return its name in the state; "" if it is kept elsewhere, and None if there is none or it is averaged.
+    """
     if is_of_torch(optimiser) or not rows:
-        return False
+        return None
     row = max(rows, key=probe.sizes.__getitem__)
     own = {probe.tensor(one).data_ptr() for one in rows}
+    entries = (averaged.entry(probe.tensor(one), key) for one in rows for key in averaged.keys)
+    own |= {entry.data_ptr() for entry in entries if entry is not None}
+    names = {id(one): key for state in averaged.of(probe.tensor(row)) for key, one in state.items()}
     weights = probe.take(row, probe.tensor(row)).float()
     for tensor in tensors_in(getattr(optimiser, "__dict__", {}), depth=4):
         if tensor.numel() == probe.sizes[row] > 1 and tensor.data_ptr() not in own:
             values = probe.take(row, tensor).to(weights)
             if (values - weights).norm() < max(float(values.norm()), float(weights.norm())) / 2:
-                return True
-    return False
+                return names.get(id(tensor), "")
+    return None
 
 
 def tensors_in(value: object, depth: int) -> Iterator[torch.Tensor]:
