@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from hearsay.peer import Peer, join
     from hearsay.results import Run, Runs, Sweep, load, load_sweep
     from hearsay.runs import load_experiment, plan, resume, run, run_all, sweep
+    from hearsay.shards.calls import device_seed, shard
     from node.aggregation.correction import Correction
     from node.aggregation.methods.method import MessageSpec, Method
     from node.learning.task import Samples, Task
@@ -52,6 +53,7 @@ __all__ = [
     "Sweep",
     "Task",
     "compare",
+    "device_seed",
     "estimate",
     "join",
     "load",
@@ -62,6 +64,7 @@ __all__ = [
     "resume",
     "run",
     "run_all",
+    "shard",
     "sweep",
 ]
 
@@ -87,6 +90,7 @@ _MODULES = {
     "Task": "node.learning.task",
     "TrainerCallback": "hearsay.callbacks.trainer",
     "compare": "hearsay.comparison",
+    "device_seed": "hearsay.shards.calls",
     "estimate": "coordinator.sweep.points.intervals",
     "join": "hearsay.peer",
     "load": "hearsay.results",
@@ -97,6 +101,7 @@ _MODULES = {
     "resume": "hearsay.runs",
     "run": "hearsay.runs",
     "run_all": "hearsay.runs",
+    "shard": "hearsay.shards.calls",
     "sweep": "hearsay.runs",
 }
 

@@ -191,6 +191,7 @@ def join(
     folder: str | os.PathLike[str] | None = None,
     secret: str | os.PathLike[str] | None = None,
     insecure: bool = False,
+    num_samples: int | None = None,
     optimiser_state: Sequence[str] = (),
 ) -> Peer:
     """Make this script a device of a run, and return when all devices have the same model.
@@ -208,6 +209,7 @@ def join(
         folder: The folder in which a site keeps its files. Under torchrun, it replaces `runs`.
         secret: For ranks on several hosts, a file with the same secret on each host.
         insecure: Whether ranks on several hosts connect without authentication and encryption.
+        num_samples: The number of training samples of this device, for `training.device_weights = "samples"`.
         optimiser_state: Entries of the optimiser's state that are averaged too, such as `["z"]` for a
             schedule-free optimiser. Each adds the size of the parameters to a frame.
 
@@ -233,7 +235,7 @@ def join(
             session = stack.enter_context(opened)
             shown = Score(name=score, higher_is_better=higher_is_better)
             peer._rounds = stack.enter_context(
-                run_script(session, model, optimiser, shown, terminated, optimiser_state)
+                run_script(session, model, optimiser, shown, terminated, optimiser_state, num_samples)
             )
             peer._stack = stack.pop_all()
     peer.device, peer.num_devices = session.welcome.device, session.welcome.experiment.devices

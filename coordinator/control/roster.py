@@ -730,7 +730,8 @@ class Roster:
 
     def _begin_with(self, num_samples: Sequence[int], flops_per_sample: float) -> None:
         self._data.has_begun = True
-        experiment = with_sizes(with_flops(self.experiment, flops_per_sample), with_estimates(num_samples))
+        sizes = self._starts.num_samples = tuple(with_estimates(num_samples))
+        experiment = with_sizes(with_flops(self.experiment, flops_per_sample), sizes)
         self._scheduler.experiment = self._starts.experiment = experiment
         self._starts.flops_per_sample = flops_per_sample
 

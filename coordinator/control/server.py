@@ -27,11 +27,12 @@ from coordinator.control.traffic_meter import TrafficMeter
 from coordinator.results.folder.run_folder import RunFolder
 from protocol.errors import BadInput, DevicesLost, FrameError, Interrupted, RunError
 from protocol.experiment.evaluation import evaluates_mean
+from protocol.experiment.sharding import Sharding
 from protocol.experiment.workers import worker_of
 from protocol.host.loss import Loss
 from protocol.host.network.addresses import is_local
 from protocol.host.network.connections import Keys, new_key_pair, protected, receive_parts
-from protocol.host.network.invitations import KNOCK
+from protocol.host.network.invitations import ASK_SHARDING, KNOCK
 from protocol.host.network.keys import JoinKey, KeyPair
 from protocol.host.network.large_messages import LARGE_LOST, describe_large_loss
 from protocol.host.out_of_memory import sigkill_hint
@@ -294,6 +295,9 @@ class Server:
                 continue
             elif parts == [KNOCK]:
                 self._socket.send_multipart([peer, KNOCK], zmq.NOBLOCK)
+            elif parts == [ASK_SHARDING]:
+                answer = Sharding.of(self._roster.experiment).as_json().encode()
+                self._socket.send_multipart([peer, answer], zmq.NOBLOCK)
             elif parts == [LARGE_LOST]:
                 self._roster.notices.append(describe_large_loss(f"device {sender}"))
             else:

@@ -9,6 +9,7 @@ from coordinator.results.log.event_log import read_events
 from protocol.errors import BadInput
 from protocol.experiment.base.limits import MAX_ROUNDS
 from protocol.experiment.experiment import Experiment
+from protocol.host.notes import note
 from protocol.wire.node_calls import Description
 
 USUAL_ROUNDS = 100
@@ -47,6 +48,8 @@ class ScriptSize:
                 "codec.parameters: a frame then depends on the tensors of the script's model; leave it out, "
                 "and plan with the parameters of one frame"
             )
+        if experiment.device.cycles_per_sample == "auto":
+            note("device.cycles_per_sample = auto: the plan of a script omits computing; set a number")
         return Description(
             num_parameters=self.num_parameters,
             num_exchanged=self.num_parameters,

@@ -34,7 +34,7 @@ def read_setup(file: Path, terminated: Event, folder: Path | None = None, port: 
     invitation = PeerInvitation.read(file)
     if file.stat().st_mode & 0o077:
         sys.stderr.write(f"hearsay: {file}: other users can read it; protect it with chmod 600\n")
-    experiment, schema = _read_contents(invitation, file)
+    experiment, schema = read_contents(invitation, file)
     revocations = RevocationList(file.absolute().with_name(REVOCATIONS), invitation.run_id)
     if invitation.device in revocations.read():
         raise BadInput(f"{revocations.file}: the invitation of device {invitation.device} was revoked")
@@ -64,7 +64,8 @@ def read_setup(file: Path, terminated: Event, folder: Path | None = None, port: 
     )
 
 
-def _read_contents(invitation: PeerInvitation, file: Path) -> tuple[Experiment, Schema | None]:
+def read_contents(invitation: PeerInvitation, file: Path) -> tuple[Experiment, Schema | None]:
+    """Return the experiment and the schema of an invitation; raises BadInput."""
     try:
         experiment = Experiment.model_validate_json(json.dumps(invitation.experiment))
         schema = invitation.encoding and Schema.model_validate_json(json.dumps(invitation.encoding))

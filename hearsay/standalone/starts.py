@@ -85,6 +85,7 @@ class StartPlanner:
             self._members(all_ready),
             scheduler.cost_estimates,
             flops,
+            num_samples=tuple(sizes),
         )
         place = None if beginning.joins else places.get(self.device)
         start = starts.of(self.device, place, self._resume(beginning, past))

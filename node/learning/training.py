@@ -51,6 +51,8 @@ class Trained:
     processor_s: float
     """Processor time of this thread on the host [s]; it may be 0 unless `device.compute = "measured"`."""
     local_steps: int = 0
+    cycles: float | None = None
+    """Processor cycles, if they were counted in the steps themselves."""
 
 
 def processor_clock(compute: str) -> Callable[[], float]:

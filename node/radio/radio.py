@@ -273,7 +273,8 @@ class RadioState:
         if trained is None or not self._keeps_time:
             return
         own, measured = self.hardware, self._experiment.device.compute == "measured"
-        cycles = own.cpu_hz * trained.processor_s if measured else own.cycles_per_sample * trained.samples
+        modelled = own.cycles_per_sample * trained.samples if trained.cycles is None else trained.cycles
+        cycles = own.cpu_hz * trained.processor_s if measured else modelled
         before_s = self.ledger.compute_air_s
         self.ledger.compute(cycles, cpu_hz)
         self.advance_clock(self.air_s + self.ledger.compute_air_s - before_s)

@@ -14,13 +14,18 @@ from node.control.supervisor import Supervisor
 from node.custom_components import try_averaging_parts, with_custom_components_from_disk
 from node.life_cycle import has_returned, require_exchange, take_part
 from node.script.checks.checks import Checks
+from node.script.costs import StepCosts
 from node.script.model import ScriptModel, adopt
 from node.script.optimiser_state import OptimiserState
 from node.script.optimisers import describe, unwrap, with_wrappers
 from node.script.rounds import ScriptRounds, plain_torch
+from node.script.shard_record import Position, shard_record
+from node.script.weights import checked_size, device_weight
 from protocol.errors import BadInput, EndedAlone, HearsayError
+from protocol.experiment.cycles import with_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.script_optimiser import ScriptOptimiser, with_optimiser
+from protocol.experiment.sharding import Sharding
 from protocol.wire.messages.from_coordinator import Start
 from protocol.wire.messages.from_device import Failed, Score
 
@@ -33,6 +38,7 @@ def run_script(
     score: Score,
     terminated: Event,
     state_keys: Sequence[str],
+    num_samples: object,
 ) -> Iterator[ScriptRounds]:
     """Join a run with a script's model, yield its rounds, then write the parameters and leave.
 
@@ -41,7 +47,7 @@ def run_script(
     """
     control = session.supervisor
     try:
-        with _run_script(session, module, optimiser, score, terminated, state_keys) as rounds:
+        with _run_script(session, module, optimiser, score, terminated, state_keys, num_samples) as rounds:
             yield rounds
     except (Leave, EndedAlone):
         raise
@@ -62,6 +68,7 @@ def _run_script(
     score: Score,
     terminated: Event,
     state_keys: Sequence[str],
+    num_samples: object,
 ) -> Iterator[ScriptRounds]:
     welcome, place = session.welcome, session.place
     if not welcome.experiment.has_script:
@@ -78,12 +85,16 @@ def _run_script(
     with_optimiser(experiment, own_optimiser)  # refuses before any other device depends on this one
     if experiment.transport.kind == "nccl":
         _select_gpu(model)
+    size = checked_size(experiment, num_samples, has_state=bool(state.keys))
+    weight = partial(device_weight, experiment, welcome.device)
+    shard_record().confirm(Position(welcome.device, Sharding.of(experiment)))
     life_cycle = take_part(
         replace(session, welcome=welcome),
         model,
         model.layout_hash,
         partial(_as_agreed, model=model, own=own_optimiser),
-        num_samples=1,
+        weight=weight,
+        num_samples=size,
         score=score,
         optimiser=own_optimiser,
         frozen_hash=model.frozen.hash,
@@ -97,11 +108,24 @@ def _run_script(
             participant.find_routes(first_round)
             reporter = participant.create_reporter()
             checks = Checks(experiment, model, with_wrappers(optimiser), welcome.device)
-        rounds, ending = ScriptRounds(experiment, averager, model, optimisers, reporter, checks), None
+        costs = StepCosts(welcome.experiment, model.module)
+        stack.callback(costs.stop)
+        rounds = ScriptRounds(
+            experiment,
+            averager,
+            model,
+            optimisers,
+            reporter,
+            checks,
+            costs=costs,
+            weight=weight(participant.start),
+        )
+        ending = None
         try:
             rounds.begin(first_round, has_returned=has_returned(participant.start))
             yield rounds
             rounds.check()
+            shard_record().end()
         except BaseException as error:
             if not (isinstance(error, Leave | KeyboardInterrupt) or _is_deliberate(error)):
                 rounds.abandon()
@@ -133,7 +157,8 @@ def _select_gpu(model: ScriptModel) -> None:
 def _as_agreed(experiment: Experiment, start: Start, model: ScriptModel, own: ScriptOptimiser) -> Experiment:
     """Return the experiment for the optimiser of all devices; raises BadInput if this one does not fit."""
     agreed = start.optimiser or own
-    experiment = with_optimiser(experiment, agreed)
+    # With `auto`, all plan without computing, as the coordinator does: no step has been counted yet.
+    experiment = with_optimiser(with_flops(experiment, 0.0), agreed)
     if own.unsteady and experiment.correction == "exact_diffusion":
         raise BadInput(
             f"hearsay.join: the run corrects for SGD at a constant rate, and this script has {own.unsteady}; "

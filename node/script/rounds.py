@@ -3,7 +3,7 @@
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from math import isfinite
 from pathlib import Path
 from typing import Any
@@ -15,8 +15,10 @@ from node.averager import Averager
 from node.host.checkpoint import State, from_plain_state, plain_state
 from node.learning.task import numbers_in
 from node.learning.training import Trained, processor_clock
+from node.learning.update_weights import averages_exactly, scale_update_
 from node.records.outputs import LocalUpdate, PendingReport, Reporter
 from node.script.checks.checks import Checks
+from node.script.costs import StepCosts
 from node.script.keeper import Keeper
 from node.script.model import ScriptModel
 from node.script.optimisers import BiasHook
@@ -51,14 +53,22 @@ class ScriptRounds:
         optimisers: Sequence[torch.optim.Optimizer],
         reporter: Reporter,
         checks: Checks,
+        *,
+        costs: StepCosts,
+        weight: float,
     ) -> None:
+        """weight: the factor of the device's updates, as in `Trainer.local_sgd`."""
+        self._costs, self._weight = costs, weight
         self._experiment, self._averager, self._model, self._reporter = experiment, averager, model, reporter
         self._num_steps = experiment.training.nominal_local_steps
         self._has_bias = experiment.correction != "none" or experiment.aggregation.method != "mixing"
         self._hook = BiasHook(model, optimisers if self._has_bias else (), self._num_steps)
         is_plain = experiment.correction in ("none", "exact_diffusion") and experiment.has_plain_messages
         self._needs_start = (
-            not is_plain or experiment.aggregation.kind == "server" or experiment.policy.is_active
+            not is_plain
+            or weight != 1
+            or experiment.aggregation.kind == "server"
+            or experiment.policy.is_active
         )
         self._keeper = Keeper(self._attend, experiment.runtime.heartbeat_wall_s / 2)
         self._heartbeats = on_progress(averager.signs.advance)
@@ -88,7 +98,9 @@ class ScriptRounds:
         """Count a local step; return whether it has ended a round."""
         steps = self._steps
         steps.number += 1
-        steps.samples += self._experiment.training.batch_size if num_samples is None else num_samples
+        num_samples = self._experiment.training.batch_size if num_samples is None else num_samples
+        steps.samples += num_samples
+        self._costs.step(num_samples)
         if loss is not None:
             steps.losses.append(loss.detach() if isinstance(loss, torch.Tensor) else loss)
         self._checks.step(ends_round=steps.number >= self._num_steps)
@@ -150,6 +162,7 @@ class ScriptRounds:
             "steps": [steps.number, steps.samples, [float(loss) for loss in steps.losses]],
             "x": self._model.x,
             "start": self._start,
+            "costs": self._costs.state_dict(),
             "parts": {name: part.state_dict() for name, part in self._averager.stateful_parts.items()},
         }
         return plain_state(state)
@@ -181,6 +194,7 @@ class ScriptRounds:
             model.scatter_()
             self._checks.restart()
             self._steps = _Steps(self._clock(), *state["steps"])
+            self._costs.load_state_dict(state.get("costs", {}))
             self._hook.begin_round(averager.bias, self._steps.number)
 
     @property
@@ -226,14 +240,21 @@ class ScriptRounds:
         averager.begin_round(self.rounds_done)
         self._start = self._model.x.clone() if self._needs_start else None
         self._hook.begin_round(averager.bias)
+        self._costs.listen()
         self._steps = _Steps(self._clock())
 
     def _end_round(self, trained: Trained | None) -> None:
         averager, model = self._averager, self._model
         self._send_report()
         self._received = None
+        cycles = self._costs.end_round()
         model.gather_(trained=trained is not None)
         self._checks.before_exchange()
+        if trained and cycles is not None:
+            trained = replace(trained, cycles=cycles)
+        if self._weight != 1 and self._start is not None:
+            statistics = self._weight if averages_exactly(self._experiment) else 1.0
+            scale_update_(model, self._start, parameters=self._weight, statistics=statistics)
         learned = LocalUpdate(trained, None, model.is_finite)
         averager.watch.lap("train")
         averager.radio.compute(trained)

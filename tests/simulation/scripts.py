@@ -26,6 +26,8 @@ class Scripts(Sites):
         super().__init__(plan)
         self._at_exit = {}
         settings = merged(SMALL, plan.settings) | {"training": {"loop": "script", "local_steps": 1}}
+        # The default would be checked by counting operations, which a killed process would never stop.
+        settings = merged({"device": {"cycles_per_sample": 1e6}}, settings)
         self.loaded = parse(
             {name: one for name, one in settings.items() if name not in ("data", "model", "rounds")},
             source="",

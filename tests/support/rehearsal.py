@@ -218,7 +218,7 @@ def experiment_of(**changes):
 
 def scripted(*, devices=3, local_steps=2, **sections):
     """Return a small experiment whose devices are scripts."""
-    training = {"loop": "script", "local_steps": local_steps}
+    training = {"loop": "script", "local_steps": local_steps} | sections.pop("training", {})
     codec = SMALL["codec"] | sections.pop("codec", {})
     return Experiment.model_validate({"devices": devices, "training": training, "codec": codec} | sections)
 
@@ -252,10 +252,11 @@ def rehearse(experiment, *, seed=0, lets_through=None, script=None, checkpoint_e
         # Devices share a process, and so the data; any other count of operations only feeds a warning.
         patch.setattr("node.assembly.forget_data", lambda: None)
         patch.setattr("node.assembly.return_free_memory", lambda: None)
-        patch.setattr(
-            "node.learning.trial.needs_flops",
-            lambda it: it.device.cycles_per_sample == "auto" and needs_flops(it),
-        )
+        for module in ("node.learning.trial", "node.script.costs"):
+            patch.setattr(
+                f"{module}.needs_flops",
+                lambda it: it.device.cycles_per_sample == "auto" and needs_flops(it),
+            )
 
         sessions = {}
         patch.setattr("hearsay.peer._find_run", lambda *_, **__: nullcontext(sessions[get_ident()]))

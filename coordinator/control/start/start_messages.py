@@ -32,6 +32,8 @@ class StartMessages:
     cost_estimates: Mapping[int, CostEstimate] = field(default_factory=dict)
     flops_per_sample: float = 0.0
     relay: RelayAccess | None = None
+    num_samples: tuple[int, ...] = ()
+    """Training samples of each device when the run began."""
 
     def of(self, device: int, place: SchedulePosition | None, resume: Resume | None) -> Start:
         """Return the message for a device; place: in the schedule of the first rounds; None: gossip."""
@@ -50,7 +52,10 @@ class StartMessages:
             flops_per_sample=self.flops_per_sample,
             rendezvous=first.address if first is not None and self.experiment.transport.in_step else "",
             resume=resume,
-            num_samples=sizes_of(self.experiment) or self._sizes_for_server(device) or self._sizes_for_policy,
+            num_samples=sizes_of(self.experiment)
+            or self._sizes_for_scripts
+            or self._sizes_for_server(device)
+            or self._sizes_for_policy,
             links_change=network.rounds is not None,
             edges=self._edges,
             given_edges=network.rounds.given if network.rounds else (),
@@ -84,6 +89,11 @@ class StartMessages:
             return ()
         edges = self.network.graph.edges(data=True)
         return tuple((a, b, link["mean_sinr_db"][b], link["mean_sinr_db"][a]) for a, b, link in edges)
+
+    @property
+    def _sizes_for_scripts(self) -> tuple[int, ...]:
+        is_weighted = self.experiment.has_script and self.experiment.training.device_weights == "samples"
+        return self.num_samples if is_weighted else ()
 
     @cached_property
     def _sizes_for_policy(self) -> tuple[int, ...]:

@@ -21,6 +21,7 @@ from coordinator.launch.scripts.user_script import EXAMPLE, UserScript
 from coordinator.results.folder.run_folder import COMPARE
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.sharding import SHARDING_VARIABLE, Sharding
 from protocol.host.network.connections import Keys
 from protocol.host.network.keys import JoinKey, key_file
 from protocol.host.storage.run_files import EXPERIMENT
@@ -112,6 +113,7 @@ def variables_of(experiment: Experiment, device: int, node: list[str]) -> dict[s
         "HEARSAY_DEVICE": str(device),
         "HEARSAY_DEVICES": str(experiment.devices),
         "HEARSAY_SEED": str(experiment.seed),
+        SHARDING_VARIABLE: Sharding.of(experiment).as_json(),
     }
 
 

@@ -128,7 +128,9 @@ def devices(run: History) -> pd.DataFrame:
         rows.append(
             {
                 "device": device,
-                "num_samples": nan if run.started.has_script else run.started.num_samples[device],
+                "num_samples": nan
+                if run.started.has_script and max(run.started.num_samples) == 1
+                else run.started.num_samples[device],
                 "x_m": x_m,
                 "y_m": y_m,
                 **({"attack_kind": attackers.get(device, "")} if attackers else {}),

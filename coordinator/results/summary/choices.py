@@ -41,7 +41,8 @@ def run_choices(run: History, experiment: Experiment) -> Choices:
         lowest = min(1 / (1 + max(degrees.values(), default=0)), experiment.radio.duty_cycle)
         choices["radio.contention.send_probability"] = "by round" if started.links_change else lowest
     if experiment.device.cycles_per_sample == "auto":
-        choices["device.cycles_per_sample"] = started.flops_per_sample / experiment.device.flops_per_cycle
+        cycles = started.flops_per_sample / experiment.device.flops_per_cycle
+        choices["device.cycles_per_sample"] = "by step" if started.has_script else cycles
     if started.uses_gpus is not None and experiment.resources.gpus == "auto":
         choices["resources.gpus"] = "all" if started.uses_gpus else "none"
     if experiment.is_correction_open:

@@ -82,6 +82,7 @@ class Trait(Enum):
     ALL_NOISY = "training that uses no gradient or loss without noise", Reason.PRIVACY
     SAMPLE_LOSS = "a loss that is a mean over samples, not over tokens", Reason.PRIVACY
     AIR_TIME = "simulated time and energy", Reason.DEFINITION
+    KNOWN_CYCLES = "the cycles of a step before the first round", Reason.NOT_IMPLEMENTED
     KNOWN_COST = "the cost of computing in advance", Reason.NOT_IMPLEMENTED
     ONE_THREAD = "computing in one CPU thread, whose processor time it measures", Reason.NOT_IMPLEMENTED
     OWN_GPU = "one GPU per device", Reason.DEFINITION

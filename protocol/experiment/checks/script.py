@@ -19,12 +19,16 @@ _REPLACED = {
     "runtime.checkpoint_every": "the script saves its own checkpoints",
 }
 """Setting or section that only the built-in trainer reads -> why a script has no use for it."""
+PARTITION_SETTINGS = ("partition", "dirichlet_alpha", "shards_per_device", "min_samples_per_device")
+"""The settings of `[data]` that `hearsay.shard` reads."""
 _KEPT = (
     LOOP,
+    *(f"data.{name}" for name in PARTITION_SETTINGS),
     "model.local",
     "model.shared",
     "training.allow_divergence",
     "training.batch_size",
+    "training.device_weights",
     "training.local_steps",
 )
 

@@ -305,6 +305,7 @@ PARTS: tuple[Part, ...] = (
     Part("data.kind = problems", needs=(T.TEXT_MODEL,), breaks=(T.CLASSES,), remedy="use other data"),
     Part("model.kind = cnn|mlp|resnet20|vit", "pretrained or deepseek", breaks=(T.TEXT_MODEL,)),
     Part("data.partition = shards|dirichlet", "groups", needs=(T.CLASSES,)),
+    Part("data.partition = custom", needs=(T.TRAINER,), remedy="split the data in the script"),
     Part("task.kind != classification|custom", "classification", breaks=(T.LABELS,)),
     Part("task.kind = grpo|distillation", "solutions", breaks=(T.STORED_SAMPLES,)),
     Part("task.kind = grpo", "solutions", breaks=(T.FIXED_LOSS,)),
@@ -347,6 +348,7 @@ PARTS: tuple[Part, ...] = (
     Part("training.local_epochs", needs=(T.STORED_SAMPLES,), remedy="use training.local_steps instead"),
     Part("training.device_weights = samples", "equal", breaks=(T.STEADY_SGD,)),
     Part("training.device_weights = samples", "equal", needs=(T.FIXED_DATA,), only=_SERVER),
+    Part("training.device_weights = samples and training.loop = script", "equal", breaks=(T.LATE_START,)),
     Part("training.calibration_rounds", needs=(T.EQUALS, T.ALL_AWAKE, T.UPLOADS, T.FIXED_LOSS)),
     Part(
         "training.calibration_rounds", breaks=(T.KNOWN_COST,), remedy="use hearsay plan --calibrate instead"
@@ -371,7 +373,9 @@ PARTS: tuple[Part, ...] = (
     # Simulated time and budgets
     *map(_budget, Budget.model_fields),
     Part("runtime.clock = wall", "virtual or paced", breaks=(T.AIR_TIME,)),
-    Part("device.cycles_per_sample = auto", "a number", needs=(T.TRAINER,)),
+    Part("device.cycles_per_sample = auto and training.loop = script", "a number", breaks=(T.KNOWN_CYCLES,)),
+    Part("radio.grid = fitted", "continuous", needs=(T.KNOWN_CYCLES,)),
+    Part("radio.doppler_hz and radio.doppler_hz != 0", needs=(T.KNOWN_CYCLES,)),
     Part("device.frequency = deadline", needs=(T.TRAINER, T.KNOWN_COST)),
     Part("device.compute = measured", "modelled", needs=(T.ONE_THREAD,), breaks=(T.KNOWN_COST,)),
     Part("runtime.torch_threads", "1", breaks=(T.ONE_THREAD,)),

@@ -422,7 +422,8 @@ class Training(Section):
     """Weight mu of FedProx's proximal term mu / 2 ||x - x_0||^2, where x_0 are the parameters at the start of
     the round. It limits client drift. Reported losses exclude it."""
     device_weights: Annotated[Literal["equal", "samples"], When("aggregation.kind != none")] = "equal"
-    """Weight of each device in the objective: `equal`, or proportional to its number of `samples`."""
+    """Weight of each device in the objective: `equal`, or proportional to its number of `samples`. A
+    script passes that number to `hearsay.join`."""
     allow_divergence: bool = False
     """Whether to accept settings that are known to diverge, and to count a run with non-finite parameters or
     losses as valid."""

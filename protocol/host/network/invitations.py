@@ -24,6 +24,8 @@ MAX_FILE_BYTES = 16 * 2**20
 PEER_INVITATION = "Hearsay invitation without a coordinator"
 KNOCK = b"knock"
 """Control message that a coordinator echoes if it admits the sender's invitation. It joins nothing."""
+ASK_SHARDING = b"sharding"
+"""Likewise, but the answer is the `Sharding` of the run."""
 REVOKED = (
     "this invitation was revoked; ask the coordinator's owner for a new one (hearsay invite --replace N)"
 )

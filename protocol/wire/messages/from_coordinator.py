@@ -230,7 +230,7 @@ class Start(Message):
     """None for a new run."""
     num_samples: tuple[PositiveInt, ...] = ()
     """With local epochs: training samples of each device, since the slowest sets the length of a round. A
-    server gets them in any case, for the weights of the devices, and so does a policy."""
+    server gets them in any case, for the weights of the devices, and so do a policy and weighted scripts."""
     links_change: bool = False
     """Whether `neighbours` are only the possible ones; protocol/topology/ has those of a round."""
     edges: tuple[tuple[NonNegativeInt, NonNegativeInt], ...] = ()

@@ -35,7 +35,7 @@ CONSENSUS_SAMPLES = 2**22
 """Most parameters of all devices together: above 1,024 devices, each sends fewer."""
 IDENTICAL_STEPS = (
     "the first steps were identical on several devices, which seem to have the same batches and learn only "
-    "what one would; shard the data, or seed the sampler, by peer.device or $HEARSAY_DEVICE"
+    "what one would; train on hearsay.shard(dataset), or seed the sampler with hearsay.device_seed()"
 )
 """The warning for an equal `Report.steps_hash`; a device that notices it by itself uses the same words."""
 Way: TypeAlias = Literal["shared_memory", "tcp_aes_gcm", "tcp_curve", "tcp_clear"]

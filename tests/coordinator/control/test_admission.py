@@ -3,6 +3,7 @@
 import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from contextvars import Context
 from threading import Event
 from time import monotonic
 
@@ -24,11 +25,13 @@ from coordinator.launch.invited import InvitedLauncher, launcher_to_resume
 from coordinator.launch.launcher import ExternalLauncher, ExternalProcesses, LocalLauncher
 from coordinator.network.network import lay_out
 from coordinator.results.folder.run_folder import RunFolder
+from hearsay import shard
 from node.control.control import Control
 from protocol.errors import BadInput, Interrupted
 from protocol.experiment.experiment import Experiment
 from protocol.host.network.connections import monitored, new_key_pair, use_key
 from protocol.host.network.invitations import KNOCK, REVOKED, Invitation
+from protocol.partition import partition
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
 from protocol.wire.messages.base import pack
 from protocol.wire.messages.from_coordinator import DeviceDied, Refuse, Stop, from_coordinator
@@ -127,6 +130,12 @@ def test_revoked_device_is_told_cut_and_replaced(fleet, monkeypatch):
             control.check()
     waiting.wait_for_coordinator(fleet.url, fleet.key(1), 30)
     assert ask(fleet.dial(1, b"n" * DEVICE_ID_BYTES), Hello(pid=2, host="new")).device == 1
+
+
+def test_a_site_gets_its_shard_before_it_joins(fleet, tmp_path):
+    Invitation(device=1, coordinator=fleet.url, key=fleet.key(1)).write(file := tmp_path / "site")
+    expected = partition(range(30), 3, Experiment().data, seed=Experiment().seed)[1]
+    assert Context().run(shard, range(30), file=file) == expected.tolist()
 
 
 def test_invitation_of_another_coordinator(fleet, monkeypatch):

@@ -1,5 +1,7 @@
 """Settings of runs whose devices are the user's own scripts."""
 
+import re
+
 import pytest
 
 from protocol.errors import BadInput
@@ -33,7 +35,11 @@ def test_a_script_has_an_open_end_and_keeps_its_settings_in_files_and_messages(f
     [
         ("privacy.noise_multiplier=1", "leave out [privacy]"),
         ("rounds=30", "rounds: has no effect"),
-        ("data.dirichlet_alpha=0.1", "data.dirichlet_alpha: has no effect"),
+        ("data.test_fraction=0.1", "data.test_fraction: has no effect"),
+        ("data.partition=random:sample", "split the data in the script"),
+        ("device.cycles_per_sample=auto radio.grid=fitted", "radio.grid = fitted: needs the cycles"),
+        ("device.cycles_per_sample=auto radio.doppler_hz=3", "radio.doppler_hz = 3: needs the cycles"),
+        ("training.device_weights=samples runtime.start_devices=2", "training.device_weights = equal"),
         ("training.evaluate_every=0", "training.evaluate_every"),
         ("training.local_steps=adaptive", "training.local_steps"),
         ("training.loop=built_in", "training.loop"),
@@ -46,7 +52,7 @@ def test_a_script_has_an_open_end_and_keeps_its_settings_in_files_and_messages(f
 )
 def test_settings_of_the_built_in_trainer_are_refused_in_one_line(file, setting, named):
     with pytest.raises(BadInput) as refused:
-        load_for_script(file, [setting])
+        load_for_script(file, re.split(r" (?=\w+\.)", setting))
     assert named in str(refused.value)
     assert "\n" not in str(refused.value)
 

@@ -1,0 +1,57 @@
+"""`hearsay.shard` and `hearsay.device_seed`."""
+
+import os
+from typing import Any
+
+from hearsay.peer import _explained
+from hearsay.shards.position import find_position
+
+
+def shard(
+    dataset: object,
+    labels: object = None,
+    *,
+    groups: object = None,
+    contiguous: bool = False,
+    file: str | os.PathLike[str] | None = None,
+) -> Any:  # noqa: ANN401
+    """Return this device's part of a data set that all devices have in the same order.
+
+    The parts are disjoint, and have the indices that the built-in trainer would use. The call works before
+    and after `join`. If the script runs alone, it returns `dataset` itself.
+
+    Args:
+        dataset: A tensor, array, list, data frame or Hugging Face data set, which keeps its type; a map-style
+            data set, which becomes a `Subset`; an iterable one; or a tuple or dict of these.
+        labels: The class of each sample, or the name of that column. Without them, the partitions
+            `dirichlet` and `shards` give IID parts.
+        groups: The group of each sample, or the name of that column, for the partition `groups`.
+        contiguous: Whether each device gets one consecutive range, as a sequence of tokens needs.
+        file: The file of `join`. Calls before `join` need it with an invitation or under torchrun.
+
+    Raises:
+        BadInput: The data set cannot be split as the experiment says.
+    """
+    with _explained():
+        if (position := find_position("hearsay.shard", file)) is None:
+            return dataset
+        from hearsay.shards.selection import Selection
+
+        return Selection(position, labels, groups, contiguous).of(dataset)
+
+
+def device_seed(seed: int = 0, *, file: str | os.PathLike[str] | None = None) -> int:
+    """Return a 32-bit seed that depends on the device and on the experiment's `seed`.
+
+    Use it for batches, dropout and noise, but not to shuffle or split the data before `shard`.
+
+    Args:
+        seed: The script's own seed, which is returned unchanged if the script runs alone.
+        file: As for `shard`.
+    """
+    with _explained():
+        if (position := find_position("hearsay.device_seed", file)) is None:
+            return seed
+    from protocol.random_streams import Purpose, sub_seed
+
+    return (int(seed) + sub_seed(position.sharding.seed, Purpose.BATCHES, a=position.device)) % 2**32

@@ -1,0 +1,140 @@
+"""Selects the samples of one device from the kinds of data set that scripts have."""
+
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set, Sized
+from dataclasses import dataclass, replace
+from functools import partial
+from random import Random
+from typing import Any
+
+import numpy as np
+import torch
+from torch.utils.data import DataLoader, Dataset, IterableDataset, Subset
+
+from node.script.shard_record import Position, shard_record
+from protocol.errors import BadInput
+from protocol.experiment.sections.learning import Data
+from protocol.host.notes import note
+from protocol.partition import Indices, partition
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The arguments of a call of `hearsay.shard`."""
+
+    position: Position
+    labels: object
+    groups: object
+    contiguous: bool
+
+    def of(self, dataset: Any) -> object:  # noqa: ANN401
+        """Return the device's part; raises BadInput."""
+        if isinstance(dataset, Mapping):
+            named = {"labels": self.labels, "groups": self.groups}
+            each = replace(self, **{k: dataset.get(v, v) for k, v in named.items() if isinstance(v, str)})
+            parts = {name: each.of(one) for name, one in dataset.items()}
+            return type(dataset)(parts) if _is_hugging_face(dataset, "DatasetDict") else parts  # type: ignore[call-arg]
+        if isinstance(dataset, tuple) and all(map(_is_collection, dataset)):
+            return tuple(map(self.of, dataset))
+        has_index = isinstance(dataset, Sized) and hasattr(dataset, "__getitem__")
+        is_name = isinstance(dataset, str | bytes) and not self.contiguous
+        if (
+            is_name
+            or isinstance(dataset, DataLoader | Set)
+            or not (has_index or isinstance(dataset, Iterable))
+        ):
+            raise BadInput(
+                f"hearsay.shard: cannot split a {type(dataset).__name__}; pass the samples themselves, as a "
+                "data set, tensor, array or list"
+            )
+        if isinstance(dataset, IterableDataset) or not has_index:
+            return self._of_stream(dataset)
+        return _take(dataset, self._range(dataset) if self.contiguous else self._indices(dataset))
+
+    def _range(self, dataset: Sized) -> slice:
+        device, size, devices = self.position.device, len(dataset), self.position.sharding.devices
+        if self.labels is not None or self.groups is not None or size < devices:
+            raise BadInput(f"hearsay.shard: contiguous=True needs {devices} samples, and no labels or groups")
+        return slice(device * size // devices, (device + 1) * size // devices)
+
+    def _indices(self, dataset: Sized) -> Indices:
+        device, sharding = self.position
+        data, classes, groups = sharding.data, np.zeros(len(dataset), np.int64), None
+        if data.partition in ("dirichlet", "shards") and self.labels is not None:
+            classes = _numbered(dataset, self.labels, "labels")
+        elif data.partition == "groups" and self.groups is not None:
+            groups = _numbered(dataset, self.groups, "groups")
+        elif data.partition not in ("iid", "quantity"):
+            needed, data = "groups" if data.partition == "groups" else "labels", Data()
+            note(f"hearsay.shard: without {needed}, {len(dataset):,} samples are split into IID parts")
+        if data == Data():  # the samples may be a few files
+            data = Data(min_samples_per_device=1)
+        shard_record().has_partitioned |= data.partition != "iid"
+        return partition(classes, sharding.devices, data, seed=sharding.seed, groups=groups)[device]
+
+    def _of_stream(self, dataset: Any) -> object:  # noqa: ANN401
+        is_labelled = self.labels is not None or self.groups is not None
+        if self.contiguous or (is_labelled and self.position.sharding.data.partition != "iid"):
+            raise BadInput("hearsay.shard: an iterable data set has only IID parts; pass list(dataset)")
+        device, sharding = self.position
+        is_own = partial(_is_own, device, sharding.devices, sharding.seed)
+        if _is_hugging_face(dataset, "IterableDataset"):
+            return dataset.filter(is_own, with_indices=True)
+        stream = _Stream(dataset, is_own)
+        return iter(stream) if isinstance(dataset, Iterator) and not isinstance(dataset, Dataset) else stream
+
+
+class _Stream(IterableDataset[object]):
+    def __init__(self, dataset: Iterable[object], is_own: Callable[[object, int], bool]) -> None:
+        self.dataset, self._is_own = dataset, is_own
+
+    def __iter__(self) -> Iterator[object]:
+        return (sample for index, sample in enumerate(self.dataset) if self._is_own(sample, index))
+
+
+def _is_own(device: int, devices: int, seed: int, _sample: object, index: int) -> bool:
+    """Deal each block of samples with a random offset, since a stream may cycle through its classes."""
+    return (index + Random(seed << 64 | index // devices).randrange(devices)) % devices == device  # noqa: S311
+
+
+def _is_hugging_face(dataset: object, kind: str) -> bool:
+    return isinstance(dataset, getattr(sys.modules.get("datasets"), kind, ()))
+
+
+def _is_collection(one: object) -> bool:
+    """Say whether an item of a tuple is a data set, and not a sample."""
+    return isinstance(one, list | Dataset) or len(getattr(one, "shape", ())) > 0
+
+
+def _take(dataset: Any, rows: Indices | slice) -> object:  # noqa: ANN401
+    if isinstance(dataset, torch.Tensor | np.ndarray | str | bytes):
+        return dataset[rows]
+    if hasattr(dataset, "iloc"):
+        return dataset.iloc[rows]
+    indices = range(len(dataset))[rows] if isinstance(rows, slice) else rows.tolist()
+    if _is_hugging_face(dataset, "Dataset"):
+        return dataset.select(indices)
+    if isinstance(dataset, list | tuple | range):
+        return [dataset[index] for index in indices]
+    return Subset(dataset, indices)
+
+
+def _numbered(dataset: Any, given: Any, name: str) -> Indices:  # noqa: ANN401
+    """Return labels or groups as numbers from 0, in their sorted order."""
+    if isinstance(given, str):
+        if given not in getattr(dataset, "column_names", getattr(dataset, "columns", ())):
+            raise BadInput(f"hearsay.shard: {name} = {given!r}: no such column; pass one value per sample")
+        given = dataset[given][:]
+    unfit = BadInput(
+        f"hearsay.shard: {name}: expected one integer or name for each of {len(dataset):,} samples"
+    )
+    try:
+        values = np.asarray(given.tolist() if isinstance(given, torch.Tensor) else given)
+        if values.ndim == 2 and values.shape[1] > 1 and np.allclose(values.sum(1), 1):  # one-hot
+            values = values.argmax(1)
+        numbers = np.unique(values.reshape(len(dataset)), return_inverse=True)[1]
+    except (TypeError, ValueError) as error:
+        raise unfit from error
+    if values.dtype.kind == "f" and (values != values.round()).any():
+        raise unfit
+    return numbers

@@ -1,0 +1,111 @@
+"""The operations of a script's steps: for `device.cycles_per_sample = "auto"`, or to check the default."""
+# See docs/decisions/0080-a-script-runs-the-same-round.md
+
+from collections import deque
+from collections.abc import Mapping
+from typing import Any
+
+import torch
+
+from node.script.flop_observer import FlopObserver
+from protocol.experiment.cycles import cycles_warnings, needs_flops
+from protocol.experiment.experiment import Experiment
+from protocol.host.notes import warn
+
+COMPARED_STEPS = 3
+"""Successive steps of which at least one is assumed to follow no evaluation."""
+
+
+class StepCosts:
+    """Counts the operations between two calls of `peer.step`, without those of evaluations.
+
+    An evaluation has no backward pass. So the forward operations of a step are its backward operations times
+    the lowest ratio of the two in recent steps, which also holds if the size of batches varies.
+    """
+
+    def __init__(self, experiment: Experiment, module: torch.nn.Module) -> None:
+        self._experiment, self._is_auto = experiment, experiment.device.cycles_per_sample == "auto"
+        # A container of several modules does not follow their `eval()`, and frozen parts may always be in it.
+        trained = [m for m in module.modules() if any(p.requires_grad for p in m.parameters(recurse=False))]
+        self._layer = trained[-1] if trained else module
+        self._observer = FlopObserver.shared() if needs_flops(experiment) else None
+        self._forward = self._without_gradient = self._backward = 0
+        self._steps: list[tuple[int, int, int]] = []
+        """Those three counts for each step of this round."""
+        self._earlier = deque[tuple[int, int, int]](maxlen=COMPARED_STEPS - 1)
+        self._is_checked = False
+
+    def listen(self) -> None:
+        """Count the operations from now on."""
+        if self._observer:
+            self._observer.listener = self._add
+
+    def step(self, num_samples: int) -> None:
+        """End a step."""
+        if not self._observer:
+            return
+        self._steps.append((self._forward, self._without_gradient, self._backward))
+        self._forward = self._without_gradient = self._backward = 0
+        if self._is_checked or len(self._earlier) + len(self._steps) < COMPARED_STEPS:
+            return
+        self._is_checked, flops = True, self._flops()[-1]
+        if not self._is_auto:
+            self.stop()
+            # Rounding lets the summary merge the warnings of devices with similar batches.
+            for line in cycles_warnings(
+                self._experiment, num_samples and float(f"{flops / num_samples:.2g}")
+            ):
+                warn(line)
+        elif num_samples and not any(map(any, (*self._earlier, *self._steps))):
+            warn(
+                "device.cycles_per_sample = auto: the first steps have no matrix products or convolutions "
+                "that torch can count, so computing costs nothing; set a number"
+            )
+
+    def end_round(self) -> float | None:
+        """Pause counting, and return the cycles of the round's steps; None unless the setting is `auto`."""
+        if not self._observer:
+            return None
+        self._observer.listener = None
+        flops = sum(self._flops())
+        self._earlier.extend(self._steps)
+        self._steps.clear()
+        return flops / self._experiment.device.flops_per_cycle if self._is_auto else None
+
+    def stop(self) -> None:
+        """Stop counting, which gives torch its full speed again."""
+        if self._observer and self._observer.listener == self._add:
+            self._observer.listener = None
+        self._observer = None
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the counts on which the cost of this round depends."""
+        counts = {"steps": [*map(list, self._steps)], "earlier": [*map(list, self._earlier)]}
+        return counts if self._is_auto else {}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Continue from such a state."""
+        self._steps = [*map(tuple, state.get("steps", ()))]
+        self._earlier.extend(map(tuple, state.get("earlier", ())))
+
+    def _add(self, flops: int) -> None:
+        if torch._C._current_graph_task_id() != -1:
+            self._backward += flops
+        # Compiled and checkpointed code runs in an autograd.Function, which turns off both kinds of gradient.
+        elif torch.is_grad_enabled() or not (
+            torch._C._is_fwd_grad_enabled() or torch.is_inference_mode_enabled()
+        ):
+            self._forward += flops
+        elif self._layer.training:  # a teacher, a frozen backbone, or an evaluation without `eval()`
+            self._without_gradient += flops
+
+    def _flops(self) -> list[int]:
+        """Return the operations of each step of this round."""
+        known = [*self._earlier, *self._steps]
+        if len(known) == 1:  # nothing tells yet whether the work without gradients recurs
+            known = [(forward, 0 if backward else other, backward) for forward, other, backward in known]
+        ratio = min(
+            ((forward + other) / backward for forward, other, backward in known if backward), default=0
+        )
+        least = min((forward + other for forward, other, _ in known), default=0)
+        return [round(backward * (1 + ratio)) if backward else least for _, _, backward in self._steps]

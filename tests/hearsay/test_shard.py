@@ -1,0 +1,145 @@
+"""`hearsay.shard` and `hearsay.device_seed`."""
+
+import os
+import pickle
+from contextvars import Context
+from unittest.mock import patch
+
+import numpy as np
+import pandas as pd
+import pytest
+import torch
+from torch.utils.data import DataLoader, IterableDataset, TensorDataset
+
+from coordinator.commands.fleet.issuing_peers import invite_peers
+from coordinator.launch.scripts.launcher import variables_of
+from hearsay import BadInput, device_seed, join, shard
+from protocol.experiment.files.toml_file import dump
+from protocol.partition import partition
+from tests.support.rehearsal import rehearse, scripted
+
+ROWS = np.arange(100)
+LABELS = ROWS % 3
+SKEWED = scripted(seed=7, data={"partition": "dirichlet", "dirichlet_alpha": 0.3})
+
+
+def on_each(call, experiment=SKEWED, variables=None):
+    """Return the result of a call on each device, by default as under `hearsay launch`."""
+    results = []
+    for device in range(3):
+        with patch.dict(os.environ, variables(device) if variables else variables_of(experiment, device, [])):
+            results.append(Context().run(call))
+    return results
+
+
+def built_in(experiment=SKEWED):
+    parts = partition(LABELS, 3, experiment.data, seed=experiment.seed, groups=ROWS % 7)
+    return [part.tolist() for part in parts]
+
+
+class Stream(IterableDataset):
+    """The rows, without a length."""
+
+    def __iter__(self):
+        return iter(range(100))
+
+
+def test_alone_nothing_changes():
+    assert Context().run(shard, ROWS, LABELS) is ROWS
+    assert Context().run(device_seed, 1337) == 1337
+
+
+@pytest.mark.parametrize("kind", ["iid", "dirichlet", "shards", "quantity", "groups"])
+def test_indices_are_those_of_the_built_in_trainer(kind):
+    experiment = scripted(seed=3, data={"partition": kind})
+    assert on_each(lambda: shard(range(100), LABELS, groups=ROWS % 7), experiment) == built_in(experiment)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda: shard(ROWS, [*np.array([*"abc"])[LABELS]]).tolist(),
+        lambda: shard(torch.arange(100), torch.eye(3)[LABELS]).tolist(),
+        lambda: shard((LABELS, ROWS.tolist()), LABELS[:, None] * 1.0)[1],
+        lambda: shard({"x": ROWS, "y": LABELS}, "y")["x"].tolist(),
+        lambda: shard(pd.DataFrame({"x": ROWS, "y": LABELS}, index=-ROWS), "y").x.tolist(),
+        lambda: [int(x) for (x,) in DataLoader(shard(TensorDataset(torch.arange(100)), LABELS))],
+    ],
+)
+def test_kinds_of_data_and_labels(call):
+    assert on_each(call) == built_in()
+
+
+@pytest.mark.long
+def test_hugging_face_data_sets_keep_their_type():
+    datasets = pytest.importorskip("datasets")
+    data = datasets.Dataset.from_dict({"x": ROWS, "y": LABELS})
+    splits = datasets.DatasetDict(train=data.with_format("torch"))
+    assert on_each(lambda: shard(splits, "y").with_format(None)["train"]["x"][:]) == built_in()
+    assert on_each(lambda: shard(data, data["y"])["x"][:]) == built_in()
+    streamed = on_each(lambda: [row["x"] for row in shard(data.to_iterable_dataset(2)).take(99)])
+    assert streamed == on_each(lambda: list(shard(Stream())))
+
+
+def test_streams_are_dealt_evenly_whatever_their_period():
+    parts = on_each(lambda: [*map(int, DataLoader(pickle.loads(pickle.dumps(shard(Stream())))))])  # noqa: S301
+    assert sorted(np.concatenate(parts)) == [*ROWS]
+    assert all(len(part) in (33, 34) and {*LABELS[part]} == {0, 1, 2} for part in parts)
+    assert on_each(lambda: next(shard(iter(ROWS)))) == [part[0] for part in parts]
+
+
+def test_tokens_stay_in_order_and_a_few_files_are_enough():
+    assert np.concatenate(on_each(lambda: shard(ROWS, contiguous=True))).tolist() == [*ROWS]
+    assert sorted(on_each(lambda: shard(["a", "b", "c"]))) == [["a"], ["b"], ["c"]]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        ((DataLoader(ROWS),), "cannot split a DataLoader"),
+        (("train.csv",), "cannot split a str"),
+        ((ROWS, LABELS[1:]), "each of 100 samples"),
+        ((ROWS, ROWS / 7), "one integer or name"),
+        ((ROWS, "y"), "no such column"),
+        ((Stream(), LABELS), "only IID"),
+        (([1, 2],), "cannot give 3 devices"),
+    ],
+)
+def test_refusals(arguments, message):
+    with pytest.raises(BadInput, match=message):
+        on_each(lambda: shard(*arguments))
+
+
+def test_ranks_and_sites_get_the_shards_and_seeds_of_launched_scripts(tmp_path):
+    def call(file=None):
+        return shard(range(100), LABELS, file=file), device_seed(5, file=file)
+
+    def rank(device):
+        return {"RANK": str(device), "WORLD_SIZE": "3", "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": "1"}
+
+    expected, file = on_each(call), tmp_path / "net.toml"
+    assert len({seed for _, seed in expected + on_each(call, scripted())}) == 6
+    file.write_text(dump(SKEWED))
+    assert on_each(lambda: call(file), variables=rank) == expected
+    assert on_each(call, variables=rank) == on_each(call, scripted())
+    invite_peers(tmp_path / "sites", SKEWED, [f"{d}=127.0.0.1:{7000 + 10 * d}" for d in range(3)], "")
+    assert [Context().run(call, tmp_path / f"sites/device-{d}.invitation") for d in range(3)] == expected
+
+
+def test_join_refuses_a_shard_that_did_not_know_the_run():
+    with pytest.raises(BadInput, match=r"hearsay.shard: .* file="):
+        rehearse(SKEWED, script=lambda _: (shard(ROWS), join(torch.nn.Linear(1, 1))))
+
+
+def test_a_partition_that_is_never_applied_gets_a_warning():
+    parts = {}
+
+    def script(device):
+        with join(torch.nn.Linear(1, 1)) as peer:
+            parts[device] = shard(range(100), LABELS if device else None)
+            peer.step()
+            peer.step()
+
+    reports = rehearse(SKEWED, script=script).reports
+    assert ["had no effect" in str(reports[d][-1].warnings) for d in range(3)] == [True, False, False]
+    assert [parts[0], parts[1]] == [built_in(scripted(seed=7))[0], built_in()[1]]

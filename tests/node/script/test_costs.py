@@ -1,0 +1,122 @@
+"""Operations of a script's real steps."""
+
+import copy
+from contextlib import nullcontext
+
+import pytest
+import torch
+from torch import nn
+
+from hearsay import join
+from node.learning.model.flops import count_flops
+from node.script.costs import StepCosts
+from protocol.host.notes import take_warnings
+from tests.support.rehearsal import rehearse, scripted
+
+AUTO = {"cycles_per_sample": "auto"}
+
+
+def is_observed():
+    return torch._C._dispatch_has_kernel_for_dispatch_key("aten::mm", "BackendSelect")
+
+
+def cycles_of(model, step, num_steps=1, device=AUTO):
+    costs = StepCosts(scripted(device=device), model)
+    try:
+        costs.listen()
+        for number in range(num_steps):
+            step(number)
+            costs.step(8)
+        return costs.end_round()
+    finally:
+        costs.stop()
+
+
+def backward(model, x):
+    y = model(x)
+    # Under a dispatch mode, the gradient of `prod` has other bits.
+    (y[0] if isinstance(y, tuple) else y).prod(-1).sum().backward()
+
+
+@pytest.mark.parametrize(
+    ("build", "compiles"),
+    [
+        (lambda: nn.TransformerEncoderLayer(8, 2, 16, dropout=0, batch_first=True), False),
+        (lambda: nn.LSTM(8, 5, 2), False),
+        (lambda: nn.GRU(8, 5), False),
+        (lambda: nn.Sequential(nn.Conv1d(6, 4, 3, groups=2), nn.ConvTranspose1d(4, 2, 3)), False),
+        pytest.param(lambda: nn.Sequential(nn.Linear(8, 5), nn.Linear(5, 3)), True, marks=pytest.mark.long),
+    ],
+)
+def test_steps_cost_what_the_built_in_trainer_counts_and_keep_their_bits(build, compiles):
+    model, x = build(), torch.randn(4, 6, 8)
+    plain, other = copy.deepcopy(model), copy.deepcopy(model)
+    called = torch.compile(model, backend="aot_eager", fullgraph=True) if compiles else model
+    assert cycles_of(model, lambda _: backward(called, x)) == count_flops(lambda: backward(other, x)) > 0
+    assert not is_observed()
+    backward(plain, x)
+    assert all(a.grad.equal(b.grad) for a, b in zip(model.parameters(), plain.parameters(), strict=True))
+
+
+@pytest.mark.parametrize(
+    ("mode", "calls_eval", "num_steps"),
+    [(torch.no_grad, False, 1), (torch.inference_mode, True, 3), (nullcontext, False, 3)],
+)
+def test_accumulated_batches_of_any_size_count_and_evaluations_do_not(mode, calls_eval, num_steps):
+    model = nn.Linear(4, 2)
+
+    def step(number):
+        if calls_eval or number == 0:
+            with mode():
+                model.train(not calls_eval)(torch.ones(1000, 4))
+        for _ in range(2):
+            backward(model.train(), torch.ones(number + 1, 4))
+
+    assert cycles_of(model, step, num_steps) == 2 * sum(range(num_steps + 1)) * 32
+
+
+def test_a_backbone_without_gradients_counts():
+    backbone, head = torch.no_grad()(nn.Linear(100, 4).forward), nn.Linear(4, 2)
+    assert cycles_of(head, lambda _: backward(head, backbone(torch.ones(1, 100))), 2) == 2 * (800 + 32)
+
+
+@pytest.mark.parametrize(
+    ("model", "device", "warning"),
+    [
+        (nn.Linear(400, 2), {}, "a sample takes 3,200 operations"),
+        (nn.Linear(400, 200), {}, None),
+        (nn.Linear(400, 2), {"cycles_per_sample": 1e9}, None),
+        (nn.LayerNorm(400), AUTO, "computing costs nothing"),
+    ],
+)
+def test_costs_that_are_far_off_get_one_warning(model, device, warning):
+    def step(number):
+        assert number < 3 or is_observed() == (device == AUTO)
+        backward(model, torch.ones(8, 400))
+
+    take_warnings()
+    cycles_of(model, step, 5, device)
+    assert [warning in line for line in take_warnings()] == [True] * bool(warning)
+
+
+def test_the_ledger_equals_that_of_the_right_number_also_after_a_checkpoint_within_a_round():
+    states = {}
+
+    def run(first, **settings):
+        def script(device):
+            model = nn.Linear(4, 2)
+            with join(model) as peer:
+                if first:
+                    peer.load_state_dict(states[device])
+                for step in range(first, 6):
+                    if step == 3:
+                        states[device] = peer.state_dict()
+                    backward(model, torch.ones(8, 4))
+                    peer.step(num_samples=8)
+
+        return [report.cost for report in rehearse(scripted(device=settings), script=script).reports[1]]
+
+    expected = run(0, cycles_per_sample=16)
+    assert run(0, **AUTO, flops_per_cycle=2) == expected
+    assert run(3, **AUTO, flops_per_cycle=2) == expected[1:]
+    assert not is_observed()
