@@ -97,6 +97,8 @@ class Footprint:
     worker_size: int = 1
     worker_bytes: int = 0
     """Memory that the devices of a worker share: common data, and the activations of one batch."""
+    cuda_bytes: int = 0
+    """Host memory that CUDA adds to a container or a task with a GPU."""
 
     @property
     def mean_device_bytes(self) -> float:
@@ -113,7 +115,7 @@ class Footprint:
     def container_bytes(self) -> tuple[int, ...]:
         """Return the memory of each device, or worker, in a container of its own."""
         own, size = self.device_bytes or (), self.worker_size
-        common = STANDALONE_BYTES + self.frozen_bytes + self.worker_bytes
+        common = STANDALONE_BYTES + self.cuda_bytes + self.frozen_bytes + self.worker_bytes
         return tuple(common + sum(own[first : first + size]) for first in range(0, len(own), size))
 
 
@@ -144,6 +146,7 @@ def footprint(experiment: Experiment, survey: Survey | None) -> Footprint:
         shared_bytes=COORDINATOR_BYTES + FORK_SERVER_BYTES + _mapped_bytes(experiment, survey) + frozen_bytes,
         frozen_bytes=frozen_bytes,
         forked_bytes=FORKED_BYTES,
+        cuda_bytes=0 if experiment.resources.gpus in ("auto", "none") else CUDA_BUILD_BYTES + CUDA_HOST_BYTES,
         device_bytes=_device_bytes(experiment, survey, degrees) if survey else None,
         disk_bytes=_disk_bytes(experiment, survey, links) if survey else None,
     )
@@ -164,7 +167,7 @@ def task_limit_bytes(experiment: Experiment, run: Footprint, survey: Survey) -> 
     """Return the memory limit of a device that uses the surveyed torch, as a task of Slurm does."""
     cuda_bytes = CUDA_BUILD_BYTES if survey.torch_cuda else 0
     cuda_bytes += CUDA_HOST_BYTES if experiment.resources.gpus not in ("auto", "none") else 0
-    return memory_limit_bytes(max(run.container_bytes) + cuda_bytes)
+    return memory_limit_bytes(max(run.container_bytes) - run.cuda_bytes + cuda_bytes)
 
 
 def most_neighbours(experiment: Experiment) -> int:

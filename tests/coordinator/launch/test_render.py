@@ -292,3 +292,17 @@ def test_each_word_of_a_command_is_a_string(tmp_path):
     assert to_yaml({"1e3": "y"}) == "'1e3': 'y'\n"  # as a file in a ConfigMap
     with pytest.raises(BadInput, match="is not UTF-8"):
         to_yaml(["\udcff"])
+
+
+@pytest.mark.parametrize("settings", [ALIKE, UNLIKE])
+def test_containers_with_a_gpu_have_memory_for_cuda(tmp_path, settings):
+    """The image has CUDA even if the surveyed torch has not."""
+
+    def limits_mib(gpus):
+        services = yaml.safe_load(render(tmp_path, settings | {"resources": {"gpus": gpus}}))["services"]
+        nodes = [one for name, one in services.items() if name.startswith("node")]
+        return [int(one["deploy"]["resources"]["limits"]["memory"].removesuffix("M")) for one in nodes]
+
+    without = limits_mib("none")
+    assert limits_mib("auto") == without
+    assert limits_mib("all") == pytest.approx([mib + 2 * (400 + 1024) for mib in without], abs=64)
