@@ -1,6 +1,6 @@
 """The sender's side of shared memory: a device's payload buffers, and which neighbours read them in place."""
 
-from node.transport.payloads import SendBuffer, in_host_memory
+from node.transport.payloads import SendBuffer, in_host_memory, page_lock
 from node.transport.shared_folder import BufferFolder
 from node.transport.shared_memory import MAX_REFERENCES, MIN_BYTES, Loan, SharedBuffer
 from protocol.experiment.base.limits import MAX_DEVICES
@@ -27,6 +27,7 @@ class Lender:
         if self._shares_memory and num_bytes >= MIN_BYTES:
             try:
                 shared = SharedBuffer(num_bytes, self._dead, self._folder)
+                page_lock(shared.payload)
                 return SendBuffer(shared.payload, shared)
             except OSError as error:
                 self._shares_memory = False

@@ -2,14 +2,18 @@
 
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Protocol
-from weakref import WeakSet
+from weakref import WeakSet, finalize
 
 import torch
 
 from protocol.arrays import Bytes
+from protocol.host.threads import start_thread
 
 if TYPE_CHECKING:
     from node.transport.shared_memory import SharedBuffer
+
+_FOR_ALL_GPUS = 1
+"""cudaHostRegisterPortable."""
 
 
 class Tracker(Protocol):
@@ -79,3 +83,24 @@ def in_host_memory(num_bytes: int) -> SendBuffer:
     """Return a new buffer; page-locked if this process uses a GPU, which then copies to it at full speed."""
     locked = torch.cuda.is_initialized()  # type: ignore[no-untyped-call]
     return SendBuffer(torch.zeros(num_bytes, dtype=torch.uint8, pin_memory=locked).numpy())
+
+
+def page_lock(payload: Bytes) -> None:
+    """Page-lock an array for its lifetime, if this process uses CUDA; it stays pageable if CUDA refuses."""
+    if not (torch.version.cuda and torch.cuda.is_initialized()):  # type: ignore[no-untyped-call]
+        return
+    runtime, address = torch.cuda.cudart(), payload.ctypes.data  # type: ignore[no-untyped-call]
+    # A script need not have made its GPU the current one, and any other would get a new context.
+    gpu = max(range(torch.cuda.device_count()), key=torch.cuda.memory_reserved)
+
+    def unlock() -> None:
+        with torch.cuda.device(gpu):
+            runtime.cudaHostUnregister(address)
+
+    def lock() -> None:
+        torch.cuda.set_device(gpu)
+        if int(runtime.cudaHostRegister(address, payload.nbytes, _FOR_ALL_GPUS)) == 0:
+            finalize(payload, unlock).atexit = False
+
+    # CUDA keeps a refusal as the thread's last error, and torch would raise it after the next kernel.
+    start_thread("page-lock", lock).join()

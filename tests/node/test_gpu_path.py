@@ -1,7 +1,8 @@
 """Parameters on a GPU: with a real one, and with a stand-in that is as strict."""
 
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -11,13 +12,15 @@ from hypothesis import strategies as st
 
 from coordinator.commands.doctor.gpu_runs import TOLERANCE
 from node.radio.packets import decode_packets, encode_packets, finite
+from node.transport.lender import Lender
 from node.transport.payloads import BufferPool, in_host_memory
+from node.transport.shared_memory import MIN_BYTES
 from protocol.experiment.sections.radio import Analog, Radio
 from protocol.wire.codecs.codec import Layout, decode, encode, finite_packets
 from tests.support import devices
 from tests.support.devices import NUM_VALUES, experiment_of, live_together, ring
 from tests.support.ether import Ether
-from tests.support.gpu import GPU, StandIn
+from tests.support.gpu import GPU, NOT_SUPPORTED, StandIn, install
 from tests.support.schedules import average, random_tree, ring_places, tree_places
 
 FADING = Radio(coherence_packets=2)
@@ -208,6 +211,7 @@ def test_codec_on_real_gpu(kind):
     encode(x, layout, payload, np.random.default_rng(2))
     [outgoing] = BufferPool(layout.payload_bytes, in_host_memory).take(1)
     assert torch.from_numpy(outgoing.payload).is_pinned()
+    assert torch.from_numpy(Lender(1, shares_memory=True).allocate(MIN_BYTES).payload).is_pinned()
     encode_packets(there, layout, outgoing.payload, np.random.default_rng(2))
     assert np.array_equal(outgoing.payload, payload)
     assert np.array_equal(decode_packets(payload, layout, like=there).cpu().numpy(), decode(payload, layout))
@@ -221,3 +225,28 @@ def test_run_on_two_real_gpus(whole_run):
     assert len(run.parameters()) == 4
     for gpu in (0, 1):
         assert f"GPU {gpu}, " in run.table
+
+
+@pytest.mark.parametrize("code", [0, NOT_SUPPORTED])
+def test_shared_buffers_are_page_locked_while_they_live(monkeypatch, code):
+    locked, unlocked = [], []
+
+    def register(address, size, flags):
+        locked.append((torch.cuda.current_device(), address, size))
+        return code
+
+    install(monkeypatch)
+    runtime = SimpleNamespace(cudaHostRegister=register, cudaHostUnregister=unlocked.append)
+    monkeypatch.setattr(torch.version, "cuda", "13.0")
+    monkeypatch.setattr(torch.cuda, "cudart", lambda: runtime)
+    monkeypatch.setattr(torch.cuda, "device", nullcontext)
+    monkeypatch.setattr(torch.cuda, "device_count", lambda: 3)
+    monkeypatch.setattr(torch.cuda, "memory_reserved", lambda gpu: gpu == 1)
+    lender = Lender(1, shares_memory=True)
+    lender.allocate(MIN_BYTES)  # before the process uses a GPU
+    with StandIn():
+        outgoing = lender.allocate(MIN_BYTES + 1)
+    address = outgoing.shared.payload.ctypes.data
+    assert (locked, unlocked) == ([(1, address, MIN_BYTES + 1)], [])
+    del outgoing
+    assert unlocked == ([] if code else [address])

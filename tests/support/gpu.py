@@ -19,6 +19,8 @@ from torch.overrides import TorchFunctionMode, _get_current_function_mode_stack
 
 CPU, GPU = torch.device("cpu"), torch.device("cuda", 0)
 NUM_GPUS = 2
+NOT_SUPPORTED = 801
+"""An error code of CUDA."""
 TRAINS = "the stand-in trains on GPU "
 """A process prints this with the number, at its first backward pass there."""
 NVIDIA_SMI = "#!/bin/sh\n" + "".join(
@@ -235,6 +237,8 @@ def install(patch):
         "is_initialized": _is_entered,
         "set_device": _set_device,
         "current_device": lambda: _thread.gpu,
+        "memory_reserved": lambda gpu=None: 0,
+        "cudart": lambda: SimpleNamespace(cudaHostRegister=lambda *_: NOT_SUPPORTED),
         "manual_seed_all": _seed_all,
         "get_rng_state": lambda device="cuda": _generator(device).get_state(),
         "set_rng_state": lambda state, device="cuda": _generator(device).set_state(_as_state(state)),
@@ -263,14 +267,20 @@ class Nccl:
         self._device = device
 
     def _start_coalescing(self):
-        self._batch = []
+        self._batch, self._links = [], set()
+
+    def _use(self, *link):
+        assert link not in self._links, "in nccl, this transfer would wait for an earlier one of its batch"
+        self._links.add(link)
 
     def send(self, tensors, peer, tag):
         assert _where(tensors[0]) == self._device
+        self._use("to", peer)
         self._batch.append(self._gloo.send(tensors, peer, tag))
 
     def recv(self, tensors, peer, tag):
         assert _where(tensors[0]) == self._device
+        self._use("from", peer)
         self._batch.append(self._gloo.recv(tensors, peer, tag))
 
     def _end_coalescing(self):
