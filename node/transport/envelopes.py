@@ -20,6 +20,8 @@ _INLINE_AT = _SIZES.size + MAX_HEADER_BYTES
 ENVELOPE_BYTES = 1024
 INLINE_BYTES = ENVELOPE_BYTES - _INLINE_AT
 """Largest payload in an envelope; enough for acknowledgements of models of up to a million parameters."""
+_CLOCK = slice(-8, None)
+"""Place of the logical clock, in an envelope that contains no payload."""
 _EMPTY = np.empty(0, dtype=np.uint8)
 
 
@@ -45,6 +47,8 @@ class Envelope(NamedTuple):
     """To the shared memory in which a large payload lies, if it does."""
     is_lent: bool = False
     """Whether the receiver reads the payload there, so that none follows."""
+    clock: int = 0
+    """With nccl: the logical time of an announcement or an acceptance (gpu_batches.py)."""
 
 
 def pack_envelope(
@@ -54,11 +58,13 @@ def pack_envelope(
     reference: bytes = b"",
     *,
     is_lent: bool = False,
+    clock: int = 0,
 ) -> bytearray:
     """Return an envelope, with a copy of the payload if that fits, and else with the reference."""
     packed = bytearray(ENVELOPE_BYTES)
     _SIZES.pack_into(packed, 0, kind, len(header), len(reference), is_lent, len(payload))
     packed[_SIZES.size : _SIZES.size + len(header)] = header
+    packed[_CLOCK] = clock.to_bytes(8, "little")
     inline = payload.tobytes() if len(payload) <= INLINE_BYTES else reference
     packed[_INLINE_AT : _INLINE_AT + len(inline)] = inline
     return packed
@@ -68,9 +74,10 @@ def parse_envelope(sender: int, packed: bytearray) -> Envelope:
     """Return a copy of the contents of an envelope."""
     kind, header_bytes, reference_bytes, is_lent, payload_bytes = _SIZES.unpack_from(packed)
     header = bytes(packed[_SIZES.size : _SIZES.size + header_bytes])
-    if payload_bytes <= INLINE_BYTES:
+    if payload_bytes <= INLINE_BYTES and kind != EnvelopeKind.ACCEPTED:
         inline = np.frombuffer(packed[_INLINE_AT : _INLINE_AT + payload_bytes], dtype=np.uint8)
         return Envelope(sender, EnvelopeKind(kind), header, payload_bytes, inline)
     reference = bytes(packed[_INLINE_AT : _INLINE_AT + reference_bytes])
-    payload = _EMPTY if is_lent else None
-    return Envelope(sender, EnvelopeKind(kind), header, payload_bytes, payload, reference, is_lent)
+    payload = _EMPTY if is_lent or not payload_bytes else None
+    clock = int.from_bytes(packed[_CLOCK], "little")
+    return Envelope(sender, EnvelopeKind(kind), header, payload_bytes, payload, reference, is_lent, clock)

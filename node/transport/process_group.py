@@ -36,13 +36,13 @@ class ProcessGroup:
     def __init__(
         self, store: Store, rank: int, size: int, *, host: str, gpu: torch.device | None, wait: timedelta
     ) -> None:
-        """Connect to all ranks within `wait`; host: the address of this one."""
+        """Connect to all ranks over gloo within `wait`; host: the address of this one."""
         # By default gloo uses the address of the host's own name: on Debian a loopback address, elsewhere one
         # that other hosts reach.
-        interface = os.environ.get("GLOO_SOCKET_IFNAME") or interface_of(host)
+        self.interface = os.environ.get("GLOO_SOCKET_IFNAME") or interface_of(host)
         # gloo's thread spins while a link is locked. If it preempts the lock's holder, it does so for a whole
         # time slice.
-        with _variable("GLOO_SOCKET_IFNAME", interface), batch_scheduling():
+        with _variable("GLOO_SOCKET_IFNAME", self.interface), batch_scheduling():
             # The stubs of torch lack the methods of its backends.
             self._gloo: Any = dist.ProcessGroupGloo(PrefixStore("gloo", store), rank, size, wait)
         self._others = [other for other in range(size) if other != rank]
@@ -54,7 +54,17 @@ class ProcessGroup:
             options._timeout = ENDLESS
             with _variable("TORCH_NCCL_BLOCKING_WAIT", "1"):  # or `wait` returns at once
                 self._nccl = dist.ProcessGroupNCCL(PrefixStore("nccl", store), rank, size, options)
-            self._nccl.eager_connect_single_device(gpu)  # later, only neighbours would take part
+
+    def connect_gpus(self, gpu: torch.device, neighbours: Sequence[int]) -> None:
+        """Start nccl with all ranks, and connect to the neighbours; this blocks without a deadline."""
+        if gpu.type == "cuda":
+            torch.cuda.set_device(gpu.index)  # each thread has a current GPU of its own
+        self._nccl.eager_connect_single_device(gpu)  # later, only neighbours would take part
+        if neighbours:
+            # nccl connects a link in its first batch, and would block the thread that accepts payloads.
+            ones = [(n, torch.ones(1, dtype=torch.uint8, device=gpu)) for n in neighbours]
+            rooms = [(n, torch.empty_like(one)) for n, one in ones]
+            self.pass_on_gpus(ones, rooms).wait(ENDLESS)
 
     def send(self, tensor: torch.Tensor, peer: int) -> dist.Work:
         """Begin to send a tensor of the host."""
@@ -88,10 +98,21 @@ class ProcessGroup:
                 )
 
     def close(self) -> None:
-        """Leave the group. The orderly end of nccl blocks until all ranks end it, so it is aborted."""
-        if self._nccl is not None:
-            start_thread("abort", self._nccl.abort).join(ABORT_WALL_S)
+        """Leave the group. Even an abort of nccl may block until all ranks call it, so it has a deadline."""
+        nccl = self._nccl
+
+        def abort() -> None:
+            with suppress(RuntimeError):  # it would hide the error for which this rank leaves
+                nccl.abort()
+
+        if nccl is not None:
+            start_thread("abort", abort).join(ABORT_WALL_S)
         del self._gloo, self._nccl
+
+
+def error_line(error: BaseException) -> str:
+    """Return an error of torch in one line, without its C++ stack; NCCL names the cause in its last line."""
+    return " ".join(str(error).partition("\nException raised from")[0].split())
 
 
 @contextmanager

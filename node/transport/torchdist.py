@@ -44,7 +44,14 @@ from node.transport.envelopes import (
 from node.transport.gpu_batches import GpuBatches
 from node.transport.lender import Lender
 from node.transport.payloads import SendBuffer
-from node.transport.process_group import ABORT_WALL_S, ENDLESS, ProcessGroup, launcher_store, open_store
+from node.transport.process_group import (
+    ABORT_WALL_S,
+    ENDLESS,
+    ProcessGroup,
+    error_line,
+    launcher_store,
+    open_store,
+)
 from node.transport.shared_memory import MIN_BYTES, OpenedBuffers
 from node.transport.transport import Awaited, Delivery, PeerLost, Transport
 from node.transport.watchdog import Completed, Disconnected, Event, Transfer, Watchdog
@@ -53,6 +60,7 @@ from protocol.arrays import Bytes
 from protocol.errors import RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.network.addresses import tcp_url
+from protocol.host.running_clock import MAX_GAP_S, RunningClock
 from protocol.host.system import batch_scheduling
 from protocol.host.threads import start_thread
 from protocol.wire.messages.from_coordinator import Neighbour, Start
@@ -111,9 +119,10 @@ class TorchTransport(Transport):
         self._left: set[int] = set()
         """Neighbours whose last envelope has arrived."""
         self._disconnected: set[int] = set()
+        self._nccl_error = ""
         self._on_completed: Callable[[], None] | None = None
         """What to do once the transfers that the watchdog waits for are complete."""
-        self._batches = GpuBatches()
+        self._batches = GpuBatches(rank)
         shares_memory = experiment.transport.kind == "gloo" and experiment.transport.shared_memory
         self._lender, self._opened = Lender(MAX_LOANS, shares_memory=shares_memory), OpenedBuffers()
         self.large_payload_bytes: Counter[Way] = Counter()
@@ -170,17 +179,14 @@ class TorchTransport(Transport):
                 wait=wait,
             )
         except RuntimeError as error:
-            where, reason = start.rendezvous or "env://", str(error).partition("\n")[0]
+            where, reason = start.rendezvous or "env://", error_line(error)
             others = set(range(self._experiment.devices)) - {self._rank}
             raise PeerLost(f"the rendezvous at {where} failed: {reason}", others) from error
         neighbours = sorted(neighbour.device for neighbour in start.neighbours)
         with batch_scheduling():  # as for the thread of gloo
             self._readers = {n: start_thread(f"gloo {n}", self._read, self._group, n) for n in neighbours}
-        if self._device != CPU and neighbours:
-            # nccl connects a link in its first batch, and blocks the thread that would accept payloads.
-            ones = [(n, torch.ones(1, dtype=torch.uint8, device=self._device)) for n in neighbours]
-            rooms = [(n, torch.empty_like(one)) for n, one in ones]
-            self._complete(self._begin(set(neighbours), lambda: self._links.pass_on_gpus(ones, rooms)))
+        if self._device != CPU:
+            self._start_nccl(self._group, neighbours)
 
     def broadcast(self, whole: Callable[[], torch.Tensor], attend: Callable[[], object]) -> Bytes:
         """Return the bytes of rank 0, written over the result of `whole`; raises PeerLost."""
@@ -203,7 +209,9 @@ class TorchTransport(Transport):
         if device in self._last_sends:  # as with zmq, the sender does not notice that a frame is never read
             return True
         reference, is_lent = self._lender.refer(device, outgoing)
-        envelope = pack_envelope(EnvelopeKind.FRAME, header, payload, reference, is_lent=is_lent)
+        envelope = pack_envelope(
+            EnvelopeKind.FRAME, header, payload, reference, is_lent=is_lent, clock=self._batches.clock
+        )
         self._sends += self._send(device, envelope)
         if len(payload) >= MIN_BYTES:
             self.large_payload_bytes["shared_memory" if is_lent else "tcp_clear"] += len(payload)
@@ -289,6 +297,31 @@ class TorchTransport(Transport):
         assert self._group is not None
         return self._group
 
+    def _start_nccl(self, group: ProcessGroup, neighbours: list[int]) -> None:
+        """Connect the GPUs within `runtime.join_wall_s`; raises RunError."""
+
+        def connect() -> None:
+            try:
+                group.connect_gpus(self._device, neighbours)
+            except (RuntimeError, AttributeError) as error:  # the latter: the group was closed meanwhile
+                self._nccl_error = error_line(error)
+
+        thread, clock = start_thread("nccl start", connect), RunningClock(monotonic)
+        end_s = self._experiment.runtime.join_wall_s
+        reason = f"no connection within {end_s:g} s (runtime.join_wall_s)"
+        while thread.is_alive() and clock() < end_s:
+            thread.join(MAX_GAP_S / 2)
+            self._poll()
+            # A rank that has gone may know the cause, and reports it after its abort: it must be the first.
+            if self._disconnected and (soon_s := clock() + 2 * ABORT_WALL_S) < end_s:
+                end_s, reason = soon_s, str(self._lost(self._disconnected, silent=False))
+        if thread.is_alive() or self._nccl_error:
+            raise RunError(
+                f"nccl did not start on {self._device}: {self._nccl_error or reason}; each device needs a "
+                f"GPU of its own, and NCCL_SOCKET_IFNAME an interface that all reach (gloo uses "
+                f"{group.interface or 'its default'}); NCCL_DEBUG=INFO shows more"
+            )
+
     def _read(self, group: ProcessGroup, sender: int) -> None:
         """Turn all that comes over gloo from a neighbour into events; runs in a thread of its own."""
         events, goes_on, packed = self._watchdog.events, True, bytearray(ENVELOPE_BYTES)
@@ -307,12 +340,14 @@ class TorchTransport(Transport):
         except RuntimeError:
             events.put(Disconnected({sender}))
 
-    def _begin(self, ranks: set[int], begin: Callable[[], dist.Work]) -> list[Transfer]:
+    def _begin(
+        self, ranks: set[int], begin: Callable[[], dist.Work], *, over_nccl: bool = False
+    ) -> list[Transfer]:
         """Begin a transfer with some ranks; if a link has closed, return none, and the next wait fails."""
         try:
-            return [Transfer(ranks, begin())]
-        except RuntimeError:
-            self._disconnected |= ranks
+            return [Transfer(ranks, begin(), over_nccl)]
+        except RuntimeError as error:
+            self._handle(Disconnected(ranks, error_line(error) if over_nccl else ""))
             return []
 
     def _send(self, device: int, array: Bytes | bytearray) -> list[Transfer]:
@@ -382,7 +417,7 @@ class TorchTransport(Transport):
                 if not self._batches.hold(event):
                     self._deliver(event)
             case Envelope(kind=EnvelopeKind.ACCEPTED):
-                self._batches.record_acceptance(event.sender)
+                self._batches.record_acceptance(event.sender, event.clock)
             case Envelope():
                 self._left.add(event.sender)
                 self._batches.withdraw(event.sender)
@@ -393,6 +428,8 @@ class TorchTransport(Transport):
                 on_completed()
             case Disconnected():
                 self._disconnected |= event.ranks
+                if event.nccl_error:
+                    self._nccl_error = event.nccl_error
 
     def _deliver(self, frame: Envelope) -> None:
         assert frame.payload is not None
@@ -403,8 +440,8 @@ class TorchTransport(Transport):
 
     def _advance_batches(self) -> None:
         """Accept the payloads that neighbours have announced, and begin the next batch if it is due."""
-        for sender in self._batches.accept():
-            self._sends += self._send(sender, pack_envelope(EnvelopeKind.ACCEPTED))
+        for sender, time in self._batches.accept():
+            self._sends += self._send(sender, pack_envelope(EnvelopeKind.ACCEPTED, clock=time))
         if (batch := self._batches.begin()) is None:
             return
         distinct = {id(payload): payload for _, payload in batch.sends}
@@ -417,12 +454,14 @@ class TorchTransport(Transport):
             for frame in self._batches.finish([room.cpu().numpy() for _, room in rooms]):
                 self._deliver(frame)
 
-        if begun := self._begin(batch.ranks, partial(self._links.pass_on_gpus, sent, rooms)):
+        if begun := self._begin(batch.ranks, partial(self._links.pass_on_gpus, sent, rooms), over_nccl=True):
             self._watchdog.watch(begun)
             self._on_completed = deliver
 
     def _lost(self, missed: set[int], *, silent: bool) -> PeerLost:
         who = " or ".join(f"device {device}" for device in sorted(missed))
+        if self._nccl_error:
+            return PeerLost(f"nccl failed in a transfer with {who}: {self._nccl_error}", sorted(missed))
         silence = f"sent nothing for {self._liveness_wall_s:g} s (runtime.liveness_wall_s)"
         return PeerLost(f"{who} {silence if silent else 'has gone'}", sorted(missed), silent=silent)
 

@@ -15,7 +15,7 @@ from typing import NamedTuple, TypeAlias
 import torch.distributed as dist
 
 from node.transport.envelopes import Envelope
-from node.transport.process_group import ENDLESS
+from node.transport.process_group import ENDLESS, error_line
 from protocol.host.running_clock import MAX_GAP_S, RunningClock
 from protocol.host.threads import start_thread
 
@@ -25,6 +25,7 @@ class Transfer(NamedTuple):
 
     ranks: set[int]
     work: dist.Work
+    over_nccl: bool = False
 
 
 class Completed(NamedTuple):
@@ -35,6 +36,7 @@ class Disconnected(NamedTuple):
     """Event: the link to one of these ranks has closed. An exception would keep its transfers, by a cycle."""
 
     ranks: set[int]
+    nccl_error: str = ""
 
 
 Event: TypeAlias = Envelope | Completed | Disconnected
@@ -102,8 +104,8 @@ class Watchdog:
             for transfer in transfers:
                 self.watched = transfer.ranks
                 transfer.work.wait(ENDLESS)
-        except RuntimeError:
-            self.events.put(Disconnected(self.watched))
+        except RuntimeError as error:
+            self.events.put(Disconnected(self.watched, error_line(error) if transfer.over_nccl else ""))
         else:
             self.events.put(Completed())
         return True

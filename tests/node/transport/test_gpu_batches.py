@@ -4,17 +4,23 @@ from collections import defaultdict, deque
 from functools import partial
 from random import Random
 
+import pytest
+
 from node.transport.envelopes import Envelope, EnvelopeKind
 from node.transport.gpu_batches import GpuBatches
 
-NUM_RANKS, NUM_FRAMES = 5, 30
+NUM_FRAMES = 30
 
 
 class Cluster:
-    """A link matches sends and receives in order, and a batch ends once all its transfers are matched."""
+    """A link matches sends and receives in order, and a batch ends once all its transfers are matched.
 
-    def __init__(self):
-        self.ranks = [GpuBatches() for _ in range(NUM_RANKS)]
+    That holds only for batches that use no link twice. is_buffered: whether sends end without a match.
+    """
+
+    def __init__(self, num_ranks, *, is_buffered):
+        self.is_buffered = is_buffered
+        self.ranks = [GpuBatches(rank) for rank in range(num_ranks)]
         self.envelopes, self.delivered = defaultdict(deque), defaultdict(list)
         self.sent, self.num_receives = defaultdict(list), defaultdict(int)
         self.begun = {}
@@ -22,20 +28,20 @@ class Cluster:
 
     def send(self, sender, receiver, payload, *, is_large):
         frame = Envelope(sender, EnvelopeKind.FRAME, b"%d" % payload, payload, None if is_large else payload)
-        self.envelopes[sender, receiver].append(frame)
+        self.envelopes[sender, receiver].append(frame._replace(clock=self.ranks[sender].clock))
         if is_large:
             self.ranks[sender].announce(receiver, payload)
 
     def read(self, link):
         envelope, batches = self.envelopes[link].popleft(), self.ranks[link[1]]
-        if envelope is None:
-            batches.record_acceptance(link[0])
+        if isinstance(envelope, int):
+            batches.record_acceptance(link[0], envelope)
         elif not batches.hold(envelope):
             self.delivered[link].append(envelope)
 
     def wait(self, rank):
-        for sender in self.ranks[rank].accept():
-            self.envelopes[rank, sender].append(None)
+        for sender, time in self.ranks[rank].accept():
+            self.envelopes[rank, sender].append(time)
         if batch := self.ranks[rank].begin():
             sends, receives = self.begun[rank] = [], []
             for receiver, payload in batch.sends:
@@ -44,28 +50,32 @@ class Cluster:
             for sender, _ in batch.receives:
                 receives.append(((sender, rank), self.num_receives[sender, rank]))
                 self.num_receives[sender, rank] += 1
+            assert len(dict(sends + receives)) == len(sends + receives)
 
     def finish(self, rank):
         sends, receives = self.begun[rank]
-        if all(k < min(len(self.sent[link]), self.num_receives[link]) for link, k in sends + receives):
+        awaited = receives if self.is_buffered else sends + receives
+        if all(k < min(len(self.sent[link]), self.num_receives[link]) for link, k in awaited):
             del self.begun[rank]
             for frame in self.ranks[rank].finish([self.sent[link][k] for link, k in receives]):
                 self.delivered[frame.sender, rank].append(frame)
 
     def step(self, rng):
         steps = [partial(self.read, link) for link, waiting in self.envelopes.items() if waiting]
-        steps += [partial(self.wait, rank) for rank in range(NUM_RANKS)]
+        steps += [partial(self.wait, rank) for rank in range(len(self.ranks))]
         rng.choice(steps + [partial(self.finish, rank) for rank in self.begun])()
 
 
-def test_any_frames_arrive_whole_and_in_order():
+@pytest.mark.parametrize("num_ranks", [2, 3, 5])
+def test_any_frames_arrive_whole_and_in_order(num_ranks):
     for seed in range(30):
-        rng, cluster, expected = Random(seed), Cluster(), defaultdict(list)  # noqa: S311
+        cluster = Cluster(num_ranks, is_buffered=seed % 3 == 0)
+        rng, expected = Random(seed), defaultdict(list)  # noqa: S311
         for payload in range(NUM_FRAMES):
-            link = tuple(rng.sample(range(NUM_RANKS), 2))
+            link = tuple(rng.sample(range(num_ranks), 2))
             cluster.send(*link, payload, is_large=rng.random() < 0.8)
             expected[link].append((b"%d" % payload, payload))
-            for _ in range(rng.randrange(20)):
+            for _ in range(rng.randrange(1 + seed % 20)):
                 cluster.step(rng)
         for _ in range(100 * NUM_FRAMES):
             if sum(map(len, cluster.delivered.values())) == NUM_FRAMES and not cluster.begun:
@@ -77,10 +87,10 @@ def test_any_frames_arrive_whole_and_in_order():
 
 
 def test_payload_for_a_rank_that_has_left_blocks_no_other():
-    batches = GpuBatches()
+    batches = GpuBatches(0)
     batches.announce(1, "first")
     batches.announce(2, "second")
-    batches.record_acceptance(2)
+    batches.record_acceptance(2, 1)
     assert batches.begin() is None
     batches.withdraw(1)
     assert batches.begin() == ([(2, "second")], [])

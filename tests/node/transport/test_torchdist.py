@@ -5,6 +5,7 @@ import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from threading import Event
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -13,7 +14,7 @@ import torch.distributed as dist
 
 from node.host.process_info import ProcessInfo, TorchrunEnv
 from node.host.processor import CPU
-from node.transport.envelopes import ENVELOPE_BYTES, INLINE_BYTES, EnvelopeKind, pack_envelope
+from node.transport.envelopes import ENVELOPE_BYTES, INLINE_BYTES, EnvelopeKind, pack_envelope, parse_envelope
 from node.transport.payloads import SendBuffer
 from node.transport.shared_memory import MIN_BYTES, OpenedBuffers
 from node.transport.torchdist import MAX_UNCONFIRMED, TorchTransport
@@ -61,6 +62,12 @@ def test_envelope_layout():
     assert (lent[offsets["reference bytes"]], lent[offsets["is lent"]]) == (5, 1)
     assert lent[offsets["payload"] :].rstrip(b"\0") == b"there"
     assert pack_envelope(EnvelopeKind.LAST) == b"\3" + bytes(ENVELOPE_BYTES - 1)
+    for kind, size in ((EnvelopeKind.ACCEPTED, 0), (EnvelopeKind.FRAME, INLINE_BYTES + 1)):
+        assert (
+            parse_envelope(0, pack_envelope(kind, b"", np.ones(size, np.uint8), clock=2**40)).clock == 2**40
+        )
+    full = pack_envelope(EnvelopeKind.FRAME, header, np.ones(INLINE_BYTES, np.uint8), clock=7)
+    assert parse_envelope(0, full).payload.tolist() == [1] * INLINE_BYTES
 
 
 def test_missing_rank_times_out():
@@ -177,6 +184,44 @@ def test_rank_of_nccl_sends_its_payloads_before_it_leaves(monkeypatch):
         zero.send(1, b"kept", SendBuffer(np.ones(2000, dtype=np.uint8)))
         zero.leave()
         assert received.result(RUN_WALL_S).payload.sum() == 2000
+
+
+def fail_as_nccl(*_):
+    raise dist.DistBackendError("NCCL error\nLast error:\nthe cause\nException raised from f\nframe #0")
+
+
+def test_nccl_names_why_it_does_not_start(monkeypatch):
+    monkeypatch.setattr(dist, "ProcessGroupNCCL", HostNccl, raising=False)
+    monkeypatch.setattr(HostNccl, "eager_connect_single_device", fail_as_nccl)
+    monkeypatch.setattr(HostNccl, "abort", fail_as_nccl)
+    expected = "^nccl did not start on cpu:0: NCCL error Last error: the cause; each"
+    with pytest.raises(RunError, match=expected), ranks(2, device=torch.device("cpu", 0)):
+        pass
+
+
+@pytest.mark.parametrize("fails", [fail_as_nccl, lambda *_: SimpleNamespace(wait=fail_as_nccl)])
+def test_nccl_names_why_a_transfer_fails(monkeypatch, fails):
+    monkeypatch.setattr(dist, "ProcessGroupNCCL", HostNccl, raising=False)
+    with ranks(2, device=torch.device("cpu", 0)) as (zero, one):
+        one._links.pass_on_gpus = fails
+        zero.send(1, b"h", SendBuffer(np.ones(2000, dtype=np.uint8)))
+        with pytest.raises(PeerLost, match=r"^nccl failed .* device 0: NCCL error Last error: the cause$"):
+            one.receive(1.0)
+
+
+@pytest.mark.parametrize("has_gone", [False, True])
+def test_start_of_nccl_has_a_deadline(monkeypatch, has_gone):
+    ended = Event()
+    with ranks(2) as (zero, one), monkeypatch.context() as patch:
+        zero._links.connect_gpus = lambda *_: ended.wait(RUN_WALL_S)
+        if has_gone:
+            one.break_off()
+            patch.setattr("node.transport.torchdist.ABORT_WALL_S", 0.0)
+        else:
+            zero._experiment = experiment_over("gloo", join_wall_s=0.1)
+        with pytest.raises(RunError, match="1 has gone" if has_gone else r"within 0.1 s .* \(gloo uses lo"):
+            zero._start_nccl(zero._links, [1])
+    ended.set()
 
 
 @pytest.mark.parametrize(("is_late", "reason"), [(False, "2 has gone"), (True, "0 sent nothing for 0.1 s")])
