@@ -37,7 +37,9 @@ def shard(
             return dataset
         from hearsay.shards.selection import Selection
 
-        return Selection(position, labels, groups, contiguous).of(dataset)
+        selection = Selection(position, labels, groups, contiguous)
+        selection.check_order(dataset)
+        return selection.of(dataset)
 
 
 def device_seed(seed: int = 0, *, file: str | os.PathLike[str] | None = None) -> int:

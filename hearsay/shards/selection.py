@@ -27,6 +27,17 @@ class Selection:
     groups: object
     contiguous: bool
 
+    def check_order(self, dataset: object) -> None:
+        """Point out that random samples of a sequence of tokens are no text."""
+        is_vector = isinstance(dataset, torch.Tensor | np.ndarray) and dataset.ndim == 1
+        if (
+            is_vector
+            and "int" in str(getattr(dataset, "dtype", ""))
+            and self.labels is None
+            and not self.contiguous
+        ):
+            note("hearsay.shard: picks single integers at random; if they are tokens, pass contiguous=True")
+
     def of(self, dataset: Any) -> object:  # noqa: ANN401
         """Return the device's part; raises BadInput."""
         if isinstance(dataset, Mapping):

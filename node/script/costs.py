@@ -33,7 +33,7 @@ class StepCosts:
         self._steps: list[tuple[int, int, int]] = []
         """Those three counts for each step of this round."""
         self._earlier = deque[tuple[int, int, int]](maxlen=COMPARED_STEPS - 1)
-        self._is_checked = False
+        self._has_warned = False
 
     def listen(self) -> None:
         """Count the operations from now on."""
@@ -46,19 +46,21 @@ class StepCosts:
             return
         self._steps.append((self._forward, self._without_gradient, self._backward))
         self._forward = self._without_gradient = self._backward = 0
-        if self._is_checked or len(self._earlier) + len(self._steps) < COMPARED_STEPS:
+        recent = [*self._earlier, *self._steps[-COMPARED_STEPS:]][-COMPARED_STEPS:]
+        if len(recent) < COMPARED_STEPS:
             return
-        self._is_checked, flops = True, self._flops()[-1]
         if not self._is_auto:
             self.stop()
+            flops = self._flops()[-1]
             # Rounding lets the summary merge the warnings of devices with similar batches.
             for line in cycles_warnings(
                 self._experiment, num_samples and float(f"{flops / num_samples:.2g}")
             ):
                 warn(line)
-        elif num_samples and not any(map(any, (*self._earlier, *self._steps))):
+        elif num_samples and not (self._has_warned or any(map(any, recent))):
+            self._has_warned = True
             warn(
-                "device.cycles_per_sample = auto: the first steps have no matrix products or convolutions "
+                "device.cycles_per_sample = auto: several steps have no matrix products or convolutions "
                 "that torch can count, so computing costs nothing; set a number"
             )
 

@@ -10,6 +10,7 @@ from weakref import WeakSet, ref
 import torch
 
 from node.learning.model.flops import create_counter
+from protocol.host.notes import note
 
 _KEY = torch._C.DispatchKey.BackendSelect
 """Every call passes this key after autograd and autocast, and only factory functions have a kernel there."""
@@ -55,7 +56,20 @@ def _observe(
     is_trial = keys.has(torch._C.DispatchKey.Meta) or torch._guards.TracingContext.try_get()
     if alive and (listener := alive.listener) and not (is_nested or is_trial):
         kwargs.pop("out", None)
-        # Formulas assume dense shapes, which overstate sparse tensors, and which nested ones lack.
-        if all(a.layout == torch.strided and not a.is_nested for a in args if isinstance(a, torch.Tensor)):
-            listener(formula(*args, **kwargs, out_val=result))
+        try:
+            listener(_evaluate(formula, args, kwargs, result))
+        except (AssertionError, TypeError, ValueError, RuntimeError):  # must not end the script's training
+            note(f"device.cycles_per_sample: torch cannot count {operator} with these arguments")
     return result
+
+
+def _evaluate(
+    formula: Callable[..., int], args: tuple[Any, ...], kwargs: dict[str, Any], result: object
+) -> int:
+    # Formulas assume dense shapes, which overstate sparse tensors, and which nested ones lack.
+    if any(a.is_nested or a.layout != torch.strided for a in args if isinstance(a, torch.Tensor)):
+        return 0
+    if isinstance(result, torch.Tensor) and (of_shapes := getattr(formula, "__wrapped__", None)):
+        # torch's wrapper takes longer to find the shapes than a small product takes.
+        return int(of_shapes(*[getattr(a, "shape", a) for a in args], **kwargs, out_shape=result.shape))
+    return formula(*args, **kwargs, out_val=result)

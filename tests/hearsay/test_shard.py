@@ -15,6 +15,7 @@ from coordinator.commands.fleet.issuing_peers import invite_peers
 from coordinator.launch.scripts.launcher import variables_of
 from hearsay import BadInput, device_seed, join, shard
 from protocol.experiment.files.toml_file import dump
+from protocol.host.notes import note
 from protocol.partition import partition
 from tests.support.rehearsal import rehearse, scripted
 
@@ -88,7 +89,10 @@ def test_streams_are_dealt_evenly_whatever_their_period():
     assert on_each(lambda: next(shard(iter(ROWS)))) == [part[0] for part in parts]
 
 
-def test_tokens_stay_in_order_and_a_few_files_are_enough():
+def test_tokens_stay_in_order_and_a_few_files_are_enough(capsys):
+    note.cache_clear()
+    on_each(lambda: shard(ROWS))
+    assert "contiguous=True" in capsys.readouterr().err
     assert np.concatenate(on_each(lambda: shard(ROWS, contiguous=True))).tolist() == [*ROWS]
     assert sorted(on_each(lambda: shard(["a", "b", "c"]))) == [["a"], ["b"], ["c"]]
 

@@ -24,6 +24,8 @@ def create_counter() -> FlopCounterMode:
         aten._scaled_dot_product_flash_attention_for_cpu_backward: _attention_backward,
         aten.mkldnn_rnn_layer: partial(_recurrent, 1),
         aten.mkldnn_rnn_layer_backward: partial(_recurrent, 2),
+        aten._cudnn_rnn: partial(_recurrent_layers, 1),
+        aten._cudnn_rnn_backward: partial(_recurrent_layers, 2),
         aten.convolution_backward: _convolution_backward,
     }
     return FlopCounterMode(display=False, custom_mapping=formulas)
@@ -39,6 +41,10 @@ def _attention_backward(_: torch.Size, *shapes: torch.Size, **__: object) -> int
 
 def _recurrent(passes: int, x: torch.Size, w_x: torch.Size, w_h: torch.Size, *_: object, **__: object) -> int:
     return passes * 2 * prod(x[:-1]) * (prod(w_x) + prod(w_h))
+
+
+def _recurrent_layers(passes: int, x: torch.Size, weights: list[torch.Size], *_: object, **__: object) -> int:
+    return passes * 2 * prod(x[:-1]) * sum(prod(w) for w in weights if len(w) == 2)
 
 
 def _convolution_backward(y: torch.Size, x: torch.Size, w: torch.Size, *rest: Any, **_: object) -> int:  # noqa: ANN401

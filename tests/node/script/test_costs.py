@@ -8,7 +8,7 @@ import torch
 from torch import nn
 
 from hearsay import join
-from node.learning.model.flops import count_flops
+from node.learning.model.flops import count_flops, create_counter
 from node.script.costs import StepCosts
 from protocol.host.notes import take_warnings
 from tests.support.rehearsal import rehearse, scripted
@@ -73,6 +73,12 @@ def test_accumulated_batches_of_any_size_count_and_evaluations_do_not(mode, call
             backward(model.train(), torch.ones(number + 1, 4))
 
     assert cycles_of(model, step, num_steps) == 2 * sum(range(num_steps + 1)) * 32
+
+
+def test_the_formula_for_cudnn_agrees_with_the_count_on_the_cpu():
+    model, x = nn.GRU(8, 5, 2, bidirectional=True), torch.ones(4, 6, 8)
+    formula = create_counter().flop_registry[torch.ops.aten._cudnn_rnn]
+    assert formula(x, [*model.parameters()]) == count_flops(lambda: model(x))
 
 
 def test_a_backbone_without_gradients_counts():
