@@ -7,7 +7,7 @@ from protocol.host.notes import say, warn
 from protocol.host.storage.files import holding_lock
 from protocol.host.storage.run_files import CHECKPOINTS
 from protocol.stored.site import SITE_LOG
-from protocol.stored.site_models import earlier_runs, model_in_use, snapshots
+from protocol.stored.site_models import FINISHED, earlier_runs, model_in_use, snapshots
 
 
 def prune(folder: Path, max_bytes: int) -> None:
@@ -19,7 +19,10 @@ def prune(folder: Path, max_bytes: int) -> None:
     in_use = model_in_use(folder)
     places = [*earlier_runs(folder), *snapshots(folder).values()]
     places = [place for place in places if place != in_use and not place.is_symlink()]
-    for place in (*(run / name for name in (CHECKPOINTS, SITE_LOG) for run in places), *places):
+    # A model of release 0.4 may be that of a stopped run, and an older one the last that was finished.
+    is_adopted = in_use in snapshots(folder).values() and not (in_use / FINISHED).exists()
+    records = [run / name for name in (CHECKPOINTS, SITE_LOG) for run in places]
+    for place in records if is_adopted else records + places:
         if not place.is_dir() or place.is_symlink():
             continue
         try:

@@ -106,6 +106,16 @@ def test_a_model_that_an_earlier_release_moved_aside_is_used(tmp_path):
     assert in_use(tmp_path) == "a"
 
 
+def test_the_limit_spares_models_of_an_earlier_release_until_a_run_has_finished(tmp_path):
+    take_part(tmp_path, "a")
+    take_part(tmp_path, "b", "stopped")
+    shutil.rmtree(tmp_path / FINISHED_MODELS)
+    take_part(tmp_path, "c", "killed", limit=1)
+    assert kept(tmp_path) == "ab"
+    take_part(tmp_path, "d", limit=1)
+    assert kept(tmp_path) == "d"
+
+
 @pytest.mark.parametrize(("limit", "expected"), [(0, "abcde"), (250_000, "cde"), (1, "e")])
 def test_the_limit_deletes_the_oldest_models(tmp_path, limit, expected):
     (notes := tmp_path / "earlier/notes").mkdir(parents=True)
