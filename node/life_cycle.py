@@ -135,6 +135,7 @@ class Participant:
             lacks_model=self.files.lacks_model or (saves and not parameters),
             alone_after=alone_after,
             why_early=why_early,
+            was_stopped=not has_finished,
             warnings=take_warnings(),
             large_payload_bytes=transport.large_payload_bytes if has_choice else None,
         )

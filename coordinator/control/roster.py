@@ -242,12 +242,13 @@ class Roster:
                 return self._scheduler.answer(self.members)
             case Done():
                 member.rounds, member.large_payload_bytes = message.rounds, message.large_payload_bytes
-                if self.experiment.has_script:
+                has_script = self.experiment.has_script
+                if has_script and not message.was_stopped:
                     self._ended_loops.add(message.rounds)
                     self._balance.lose(member.device)
                 elif message.why_early:
                     member.left = message.why_early
-                elif message.rounds < self.experiment.rounds and not self.stopped:
+                elif (has_script or message.rounds < self.experiment.rounds) and not self.stopped:
                     member.was_terminated = True
                     bye = OutgoingMessage(peer, Bye())
                     return [bye, *self.lose(member.device, left_after(message.rounds))]

@@ -83,7 +83,7 @@ def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
         before = StoredData(is_local=bool(setup.schema), fingerprints=(), encoding=schema)
         welcome = welcome.model_copy(update={"data_before": before})
     with ExitStack() as stack:
-        log = stack.enter_context(SiteLog.open(folder, welcome, setup.terminated.is_set))
+        log = stack.enter_context(SiteLog.open(folder, welcome))
         mesh = stack.enter_context(
             Mesh.open(
                 device,

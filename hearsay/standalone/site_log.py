@@ -2,7 +2,7 @@
 
 import os
 from base64 import b64encode
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import count
 from pathlib import Path
@@ -42,8 +42,7 @@ class SiteLog:
     leaves the folder as it was.
     """
 
-    def __init__(self, folder: SiteFolder, welcome: Welcome, is_stopped: Callable[[], bool]) -> None:
-        self._is_stopped = is_stopped
+    def __init__(self, folder: SiteFolder, welcome: Welcome) -> None:
         self._folder, self._welcome = folder, welcome
         self._ready: Ready | None = None
         self._descriptor: int | None = None
@@ -55,14 +54,9 @@ class SiteLog:
 
     @classmethod
     @contextmanager
-    def open(
-        cls, folder: Path | None, welcome: Welcome, is_stopped: Callable[[], bool] = bool
-    ) -> Iterator["SiteLog"]:
-        """Open the log in a device's site folder (None: the default one); raises BadInput.
-
-        is_stopped: says whether the user has ended the device; the Done of a script does not show that.
-        """
-        log = cls(SiteFolder.create(welcome, folder), welcome, is_stopped)
+    def open(cls, folder: Path | None, welcome: Welcome) -> Iterator["SiteLog"]:
+        """Open the log in a device's site folder (None: the default one); raises BadInput."""
+        log = cls(SiteFolder.create(welcome, folder), welcome)
         try:
             yield log
         finally:
@@ -139,7 +133,7 @@ class SiteLog:
             return
         is_sampled = sample and isinstance(message, Report) and has_sample(message.round)
         rest = b',"sample":"%b"' % b64encode(sample) if is_sampled else b""
-        if isinstance(message, Done) and self._is_stopped():
+        if isinstance(message, Done) and message.was_stopped:
             rest = b',"stopped":true'
         if len(self._waiting) < WAITING_BYTES or not isinstance(message, Report) or message.warnings:
             self._waiting += b'{"wall_s":%.6f,"message":%b%b}\n' % (monotonic() - self._began_s, packed, rest)

@@ -47,7 +47,7 @@ def process(
 ):
     """Write the log of a process whose ten parameters all equal its device number."""
     folder = parent / f"site{device}"
-    with SiteLog.open(folder, welcome_of(device, experiment, run_id), lambda: end == "stopped") as log:
+    with SiteLog.open(folder, welcome_of(device, experiment, run_id)) as log:
         log.add(make_ready(device, public_key=KEY, num_samples=10 + device))
         log.start(make_start(make_neighbour(public_key=KEY, relay_ticket="abcdef")), lay_out(RING))
         for round_ in rounds:
@@ -57,7 +57,15 @@ def process(
         for message in news:
             log.add(message)
         if end in ("done", "stopped"):
-            log.add(Done(run_id=run_id, device=device, rounds=rounds.stop, parameters=""))
+            log.add(
+                Done(
+                    run_id=run_id,
+                    device=device,
+                    rounds=rounds.stop,
+                    parameters="",
+                    was_stopped=end == "stopped",
+                )
+            )
         elif end:
             log.add(Failed(reason=end))
     return folder

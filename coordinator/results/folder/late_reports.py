@@ -33,7 +33,7 @@ def add_late_reports(path: Path) -> None:
             match message:
                 case Report():
                     rounds.add(message, line, sample)
-                case Done() if folder.experiment.has_script and device not in finished:
+                case Done(was_stopped=False) if folder.experiment.has_script and device not in finished:
                     folder.record(Finished(device=device, rounds=message.rounds))
                     rounds.lose(device)
                     finished.add(device)

@@ -321,6 +321,8 @@ class Done(Message):
     parameters: str
     why_early: str = ""
     """Reason for leaving before the last round: its budgets do not pay for another exchange."""
+    was_stopped: bool = False
+    """Whether it was stopped, which the rounds of a script do not show."""
     warnings: Warnings = ()
     lacks_model: bool = False
     """Whether the parameters could not be written to the device's site folder."""
