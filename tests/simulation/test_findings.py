@@ -169,3 +169,19 @@ def test_a_new_coordinator_resets_corrections_for_a_site_that_died_before_its_st
     num_checked = applied["corrections"]
     with simulate(Plan("sites", faults, settings, step_s=1.2)):
         assert applied["corrections"] == num_checked + 1
+
+
+def test_stopped_scripts_have_not_finished_for_a_new_coordinator():
+    faults = (
+        Fault("terminate", COORDINATOR, 2, lasts_s=1, delay_s=0.2),
+        Fault("kill", COORDINATOR, 2, lasts_s=1, delay_s=0.5),
+    )
+    settings = {"devices": 2, "rounds": 4, "runtime": {"site_files": "local"}}
+    with simulate(Plan("scripts", faults, settings, step_s=0.8)) as fleet:
+        assert [event.rounds for event in fleet.events if event.kind == "finished"] == [4, 4]
+
+
+def test_neighbours_do_not_dial_a_device_that_has_left_reports_but_never_rejoined():
+    faults = Fault("kill", COORDINATOR, 2, lasts_s=1, delay_s=0.1), Fault("pause", 2, 4, lasts_s=17)
+    with simulate(Plan("local", faults, {"rounds": 16}, step_s=0.4)) as fleet:
+        assert {event.device for event in fleet.events if event.kind == "died"} == {2}

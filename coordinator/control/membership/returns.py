@@ -86,7 +86,7 @@ class Returns:
             if not neighbour.active:
                 death = DeviceDied(device=neighbour.device, incarnation=neighbour.incarnation)
                 messages.append(OutgoingMessage(member.peer, death))
-            elif neighbour.ready is not None:  # else it has not joined this coordinator yet
+            elif member.ready and neighbour.ready:  # else one has not told this coordinator its address yet
                 messages += [self._tell(neighbour, member), self._tell(member, neighbour)]
         return messages
 
