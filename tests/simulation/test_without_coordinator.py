@@ -189,3 +189,13 @@ def test_the_summary_names_a_late_site_that_finished_before_the_others_began_aga
     settings = {"rounds": 16, "runtime": {"start_devices": 2}}
     with simulate(Plan("standalone", faults, settings, step_s=0.05, seed=7025)) as fleet:
         assert "device 1 never contributed to another model: lost or absent" in str(fleet.summary.warnings)
+
+
+def test_a_site_that_returns_briefly_does_not_join_the_groups_of_a_partition():
+    faults = (
+        Fault("terminate", 1, 6, lasts_s=2.63, delay_s=0.004),
+        Fault("partition", 2, 6, lasts_s=5.17, delay_s=0.034),
+        Fault("terminate", 1, 9, delay_s=0.002),
+    )
+    with simulate(Plan("standalone", faults, {"rounds": 10}, step_s=0.05, seed=9113)) as fleet:
+        assert "2 groups" in str(fleet.summary.reach.warnings)

@@ -160,7 +160,8 @@ class Separation:
             return True
         if self._is_missing(link) or self._is_recovering(link):
             return False
-        if self._is_left_out(ends):
+        # A lost receiver has counted few missing frames, but it no longer joins the groups around it.
+        if self._is_left_out(ends) or (link.missing_streak and ends[0] in self.lost):
             return False
         num_before = link.rounds_mixed + link.rounds_failed - link.failed_streak
         failure_rate = 1 - (link.rounds_mixed + 1) / (num_before + 2)
