@@ -73,6 +73,8 @@ class Coordinated(Fleet):
         self._mistyped = None, None
         self.coordinators = []
         self.is_finished = False
+        self.supervised_s = 0.0
+        """When the newest coordinator began to follow the rounds."""
         view = SimpleNamespace(shows_scores=True, show=self._show, tick=nothing)
         self.substitutes |= {
             LiveView: lambda *_: nullcontext(view),
@@ -145,6 +147,8 @@ class Coordinated(Fleet):
         return self._mistyped[1] if self._mistyped[0] is process() else self.loaded
 
     def _show(self, event):
+        if event.kind == "started":
+            self.supervised_s = self.world.now_s
         if event.kind in ("died", "returned", "joined", "resumed", "ended"):
             self.world.note(COORDINATOR, f"[{event!r}]")
 

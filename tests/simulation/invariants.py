@@ -112,6 +112,8 @@ def corrections_are_balanced(fleet):
         return
     if any(f.target == COORDINATOR and f.kind in ("kill", "power_off") for _, f in fleet.applied):
         # Only a coordinator resets for a loss, and a new one measures silence from its own start.
+        if min(life.rounds[calm[0]].ended_s for life in lives.values()) < fleet.supervised_s:
+            return
         later = dropwhile(lambda event: event.kind != "report" or event.round < calm[0], fleet.events)
         if any(event.kind == "died" and event.cause in ("silent", "restarted") for event in later):
             return
@@ -157,7 +159,8 @@ def run_folder_has_the_models(fleet, stayed):
         site = fleet.site_folder(device)
         if not holds(fleet.folder, life):
             is_local = site and fleet.experiment.runtime.site_files == "local"
-            is_said = any(parameters_file(device) in line for line in fleet.summary.warnings)
+            signs = parameters_file(device), f"device {device} could not store its model"
+            is_said = any(sign in line for line in fleet.summary.warnings for sign in signs)
             assert is_local or is_said, f"the run folder lacks a model without a warning: {device}"
             assert site, f"a finished model is lost: {device}"
 
