@@ -108,7 +108,7 @@ class RemoteFolder(RunFiles):
 
     def __init__(self, control: Control, thread: ThreadPoolExecutor) -> None:
         self._control = control
-        self._thread = thread
+        self._thread, self._has_thread = thread, True
         self._under_way: Future[str | None] | None = None
         """The newest file, which may have arrived."""
         self._answered_s = monotonic()
@@ -193,7 +193,14 @@ class RemoteFolder(RunFiles):
         """Exchange a file in the thread; optional: its name, if the run continues without it."""
         self._answered_s = monotonic()
         run = partial(self._try_to, optional) if optional else self._connect_and
-        self._under_way = self._thread.submit(run, exchange)
+        try:
+            self._under_way = self._thread.submit(run, exchange)
+        except RuntimeError:  # a script that never closes its peer leaves when Python has ended its threads
+            self._has_thread, self._under_way = False, Future()
+            try:
+                self._under_way.set_result(run(exchange))
+            except OSError as error:
+                self._under_way.set_exception(error)
         return self._under_way
 
     def _try_to(self, name: str, exchange: Callable[[Ask], None]) -> str | None:
@@ -242,7 +249,7 @@ class RemoteFolder(RunFiles):
         with suppress(zmq.Again):  # ZeroMQ has given up the connection, as `lost` shows
             dealer.send_multipart([pack(request), piece], zmq.NOBLOCK)
         while not dealer.poll(round(1000 * SLICE_WALL_S)):
-            if self._is_closed.is_set():
+            if self._is_closed.is_set() or (not self._has_thread and self._is_silent):
                 raise OSError("the coordinator does not respond")
             if lost.poll(0):
                 raise ConnectionResetError

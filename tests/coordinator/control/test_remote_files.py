@@ -6,6 +6,7 @@ import subprocess
 import threading
 from contextlib import contextmanager
 from dataclasses import replace
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -117,6 +118,22 @@ def test_files_arrive_whole(exchange, files):
     assert (exchange.folder / "device-0.safetensors").read_bytes() == LARGE[::-1]
     with files.reading(CHECKPOINT) as copy:
         assert copy.read_bytes() == LARGE
+
+
+def test_a_script_sends_its_model_while_python_exits(exchange, files, monkeypatch):
+    monkeypatch.setattr("concurrent.futures.thread._shutdown", True)
+    write(files, MODEL, LARGE)
+    assert (exchange.folder / MODEL).read_bytes() == LARGE
+    monkeypatch.setattr("node.control.run_files.ANSWER_WALL_S", 0)
+    monkeypatch.setattr(
+        exchange,
+        "_router",
+        SimpleNamespace(
+            poll=exchange._router.poll, recv_multipart=exchange._router.recv_multipart, send_multipart=len
+        ),
+    )
+    with pytest.raises(OSError, match="does not respond"):
+        write(files, MODEL, b"unanswered")
 
 
 def test_record_of_privacy(exchange, files):
