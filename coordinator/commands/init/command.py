@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from coordinator.commands.exits import report_errors
-from coordinator.commands.init.examples import DEFAULT, SITES, examples, read_example
+from coordinator.commands.init.examples import DEFAULT, SCRIPT, SCRIPT_FILE, SITES, examples, read_example
 from protocol.errors import BadInput
 
 FILE = "experiment.toml"
@@ -53,7 +53,7 @@ def init(
     Example: hearsay init study --data measurements.csv --label species
     """
     with report_errors(result_on_stdout=False):
-        from coordinator.commands.init.comments import commented
+        from coordinator.commands.init.comments import FOOT, SCRIPT_FOOT, commented
         from protocol.experiment.files.methods import BEST
 
         if data and example:
@@ -70,11 +70,12 @@ def init(
             text, files = read_example(example or DEFAULT)
             if not example:
                 text = text.replace("\nseed = ", f'\nmethod = "{BEST}"\nseed = ', 1)
-        files = {FILE: commented(text).encode()} | files
+        command = {SITES: "invite", SCRIPT: "launch"}.get(example.removesuffix(".toml"), "run")
+        files = {FILE: commented(text, SCRIPT_FOOT if command == "launch" else FOOT).encode()} | files
         _write_new(folder, files)
         typer.echo(f"wrote {', '.join(str(folder / name) for name in files)}")
-        command = "invite" if example.removesuffix(".toml") == SITES else "run"
-        typer.echo(f"next: hearsay {command} {shlex.quote(str(folder / FILE))}")
+        script = ["--", "python", str(folder / SCRIPT_FILE)] if command == "launch" else []
+        typer.echo(f"next: hearsay {command} {shlex.join([str(folder / FILE), *script])}")
 
 
 def _write_new(folder: Path, files: Mapping[str, bytes]) -> None:

@@ -15,9 +15,10 @@ FOOT = """
 #   hearsay plan experiment.toml                      predict energy and time
 #   hearsay run experiment.toml --compare isolated    run, and compare with local training
 """
+SCRIPT_FOOT = "\n# All other settings have their defaults; `hearsay schema` lists them.\n"
 
 
-def commented(text: str) -> str:
+def commented(text: str, foot: str = FOOT) -> str:
     """Return an experiment file with a comment above the first use of each key."""
     lines, section, explained = list[str](), list[str](), set[tuple[str, ...]]()
     has_custom_component = False
@@ -36,7 +37,7 @@ def commented(text: str) -> str:
             lines += textwrap.wrap(words, WIDTH, initial_indent="# ", subsequent_indent="# ")
             has_custom_component |= is_own
         lines.append(line)
-    return "\n".join(lines) + "\n" + FOOT
+    return "\n".join(lines) + "\n" + foot
 
 
 def _help(key: tuple[str, ...]) -> str:

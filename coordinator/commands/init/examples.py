@@ -7,12 +7,15 @@ from protocol.host.bundled import EXAMPLES, EXPERIMENTS
 
 DEFAULT = "quickstart"
 SITES = "sites"
+SCRIPT = "script"
+SCRIPT_FILE = "train.py"
 
 
 def examples() -> dict[str, Path]:
     """Return the file of each example by its name."""
     files = {file.stem: file for folder in (EXPERIMENTS, EXAMPLES) for file in folder.glob("*.toml")}
     files |= {f"lab-{file.stem}": file for file in EXAMPLES.glob("lab/*.toml")}
+    files[SCRIPT] = EXAMPLES / SCRIPT / "network.toml"
     files.pop("repeats", None)  # the former name of retransmissions
     return dict(sorted(files.items()))
 
@@ -27,6 +30,8 @@ def read_example(name: str) -> tuple[str, dict[str, bytes]]:
     if file is None:
         raise BadInput(f"--example {name}: no such example; {nearest(name, examples())}")
     experiments = load_stages(file).values() or [load(file)]
+    if file == examples()[SCRIPT]:
+        return file.read_text(encoding="utf-8"), {SCRIPT_FILE: file.with_name(SCRIPT_FILE).read_bytes()}
     needed = [
         Path(of_device(one, device))
         for experiment in experiments

@@ -24,7 +24,7 @@ def experiments(file):
     return list(load_stages(file).values()) or [load(file)]
 
 
-@pytest.mark.parametrize("name", examples())
+@pytest.mark.parametrize("name", sorted(examples().keys() - {"script"}))
 def test_example_is_whole(name, tmp_path):
     assert init(tmp_path, "--example", name).exit_code == 0
     file = tmp_path / "experiment.toml"
@@ -39,6 +39,14 @@ def test_example_is_whole(name, tmp_path):
     assert table == example
     read = {of_device(one, n) for one in files_read(written[0]).values() for n in range(written[0].devices)}
     assert set(map(str, tmp_path.iterdir())) == {str(file), *read}
+
+
+def test_example_for_scripts(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert init("--example", "script").stdout.endswith("hearsay launch experiment.toml -- python train.py\n")
+    written = load(tmp_path / "experiment.toml")
+    assert (written.has_script, written.device.cycles_per_sample) == (True, "auto")
+    assert "hearsay.shard" in (tmp_path / "train.py").read_text()
 
 
 def test_default(tmp_path, monkeypatch):
