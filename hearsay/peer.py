@@ -90,6 +90,48 @@ class Peer:
             self._end_with(error)
             raise
 
+    def average(self, *, exact: bool = False) -> None:
+        """End the round now, as before an evaluation or a checkpoint. All devices must call it.
+
+        The call returns once all have made it. Until then, this device takes part in the rounds of longer
+        loops. If no device has taken a step since the last round, there is no further one.
+
+        Args:
+            exact: Whether all living devices then get the same model, bit for bit. A round of gossip only
+                mixes the models of neighbours.
+
+        Raises:
+            BadInput: The experiment has no exact average, as with a robust rule or the analog radio.
+            SystemExit: The run was stopped. The exit code is 3.
+        """
+        if self._rounds is None:
+            self._steps_alone += -self._steps_alone % self._local_steps
+        else:
+            with self._leaving_on_error():
+                self._open().average(exact=exact)
+
+    def mean(self, value: torch.Tensor | float) -> float:
+        """Return the mean of a number over the devices, with the same bits on each. All must call it.
+
+        Calls are matched by their order, and wait as in `average`. Finished and lost devices are left out.
+
+        Args:
+            value: A number, or a tensor with one element.
+
+        Raises:
+            BadInput: The value is not a number.
+            SystemExit: The run was stopped. The exit code is 3.
+        """
+        try:
+            number = float((value.item() if hasattr(value, "item") else value) * 1.0)
+        except (TypeError, ValueError, RuntimeError) as error:
+            line = f"peer.mean: this {type(value).__name__} is not a single number; pass one number per call"
+            raise _in_one_line(BadInput(line)) from error
+        if self._rounds is None:
+            return number
+        with self._leaving_on_error():
+            return self._open().mean(number)
+
     def log(self, **metrics: object) -> None:
         """Record metrics with the last finished round.
 
@@ -132,7 +174,7 @@ class Peer:
                 raise
 
     def close(self) -> None:
-        """Leave the run and wait for the other devices, as the end of a `with` block does."""
+        """End an unfinished round and leave the run with the others, as the end of a `with` block does."""
         self.__exit__(None, None, None)
 
     def __enter__(self) -> Self:
@@ -156,6 +198,14 @@ class Peer:
         if self._is_closed or self._rounds is None:
             raise _in_one_line(BadInput("the peer has left the run; call its methods inside the with block"))
         return self._rounds
+
+    @contextmanager
+    def _leaving_on_error(self) -> Iterator[None]:
+        try:
+            yield
+        except HearsayError as error:
+            self._end_with(error)
+            raise
 
     def _end_with(self, error: HearsayError) -> None:
         """Leave at once, since a script without a `with` block may catch the error, or exit by it."""

@@ -9,6 +9,7 @@ from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass
 
 from node.aggregation.aggregator import Outcome
+from node.aggregation.collective.final_average import FinalAverage
 from node.aggregation.duties import Duties
 from node.averager import Averager
 from node.host.turns import of_worker
@@ -33,6 +34,7 @@ class Agent:
     reporter: Reporter
     privacy: PrivacyLedger | None = None
     mean_model: MeanModelClient | None = None
+    final_average: FinalAverage | None = None
     evaluates_throughout: bool = True
     """Whether the device also evaluates its model before its last round."""
     exchanging: Callable[[], AbstractContextManager[None]] = nullcontext
@@ -56,6 +58,9 @@ class Agent:
             learned = self.train(round_)
             with self.exchanging():
                 outcome = averager.end_round(round_, learned)
+                if self.final_average and self.is_last(round_):
+                    self.final_average.average_()
+                    averager.watch.lap("wait")
             metrics = self.evaluate(round_) if self.is_evaluated(round_, learned) else {}
             if self.mean_model:
                 self.mean_model.end_round(round_)

@@ -7,6 +7,7 @@ from functools import partial
 import torch
 
 from node.agent import Agent
+from node.aggregation.collective.final_average import FinalAverage
 from node.aggregation.duties import Duties
 from node.connecting import Session
 from node.control.control import Leave, Terminated
@@ -140,7 +141,9 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
         welcome, averager, files = participant.welcome, participant.averager, participant.files
         experiment = welcome.experiment
         saved: dict[str, Stateful] = {"model": model, "trainer": trainer, **averager.stateful_parts}
-        mean_model = None
+        mean_model = final_average = None
+        if experiment.aggregation.final_average:
+            saved["final_average"] = final_average = FinalAverage(averager.collective)
         if evaluates_mean(experiment) and coordinator:
             mean_model = MeanModelClient(
                 experiment, device, coordinator, model, trainer, averager.membership.wait
@@ -154,6 +157,7 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
             reporter=participant.create_reporter(has_own_test=has_own_test),
             privacy=PrivacyLedger(experiment.privacy, private, files, device) if private else None,
             mean_model=mean_model,
+            final_average=final_average,
             evaluates_throughout=is_evaluated_throughout(experiment, device),
             exchanging=without_globals
             if place.worker and not has_custom_exchange(experiment)

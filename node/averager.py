@@ -11,6 +11,8 @@ from math import nan
 import torch
 
 from node.aggregation.aggregator import Aggregator, Outcome
+from node.aggregation.collective.calls import Collective
+from node.aggregation.collective.reduction import Reducer
 from node.aggregation.correction import Corrector, create_corrector
 from node.aggregation.create import OnConnected, create_aggregator
 from node.aggregation.exchanged_part import ExchangedPart
@@ -31,10 +33,12 @@ from node.planner import Planner
 from node.radio.radio import RadioState
 from node.records.outputs import LocalUpdate
 from node.transport.transport import Transport
+from protocol.experiment.evaluation import weight_in_mean
 from protocol.host.storage.run_files import device_of_checkpoint
 from protocol.link.channel import frame_layout
 from protocol.policy.state import Private
 from protocol.wire.messages.from_coordinator import Resume, Start, Welcome
+from protocol.wire.notice import Position
 
 
 @dataclass(kw_only=True)
@@ -47,6 +51,7 @@ class Averager:
     part: ExchangedPart
     aggregator: Aggregator
     corrector: Corrector
+    collective: Collective
     radio: RadioState
     peers: Peers[Inbox]
     membership: Membership
@@ -69,6 +74,8 @@ class Averager:
 
         Raises Leave when the coordinator ends the run.
         """
+        if round_ != self.collective.reducer.position.round:
+            self.collective.reducer.move_to(Position(round_))
         if self.outages:
             donate = partial(self.membership.send_parameters, self.model.whole, round_, self.radio.air_s)
             self.outages.begin_round(round_, self.radio.air_s, donate)
@@ -88,9 +95,18 @@ class Averager:
             return False
         if self.aggregator.open_round(round_):
             self.model.keep_variances_positive_()
+        self._keep_start()
+        return True
+
+    def restart_round(self, round_: int) -> None:
+        """Start a round from an exact average; corrections and outer steps must not take it for an update."""
+        self.part.read_(self.model.x, round_)
+        self.aggregator.restart_round(round_)
+        self._keep_start()
+
+    def _keep_start(self) -> None:
         self._before = self.corrector.copy_start(self.model.parameters)
         self._untrained = self.model.parameters.detach().clone() if self._measures_update else None
-        return True
 
     @property
     def sits_out(self) -> bool:
@@ -110,6 +126,7 @@ class Averager:
         before, self._before = self._before, None  # frees the copy before the next training
         assert before is not None
         self._tell_policy(learned)
+        self.collective.reducer.move_to(Position(round_ + 1))
         self.watch.set_aside("wait", pass_turn())
         trained = self.corrector.copy(model.parameters)
         stats = planner.plan_next_round(round_, learned.trained, aggregator.max_energy_j)
@@ -171,6 +188,7 @@ class Averager:
             self.radio.catch_up(frame.header.air_s, start.spent_j)
             round_ = max(round_, frame.header.round)
             self.faults.first_round = min(start.faults_from, round_ + 1)
+            self.collective.reducer.joined_round = round_
         if start.anew or start.joins:
             self.membership.join(round_)
         self.membership.donate_to(start.donates_to)
@@ -231,6 +249,9 @@ def create_averager(
         corrector = Corrector(lambda: scaffold, 1.0)
     else:
         corrector = create_corrector(experiment, start.correction_step, part.interval_rounds, num_samples)
+    reducer, share = Reducer(experiment, start.ranked_edges, peers, membership, control), 1
+    if num_servers := experiment.aggregation.num_servers:  # other weights have scaled the updates already
+        share = weight_in_mean(experiment, device, start.num_samples) if device < num_servers else 0
     return Averager(
         control=control,
         model=model,
@@ -238,6 +259,7 @@ def create_averager(
         part=part,
         aggregator=aggregator,
         corrector=corrector,
+        collective=Collective(experiment, device, reducer, radio, model.x, share),
         radio=radio,
         peers=peers,
         membership=membership,

@@ -25,6 +25,7 @@ from protocol.host.system import network_namespace
 from protocol.wire.frame import PARAMETER_BYTES
 from protocol.wire.messages.from_coordinator import Start, Welcome
 from protocol.wire.messages.from_device import Ready
+from protocol.wire.notice import MAX_NOTICE_BYTES
 
 SupervisorT_co = TypeVar("SupervisorT_co", bound=Supervisor, covariant=True)
 ZmqT = TypeVar("ZmqT", bound=ZmqTransport)
@@ -83,6 +84,9 @@ def open_transport(session: Session[Supervisor], ready: Ready) -> Iterator[Trans
     """Open this device's transport for frames and models of the sizes in `ready`."""
     control, welcome, place = session.supervisor, session.welcome, session.place
     experiment, frame_bytes = welcome.experiment, ready.payload_bytes
+    model_bytes = PARAMETER_BYTES * ready.num_parameters
+    if has_calls := experiment.has_script or experiment.aggregation.final_average:
+        model_bytes += MAX_NOTICE_BYTES
     if experiment.transport.in_step:
         if control.has_key and not is_local(place.listens_at):
             raise BadInput(
@@ -93,7 +97,7 @@ def open_transport(session: Session[Supervisor], ready: Ready) -> Iterator[Trans
             experiment,
             welcome.device,
             place,
-            frame_bytes=frame_bytes,
+            frame_bytes=max(frame_bytes, has_calls * model_bytes),
             others_work=partial(attend, control),
             run_id=welcome.run_id,
         ) as in_step:
@@ -111,7 +115,7 @@ def open_transport(session: Session[Supervisor], ready: Ready) -> Iterator[Trans
             host=place.advertised,
             name=str(welcome.device),
             frame_bytes=frame_bytes,
-            model_bytes=PARAMETER_BYTES * ready.num_parameters + experiment.has_script * ready.unshared_bytes,
+            model_bytes=model_bytes + experiment.has_script * ready.unshared_bytes,
             queue_bytes=experiment.transport.queue_bytes,
             num_pieces=num_pieces(experiment),
             shares_memory=shares_memory,

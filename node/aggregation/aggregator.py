@@ -47,6 +47,9 @@ class Aggregator(Stateful, Protocol):
     def begin_round(self, round_: int) -> None:
         """Prepare a round. It may ask the coordinator for a schedule, and raises Leave as `average` does."""
 
+    def restart_round(self, round_: int) -> None:
+        """Let a round that has begun start from the present parameters, after an exact average."""
+
     def open_round(self, round_: int) -> bool:
         """Once the budgets cover a round, exchange what precedes its local steps; False if nothing does."""
         return False

@@ -58,6 +58,9 @@ class Inbox(Protocol):
     def join(self, round_: int) -> None:
         """Begin in the middle of a run."""
 
+    def pause(self, device: int, round_: int) -> None:
+        """Note that a neighbour waits in a collective call, and has sent all its frames of earlier rounds."""
+
     def is_dead(self, device: int) -> bool:
         """Say whether a neighbour is no longer sent any frames."""
 
@@ -252,6 +255,11 @@ class SyncInbox:
         """Begin in the middle of a run."""
         self.round, self._position = round_, (round_, SCHEDULED)
         self._has_had_fault = True
+
+    def pause(self, device: int, round_: int) -> None:
+        """Stop waiting for the frames of earlier rounds from a neighbour that waits in a collective call."""
+        sender = self._senders[device]
+        sender.missed = max(sender.missed, round_ - 1)
 
     def is_dead(self, device: int) -> bool:
         """Say whether a neighbour is known to be dead, or to have left in an earlier round."""

@@ -46,10 +46,11 @@ class Membership:
         self._in_need: list[int] = []
         """Neighbours that have returned and need parameters."""
 
-    def handle_news(self) -> bool:
+    def handle_news(self, round_: int = 0) -> bool:
         """Stop waiting for neighbours that have died, and admit those that have returned.
 
-        Returns whether a slow device advances that this round may depend on. Raises Leave as `Control.news`.
+        Returns whether a slow device advances that this round, or the given later one, may depend on.
+        Raises Leave as `Control.news`.
         """
         is_slow = False
         for message in self._control.news():
@@ -62,7 +63,7 @@ class Membership:
                 case ResetCorrections():
                     self._epoch.hear(message.correction_epoch)
                 case Working():
-                    is_slow |= message.round <= self._inbox.round
+                    is_slow |= message.round <= max(self._inbox.round, round_)
         return is_slow
 
     def _admit(self, message: DeviceReturned) -> None:
@@ -72,6 +73,7 @@ class Membership:
             self._peers.neighbours[neighbour.device] = neighbour
             self._inbox.returned(neighbour.device, neighbour.incarnation)
             self._transport.readmit(neighbour)
+            self._peers.unheard.add(neighbour.device)
         if message.needs_parameters:
             self._in_need.append(neighbour.device)
 

@@ -1,7 +1,7 @@
 """Sends frames to the neighbours of one device, and passes the frames that it receives to its inbox."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
 from time import monotonic
 from typing import Generic, NamedTuple, TypeVar
@@ -13,7 +13,7 @@ from node.host.checkpoint import State
 from node.peers.bundles import BUNDLE, Bundles, unbundle
 from node.peers.correction_epoch import CorrectionEpoch
 from node.peers.frame_faults import FrameFaults
-from node.peers.frame_filter import FrameStatus, signed_frame
+from node.peers.frame_filter import Frame, FrameStatus, signed_frame
 from node.peers.inbox import Inbox
 from node.transport.payloads import BufferPool, SendBuffer
 from node.transport.transport import Delivery, Outlook, Transport
@@ -38,6 +38,7 @@ from protocol.wire.frame import (
     unpack,
 )
 from protocol.wire.messages.from_coordinator import Neighbour, Welcome
+from protocol.wire.notice import Notice, Status, parse_notice
 from protocol.wire.traffic import LinkTraffic
 
 InboxT_co = TypeVar("InboxT_co", bound=Inbox, covariant=True)
@@ -108,6 +109,9 @@ class Peers(Generic[InboxT_co]):
         """Whether a neighbour has announced a round that this device has passed."""
         self.is_alone = False
         """Whether a site has given up its neighbours; no exchange waits until one of them is heard."""
+        self.unheard: set[int] = set()
+        """Neighbours that collective calls leave out until their next frame."""
+        self.on_notice: Callable[[int, Notice], None] = lambda *_: None
 
     @property
     def device(self) -> int:
@@ -171,6 +175,20 @@ class Peers(Generic[InboxT_co]):
         This is not a radio transmission. Returns the neighbours whose queue accepted them.
         """
         return self._send(devices, self._header(Kind.MODEL, model, Stamp(air_s), round_), model)
+
+    def send_notice(self, devices: Collection[int], notice: Notice) -> None:
+        """Send a notice. Only models count as bytes sent, since the number of others depends on the host."""
+        if devices:
+            outgoing, before = SendBuffer(notice.pack()), self._bundles.bytes_sent
+            self._send(
+                devices, self._header(Kind.NOTICE, outgoing, Stamp(0.0), notice.position.round), outgoing
+            )
+            if not (notice.position.stage == 1 and len(notice.values)):
+                self._bytes_before += self._bundles.bytes_sent - before
+
+    def is_gone(self, device: int) -> bool:
+        """Say whether a collective call cannot count on a neighbour."""
+        return self.is_alone or device in self.left or device in self.unheard or self.inbox.is_dead(device)
 
     def _header(
         self, kind: Kind, outgoing: SendBuffer, stamp: Stamp, round_: int, *, leaves: bool = False
@@ -273,23 +291,37 @@ class Peers(Generic[InboxT_co]):
                 return
             try:
                 frame = signed_frame(delivery)
+                is_notice = frame.header.kind is Kind.NOTICE and self._take_notice(frame)
             except FrameError as error:
                 self._count_misnamed(delivery.peer, error)
                 yield False
             else:
                 # The first model of scripts comes from several neighbours, which is no fault.
                 is_surplus = frame.header.kind is Kind.MODEL and self._me.experiment.has_script
-                status = None if is_surplus else self.inbox.feed(frame)
+                status = None if is_surplus or is_notice else self.inbox.feed(frame)
                 if status in _GENUINE:
                     self._note_contact(frame.header)
                 is_accepted = status in _ACCEPTED
                 if is_accepted:
                     self.epoch.hear(frame.header.correction_epoch)
-                yield is_accepted
+                yield is_accepted or is_notice
             if monotonic() > end_s:
                 return
 
+    def _take_notice(self, frame: Frame) -> bool:
+        """Pass on a neighbour's notice; the inbox refuses and counts those of strangers."""
+        header, neighbour = frame.header, self.neighbours.get(frame.header.sender)
+        if neighbour is None or (header.run, header.incarnation) != (self._run, neighbour.incarnation):
+            return False
+        notice = parse_notice(header.round, frame.payload)
+        if notice.status is Status.WAITING:
+            self._note_contact(header)
+            self.inbox.pause(header.sender, header.round)
+        self.on_notice(header.sender, notice)
+        return True
+
     def _note_contact(self, header: Header) -> None:
+        self.unheard.discard(header.sender)
         self.newest_round, self.is_alone = max(self.newest_round, header.round), False
         if header.flags & FLAG_LEAVES:
             self.left.add(header.sender)
@@ -323,9 +355,9 @@ class Peers(Generic[InboxT_co]):
         sent, self._bytes_before = now - self._bytes_before, now
         return sent
 
-    def look(self) -> Outlook:
-        """Say what the connections show of the frames that this round waits for."""
-        return self._transport.look(self.inbox.round)
+    def look(self, round_: int = 0) -> Outlook:
+        """Say what the connections show of the frames that this round, or a later one, waits for."""
+        return self._transport.look(max(self.inbox.round, round_))
 
     def traffic(self) -> dict[int, LinkTraffic]:
         """Return the real traffic with each neighbour on another host since the last call."""

@@ -1,7 +1,8 @@
 """The radio state of one device: its links, its slot, its simulated clock and its costs."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from math import inf
 from typing import Any
@@ -328,6 +329,18 @@ class RadioState:
     def tally(self) -> Tally:
         """Return this round's counters and costs."""
         return Tally(self.air_s, self.ledger, self._counters, self.values_out_of_range)
+
+    @contextmanager
+    def reopening(self, tally: Tally) -> Iterator[None]:
+        """Charge a round that has ended, since the one that has begun may never be reported."""
+        current, before_j = (self.ledger, self._counters), tally.ledger.total_j
+        self.ledger, self._counters = tally.ledger, defaultdict(LinkCounters, tally.counters)
+        try:
+            yield
+        finally:
+            tally.counters.update(self._counters)
+            self._spent_before_j += tally.ledger.total_j - before_j
+            self.ledger, self._counters = current
 
     def _without_accomplices(self, row: MixingRow) -> MixingRow:
         """Give other attackers the weight 0, and so no power: an analog sum cannot be taken apart later."""

@@ -19,6 +19,7 @@ from node.learning.training import Trained, Trainer
 from node.peers.inbox import Inbox
 from node.peers.neighbours import Peers
 from node.radio.radio import RadioState
+from node.radio.tally import Tally
 from protocol.arrays import Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import say, take_warnings, warn
@@ -47,6 +48,7 @@ class PendingReport(NamedTuple):
     """The consensus sample."""
     has_checkpoint: bool
     """A run resumes only from logged rounds, and may fail before a report that waits has left."""
+    tally: Tally
 
 
 class Reporter:
@@ -126,7 +128,26 @@ class Reporter:
                 choice=choice,
             )
 
-        return PendingReport(build, self._read_sample().tobytes(), has_checkpoint=stages["checkpoint"] > 0)
+        return PendingReport(
+            build, self._read_sample().tobytes(), has_checkpoint=stages["checkpoint"] > 0, tally=tally
+        )
+
+    def amend(self, pending: PendingReport, *, has_new_model: bool) -> PendingReport:
+        """Add a collective call that has followed a round, and whose costs are in its tally."""
+        report, tally = pending.build({}), pending.tally._replace(air_s=self._radio.air_s)
+        changes = {
+            "cost": tally.round_cost(),
+            "links": {
+                n: one for n, one in tally.link_reports().items() if n in report.links or not one.missing
+            },
+            "bytes_sent": report.bytes_sent + self._peers.bytes_sent(),
+            "sources": tuple(sorted({*(report.sources or ()), *self._radio.sources.take()})),
+            "mixing_has_effect": self._radio.sources.has_effect,
+        }
+        return pending._replace(
+            build=lambda metrics: report.model_copy(update=changes | {"metrics": metrics}),
+            sample=self._read_sample().tobytes() if has_new_model else pending.sample,
+        )
 
     def send(self, pending: PendingReport, metrics: dict[str, float]) -> None:
         """Send the report of a round, with the metrics that were measured after it."""

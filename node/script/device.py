@@ -120,14 +120,19 @@ def _run_script(
             costs=costs,
             weight=weight(participant.start),
         )
-        ending = None
+        ending: BaseException | None = None
         try:
             rounds.begin(first_round, has_returned=has_returned(participant.start))
-            yield rounds
-            rounds.check()
+            try:
+                yield rounds
+            except SystemExit as error:
+                if not _is_deliberate(error):
+                    raise
+                ending = error
+            rounds.close()
             shard_record().end()
         except BaseException as error:
-            if not (isinstance(error, Leave | KeyboardInterrupt) or _is_deliberate(error)):
+            if not isinstance(error, Leave | KeyboardInterrupt):
                 rounds.abandon()
                 raise
             ending = error

@@ -11,22 +11,27 @@ from typing import Any
 import torch
 from torch.overrides import has_torch_function
 
+from node.aggregation.collective.calls import Call, Meeting
 from node.averager import Averager
+from node.control.control import Leave
 from node.host.checkpoint import State, from_plain_state, plain_state
 from node.learning.task import numbers_in
 from node.learning.training import Trained, processor_clock
 from node.learning.update_weights import averages_exactly, scale_update_
 from node.records.outputs import LocalUpdate, PendingReport, Reporter
+from node.script.calls import ScriptCalls, require_exact_average
 from node.script.checks.checks import Checks
 from node.script.costs import StepCosts
 from node.script.keeper import Keeper
 from node.script.model import ScriptModel
 from node.script.optimisers import BiasHook
+from node.transport.transport import PeerLost
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
 from protocol.host.progress import on_progress
 from protocol.stored.version import refuse_newer
+from protocol.wire.notice import Activity, Notice
 
 MAX_SKIPPED = 20
 """Successive losses that may be infinite or NaN while the parameters stay finite; more are a divergence."""
@@ -85,7 +90,14 @@ class ScriptRounds:
         self._checks = checks
         self._findings: dict[str, object] = {}
         """Fields that the pending report gets when it is sent."""
-        self._num_skipped = 0
+        self._num_skipped = self._steps_missed = 0
+        self._calls = ScriptCalls(
+            averager.peers.device, averager.collective.reducer, self._meet, self._end_steps
+        )
+        self._chosen: torch.Tensor | None = None
+        """Other weights that the script has loaded before leaving; the closing rounds do not change them."""
+        self._scores: tuple[dict[str, float], dict[str, int]] | None = None
+        """The result of `Checks.end` for those weights."""
 
     def begin(self, round_: int, *, has_returned: bool) -> None:
         """Begin the first round; raises Leave when the run is ended, as all methods do."""
@@ -108,8 +120,7 @@ class ScriptRounds:
             self._keeper.check()
             return False
         with self._keeper, self._heartbeats, plain_torch():
-            seconds = max(0.0, self._clock() - steps.began_s)
-            self._end_round(Trained(self._mean_loss(steps.losses), steps.samples, seconds, steps.number))
+            self._end_steps()
             # Neighbours that have stopped waiting for this device are ahead; it follows without steps.
             while self._averager.peers.can_catch_up(self.rounds_done):
                 self._end_round(None)
@@ -124,9 +135,42 @@ class ScriptRounds:
             self._metrics |= numbers
             self._checks.log(numbers)
 
-    def check(self) -> None:
-        """Raise the error with which the run has ended since the last step, if it has."""
-        self._keeper.check()
+    def average(self, *, exact: bool) -> None:
+        """End the round, and wait for all devices; raises BadInput if it cannot be exact."""
+        if exact:
+            require_exact_average(self._experiment)
+        with self._keeper, self._heartbeats, plain_torch():
+            self._calls.announce(Activity.COLLECTIVE)
+            if self._steps.number:
+                self._end_steps()
+            self._calls.call(Call.EXACT if exact else Call.AVERAGE)
+
+    def mean(self, value: float) -> float:
+        """Return the mean of a number over all devices."""
+        with self._keeper, self._heartbeats, plain_torch():
+            self._calls.announce(Activity.COLLECTIVE)
+            return self._calls.call(Call.MEAN, value)
+
+    def close(self) -> None:
+        """End an unfinished round, and take part in the closing rounds and the calls of other devices."""
+        aggregation, peers, reducer = self._experiment.aggregation, self._averager.peers, self._calls.reducer
+        with self._keeper, self._heartbeats, plain_torch():
+            stays = self._steps.number or aggregation.final_average
+            self._calls.announce(Activity.COLLECTIVE if stays else Activity.FINISHED)
+            if reducer.activity is Activity.FINISHED and aggregation.staleness_rounds:
+                return  # the neighbours' rounds depend on the simulated time at which it leaves
+            if any(self._checks.find_other_weights()):
+                self._model.gather_()
+                self._chosen, self._scores = self._model.x.clone(), self._checks.end(is_stopped=False)
+            elif self._steps.number and all(map(peers.is_gone, peers.neighbours)):
+                self._checks.end(is_stopped=False)  # it warns if the last steps need an average
+            if self._steps.number:
+                self._end_steps()
+            try:
+                self._calls.call(Call.LEAVE)
+            except (Leave, PeerLost):  # between two exchanges, this script has its final model
+                if aggregation.final_average or reducer.position.round > self.rounds_done:
+                    raise
 
     def end(self, *, is_stopped: bool) -> None:
         """Send the last report, and tell the neighbours that this device leaves, unless all are stopped."""
@@ -134,7 +178,7 @@ class ScriptRounds:
         self._hook.remove()
         self._checks.remove()
         with plain_torch():
-            restored, self._findings["scored_after"] = self._checks.end(is_stopped=is_stopped)
+            restored, self._findings["scored_after"] = self._scores or self._checks.end(is_stopped=is_stopped)
             self._metrics |= restored
             if self._num_skipped > 2:
                 warn("the last losses were infinite or NaN; check the data, or lower the learning rate")
@@ -243,6 +287,35 @@ class ScriptRounds:
         self._costs.listen()
         self._steps = _Steps(self._clock())
 
+    def _meet(self, call: Call, value: float) -> Meeting | dict[int, Notice]:
+        """Make one attempt at a collective call; its costs belong to the last round."""
+        averager, model, pending = self._averager, self._model, self._pending
+        if call >= Call.EXACT:
+            model.gather_(trained=False)
+        num_steps = self.rounds_done * self._num_steps - self._steps_missed + self._steps.number
+        averager.watch.lap("train")
+        with averager.radio.reopening(pending.tally) if pending else nullcontext():
+            outcome = averager.collective.call(call, value, num_steps)
+        averager.watch.lap("wait")
+        if isinstance(outcome, Meeting):
+            if pending and (outcome.has_averaged or Call.MEAN in outcome.callers):
+                self._pending = self._reporter.amend(pending, has_new_model=outcome.has_averaged)
+            if outcome.has_averaged:
+                model.scatter_()
+                averager.restart_round(self.rounds_done)
+                self._start = model.x.clone() if self._needs_start else None
+                self._checks.after_exact_average()
+                if self._chosen is not None and not torch.equal(self._chosen, model.x):
+                    self._chosen = self._scores = None
+        return outcome
+
+    def _end_steps(self) -> None:
+        """End the round with the steps so far, if any."""
+        steps, seconds = self._steps, max(0.0, self._clock() - self._steps.began_s)
+        self._steps_missed += self._num_steps - steps.number
+        trained = Trained(self._mean_loss(steps.losses), steps.samples, seconds, steps.number)
+        self._end_round(trained if steps.number else None)
+
     def _end_round(self, trained: Trained | None) -> None:
         averager, model = self._averager, self._model
         self._send_report()
@@ -259,6 +332,8 @@ class ScriptRounds:
         averager.watch.lap("train")
         averager.radio.compute(trained)
         outcome = averager.end_round(self.rounds_done, learned)
+        if self._chosen is not None:
+            model.x.copy_(self._chosen)
         model.scatter_()
         self._pending = self._reporter.prepare(
             self.rounds_done, learned, outcome, averager.faults_met, is_last=False

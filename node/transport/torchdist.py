@@ -237,6 +237,8 @@ class TorchTransport(Transport):
             if awaited := set(self._awaited()):
                 self._wait(partial(self._missing, awaited), uses_gpu=True)
             else:
+                if self._device != CPU:  # a collective call awaits its frames outside the inbox
+                    self._advance_batches()
                 with suppress(Empty):
                     self._handle(self._watchdog.events.get(timeout=timeout_s))
         return self._deliveries.popleft() if self._deliveries else None

@@ -81,6 +81,8 @@ class Kind(IntEnum):
     """What a client's server needs for a policy: remaining energy, loss and update norm, float64 each."""
     SCHEDULE = 10
     """What a server's policy has decided for the receiver, float64 each; void if it does not train."""
+    NOTICE = 11
+    """A message of a collective call (notice.py)."""
 
 
 _KIND_OF = {kind.value: kind for kind in Kind}

@@ -198,6 +198,7 @@ def test_wire_kinds_flags_and_versions():
         (Kind.ANNOUNCEMENT, "announcement"),
         (Kind.STATE, "state"),
         (Kind.SCHEDULE, "schedule"),
+        (Kind.NOTICE, "notice"),
     ]
     assert len(Kind) == 10
     checked = codec_fields(Layout("float32", 1, 512, checked=True))[1]

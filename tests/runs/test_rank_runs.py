@@ -19,7 +19,7 @@ GOSSIP = 'aggregation.correction = "none"\naggregation.gossip_steps = 2\n'
 GLOO = 'transport.kind = "gloo"\nruntime.liveness_wall_s = 2\n'
 RING, PAIRS = (f'graph.kind = "{kind}"\n{GOSSIP}' for kind in ("ring", "random_pairs"))
 DILOCO = 'method = "diloco"\naggregation.outer_momentum = 0.1\n'
-VARIANTS = {"": RING, "-pairs": PAIRS, "-diloco": DILOCO}
+VARIANTS = {"": RING, "-pairs": PAIRS, "-diloco": DILOCO, "-calls": RING}
 FILES = {
     kind + variant: text + over
     for variant, text in VARIANTS.items()
@@ -51,8 +51,8 @@ def weights(folder, name, when):
 def check(run, folder, name):
     first = weights(folder, name, "first")
     assert first[0] == first[1] == first[2]
-    summary = run.summary
-    assert (summary.how, summary.valid, summary.rounds_of_scripts) == ("finished", True, steps_of(name))
+    summary, rounds = run.summary, (max(STEPS),) * 3 if "calls" in name else steps_of(name)
+    assert (summary.how, summary.valid, summary.rounds_of_scripts) == ("finished", True, rounds)
     assert (summary.devices_lost, summary.frames_missing_wall, summary.frames_dropped) == ((), 0, 0)
     assert summary.score_mean < 0.9
 
@@ -74,7 +74,7 @@ def test_ranks_learn_without_a_coordinator(torchrun, name):
     run = hearsay.load(folder / parent)
     check(run, folder, name)
     assert run.summary.transport == name.partition("-")[0]
-    assert (run.summary.consensus_distance == 0) == ("diloco" in name)  # a tree averages exactly
+    assert (run.summary.consensus_distance == 0) == name.endswith(("diloco", "calls"))  # exact averages
 
 
 @pytest.mark.parametrize("variant", VARIANTS)

@@ -8,7 +8,7 @@ import sys
 import traceback
 from time import process_time
 
-from tests.simulation.drawing import with_service_fault
+from tests.simulation.drawing import with_calls, with_service_fault
 from tests.simulation.invariants import applied
 from tests.simulation.runner import FLEETS, draw, simulate
 
@@ -19,6 +19,7 @@ def main(arguments=None):
     parser.add_argument("--first-seed", type=int, default=0)
     parser.add_argument("--mode", choices=FLEETS, nargs="+", default=FLEETS, help="skip the other plans")
     parser.add_argument("--service", action="store_true", help="add faults of unattended sites to each plan")
+    parser.add_argument("--calls", action="store_true", help="add collective calls and a final average")
     parser.add_argument("--stop", action="store_true", help="stop at the first failure")
     parser.add_argument("--verbose", action="store_true", help="print the transcript of each plan")
     args = parser.parse_args(arguments)
@@ -32,6 +33,7 @@ def main(arguments=None):
             continue
         num_plans += 1
         plan = with_service_fault(plan) if args.service else plan
+        plan = with_calls(plan) if args.calls else plan
         try:
             with simulate(plan) as fleet:
                 if args.verbose:
@@ -41,7 +43,7 @@ def main(arguments=None):
             if args.verbose:
                 traceback.print_exc(file=sys.stdout)
             print(f"seed {seed}: {traceback.format_exception_only(error)[0].splitlines()[0]}\n  {plan}")
-            options = "--plans 1 --verbose" + " --service" * args.service
+            options = "--plans 1 --verbose" + " --service" * args.service + " --calls" * args.calls
             print(f"  replay: {parser.prog} --first-seed {seed} {options}")
             if args.stop:
                 break

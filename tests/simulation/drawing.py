@@ -57,6 +57,13 @@ def draw_coordinated(seed, mode, methods=METHODS):
     return Plan(mode, tuple(faults), settings | ({"runtime": runtime} if runtime else {}), step_s, seed)
 
 
+def with_calls(plan):
+    """End the run with an exact average, and let scripts make collective calls."""
+    return replace(
+        plan, settings=merged(plan.settings, {"aggregation": {"final_average": True}}), has_calls=True
+    )
+
+
 def with_service_fault(plan):
     """Add a fault of unattended sites. It has its own random stream, so the rest of the plan stays."""
     random = Random(f"service {plan.seed}")  # noqa: S311

@@ -53,6 +53,8 @@ class Plan:
     step_s: float = 0.5
     """Mean duration of the local steps of a round."""
     seed: int = 0
+    has_calls: bool = False
+    """Whether scripts make collective calls after every other round."""
 
     @property
     def is_traced(self):

@@ -3,6 +3,7 @@
 from contextlib import contextmanager
 from functools import partial
 
+from tests.simulation.calls import calls_agree
 from tests.simulation.coordinated import Local, Sites
 from tests.simulation.drawing import draw_coordinated
 from tests.simulation.scripts import Scripts, draw_sites
@@ -22,4 +23,5 @@ def simulate(plan):
     """Run a plan, check all invariants, and yield its fleet for further checks."""
     with FLEETS[plan.mode].run(plan) as fleet:
         fleet.check()
+        calls_agree(fleet)
         yield fleet

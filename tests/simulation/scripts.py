@@ -15,6 +15,7 @@ from protocol.experiment.files.resolve import parse
 from protocol.host.system import set_exit_code
 from tests.simulation.coordinated import Sites
 from tests.simulation.drawing import METHODS, draw_coordinated
+from tests.simulation.kernel import running
 from tests.simulation.plan import SMALL, merged
 from tests.simulation.system import process
 
@@ -59,6 +60,10 @@ class Scripts(Sites):
                 loss.backward()
                 optimiser.step()
                 peer.step(loss)
+                if self.plan.has_calls and peer.round % 2 == 0:
+                    running.thread.compute(self.plan.step_s * self.world.random.random())  # an evaluation
+                    peer.mean(10.0**device)
+                    peer.average(exact=peer.round % 4 == 0)
 
 
 def draw_sites(seed):

@@ -8,10 +8,12 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
+from node.aggregation.collective.calls import Collective, Meeting
 from node.averager import Averager, create_averager
 from tests.simulation.kernel import Process, running
 
 _begin_round, _end_round, _end = Averager.begin_round, Averager.end_round, Averager.end
+_call = Collective.call
 
 
 @dataclass
@@ -36,6 +38,8 @@ class Life:
     averager: Averager
     began_s: float
     rounds: dict[int, Round] = field(default_factory=dict)
+    calls: dict = field(default_factory=dict)
+    """Position of a collective call -> its mean, and the model if it was an exact average."""
     model: np.ndarray | None = None
     """After its newest round."""
     has_finished: bool = False
@@ -60,6 +64,7 @@ class Truth:
             (Averager, "begin_round"): self._begin_round,
             (Averager, "end_round"): self._end_round,
             (Averager, "end"): self._end,
+            (Collective, "call"): self._call,
         }
 
     def after(self, life):
@@ -110,6 +115,21 @@ class Truth:
         drift = values - trained if averager.bias is None else averager.bias.numpy().copy()
         life.rounds[round_] = Round(thread.world.now_s, newest, bool((newest > known).any()), drift)
         thread.world.note(f"device {life.device}", f"[round {round_}: has {newest.tolist()}]")
+        return outcome
+
+    def _call(self, collective, *arguments):
+        life = next(one for one in self.lives if one.averager.collective is collective)
+        position, known = collective.reducer.position, self.newest(life.values)
+        life.has_finished &= not collective.experiment.aggregation.final_average
+        outcome = _call(collective, *arguments)
+        if isinstance(outcome, Meeting):
+            running.thread.world.note(f"device {life.device}", f"[{position}: {outcome}]")
+            life.calls[position] = outcome.mean, outcome.has_averaged and life.values.tobytes()
+            life.model, newest = life.values.copy(), self.newest(life.values)
+            life.has_finished = position.round == self._num_rounds
+            self._before[id(life.averager)] = newest, life.values[: self._num_tracers].copy()
+            if last := life.rounds.get(position.round - 1):
+                last.has_mixed |= bool((newest > known).any())
         return outcome
 
     def _end(self, averager, num_rounds, **options):

@@ -96,6 +96,7 @@ class Ether:
         self._not_started.extend(self._rng.permutation(sorted(programs)).tolist())
         with short_run() as patch, ThreadPoolExecutor(len(programs)) as pool:
             patch.setattr("node.aggregation.exchange_loop.monotonic", lambda: self.wall_s)
+            patch.setattr("node.aggregation.collective.reduction.monotonic", lambda: self.wall_s)
             lives = {one: partial(self._to_the_end, one, programs[one]) for one in sorted(programs)}
             if threads:
                 futures = {one: pool.submit(life) for one, life in lives.items()}

@@ -40,6 +40,9 @@ def train(file, *, pauses):
             peer.step(loss)
             if pauses and (peer.device, step) == (1, 1):
                 time.sleep(PAUSE_WALL_S)
+        if "calls" in (file or ""):
+            assert peer.mean(peer.device) == 1
+            peer.average(exact=True)
         peer.log(distance=(model.weight - 1).abs().mean())
     name = f"{Path(file).stem if file else 'launch'}-{peer.device}.json"
     Path(name).write_text(json.dumps({"first": first, "last": model.weight.tolist()}))

@@ -137,6 +137,11 @@ class _Line(Control):
     def say_working(self, working):
         """Say nothing: work takes no simulated time."""
 
+    finished = ()
+
+    def say_cut_off(self):
+        pass
+
     def check(self):
         pass
 

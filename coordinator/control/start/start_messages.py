@@ -4,6 +4,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
+from networkx.utils import UnionFind
+
 from coordinator.control.member import Member
 from coordinator.control.start.script_start import ScriptStart
 from coordinator.network.mixing_matrix import correction_step, step_within_delay
@@ -19,6 +21,7 @@ from protocol.link.access.rhythm import needs_all_slots
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.messages.from_coordinator import CostEstimate, Neighbour, Resume, Schedule, Start
 from protocol.wire.messages.from_device import Ready
+from protocol.wire.notice import SPARE_EDGES
 
 
 @dataclass
@@ -58,6 +61,7 @@ class StartMessages:
             or self._sizes_for_policy,
             links_change=network.rounds is not None,
             edges=self._edges,
+            ranked_edges=self._ranked_edges,
             given_edges=network.rounds.given if network.rounds else (),
             slots=self._slots,
             mean_snrs_db=self._mean_snrs_db,
@@ -78,6 +82,18 @@ class StartMessages:
         return (
             tuple(self.network.graph.edges) if are_needed and not experiment.graph.has_edges_by_round else ()
         )
+
+    @cached_property
+    def _ranked_edges(self) -> tuple[tuple[int, int], ...]:
+        aggregation, edges = self.experiment.aggregation, self.network.graph.edges(data=True)
+        if aggregation.kind == "none" or not (self.experiment.has_script or aggregation.final_average):
+            return ()
+        components: UnionFind[int] = UnionFind()
+        tree, spare = list[tuple[int, int]](), list[tuple[int, int]]()
+        for _, a, b in sorted((-min(link["mean_sinr_db"].values()), a, b) for a, b, link in edges):
+            (spare if components[a] == components[b] else tree).append((a, b))
+            components.union(a, b)
+        return (*tree, *spare[:SPARE_EDGES])
 
     @cached_property
     def _slots(self) -> tuple[int, ...]:

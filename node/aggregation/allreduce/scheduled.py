@@ -83,13 +83,17 @@ class Scheduled(Aggregator):
 
     def begin_round(self, round_: int) -> None:
         """Before an epoch's first round, report the neighbours' SNRs and follow the new schedule."""
-        if self._memories:
-            self._memories.begin_round(self._x)
+        self.restart_round(round_)
         if not round_ or not starts_epoch(self._aggregation, round_):
             return
         self._peers.end_waits(round_, self._radio.air_s, always=self._allreduce is not None)
         gains = Gains(round=round_, snr_db=self._radio.snrs_db(round_ - 1))
         self.follow(self._loop.ask_for_schedule(gains))
+
+    def restart_round(self, round_: int) -> None:
+        """Keep the model from which a compressed tree measures the change."""
+        if self._memories:
+            self._memories.begin_round(self._x)
 
     def follow(self, schedule: Schedule | None) -> None:
         """Average by a schedule from its round on; without one, gossip."""

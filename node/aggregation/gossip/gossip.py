@@ -119,6 +119,10 @@ class Gossip(Aggregator):
         if self._epoch != self._peers.epoch.number:
             self._epoch = self._peers.epoch.number
             self.method.begin_anew()
+        self.restart_round(round_)
+
+    def restart_round(self, round_: int) -> None:
+        """Let the method see the parameters before the local steps."""
         self.method.begin_round(self._x)
 
     def average(

@@ -58,6 +58,10 @@ class Role(Aggregator):
         """Keep the model from which this device trains."""
         self._begin_training(round_, is_chosen=self._peers.device in chosen(self._experiment, round_))
 
+    def restart_round(self, round_: int) -> None:
+        """Train from the present model instead."""
+        self._begin_training(round_, is_chosen=self._trains)
+
     def _begin_training(self, round_: int, *, is_chosen: bool) -> None:
         self._trains = is_chosen and not self.sits_out and not self._peers.can_catch_up(round_)
         if self._trains:

@@ -160,13 +160,9 @@ class Checks:
 
     def after_exchange(self, build: Callable[[dict[str, float]], Report]) -> str:
         """Note the average; return the `steps_hash` for the report, which `build` returns."""
-        self._expected, self._stepped, self._usual = self._probe.read(is_gathered=True), None, None
-        self._last, self._mark = _Exchange(self._own, self._expected), self._expected[self._marked]
-        self._averaged.append(hash(self._expected[self._marked].tobytes()))
-        if self._is_full:
+        self._note_average()
+        if self._is_full and self._last:
             self._earlier = [*self._earlier[-1:], self._last]
-        if not self._has_trained:
-            self._checksum = checksum(self._model.parameters)
         steps_hash, self._steps_hash, self._steps_in_round = self._steps_hash, "", 0
         if len(self._sketches) > 1:
             if self._equals_neighbours(build({}), *self._sketches):
@@ -178,6 +174,20 @@ class Checks:
         if self._is_full or self._post_hook:
             self._watch_steps(is_on=self._is_full)
         return steps_hash
+
+    def after_exact_average(self) -> None:
+        """Take the common model for the result of the last exchange."""
+        if self._last is None:
+            self.restart()
+        else:
+            self._note_average()
+
+    def _note_average(self) -> None:
+        self._expected, self._stepped, self._usual = self._probe.read(is_gathered=True), None, None
+        self._last, self._mark = _Exchange(self._own, self._expected), self._expected[self._marked]
+        self._averaged.append(hash(self._expected[self._marked].tobytes()))
+        if not self._has_trained:
+            self._checksum = checksum(self._model.parameters)
 
     def log(self, metrics: dict[str, float]) -> None:
         """Note which model these metrics are of."""
@@ -199,22 +209,15 @@ class Checks:
     def end(self, *, is_stopped: bool) -> tuple[dict[str, float], dict[str, int]]:
         """Check the final model; return its metrics if it was restored, and `Report.scored_after`."""
         self._check_all(has_ended=True)
-        model, sample = self._identify(), self._probe.read()
-        steps = f"a multiple of training.local_steps = {self._experiment.training.nominal_local_steps}"
-        expected, restored = sample.copy(), None
+        model, (restored, names) = self._identify(), self.find_other_weights()
         self._averages &= not is_stopped  # a stop may come amid a step or an exchange
-        if self._last and self._mark is not None:
-            expected[self._marked] = mark = on_host(self._mark)
-            expected = expected if self._steps_in_round else self._last.average
-            unlogged = _Logged({}, drifts=False) if model in self._averaged else None
-            restored = self._logged.get(model, unlogged) if model != hash(mark.tobytes()) else None
         if restored and restored.drifts:
             self._warn(
                 "the saved model is an earlier one from within a round, and may lean towards the device's "
-                f"own data; choose the best model only after {steps} steps (eval_steps and save_steps of a "
-                "Trainer)"
+                "own data; call peer.average() before each evaluation, or evaluate only after a multiple of "
+                f"training.local_steps = {self._experiment.training.nominal_local_steps} steps"
             )
-        elif not restored and (names := self._replaced(sample, expected, range(len(sample)))):
+        elif names:
             self._warn(
                 f"{'the model' if self._steps_in_round else names}: overwritten after the last exchange, so "
                 "the saved model is not the average; load other weights only after leaving the run"
@@ -222,7 +225,7 @@ class Checks:
         elif not restored and (self._steps_in_round or self._mark is None) and self._drifts():
             self._warn(
                 "the last steps were not averaged, so the saved model leans towards the device's own data; "
-                f"take {steps} steps, each followed by peer.step()"
+                "call peer.step() after each step, and peer.average() on all devices after the last one"
             )
         metrics = restored.metrics if restored else {}
         # The marked values may stand still, as in a layer that was frozen or in a large embedding.
@@ -233,6 +236,17 @@ class Checks:
             if (of != model or step < recent) and name not in metrics
         }
         return metrics, others
+
+    def find_other_weights(self) -> tuple[_Logged | None, str]:
+        """Return the earlier model that the script has restored, or else the overwritten tensors."""
+        model, sample = self._identify(), self._probe.read()
+        expected, restored = sample.copy(), None
+        if self._last and self._mark is not None:
+            expected[self._marked] = mark = on_host(self._mark)
+            expected = expected if self._steps_in_round else self._last.average
+            unlogged = _Logged({}, drifts=False) if model in self._averaged else None
+            restored = self._logged.get(model, unlogged) if model != hash(mark.tobytes()) else None
+        return restored, "" if restored else self._replaced(sample, expected, range(len(sample)))
 
     def _identify(self) -> int:
         return hash(on_host(self._probe.read_row(self._marked)).tobytes())

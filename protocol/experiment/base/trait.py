@@ -25,6 +25,8 @@ class Trait(Enum):
     SAME_ROUND = "synchronous rounds", Reason.NOT_IMPLEMENTED
     PACKETS = "digital packets", Reason.PHYSICS
     KEEPS_MEAN = "symmetric mixing", Reason.MATHEMATICS
+    PLAIN_MEAN = "a mean in which every device is trusted", Reason.DEFINITION
+    LASTING_LINKS = "links that can be used at any time", Reason.PHYSICS
     WHOLE_MODEL = "the same parameters in every frame", Reason.NOT_IMPLEMENTED
     EVEN_TURNS = "parameters that are exchanged equally often", Reason.DIVERGENCE
     STEADY_SGD = "local SGD steps of constant length", Reason.MATHEMATICS

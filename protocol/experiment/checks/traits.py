@@ -74,6 +74,12 @@ MEAN_MODEL = Part(
     '"all" or to a number of devices',
     needs=(T.ONE_MODEL, T.UPLOADS, T.COMMON_TEST, T.GATHERING),
 )
+EXACT_AVERAGE = Part(
+    "aggregation.final_average and aggregation.kind != none",
+    "false",
+    needs=(T.PLAIN_MEAN, T.PACKETS, T.TWO_WAY, T.LASTING_LINKS, T.SNRS, T.ALL_STAY),
+    because={T.SNRS: Reason.NOT_IMPLEMENTED},
+)
 SCRIPT = Part(
     "training.loop = script",
     "built_in",
@@ -96,6 +102,7 @@ PARTS: tuple[Part, ...] = (
     Part(_DEADLINE, needs=(T.SAME_ROUND, T.ONE_SERVER, T.AIR_TIME), breaks=(T.POLLING,)),
     # Without ACKs, only one end drops a late frame.
     Part(f"{_DEADLINE} and radio.kind = ideal", breaks=(T.KEEPS_MEAN,)),
+    EXACT_AVERAGE,
     # Servers
     Part(
         "aggregation.kind = server",
@@ -157,6 +164,7 @@ PARTS: tuple[Part, ...] = (
     ),
     Part("graph.kind = star and devices != 1|2", "ring", breaks=(T.REGULAR,)),
     # Traces and mobility
+    Part("graph.kind = contacts|in_range", "a static graph", breaks=(T.LASTING_LINKS,), only=_CHANGING),
     Part("graph.kind = trace", "star", needs=(T.ONE_SERVER,)),
     Part("trace.links and graph.kind = trace", breaks=(T.MOVING_LINKS,)),
     Part("trace.contacts and graph.kind = contacts", breaks=(T.MOVING_LINKS, T.POSITIONS)),
@@ -164,7 +172,7 @@ PARTS: tuple[Part, ...] = (
     Part(
         "trace.presence = recorded and mobility.kind = trace",
         "always",
-        breaks=(T.FIXED_LINKS,),
+        breaks=(T.FIXED_LINKS, T.LASTING_LINKS),
         only=_CHANGING,
     ),
     Part("mobility.kind", needs=(T.MOVING_LINKS,), breaks=(T.FIXED_POSITIONS,)),
@@ -183,12 +191,12 @@ PARTS: tuple[Part, ...] = (
     # Methods and rules
     *_rows("aggregation.method", METHOD_SPECS, "mixing").values(),
     Part("aggregation.rule = weighted_mean"),
-    Part(f"{IS_ROBUST}|custom", "weighted_mean", needs=(T.MIXING,), breaks=(T.KEEPS_MEAN,)),
+    Part(f"{IS_ROBUST}|custom", "weighted_mean", needs=(T.MIXING,), breaks=(T.KEEPS_MEAN, T.PLAIN_MEAN)),
     # Attacks; false labels are only other data
     Part(
         f"attack.kind = {'|'.join(STRENGTHS)}",
         needs=(T.OWN_MESSAGES, T.MIXING),
-        breaks=(T.KEEPS_MEAN,),
+        breaks=(T.KEEPS_MEAN, T.PLAIN_MEAN),
         remedy="leave out attack",
     ),
     Part("attack.kind = alie", "noise", needs=(T.OVERHEARD,)),

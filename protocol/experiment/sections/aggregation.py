@@ -141,6 +141,9 @@ class Aggregation(Section):
     step_exponent: Annotated[float, Field(ge=0, le=1), When("step_decay_rounds != inf")] = 0.75
     """Exponent of the decay. Above 0.5, the effect of noise of constant power vanishes; up to 1, gossip still
     reaches consensus."""
+    final_average: bool = False
+    """Whether the run ends with an exact average, which leaves all living devices with the same model. It is
+    sent as float32 along a spanning tree, and lost packets are retransmitted and charged."""
 
     @property
     def method_spec(self) -> MethodSpec:

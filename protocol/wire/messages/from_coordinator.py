@@ -235,6 +235,8 @@ class Start(Message):
     """Whether `neighbours` are only the possible ones; protocol/topology/ has those of a round."""
     edges: tuple[tuple[NonNegativeInt, NonNegativeInt], ...] = ()
     """All edges of a graph that changes only by sleep, or of a fixed one with random access."""
+    ranked_edges: tuple[tuple[NonNegativeInt, NonNegativeInt], ...] = ()
+    """For collective calls: the edges of a spanning tree, and then spare ones; the best links come first."""
     given_edges: tuple[tuple[NonNegativeInt, NonNegativeInt, float | None], ...] = ()
     """If links change: the edges of a user's fixed graph, if they have weights or directions."""
     slots: tuple[NonNegativeInt, ...] = ()

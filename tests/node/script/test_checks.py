@@ -61,7 +61,7 @@ class Script:
             with StandIn() if processor == GPU else nullcontext():
                 it = cls(device, processor)
                 with join(it.joined, it.optimiser) as it.peer:
-                    for step in range(1, cls.num_steps + 1):
+                    for step in range(1, it.num_steps + 1):
                         it.peer.step(it.train(step))
                         with torch.no_grad():
                             it.after(step)
@@ -225,7 +225,15 @@ class MoreSteps(Script):
     num_steps = 23
 
 
-class MoreIidSteps(MoreSteps):
+class StepsAlone(Script):
+    """Device 0 leaves at a whole round, while the other still has a whole one before it."""
+
+    def create(self):
+        self.num_steps = 27 if self.device else 20
+        return super().create()
+
+
+class MoreIidSteps(StepsAlone):
     def labels(self):
         return torch.arange(16) % 4
 
@@ -283,7 +291,7 @@ FAULTS = {
     EmaAtEnd: "overwritten after the last exchange",
     EmaWithinRound: "overwritten after the last exchange",
     BestWithinRound: "an earlier one from within a round",
-    MoreSteps: "the last steps were not averaged",
+    StepsAlone: "the last steps were not averaged",
     SameBatches: IDENTICAL_STEPS,
 }
 
@@ -302,7 +310,18 @@ def test_gpu_gives_the_same_warnings(script):
 
 @pytest.mark.parametrize(
     "script",
-    [HeadInList, ByHand, MoreIidSteps, WarmUp, Constrained, NormsAndCaches, Bfloat16, UnloggedBest, Langevin],
+    [
+        HeadInList,
+        ByHand,
+        MoreSteps,
+        MoreIidSteps,
+        WarmUp,
+        Constrained,
+        NormsAndCaches,
+        Bfloat16,
+        UnloggedBest,
+        Langevin,
+    ],
 )
 def test_ordinary_script_gets_none(script):
     run = script.run()

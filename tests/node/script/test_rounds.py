@@ -247,7 +247,7 @@ def test_measured_computing_charges_the_processor_time_of_each_round(has_script)
 def test_loops_of_unequal_length_end_without_a_timeout_and_metrics_belong_to_the_last_round():
     def script(device):
         with join(model := seeded_mlp(device), optimiser := sgd(model)) as peer:
-            train(peer, model, optimiser, device, range(3 + 4 * device))
+            train(peer, model, optimiser, device, range(2 + 4 * device))
             peer.log(accuracy=torch.tensor(0.5), loss=7)
 
     run = rehearse(scripted(), script=script)

@@ -61,6 +61,8 @@ class AsyncSender(SenderState):
     """Round of its newest frame that has arrived by the simulated clock."""
     repeated: int = -1
     """After an interruption: round up to which it repeats frames that had arrived before."""
+    paused: int = 0
+    """Round in which it waits in a collective call, with its clock stopped."""
     frames: deque[WholeFrame] = field(default_factory=deque)
     """Newer frames, in order: received by the host, but not yet arrived by the simulated clock."""
     attempts: list[Frame] = field(default_factory=list)
@@ -213,6 +215,10 @@ class AsyncInbox:
         for sender in self._senders.values():
             sender.taken = self._oldest - 1
 
+    def pause(self, device: int, round_: int) -> None:
+        """In earlier rounds, stop waiting for the clock of a neighbour that waits in a collective call."""
+        self._senders[device].paused = round_
+
     def is_dead(self, device: int) -> bool:
         """Return whether a neighbour is dead, or had left before this device's last round ended."""
         return self._senders[device].dead or self._senders[device].left_air_s < self._air_s
@@ -240,7 +246,7 @@ class AsyncInbox:
         return self._round - self._staleness_rounds
 
     def _may_send(self, sender: AsyncSender) -> bool:
-        gone = sender.dead or sender.silent or sender.left_air_s < inf
+        gone = sender.dead or sender.silent or sender.left_air_s < inf or self._round < sender.paused
         return not gone and sender.round < self._last_round
 
     def _of_round(self) -> Iterable[AsyncSender]:

@@ -1,0 +1,1 @@
+"""Collective calls: means of numbers and models on which all devices agree."""

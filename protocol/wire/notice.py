@@ -1,0 +1,81 @@
+"""Notices: the payloads of the frames of collective calls. docs/developers/wire.md has the layout."""
+
+import struct
+from enum import IntEnum
+from typing import NamedTuple
+
+import numpy as np
+
+from protocol.arrays import Bytes
+from protocol.errors import FrameError
+
+SPARE_EDGES = 4096
+"""Edges that devices know beside those of a spanning tree, to route around lost devices."""
+MAX_NOTICE_BYTES = 4096
+"""Size of a notice without a model, for any number of devices."""
+NO_VALUES = np.empty(0, dtype=np.uint8)
+_FIELDS = struct.Struct("<IBBB?Q")
+
+
+class Position(NamedTuple):
+    """Identifies a reduction: the next round to end, the call within that round, and its stage."""
+
+    round: int
+    call: int = 0
+    stage: int = 0
+
+
+class Status(IntEnum):
+    """What the sender of a notice does in a reduction."""
+
+    WAITING = 1
+    """It takes part; a notice for its parent has the values of its subtree."""
+    RESULT = 2
+    COMING = 3
+    """It has not reached the position."""
+    PASSED = 4
+    """It has begun the exchange of that round instead."""
+    ABSENT = 5
+    """It cannot take part, and must not be awaited."""
+
+
+class Activity(IntEnum):
+    """Tells a script that has finished at a whole round whether its neighbour still needs it."""
+
+    TRAINING = 1
+    FINISHED = 2
+    COLLECTIVE = 3
+    """It has made a call, or ended a round early."""
+
+
+class Notice(NamedTuple):
+    """A message between neighbours about one reduction."""
+
+    position: Position
+    status: Status
+    activity: Activity = Activity.COLLECTIVE
+    is_missing: bool = False
+    """Whether the sender has long been waiting for the receiver's values."""
+    cut: int = 0
+    """A bit for each of `Start.ranked_edges` that cannot be used."""
+    values: Bytes = NO_VALUES
+
+    def pack(self) -> Bytes:
+        """Return the payload; the round is in the header of its frame."""
+        cut = self.cut.to_bytes(-(-self.cut.bit_length() // 64) * 8, "little")
+        fields = _FIELDS.pack(*self.position[1:], self.status, self.activity, self.is_missing, len(cut))
+        return np.concatenate((np.frombuffer(fields + cut, dtype=np.uint8), self.values))
+
+
+def parse_notice(round_: int, payload: Bytes) -> Notice:
+    """Return the notice in a payload, without copying its values; raises FrameError."""
+    try:
+        call, stage, status, activity, is_missing, cut_bytes = _FIELDS.unpack_from(payload.data)
+        head = Position(round_, call, stage), Status(status), Activity(activity)
+    except (struct.error, ValueError) as error:
+        raise FrameError("not a notice") from error
+    if (end := _FIELDS.size + cut_bytes) > min(len(payload), MAX_NOTICE_BYTES):
+        raise FrameError("not a notice")
+    return Notice(
+        *head, is_missing, int.from_bytes(payload[_FIELDS.size : end].data, "little"), payload[end:]
+    )
