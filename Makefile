@@ -1,6 +1,7 @@
 # make demo       install, then run the quickstart: eight devices learn together over a radio
 # make test       all tests but the long ones
 # make test-long  the long tests: statistics of many runs, benchmarks, whole pages
+# make test-gpu   the tests that need GPUs, and the benchmark of large models; MILLIONS=20 for a smaller one
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
 # make check      formatter, linter, types, import contracts, Dockerfile, scripts of the page
 # make simulate   1,000 seeded plans of faults in one process: up to 15 minutes
@@ -18,6 +19,7 @@ VENV := .venv
 CONDA ?= micromamba
 ENVS ?= $(VENV)
 LONG ?= long
+MILLIONS ?= 100
 # Options of pytest that select files for test-long.
 LONG_FILES ?=
 # One worker more than cores: tests that start processes often wait.
@@ -31,7 +33,7 @@ PYTEST := $(BIN)/pytest --disable-plugin-autoload -p xdist -p timeout -p hypothe
 PRINT_PACKAGES := import sysconfig; print(sysconfig.get_path("purelib"))
 PRINT_METHODS := from protocol.experiment.files.methods import METHODS; print(*METHODS, sep=",")
 
-.PHONY: demo test test-long test-versions check simulate chaos reproduce methods picture docs bench flower peers clean
+.PHONY: demo test test-long test-gpu test-versions check simulate chaos reproduce methods picture docs bench flower peers clean
 
 demo: $(VENV)/node.installed
 	$(BIN)/hearsay run experiments/quickstart.toml
@@ -44,6 +46,10 @@ test: $(VENV)/dev.installed
 
 test-long: $(VENV)/dev.installed
 	$(PYTEST) -m "$(LONG)" --numprocesses $(TEST_WORKERS) --dist worksteal --durations 20 $(LONG_FILES)
+
+test-gpu: $(VENV)/dev.installed
+	$(PYTEST) -m gpu -rfEs
+	$(BIN)/python -m benchmarks.large_models --millions $(MILLIONS)
 
 test-versions: $(ENVS)/conda/bin/uv $(ENVS)/lowest/bin/uv
 	tests/tools/quickstart.sh $(ENVS)/conda
