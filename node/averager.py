@@ -16,6 +16,7 @@ from node.aggregation.collective.reduction import Reducer
 from node.aggregation.correction import Corrector, create_corrector
 from node.aggregation.create import OnConnected, create_aggregator
 from node.aggregation.exchanged_part import ExchangedPart
+from node.aggregation.gossip.gossip import Gossip
 from node.aggregation.server.scaffold import create_scaffold
 from node.control.heartbeats import Heartbeats
 from node.control.supervisor import NewsFeed, Supervisor
@@ -249,6 +250,8 @@ def create_averager(
         corrector = Corrector(lambda: scaffold, 1.0)
     else:
         corrector = create_corrector(experiment, start.correction_step, part.interval_rounds, num_samples)
+        if type(aggregator) is Gossip and part.values is model.x and len(model.x) == len(model.parameters):
+            aggregator.correct_while_mixing(corrector)
     reducer, share = Reducer(experiment, start.ranked_edges, peers, membership, control), 1
     if num_servers := experiment.aggregation.num_servers:  # other weights have scaled the updates already
         share = weight_in_mean(experiment, device, start.num_samples) if device < num_servers else 0

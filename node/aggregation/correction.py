@@ -84,6 +84,12 @@ class ExactDiffusion(Correction):
         self.bias = moved if self.bias is None else self.bias.add_(moved)
         return u
 
+    def after_piece(self, y: torch.Tensor, u: torch.Tensor, scale: float, start: int, size: int) -> None:
+        """Do the same for a piece from index start on, of vectors with size values."""
+        if self.bias is None:
+            self.bias = y.new_full((size,), -0.0)  # adding to it keeps even the sign of a zero
+        self.bias[start : start + y.numel()].add_(y.sub_(u).mul_(self._beta / scale))
+
 
 class QuasiGlobal(Correction):
     """Quasi-global momentum: of the step that local steps and mixing have made together.
@@ -175,6 +181,17 @@ class Corrector:
         self._create = create
         self._correction = create()
         self._scale = scale
+        self._in_pieces = False
+
+    def switch_to_pieces(self) -> bool:
+        """Let `correct_piece_` replace `correct_` if the correction allows it; return whether it does."""
+        self._in_pieces = type(self._correction) is ExactDiffusion
+        return self._in_pieces
+
+    def correct_piece_(self, y: torch.Tensor, u: torch.Tensor, start: int, size: int) -> None:
+        """Take a piece of size parameters, before mixing (y, overwritten) and after it (u)."""
+        assert isinstance(self._correction, ExactDiffusion)
+        self._correction.after_piece(y, u, self._scale, start, size)
 
     def begin_anew(self) -> None:
         """Forget all biases."""
@@ -200,11 +217,11 @@ class Corrector:
 
     def copy(self, x: torch.Tensor) -> torch.Tensor:
         """Return a copy of x if it is needed, else x itself."""
-        return x if self._correction is None else x.clone()
+        return x if self._correction is None or self._in_pieces else x.clone()
 
     def correct_(self, u: torch.Tensor, x: torch.Tensor, y: torch.Tensor) -> None:
         """Correct the mixed parameters u in place; x, y: parameters before and after the local steps."""
-        if self._correction is not None:
+        if self._correction is not None and not self._in_pieces:
             corrected = self._correction.after(x, y, u, self._scale)
             if corrected is not u:
                 u.copy_(corrected)

@@ -21,7 +21,9 @@ from node.aggregation.gossip.ideal import IdealExchange, needs_link_layer
 from node.aggregation.gossip.link_memories import LinkMemoryExchange
 from node.aggregation.methods.choice import create_method
 from node.aggregation.methods.method import Method, create_accumulator
+from node.aggregation.methods.weighted_mean import WeightedMean
 from node.aggregation.mixing import WeightedSum
+from node.aggregation.piecewise import PiecewiseSum, mixes_in_pieces
 from node.aggregation.server.links import ServerLinks
 from node.aggregation.server.role import Role
 from node.aggregation.server.roles import Learner, create_phases
@@ -111,6 +113,8 @@ def create_aggregator(
     def begin(peers: Peers[Inbox]) -> tuple[Membership, ExchangeLoop, Method, WeightedSum]:
         membership, loop = connect(peers)
         method = create_method(experiment, welcome.device, layout, x, num_statistics)
+        if type(method) is WeightedMean and mixes_in_pieces(experiment, layout, x):
+            return membership, loop, method, PiecewiseSum(layout, x)
         return membership, loop, method, create_accumulator(method, layout, x, radio.row.weights)
 
     if aggregation.kind == "server":

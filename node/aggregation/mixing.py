@@ -78,14 +78,14 @@ class WeightedSum:
         else:
             self.add_(xj, weight, self._all)
 
-    def _add_partner_(self) -> None:
+    def _add_deferred_(self) -> None:
         partner, self._partner = self._partner, None
         if partner is not None:
             self.add_(partner, 0.5, self._all)
 
     def add_(self, xj: torch.Tensor, weight: float, intact: Mask) -> None:
         """Add a neighbour's intact packets: s += w x_j and m += w, packet by packet."""
-        self._add_partner_()
+        self._add_deferred_()
         num_intact = np.count_nonzero(intact)
         if not num_intact:
             return
@@ -127,12 +127,12 @@ class WeightedSum:
 
     def total(self) -> torch.Tensor:
         """Return a copy of s, shape (num_values,)."""
-        self._add_partner_()
+        self._add_deferred_()
         return torch.zeros_like(self.s) if self._empty else self.s.clone()
 
     def mean(self) -> torch.Tensor:
         """Return s / m, shape (num_values,); NaN for packets that have no weight."""
-        self._add_partner_()
+        self._add_deferred_()
         masses = np.where(self.m > 0, self.m, np.float32("nan"))
         return self.s / spread(bring(masses, self.s.device), self._layout)
 
@@ -145,7 +145,7 @@ class WeightedSum:
             # One pass, with the same bits but for subnormal numbers; `lerp_` rounds differently.
             x.unsqueeze(0).addr_(self._one, self._partner, beta=0.5, alpha=0.5)
             return
-        self._add_partner_()
+        self._add_deferred_()
         if self._empty:
             return
         if step != 1:

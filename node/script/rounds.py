@@ -68,7 +68,11 @@ class ScriptRounds:
         self._num_steps = experiment.training.nominal_local_steps
         self._has_bias = experiment.correction != "none" or experiment.aggregation.method != "mixing"
         self._hook = BiasHook(model, optimisers if self._has_bias else (), self._num_steps)
-        is_plain = experiment.correction in ("none", "exact_diffusion") and experiment.has_plain_messages
+        aggregation = experiment.aggregation
+        only_mixes = aggregation.kind == "gossip" and aggregation.method == "mixing" and not experiment.attack
+        is_plain = experiment.correction in ("none", "exact_diffusion") and (
+            only_mixes or experiment.has_plain_messages
+        )
         self._needs_start = (
             not is_plain
             or weight != 1

@@ -9,9 +9,11 @@ from typing import NamedTuple, Protocol, cast
 import torch
 
 from node.aggregation.aggregator import Aggregator, Outcome
+from node.aggregation.correction import Corrector
 from node.aggregation.exchange_loop import Exchange, ExchangeLoop
 from node.aggregation.methods.method import Answers, GossipStep, Message, Method, placeholder
 from node.aggregation.mixing import WeightedSum, mixing_step
+from node.aggregation.piecewise import PiecewiseSum
 from node.host.checkpoint import State, Stateful
 from node.peers.inbox import Inbox
 from node.peers.neighbours import Peers
@@ -109,6 +111,12 @@ class Gossip(Aggregator):
         self._exchange.load_state_dict(state)
         if "method" in state:
             self.method.load_state_dict(state["method"])
+
+    def correct_while_mixing(self, corrector: Corrector) -> None:
+        """Apply a correction of all of x during the mixing, where that saves a copy of x."""
+        mixes_once = self._aggregation.gossip_steps == 1
+        if isinstance(self._arrived, PiecewiseSum) and mixes_once and corrector.switch_to_pieces():
+            self._arrived.corrector = corrector
 
     def begin_round(self, round_: int) -> None:
         """Find the neighbours of the round, and let the method see the parameters before the local steps."""

@@ -25,7 +25,7 @@ BLOCK_VALUES = 256
 STEP_OVER_RMS = {1: 1.596, 2: 0.996, 4: 0.335}
 _SIDE = 16
 _H16 = reduce(np.kron, [np.array([[1, 1], [1, -1]], dtype=np.float32)] * 4)
-_BATCH_BLOCKS = 192
+_BATCH_BLOCKS = 384
 """Blocks that pass all stages together, so that they stay in the processor's cache."""
 _OPERATIONS = 4 * _SIDE + 6
 """Per number, in either direction: two products with a 16 x 16 matrix, and six passes."""
@@ -126,7 +126,7 @@ class RotatedLayout(DifferenceLayout):
                 steps = _from_bfloat16(scales[blocks]) * np.float32(32 * _SIDE)
                 d *= (1 / np.where(steps > 0, steps, np.float32(1)))[:, None]
                 d += np.float32(num_levels / 2)
-                body[blocks] = _pack(np.clip(d, 0, num_levels - 1, out=d).astype(np.uint8), self.bits)
+                body[blocks] = _pack(d.clip(0, num_levels - 1, out=d).astype(np.uint8), self.bits)
         self.trailers(payload)["scale"] = scales.reshape(self.num_packets, -1)
 
     def expand(self, payload: Bytes, memory: Float32s, drawn: Drawn, out: Float32s) -> None:
@@ -138,11 +138,12 @@ class RotatedLayout(DifferenceLayout):
             for blocks, values in self._batches():
                 q, spare = room[:, : blocks.stop - blocks.start]
                 levels = q.reshape(len(q), self._block_bytes, -1)
-                np.take(_levels(self.bits), body[blocks], axis=0, out=levels, mode="wrap")
+                _levels(self.bits).take(body[blocks], axis=0, out=levels, mode="wrap")
                 _hadamard_(q, spare)
                 q *= drawn[: len(q)]
                 q *= scales[blocks, None]
-                np.add(memory[values], q.reshape(-1), out=out[values])
+                flat = q.reshape(-1)
+                out[values] = np.add(memory[values], flat, out=flat)  # only a copy writes without reading
 
     def _batches(self) -> list[tuple[slice, slice]]:
         """Return the blocks of each batch, and their numbers."""

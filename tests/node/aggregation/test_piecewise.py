@@ -1,0 +1,59 @@
+"""Mixing in pieces has the bits of mixing whole vectors, and needs no vector of its own."""
+
+import pytest
+import torch
+
+from hearsay import join
+from node.aggregation import piecewise
+from node.aggregation.correction import ExactDiffusion
+from node.aggregation.mixing import WeightedSum
+from node.host.checkpoint import from_plain_state
+from tests.support.rank_rehearsal import assert_same
+from tests.support.rehearsal import experiment_of, rehearse, scripted
+
+CODEC = {"kind": "rotated", "packet_bytes": 80}
+IDEAL = {"rounds": 4, "model": {"hidden": [50]}, "codec": CODEC, "radio": {"kind": "ideal"}}
+CORRECTED = {"correction": "exact_diffusion"}
+ARQ = {"arq": "selective_repeat", "max_attempts": 2, "snr": "given", "snr_db": 16.0, "modulation": "qpsk"}
+
+
+def use_pieces(monkeypatch):
+    monkeypatch.setattr(piecewise, "MIN_VALUES", 0)
+    monkeypatch.setattr(piecewise, "PIECE_VALUES", 128)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {"aggregation": CORRECTED | {"step": 0.7}, "graph": {"kind": "star"}},
+        {"aggregation": CORRECTED | {"gossip_steps": 2}},
+        {"aggregation": CORRECTED, "radio": ARQ, "rounds": 8},
+        {"aggregation": {"correction": "quasi_global"}},
+    ],
+    ids=str,
+)
+def test_pieces_change_no_bit(monkeypatch, changes):
+    experiment = experiment_of(**IDEAL | changes)
+    expected = rehearse(experiment)
+    use_pieces(monkeypatch)
+    assert_same(rehearse(experiment), expected)
+
+
+def test_resumed_run_without_losses_needs_neither_sum_nor_copy(monkeypatch):
+    experiment = experiment_of(**IDEAL, aggregation=CORRECTED)
+    expected = rehearse(experiment, checkpoint_every=2)
+    use_pieces(monkeypatch)
+    monkeypatch.delattr(WeightedSum, "mix_")
+    monkeypatch.setattr(ExactDiffusion, "after", None)
+    assert_same(rehearse(experiment, resumes=(expected, 2)), expected, first_round=2)
+
+
+def test_script_keeps_no_copy_of_the_start_of_a_round():
+    starts = []
+
+    def script(_):
+        with join(model := torch.nn.Linear(2, 2)) as peer:
+            starts.append(from_plain_state(peer.state_dict(), model.weight.device)["start"])
+
+    rehearse(scripted(codec=CODEC), script=script)
+    assert starts == [None] * 3
