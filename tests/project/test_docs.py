@@ -200,7 +200,7 @@ def test_wire_kinds_flags_and_versions():
         (Kind.SCHEDULE, "schedule"),
         (Kind.NOTICE, "notice"),
     ]
-    assert len(Kind) == 10
+    assert len(Kind) == 11
     checked = codec_fields(Layout("float32", 1, 512, checked=True))[1]
     flags = {
         "checked": checked,
