@@ -56,6 +56,8 @@ class History(Attendance):
         self.device_warnings = DeviceWarnings()
         self.scored_after: dict[int, dict[str, int]] = {}
         """Device -> this field of its last report."""
+        self.idle_rounds = Counter[int]()
+        """Device -> the rounds since its last local step."""
         self.incarnations = Counter[int]()
         """Incarnation of each device, 0 for the first."""
         self.arrivals: dict[int, int] = {}
@@ -165,6 +167,7 @@ class History(Attendance):
         if report.steps_hash:
             self.device_warnings.compare_steps(report.device, report.steps_hash)
         self.scored_after[report.device] = report.scored_after
+        self.idle_rounds[report.device] = (self.idle_rounds[report.device] + 1) * (report.local_steps == 0)
         self.influence.add(report.device, report.round, report.sources)
         self.round_wall_s.add(report.wall_s)
         if report.classes:

@@ -108,7 +108,7 @@ def _rounds_without_server(run: History, experiment: Experiment) -> tuple[str, .
     }
     return tuple(
         f"the loop of device {device}, the server, ended after {rounds} of {run.num_rounds} rounds, so later "
-        f"steps of the others were lost; give it the longest loop"
+        f"steps of the others were lost; call peer.average() after each loop, or give it the longest loop"
         for device, rounds in ends.items()
         if rounds < run.num_rounds
     )
@@ -116,7 +116,8 @@ def _rounds_without_server(run: History, experiment: Experiment) -> tuple[str, .
 
 def _rounds_alone(run: History, experiment: Experiment) -> tuple[str, ...]:
     """Warn if one script has trained for long after all others had ended."""
-    *others, (longest, device) = sorted((r, d) for d, r in run.finished.items()) or [(0, 0)]
+    ends = sorted((rounds - run.idle_rounds[device], device) for device, rounds in run.finished.items())
+    *others, (longest, device) = ends or [(0, 0)]
     alone = longest - others[-1][0] if others else 0
     if not experiment.aggregation.is_peer_to_peer or alone <= max(1, MAX_SHARE_ALONE * longest):
         return ()

@@ -108,7 +108,7 @@ class Collective:
         return result
 
     def _place_in(self, result: Notice) -> Place:
-        """Return this device's place in a reduction; warn of devices behind those that have ended."""
+        """Return this device's place in a reduction; warn of devices that it has missed."""
         edges, place = self.reducer.edges, self.reducer.place(self.device, result.cut)
         if result.cut and not self._has_warned:
             near = {end for edge in edges if not place.members.isdisjoint(edge) for end in edge}
@@ -118,6 +118,12 @@ class Collective:
                     f"a common mean or model could not reach device {min(beyond)}, since the devices in "
                     "between had finished or were lost; set aggregation.final_average = true to keep "
                     "finished ones in the run, or use a denser graph"
+                )
+            elif silent := self.reducer.silent - place.members:
+                self._has_warned = True
+                warn(
+                    f"a common mean or model left out device {min(silent)}, which was restarting or did not "
+                    "answer, so its result may differ; check its link, or raise runtime.liveness_wall_s"
                 )
         return place
 

@@ -63,6 +63,12 @@ class Reducer:
         self._results: dict[Position, Notice] = {}
         peers.on_notice = self._receive
 
+    @property
+    def silent(self) -> set[int]:
+        """Neighbours that are left out, although they are not known to have ended."""
+        peers = self._peers
+        return {device for device in peers.unheard - peers.left if not peers.inbox.is_dead(device)}
+
     def move_to(self, position: Position) -> None:
         """Go to the next reduction, and answer the neighbours that wait in earlier ones."""
         self.position = position
@@ -89,6 +95,7 @@ class Reducer:
         is_lockstep = not (self._experiment.links_change or self._experiment.aggregation.staleness_rounds)
         round_ = self.position.round if is_lockstep else 2**32
         heard_s, looked_s, received_s, quiet_s = dict.fromkeys(self._bits, 0.0), 0.0, 0.0, 0.0
+        advanced()  # frequent calls may keep a script's heartbeat thread from running
         self._membership.handle_news()
         peers.drain()
         while (outcome := advance()) is None:

@@ -78,6 +78,15 @@ def test_a_script_that_trains_alone_for_long_gets_a_warning(lengths, warns, tmp_
     assert ["device 1 trained alone for its last 2" in one for one in warnings] == [True] * warns
 
 
+def test_a_script_that_only_follows_the_rounds_is_no_company(tmp_path):
+    events = [
+        e.model_copy(update={"local_steps": 0}) if e.kind == "report" and e.round > 1 > e.device else e
+        for e in run_of([{}] * 4, [{}] * 4)
+    ]
+    [warning] = summarise(history(events), SCRIPTS, [], tmp_path).warnings
+    assert "device 1 trained alone for its last 2" in warning
+
+
 @pytest.mark.parametrize(
     ("names", "score"),
     [

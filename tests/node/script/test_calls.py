@@ -298,6 +298,16 @@ def test_lost_notices_are_repeated_or_take_another_route(lost):
     assert are_equal(done.models)
 
 
+def test_a_device_that_does_not_answer_is_left_out_with_a_warning():
+    def lets_through(sender, receiver, header):
+        return header.kind is not Kind.NOTICE or 2 not in (sender, receiver)
+
+    sections = PLAIN | {"runtime": {"liveness_wall_s": 2}}
+    done = run(lambda it: it.peer.mean(it.device), sections, lets_through=lets_through)
+    assert done.results == [0.5, 0.5, 2]
+    assert sum("left out device 2" in line for line in done.warnings) == 2
+
+
 def test_a_diverged_model_is_left_out_but_a_diverged_number_is_not():
     def body(it):
         it.model.weight.data.fill_(value := [1, nan, 2][it.device])
