@@ -139,7 +139,7 @@ class Peer:
             **metrics: Numbers by name. A vector `recall` is recorded as `recall/0`, `recall/1` and so on.
         """
         if self._rounds is not None:
-            with _explained():
+            with explained():
                 self._open().log(metrics)
 
     def state_dict(self) -> dict[str, Any]:
@@ -187,7 +187,7 @@ class Peer:
         """Leave the run; after an exception, the other devices continue without this one."""
         self._is_closed = True
         atexit.unregister(self._close_at_exit)
-        with _explained():
+        with explained():
             try:
                 self._stack.__exit__(kind, error, traceback)
             except EndedAlone as alone:  # the rest of the script still runs, and may save its results
@@ -210,7 +210,7 @@ class Peer:
     def _end_with(self, error: HearsayError) -> None:
         """Leave at once, since a script without a `with` block may catch the error, or exit by it."""
         self.__exit__(type(error), error, error.__traceback__)
-        with _explained():
+        with explained():
             raise error
 
     def _close_at_exit(self) -> None:
@@ -268,7 +268,7 @@ def join(
             ends with one line and exit code 2.
     """
     peer, terminated = Peer(), Event()
-    with _explained():
+    with explained():
         with _without_collections():
             opened = _find_run(
                 None if file is None else Path(file), terminated, folder, secret, insecure=insecure
@@ -315,7 +315,7 @@ def _find_run(
             )
         _launched.add(arguments)
         return with_coordinator(shlex.split(arguments), terminated, source=NODE_VARIABLE)
-    if file is not None and _is_invitation(file):
+    if file is not None and is_invitation(file):
         from protocol.host.network.peer_invitations import has_no_coordinator
 
         place = Path(folder) if folder else None
@@ -343,12 +343,12 @@ def _find_run(
             return with_coordinator(options, terminated, source=str(file))
 
         return _as_site(connect, place)
-    if file is not None and (_has_other_ranks() or "TORCHELASTIC_RUN_ID" in os.environ):
+    if file is not None and (has_other_ranks() or "TORCHELASTIC_RUN_ID" in os.environ):
         from hearsay.standalone.ranks import among_ranks
 
         folder, secret = (Path(one) if one else None for one in (folder, secret))
         return among_ranks(file, terminated, folder=folder, secret=secret, insecure=insecure)
-    if _has_other_ranks():
+    if has_other_ranks():
         raise BadInput("hearsay.join: several ranks need an experiment file; pass it as the third argument")
     if file is not None:
         note(f"this script runs alone; for the devices of {file}, start it with hearsay launch or torchrun")
@@ -367,7 +367,7 @@ def _as_site(
         yield session
 
 
-def _has_other_ranks() -> bool:
+def has_other_ranks() -> bool:
     """Say whether a launcher has started several ranks, or the script has created a group of several."""
     dist = sys.modules.get("torch.distributed")
     if dist is not None and dist.is_available() and dist.is_initialized() and dist.get_world_size() > 1:
@@ -384,7 +384,7 @@ def _local_steps_in(file: Path) -> int:
     return steps if isinstance(steps, int) and steps > 0 else LOCAL_STEPS
 
 
-def _is_invitation(file: Path) -> bool:
+def is_invitation(file: Path) -> bool:
     """Say whether a file is JSON, which no experiment file is; raises BadInput if it cannot be read."""
     try:
         with file.open("rb") as opened:
@@ -408,7 +408,7 @@ def _without_collections() -> Iterator[None]:
 
 
 @contextmanager
-def _explained() -> Iterator[None]:
+def explained() -> Iterator[None]:
     """Turn the end of a run into SystemExit, and let other errors of Hearsay end the script with one line."""
     try:
         yield

@@ -3,7 +3,7 @@
 import os
 from typing import Any
 
-from hearsay.peer import _explained
+from hearsay.peer import explained
 from hearsay.shards.position import find_position
 
 
@@ -32,7 +32,7 @@ def shard(
     Raises:
         BadInput: The data set cannot be split as the experiment says.
     """
-    with _explained():
+    with explained():
         if (position := find_position("hearsay.shard", file)) is None:
             return dataset
         from hearsay.shards.selection import Selection
@@ -51,7 +51,7 @@ def device_seed(seed: int = 0, *, file: str | os.PathLike[str] | None = None) ->
         seed: The script's own seed, which is returned unchanged if the script runs alone.
         file: As for `shard`.
     """
-    with _explained():
+    with explained():
         if (position := find_position("hearsay.device_seed", file)) is None:
             return seed
     from protocol.random_streams import Purpose, sub_seed

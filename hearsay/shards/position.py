@@ -3,7 +3,7 @@
 import os
 from pathlib import Path
 
-from hearsay.peer import CONNECT_WALL_S, NODE_VARIABLE, _has_other_ranks, _is_invitation
+from hearsay.peer import CONNECT_WALL_S, NODE_VARIABLE, has_other_ranks, is_invitation
 from node.script.shard_record import Position, shard_record
 from protocol.errors import BadInput
 
@@ -12,7 +12,7 @@ def find_position(caller: str, file: str | os.PathLike[str] | None) -> Position 
     """Return the position of this script in its run, or None if it runs alone; raises BadInput."""
     record = shard_record()
     path, position = None if file is None else Path(file), record.joined
-    if position is None or (path and _has_other_ranks() and not _is_invitation(path)):  # ranks may join again
+    if position is None or (path and has_other_ranks() and not is_invitation(path)):  # ranks may join again
         position = _before_join(caller, path)
     record.assumed.add((caller, position))
     return position
@@ -20,10 +20,8 @@ def find_position(caller: str, file: str | os.PathLike[str] | None) -> Position 
 
 def _before_join(caller: str, file: Path | None) -> Position | None:
     is_launched = bool(os.environ.get(NODE_VARIABLE))
-    invitation = file if not is_launched and file and _is_invitation(file) else None
-    if not (
-        is_launched or invitation or _has_other_ranks() or (file and "TORCHELASTIC_RUN_ID" in os.environ)
-    ):
+    invitation = file if not is_launched and file and is_invitation(file) else None
+    if not (is_launched or invitation or has_other_ranks() or (file and "TORCHELASTIC_RUN_ID" in os.environ)):
         return None
     from protocol.experiment.sharding import SHARDING_VARIABLE, Sharding
 
