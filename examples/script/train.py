@@ -20,5 +20,6 @@ for _ in range(500):
     loss.backward()
     optimiser.step()
     peer.step(loss)  # averages after every training.local_steps calls
+peer.average()  # ends an unfinished round, so that the score is that of the saved model
 peer.log(accuracy=(model(x[is_test]).argmax(1) == y[is_test]).float().mean())
 peer.close()

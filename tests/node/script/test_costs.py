@@ -114,7 +114,7 @@ def test_the_ledger_equals_that_of_the_right_number_also_after_a_checkpoint_with
             with join(model) as peer:
                 if first:
                     peer.load_state_dict(states[device])
-                for step in range(first, 6):
+                for step in range(first, 7):
                     if step == 3:
                         states[device] = peer.state_dict()
                     backward(model, torch.ones(8, 4))

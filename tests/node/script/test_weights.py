@@ -37,11 +37,14 @@ def test_a_script_equals_a_plain_loop_of_fedavg(kind):
     def script(device):
         model, mine = copy.deepcopy(mean), parts[device]
         with hearsay.join(model, num_samples=len(mine)) as peer:
-            found[device] = train(model, X[mine], Y[mine], 8, peer.step)
+            train(model, X[mine], Y[mine], 3, peer.step)
+            peer.average(exact=True)
+            train(model, X[mine], Y[mine], 3, peer.step)
+        found[device] = parameters_to_vector(model.parameters()).detach()
 
     run = rehearse(experiment, script=script)
-    for _ in range(4):
-        x = sum(len(one) / 90 * train(copy.deepcopy(mean), X[one], Y[one], 2) for one in parts)
+    for num_steps in (2, 1, 2, 1):
+        x = sum(len(one) / 90 * train(copy.deepcopy(mean), X[one], Y[one], num_steps) for one in parts)
         vector_to_parameters(x, mean.parameters())
     torch.testing.assert_close(found, dict.fromkeys(range(3), x))
     assert not any(report.warnings for reports in run.reports.values() for report in reports)
