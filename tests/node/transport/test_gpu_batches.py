@@ -23,6 +23,7 @@ class Cluster:
         self.ranks = [GpuBatches(rank) for rank in range(num_ranks)]
         self.envelopes, self.delivered = defaultdict(deque), defaultdict(list)
         self.sent, self.num_receives = defaultdict(list), defaultdict(int)
+        self.times, self.latest = defaultdict(list), defaultdict(tuple)
         self.begun = {}
         """Rank -> the link of each send and of each receive of its batch, and its number on that link."""
 
@@ -42,6 +43,7 @@ class Cluster:
     def wait(self, rank):
         for sender, time in self.ranks[rank].accept():
             self.envelopes[rank, sender].append(time)
+            self.times[sender, rank].append((time, rank))
         if batch := self.ranks[rank].begin():
             sends, receives = self.begun[rank] = [], []
             for receiver, payload in batch.sends:
@@ -51,6 +53,9 @@ class Cluster:
                 receives.append(((sender, rank), self.num_receives[sender, rank]))
                 self.num_receives[sender, rank] += 1
             assert len(dict(sends + receives)) == len(sends + receives)
+            times = [self.times[link][k] for link, k in sends + receives]
+            assert min(times) > self.latest[rank]  # the proof rests on this; a violation seldom deadlocks
+            self.latest[rank] = max(times)
 
     def finish(self, rank):
         sends, receives = self.begun[rank]
