@@ -12,6 +12,8 @@ def calls_agree(fleet):
     """Neighbours without a fault get the same results, and a mean contains the numbers of both."""
     faults = [fault for _, fault in fleet.applied if fault.kind != "full_disk"]
     hit = {one for fault in faults for one in (fault.target, *fault.others)}
+    if any(fault.kind == "partition" for fault in faults):  # the coordinator may declare a whole side lost
+        hit |= {event.device for event in fleet.truth.lives and fleet.events if event.kind == "died"}
     lives = [life for life in finishers(fleet).values() if not hit & {life.device, ALL}]
     for a, b in combinations(lives, 2):
         if b.device in a.averager.peers.neighbours:
