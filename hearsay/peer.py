@@ -60,7 +60,7 @@ class Peer:
         self._rounds: ScriptRounds | None = None
         self._stack = ExitStack()
         self._exit_code = 0
-        self._is_closed = self._is_site = False
+        self._is_closed = self._is_site = self._only_logs = False
 
     @property
     def round(self) -> int:
@@ -140,7 +140,7 @@ class Peer:
         """
         if self._rounds is not None:
             with explained():
-                self._open().log(metrics)
+                self._open(logs=True).log(metrics)
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint, as tensors and plain values.
@@ -194,8 +194,21 @@ class Peer:
                 note(str(alone))
                 self._exit_code = EXIT_ALONE
 
-    def _open(self) -> ScriptRounds:
-        if self._is_closed or self._rounds is None:
+    def _end_steps(self) -> None:
+        """Make the closing exchange now."""
+        if self._rounds is not None and not self._is_closed:
+            with self._leaving_on_error():
+                self._rounds.close()
+
+    def _end_training(self) -> None:
+        """Fix the final model, and stay in the run only to log metrics."""
+        if self._rounds is not None and not self._is_closed:
+            with self._leaving_on_error():
+                self._rounds.end_training()
+            self._only_logs = True
+
+    def _open(self, *, logs: bool = False) -> ScriptRounds:
+        if self._is_closed or self._rounds is None or (self._only_logs and not logs):
             raise _in_one_line(BadInput("the peer has left the run; call its methods inside the with block"))
         return self._rounds
 
@@ -214,7 +227,7 @@ class Peer:
             raise error
 
     def _close_at_exit(self) -> None:
-        error = getattr(sys, "last_value", None) if not hasattr(sys, "ps1") else None
+        error = getattr(sys, "last_value", None) if not (hasattr(sys, "ps1") or self._only_logs) else None
         try:
             self.__exit__(type(error) if error else None, error, None)
         except (HearsayError, SystemExit) as failure:
@@ -260,8 +273,8 @@ def join(
         secret: For ranks on several hosts, a file with the same secret on each host.
         insecure: Whether ranks on several hosts connect without authentication and encryption.
         num_samples: The number of training samples of this device, for `training.device_weights = "samples"`.
-        optimiser_state: Entries of the optimiser's state that are averaged too, such as `["z"]` for a
-            schedule-free optimiser. Each adds the size of the parameters to a frame.
+        optimiser_state: Entries of the optimiser's state that are averaged too, such as `["z", "exp_avg_sq"]`
+            for schedule-free AdamW. Each adds the size of the parameters to a frame.
 
     Raises:
         BadInput: The model, the optimiser or the file cannot be used. If the script does not catch it, it
@@ -289,6 +302,7 @@ def join(
             )
             peer._stack = stack.pop_all()
     peer.device, peer.num_devices = session.welcome.device, session.welcome.experiment.devices
+    peer._local_steps = session.welcome.experiment.training.nominal_local_steps
     peer._is_site = session.place.is_site
     if peer._is_site:
         atexit.register(peer._set_exit_code)  # handlers run in reverse order

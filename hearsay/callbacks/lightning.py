@@ -4,12 +4,15 @@ import os
 import sys
 from collections.abc import Mapping
 from importlib.util import find_spec
+from math import ceil, isfinite
 from typing import TYPE_CHECKING, Any
 
 import torch
 
+from hearsay.callbacks.base import BaseCallback
 from hearsay.callbacks.metrics import evaluation_metrics
-from hearsay.peer import Peer, join
+from hearsay.callbacks.schedulers import advance_
+from hearsay.peer import _in_one_line
 from protocol.errors import BadInput
 
 # Lightning has two packages, and a trainer takes only the callbacks of its own.
@@ -21,7 +24,7 @@ else:
     from pytorch_lightning import Callback, LightningModule, Trainer
 
 
-class LightningCallback(Callback):
+class LightningCallback(BaseCallback, Callback):
     """A callback that makes a `Trainer` of Lightning one device of a run.
 
     Pass it as `Trainer(devices=1, callbacks=[hearsay.LightningCallback()])`. It joins the run when training
@@ -30,28 +33,48 @@ class LightningCallback(Callback):
 
     Args:
         file: An experiment file or an invitation; see `join`.
-        **options: Keyword arguments of `join`.
+        keep_open: Whether the device stays in the run until `close` or the end of the script, so that
+            evaluations after training are recorded. By default it does so under `hearsay launch`.
+        **options: Keyword arguments of `join`, such as `num_samples`.
     """
 
-    def __init__(self, file: str | os.PathLike[str] | None = None, **options: Any) -> None:
-        self._file, self._options = file, options
-        self.peer: Peer | None = None
-        """The peer, from the start of training on."""
+    def __init__(
+        self, file: str | os.PathLike[str] | None = None, *, keep_open: bool | None = None, **options: Any
+    ) -> None:
+        super().__init__(file, keep_open=keep_open, **options)
         self._saved: dict[str, Any] = {}
-        self._is_training = False
-        self._global_step = self._num_samples = 0
+        self._monitored = set[str]()
+        self._global_step = self._num_samples = self._first_step = 0
 
     def on_train_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
         """Join the run, and continue from the checkpoint from which the trainer does."""
         if trainer.world_size > 1:
-            raise BadInput(
-                "hearsay.LightningCallback: a Trainer with several processes already averages gradients; "
-                "set devices=1, and start the script with hearsay launch"
+            raise _in_one_line(
+                BadInput(
+                    "hearsay.LightningCallback: a Trainer with several processes already averages gradients; "
+                    "set devices=1, and start the script with hearsay launch"
+                )
             )
-        self.peer = join(pl_module, trainer.optimizers, self._file, **self._options)
+        callbacks = trainer.callbacks  # type: ignore[attr-defined]
+        monitors = [one for one in callbacks if isinstance(getattr(one, "monitor", None), str)]
+        self._monitored = {one.monitor for one in monitors} - {"step", "epoch"}
+        peer = self._join(pl_module, trainer.optimizers, decides=bool(self._monitored))
         saved, self._saved = self._saved, {}
-        self.peer.load_state_dict(saved)
-        self._is_training, self._global_step = True, trainer.global_step
+        peer.load_state_dict(saved)
+        interval = (trainer.val_check_batch or 0) / trainer.accumulate_grad_batches
+        interval = ceil(interval) * (trainer.check_val_every_n_epoch or 1) if isfinite(interval) else 0
+        self._global_step, self._first_step = trainer.global_step, self._steps_of_run(interval)
+        if self._agrees:  # early stopping must find the mean, wherever the user has listed it
+            own = callbacks.index(self) + 1
+            callbacks[:own] = sorted(callbacks[:own], key=monitors.__contains__)
+
+    def on_train_batch_start(
+        self, trainer: Trainer, pl_module: LightningModule, batch: object, batch_idx: int
+    ) -> None:
+        """Move a restarted trainer to the round of the run; until now, it would have reset its counters."""
+        if self._first_step:
+            _skip_to(trainer, self._first_step)
+            self._global_step, self._first_step = trainer.global_step, 0
 
     def on_train_batch_end(
         self, trainer: Trainer, pl_module: LightningModule, outputs: object, batch: object, batch_idx: int
@@ -65,24 +88,46 @@ class LightningCallback(Callback):
         loss = loss * trainer.accumulate_grad_batches if isinstance(loss, torch.Tensor) else None
         self.peer.step(loss, num_samples=self._num_samples or None)
         self._global_step, self._num_samples = trainer.global_step, 0
+        is_last = (
+            trainer.current_epoch + 1 == trainer.max_epochs
+            and trainer.fit_loop.epoch_loop._num_ready_batches_reached()
+        )
+        if is_last or 0 <= trainer.max_steps <= trainer.global_step:
+            self._after_last_step()
+
+    def on_validation_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
+        """End the round, if the validation decides something."""
+        if self._agrees and self._monitored - _training_metrics(trainer):
+            self._before_evaluation()
 
     def on_validation_end(self, trainer: Trainer, pl_module: LightningModule) -> None:
-        """Record the metrics of the validation, whose names begin with `val`."""
-        if self.peer is not None and self._is_training:
-            # With on_step, Lightning adds copies with these endings.
-            logged = {
-                k: v for k, v in trainer.callback_metrics.items() if not k.endswith(("_epoch", "_step"))
-            }
-            self.peer.log(**evaluation_metrics(logged, "val_", "val/", "valid_"))
+        """Record the metrics whose names begin with `val`, then replace monitored ones by their means."""
+        if not trainer.sanity_checking:
+            self._record(trainer, "val_", "val/", "valid_")
+        if self._is_training:
+            self._share(trainer, self._monitored - _training_metrics(trainer))
+
+    def on_train_epoch_end(self, trainer: Trainer, pl_module: LightningModule) -> None:
+        """Replace monitored training metrics by their means."""
+        if names := self._monitored & _training_metrics(trainer):
+            self._before_evaluation()
+            self._share(trainer, names)
+
+    def on_test_end(self, trainer: Trainer, pl_module: LightningModule) -> None:
+        """Record the metrics whose names begin with `test`."""
+        self._record(trainer, "test_", "test/")
 
     def on_train_end(self, trainer: Trainer, pl_module: LightningModule) -> None:
-        """Leave the run."""
-        self._leave(None)
+        """Leave the run, unless it is kept open."""
+        self._end_training()
 
     def on_exception(self, trainer: Trainer, pl_module: LightningModule, exception: BaseException) -> None:
-        """Leave the run; the other devices continue."""
-        # At SIGTERM Lightning raises SystemExit without a code, which would count as the end of the loop.
-        self._leave(InterruptedError("got SIGTERM") if trainer.received_sigterm else exception)
+        """Leave the run during training; the other devices continue."""
+        if self.peer is not None and self._is_training:
+            self._is_training = self._agrees = False
+            # At SIGTERM Lightning raises SystemExit without a code, which would count as the end of the loop.
+            error = InterruptedError("got SIGTERM") if trainer.received_sigterm else exception
+            self.peer.__exit__(type(error), error, None)
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state of the peer, for the trainer's checkpoint."""
@@ -92,10 +137,52 @@ class LightningCallback(Callback):
         """Keep a state until training starts."""
         self._saved = state_dict
 
-    def _leave(self, error: BaseException | None) -> None:
-        self._is_training = False
-        if self.peer is not None:
-            self.peer.__exit__(type(error) if error else None, error, None)
+    def _record(self, trainer: Trainer, *prefixes: str) -> None:
+        # With on_step, Lightning adds copies with these endings.
+        logged = {k: v for k, v in trainer.callback_metrics.items() if not k.endswith(("_epoch", "_step"))}
+        self._log(evaluation_metrics(logged, *prefixes))
+
+    def _share(self, trainer: Trainer, names: set[str]) -> None:
+        metrics = trainer.callback_metrics
+        for name, mean in self._agree(
+            {name: metrics[name].item() for name in names & metrics.keys()}
+        ).items():
+            metrics[name].data.fill_(mean)  # in place, since each access refills the dict from a cache
+
+
+def _training_metrics(trainer: Trainer) -> set[str]:
+    logged = trainer.fit_loop.epoch_loop._results.values()
+    return {one.meta.name + ending for one in logged for ending in ("", "_step", "_epoch")}
+
+
+def _skip_to(trainer: Trainer, step: int) -> None:
+    """Advance counters and schedulers, so that the batch that has begun follows this step."""
+    fit, loop, accumulated = trainer.fit_loop, trainer.fit_loop.epoch_loop, trainer.accumulate_grad_batches
+    is_automatic = trainer.lightning_module.automatic_optimization
+    stride = 1 if is_automatic else len(trainer.optimizers)  # global_step counts the steps of each optimiser
+    epoch_batches = int(min(trainer.num_training_batches, sys.maxsize))
+    epoch_steps = ceil(epoch_batches / accumulated)
+    limits = trainer.max_steps // stride, (trainer.max_epochs or 0) * epoch_steps
+    step = min([step, *(limit - 1 for limit in limits if limit > 0)])
+    if (steps := step - trainer.global_step // stride) <= 0:
+        return
+    epochs = max(0, step // epoch_steps - trainer.current_epoch)
+    batches = step % epoch_steps * accumulated - loop.batch_idx
+    automatic, manual = loop.automatic_optimization.optim_progress, loop.manual_optimization
+    for tracker, number in (
+        (fit.epoch_progress.total, epochs),
+        (fit.epoch_progress.current, epochs),
+        (loop.batch_progress.total, epochs * epoch_batches + batches),
+        (loop.batch_progress.current, batches),
+        ((automatic.optimizer.step if is_automatic else manual.optim_step_progress).total, steps * stride),
+    ):
+        tracker.load_state_dict({name: count + number for name, count in tracker.state_dict().items()})
+    loop._batches_that_stepped += steps
+    if (fetcher := fit._data_fetcher) and fetcher.length:
+        fetcher.fetched += batches
+        fetcher.done = loop.batch_progress.is_last_batch = fetcher.fetched >= fetcher.length
+    for one in trainer.lr_scheduler_configs:
+        advance_(one.scheduler, (steps if one.interval == "step" else epochs) // one.frequency)
 
 
 def _batch_size(batch: object) -> int:

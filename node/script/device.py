@@ -13,6 +13,7 @@ from node.control.control import Leave, as_failed
 from node.control.supervisor import Supervisor
 from node.custom_components import try_averaging_parts, with_custom_components_from_disk
 from node.life_cycle import has_returned, require_exchange, take_part
+from node.records.outputs import save_parameters
 from node.script.checks.checks import Checks
 from node.script.costs import StepCosts
 from node.script.model import ScriptModel, adopt
@@ -120,6 +121,8 @@ def _run_script(
             costs=costs,
             weight=weight(participant.start),
         )
+        if not place.is_site:  # a site stores its model once, with the final score
+            rounds.save = partial(save_parameters, model, participant.welcome, participant.files)
         ending: BaseException | None = None
         try:
             rounds.begin(first_round, has_returned=has_returned(participant.start))

@@ -38,6 +38,7 @@ class ScriptModel(FlatModel):
         }
         size = sum(shape.numel() for shape in self._shapes_in_x(tensors).values())
         processor = tensors[roles.parameters[0]].device
+        self._final: dict[str, torch.Tensor] = {}
         self._copied: list[tuple[torch.Tensor, torch.Tensor]] = []
         super().__init__(module, torch.zeros(size, dtype=torch.float32, device=processor), roles)
         self._fixed = {n: one for n in roles.frozen if isinstance(one := tensors[n], nn.Parameter)}
@@ -96,7 +97,12 @@ class ScriptModel(FlatModel):
 
     def state(self) -> dict[str, torch.Tensor]:
         """Return tensors by name, for the file of a trained model; NumPy could not read bfloat16."""
-        return {n: one.float() if one.dtype == torch.bfloat16 else one for n, one in super().state().items()}
+        state = self._final or super().state()
+        return {n: one.float() if one.dtype == torch.bfloat16 else one for n, one in state.items()}
+
+    def fix_state(self) -> None:
+        """Keep the result of `state`, even if the script goes on to merge, quantise or reload its model."""
+        self._final = {name: one.clone() for name, one in super().state().items()}
 
     def whole(self) -> torch.Tensor:
         """Return the bytes of x and of the tensors that devices may have drawn at random."""

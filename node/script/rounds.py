@@ -1,7 +1,7 @@
 """The rounds of a device whose local steps are a user's script: `ScriptRounds.step`."""
 # See docs/decisions/0080-a-script-runs-the-same-round.md
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from math import isfinite
@@ -102,6 +102,10 @@ class ScriptRounds:
         """Other weights that the script has loaded before leaving; the closing rounds do not change them."""
         self._scores: tuple[dict[str, float], dict[str, int]] | None = None
         """The result of `Checks.end` for those weights."""
+        self._closed_at: int | None = None
+        self._scored_after: dict[str, int] | None = None
+        """That field of the last report, once the model is final."""
+        self.save: Callable[[], object] = tuple
 
     def begin(self, round_: int, *, has_returned: bool) -> None:
         """Begin the first round; raises Leave when the run is ended, as all methods do."""
@@ -137,7 +141,10 @@ class ScriptRounds:
             self._findings["loss"] = loss
         if numbers:
             self._metrics |= numbers
-            self._checks.log(numbers)
+            if self._scored_after is None:
+                self._checks.log(numbers)
+            else:
+                self._checks.log_after_end_(numbers, self._scored_after)
 
     def average(self, *, exact: bool) -> None:
         """End the round, and wait for all devices; raises BadInput if it cannot be exact."""
@@ -159,6 +166,8 @@ class ScriptRounds:
         """End an unfinished round, and take part in the closing rounds and the calls of other devices."""
         aggregation, peers, reducer = self._experiment.aggregation, self._averager.peers, self._calls.reducer
         with self._keeper, self._heartbeats, plain_torch():
+            if self._closed_at == self.rounds_done and not self._steps.number:
+                return
             stays = self._steps.number or aggregation.final_average
             self._calls.announce(Activity.COLLECTIVE if stays else Activity.FINISHED)
             if reducer.activity is Activity.FINISHED and aggregation.staleness_rounds:
@@ -175,21 +184,37 @@ class ScriptRounds:
             except (Leave, PeerLost):  # between two exchanges, this script has its final model
                 if aggregation.final_average or reducer.position.round > self.rounds_done:
                     raise
+            self._closed_at = self.rounds_done
+
+    def end_training(self) -> None:
+        """Leave the neighbours and fix the final model; the last report still waits for metrics."""
+        self.close()
+        with self._keeper, plain_torch():
+            self._costs.stop()
+            self._check_final_model(is_stopped=False)
+            self._averager.end(self.rounds_done, leaves=True)
+            self._model.fix_state()
+            self.save()  # the script may be killed before it ends
 
     def end(self, *, is_stopped: bool) -> None:
         """Send the last report, and tell the neighbours that this device leaves, unless all are stopped."""
         self._keeper.stop()
+        with plain_torch():
+            if is_training := self._scored_after is None:
+                self._check_final_model(is_stopped=is_stopped)
+            self._send_report()
+            if is_training and not is_stopped:
+                self._averager.end(self.rounds_done, leaves=True)
+
+    def _check_final_model(self, *, is_stopped: bool) -> None:
         self._hook.remove()
         self._checks.remove()
-        with plain_torch():
-            restored, self._findings["scored_after"] = self._scores or self._checks.end(is_stopped=is_stopped)
-            self._metrics |= restored
-            if self._num_skipped > 2:
-                warn("the last losses were infinite or NaN; check the data, or lower the learning rate")
-            self._send_report()
-            self._model.gather_()
-            if not is_stopped:
-                self._averager.end(self.rounds_done, leaves=True)
+        restored, self._scored_after = self._scores or self._checks.end(is_stopped=is_stopped)
+        self._findings["scored_after"] = self._scored_after
+        self._metrics |= restored
+        if self._num_skipped > 2:
+            warn("the last losses were infinite or NaN; check the data, or lower the learning rate")
+        self._model.gather_()
 
     def abandon(self) -> None:
         """End after an error of the script, of which the supervisor informs the neighbours."""

@@ -24,6 +24,7 @@ from node.script.checks.unshared import (
     tensors_in,
 )
 from node.script.model import ScriptModel
+from node.script.optimiser_state import SECOND_MOMENTS
 from protocol.arrays import Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
@@ -55,6 +56,7 @@ class _Logged(NamedTuple):
 
     metrics: dict[str, float]
     drifts: bool
+    step: int = 0
 
 
 class Checks:
@@ -77,6 +79,7 @@ class Checks:
         self._steps_hash = ""
         self._is_full = True
         """Whether this round has a full check."""
+        self._final = 0
         self._marked = 0
         """The row by which a model is recognised; it is read after every step."""
         self._logged: dict[int, _Logged] = {}
@@ -199,10 +202,13 @@ class Checks:
         if known:
             self._logged[model] = known._replace(metrics=known.metrics | metrics)
         elif self._model.optimiser_state.is_evaluating:
-            self._logged[model] = _Logged(metrics, drifts=False)
+            self._logged[model] = _Logged(metrics, self._steps_in_round > 0, self._num_steps)
+            if self._steps_in_round:  # it is no restored model, so the closing exchange averages it
+                self._mark = self._probe.read_row(self._marked)
         elif is_trained:
             is_early = self._last is None or self._num_steps < MOMENTUM_STEPS
-            self._logged[model] = _Logged(metrics, not is_average and (is_early or self._drifts()))
+            drifts = not is_average and (is_early or self._drifts())
+            self._logged[model] = _Logged(metrics, drifts, self._num_steps)
         if len(self._logged) > MAX_LOGGED:
             del self._logged[next(iter(self._logged))]
 
@@ -235,7 +241,16 @@ class Checks:
             for name, (step, of) in self._scored.items()
             if (of != model or step < recent) and name not in metrics
         }
+        self._final = model
         return metrics, others
+
+    def log_after_end_(self, names: Iterable[str], scored_after: dict[str, int]) -> None:
+        """Update the result of `end` for later metrics, which may be those of another model."""
+        model = self._identify()
+        for name in names:
+            scored_after.pop(name, None)
+            if model != self._final:
+                scored_after[name] = known.step if (known := self._logged.get(model)) else self._num_steps
 
     def find_other_weights(self) -> tuple[_Logged | None, str]:
         """Return the earlier model that the script has restored, or else the overwritten tensors."""
@@ -363,9 +378,14 @@ class Checks:
         every: Collection[int] = {row for rows in self._rows.values() for row in rows}
         holders = [*self._rows.items(), *((one, every or range(len(self._first))) for one in self._given)]
         state = self._model.optimiser_state
+        known = {str(key) for one in state.of(self._probe.tensor(self._marked)) for key in one}
         for optimiser, rows in holders if self._num_steps >= MIN_STEPS else ():
             if (key := copy_of_weights(optimiser, self._probe, rows, state)) is not None:
-                remedy = f"pass optimiser_state={[*state.keys, key]} to hearsay.join or the callback"
+                # With non-IID data, different second moments cost a few more points of accuracy.
+                keys = sorted(
+                    {*state.keys, str(key), *(one for one in known if one.endswith(SECOND_MOMENTS))}
+                )
+                remedy = f"pass optimiser_state={keys} to hearsay.join or the callback"
                 self._warn(
                     f"the optimiser {type(optimiser).__name__} holds a copy of the weights, which is not "
                     "averaged and can undo the averages; "
@@ -377,7 +397,6 @@ class Checks:
                 "no step has changed the joined model; train that module, not a copy, at a rate above 0"
             )
         elif is_late and self._has_trained and state.unseen:
-            known = {key for one in state.of(self._probe.tensor(self._marked)) for key in one}
             self._warn(
                 f"optimiser_state: no optimiser has {min(state.unseen)!r}; choose from {sorted(known)}"
             )

@@ -1,0 +1,108 @@
+"""The life cycle of a trainer in a run, whatever its library."""
+
+import os
+from collections.abc import Mapping
+from math import ceil
+from multiprocessing import parent_process
+from typing import Any
+
+import torch
+
+from hearsay.peer import NODE_VARIABLE, Peer, _in_one_line, join
+from protocol.errors import BadInput
+from protocol.host.notes import note, warn
+
+
+class BaseCallback:
+    """Joins and leaves the run, and gives the trainers of all devices the same metrics to decide by."""
+
+    def __init__(
+        self, file: str | os.PathLike[str] | None = None, *, keep_open: bool | None = None, **options: Any
+    ) -> None:
+        self._file, self._options, self._keeps_open = file, options, keep_open
+        self.peer: Peer | None = None
+        """The peer, while the device is in the run."""
+        self._is_training = self._has_returned = self._agrees = self._had_run = self._is_spent = False
+        self._agreed: dict[str, float] = {}
+
+    def close(self) -> None:
+        """Leave a run that `keep_open` has kept open; the end of the script does so, too."""
+        if self.peer is not None:
+            self.peer.close()
+
+    def _join(
+        self, model: torch.nn.Module, optimisers: list[torch.optim.Optimizer], *, decides: bool
+    ) -> Peer:
+        """Join the run; decides: whether the trainer stops or chooses a model by a metric."""
+        if self._is_spent:
+            reason = (
+                "training can start only once in a run; train all stages in one call, or in separate runs"
+            )
+            raise _in_one_line(BadInput(f"hearsay.{type(self).__name__}: {reason}"))
+        self.close()
+        peer = self.peer = join(model, optimisers, self._file, **self._options)
+        self._had_run = peer._rounds is not None
+        self._is_spent = peer._is_site or bool(os.environ.get(NODE_VARIABLE))
+        self._is_training, self._has_returned = True, peer.round > 0
+        self._agrees, self._agreed = decides and peer.num_devices > 1, {}
+        if self._agrees and self._has_returned:
+            warn("a restarted trainer may have missed evaluations, and then keeps a different best model")
+        return peer
+
+    def _steps_of_run(self, evaluation_steps: int) -> int:
+        """Return the steps that the other devices have taken when this one returns; otherwise 0."""
+        if not (self._has_returned and self.peer):
+            return 0
+        local_steps = self.peer._local_steps
+        period = (self._agrees and evaluation_steps) or local_steps  # each evaluation has ended a round
+        periods, rounds = divmod(self.peer.round, ceil(period / local_steps))
+        return periods * period + rounds * local_steps
+
+    def _before_evaluation(self) -> None:
+        if self._agrees and self.peer:
+            self.peer.average()
+
+    def _agree(self, own: Mapping[str, float]) -> dict[str, float]:
+        """Return the means of the monitored metrics over all devices.
+
+        Once a device has finished, they keep their values: it could not choose a later model.
+        """
+        if self._agrees and self.peer and own:
+            if self.peer.mean(0.0):
+                self._agrees = False
+                warn(
+                    "another device has finished after fewer evaluations, so further ones count as no "
+                    "improvement; give both the length of training and the evaluation interval in epochs, "
+                    "or both in steps"
+                )
+            else:
+                self._agreed |= {name: self.peer.mean(own[name]) for name in sorted(own)}
+        return {name: self._agreed[name] for name in own if name in self._agreed}
+
+    def _end_decisions(self) -> None:
+        """Meet the other devices at their end, or at their next evaluation."""
+        if self._agrees and self.peer:
+            self._agrees = False
+            self.peer.average()
+            self.peer.mean(float(not self._has_returned))  # a restarted device has only estimated its step
+
+    def _after_last_step(self) -> None:
+        """Bring the closing exchange forward, so that the last evaluation and checkpoint have its model."""
+        if self.peer and not self._agrees:
+            self.peer._end_steps()
+
+    def _log(self, metrics: Mapping[str, object]) -> None:
+        if self.peer and not self.peer._is_closed:
+            self.peer.log(**metrics)
+        elif self._had_run and metrics:
+            note("this evaluation is not recorded, since the run has ended; give the callback keep_open=True")
+
+    def _end_training(self) -> None:
+        self._end_decisions()
+        self._is_training = False
+        # The launcher waits for the script in any case. A child of multiprocessing runs no exit handlers.
+        is_launched = bool(os.environ.get(NODE_VARIABLE)) and parent_process() is None
+        if self.peer and (is_launched if self._keeps_open is None else self._keeps_open):
+            self.peer._end_training()
+        else:
+            self.close()

@@ -1,0 +1,17 @@
+"""Moves the learning-rate scheduler of a restarted trainer to the step of the run."""
+
+import warnings
+from inspect import signature
+
+from torch.optim.lr_scheduler import LRScheduler
+
+
+def advance_(scheduler: LRScheduler, num_steps: int) -> None:
+    """Take steps of a scheduler, unless it follows a metric."""
+    try:
+        signature(scheduler.step).bind()
+    except TypeError:
+        return
+    with warnings.catch_warnings(action="ignore", category=UserWarning):  # of the missing optimiser steps
+        for _ in range(num_steps):
+            scheduler.step()
