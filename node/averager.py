@@ -255,6 +255,7 @@ def create_averager(
     reducer, share = Reducer(experiment, start.ranked_edges, peers, membership, control), 1
     if num_servers := experiment.aggregation.num_servers:  # other weights have scaled the updates already
         share = weight_in_mean(experiment, device, start.num_samples) if device < num_servers else 0
+    outage = Outage(experiment, device) if is_site else None
     return Averager(
         control=control,
         model=model,
@@ -262,12 +263,12 @@ def create_averager(
         part=part,
         aggregator=aggregator,
         corrector=corrector,
-        collective=Collective(experiment, device, reducer, radio, model.x, share),
+        collective=Collective(experiment, device, reducer, radio, model.x, share, outage),
         radio=radio,
         peers=peers,
         membership=membership,
         faults=PlannedFaults(experiment.fault, device, membership.wait),
         watch=watch,
         signs=signs,
-        outages=OutageWatch(Outage(experiment, device), peers, membership, control) if is_site else None,
+        outages=OutageWatch(outage, peers, membership, control) if outage else None,
     )

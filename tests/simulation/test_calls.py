@@ -42,6 +42,17 @@ def test_a_restarted_script_takes_part_in_later_calls():
         assert fleet.summary.consensus_distance == 0
 
 
+def test_a_site_that_returns_only_for_the_final_average_has_not_ended_alone():
+    settings = {
+        "rounds": 16,
+        "aggregation": {"method": "gradient_tracking"},
+        "runtime": {"site_files": "local"},
+    }
+    plan = Plan("sites", (Fault("partition", 2, 7, lasts_s=3.32, delay_s=0.036),), settings, 0.05, seed=115)
+    with simulate(with_calls(plan)) as fleet:
+        assert fleet.processes[2].exit_code == 0
+
+
 def test_the_final_average_of_workers_reaches_all_devices():
     plan = Plan("local", (), {"devices": 6, "rounds": 1, "resources": {"devices_per_process": 3}}, step_s=0.1)
     with simulate(with_calls(plan)) as fleet:

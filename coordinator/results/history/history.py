@@ -58,6 +58,8 @@ class History(Attendance):
         """Device -> this field of its last report."""
         self.idle_rounds = Counter[int]()
         """Device -> the rounds since its last local step."""
+        self.earlier_idle_rounds = Counter[int]()
+        """Device -> the length of its previous such pause."""
         self.incarnations = Counter[int]()
         """Incarnation of each device, 0 for the first."""
         self.arrivals: dict[int, int] = {}
@@ -167,7 +169,10 @@ class History(Attendance):
         if report.steps_hash:
             self.device_warnings.compare_steps(report.device, report.steps_hash)
         self.scored_after[report.device] = report.scored_after
-        self.idle_rounds[report.device] = (self.idle_rounds[report.device] + 1) * (report.local_steps == 0)
+        if report.local_steps == 0:
+            self.idle_rounds[report.device] += 1
+        elif report.device in self.idle_rounds:
+            self.earlier_idle_rounds[report.device] = self.idle_rounds.pop(report.device)
         self.influence.add(report.device, report.round, report.sources)
         self.round_wall_s.add(report.wall_s)
         if report.classes:

@@ -116,7 +116,8 @@ def _rounds_without_server(run: History, experiment: Experiment) -> tuple[str, .
 
 def _rounds_alone(run: History, experiment: Experiment) -> tuple[str, ...]:
     """Warn if one script has trained for long after all others had ended."""
-    ends = sorted((rounds - run.idle_rounds[device], device) for device, rounds in run.finished.items())
+    idle = run.idle_rounds - run.earlier_idle_rounds  # a smaller shard pauses in every epoch
+    ends = sorted((rounds - idle[device], device) for device, rounds in run.finished.items())
     *others, (longest, device) = ends or [(0, 0)]
     alone = longest - others[-1][0] if others else 0
     if not experiment.aggregation.is_peer_to_peer or alone <= max(1, MAX_SHARE_ALONE * longest):

@@ -11,6 +11,7 @@ import torch
 from node.aggregation.collective.costs import charge_model, charge_number
 from node.aggregation.collective.reduction import Reducer
 from node.aggregation.collective.spanning_tree import Place
+from node.peers.outage import Outage
 from node.radio.radio import RadioState
 from protocol.arrays import Bytes
 from protocol.experiment.experiment import Experiment
@@ -49,6 +50,7 @@ class Collective:
     x: torch.Tensor
     weight: float
     """Of this device's model; 0 for a client, since the global model is that of its server."""
+    outage: Outage | None
     _has_warned: bool = False
 
     def call(self, call: Call, value: float = 0.0, num_steps: int = 0) -> Meeting | dict[int, Notice]:
@@ -91,11 +93,15 @@ class Collective:
             child, parent = (me, neighbour) if neighbour == place.parent else (neighbour, me)
             for link in [(child, parent)] * (child < num_senders) + [(parent, child)]:
                 took_s = charge_model(self.radio, layout, result.position, link, sends=link[0] == me)
-                if link[0] == me:
-                    sending_s += took_s
-                else:
-                    self.radio.sources.add(neighbour, at_root + place.depth * (1 if child == me else -1))
-                    self.radio.sources.has_effect = True
+                sending_s += took_s * (link[0] == me)
+        steps = {child: at_root - place.depth for child in place.children if child < num_senders}
+        if (source := self.reducer.source) is not None:  # its parent, unless it was left out
+            steps[source] = at_root + (place.depth if source == place.parent else experiment.devices)
+        for neighbour, step in steps.items():
+            self.radio.sources.add(neighbour, step)
+            self.radio.sources.has_effect = True
+        if steps and self.outage:  # a site that has the common model has not ended alone
+            self.outage.add_round(result.position.round - 1, dict.fromkeys(steps, ""), ())
         # This also keeps each device in the run until all have the model.
         return float(self._continue(result, _pack(sending_s), _add_numbers).values.view("<f8")[0])
 

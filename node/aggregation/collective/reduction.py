@@ -54,8 +54,12 @@ class Reducer:
         """What this device does from that round on; before it, it was training."""
         self.joined_round = -1
         """The round in which it has returned; its script may have skipped the calls of that round."""
+        self.source: int | None = None
+        """The neighbour from which the last result came; None at the root."""
         self._cut: int | None = None
         """None outside a reduction."""
+        self._announced, self._has_sent = -1, False
+        """The cut that the neighbours know, and whether the parent has the values for it."""
         self._waiting: dict[int, Notice] = {}
         self._values: dict[int, Notice] = {}
         self._answers: dict[int, Notice] = {}
@@ -164,7 +168,7 @@ class Reducer:
         return self._peers.device in members or 2 * len(members) >= self._experiment.devices
 
     def _conclude(self, result: Notice, sender: int | None) -> Notice:
-        links = self.place(self._peers.device, result.cut).links
+        self.source, links = sender, self.place(self._peers.device, result.cut).links
         self._peers.send_notice([device for device in links if device != sender], result)
         kept = list(self._results.values())[-MAX_RESULTS:]
         if len(result.values) > MAX_NOTICE_BYTES:

@@ -78,13 +78,16 @@ def test_a_script_that_trains_alone_for_long_gets_a_warning(lengths, warns, tmp_
     assert ["device 1 trained alone for its last 2" in one for one in warnings] == [True] * warns
 
 
-def test_a_script_that_only_follows_the_rounds_is_no_company(tmp_path):
+@pytest.mark.parametrize(("idle", "warns"), [((4, 5), True), ((1, 2, 4, 5), False)])
+def test_a_script_that_only_follows_is_no_company_unless_it_does_so_in_each_epoch(idle, warns, tmp_path):
     events = [
-        e.model_copy(update={"local_steps": 0}) if e.kind == "report" and e.round > 1 > e.device else e
-        for e in run_of([{}] * 4, [{}] * 4)
+        e.model_copy(update={"local_steps": 0})
+        if e.kind == "report" and e.round in idle and not e.device
+        else e
+        for e in run_of([{}] * 6, [{}] * 6)
     ]
-    [warning] = summarise(history(events), SCRIPTS, [], tmp_path).warnings
-    assert "device 1 trained alone for its last 2" in warning
+    warnings = summarise(history(events), SCRIPTS, [], tmp_path).warnings
+    assert ["device 1 trained alone for its last 2" in one for one in warnings] == [True] * warns
 
 
 @pytest.mark.parametrize(
