@@ -60,7 +60,7 @@ class Peer:
         self._rounds: ScriptRounds | None = None
         self._stack = ExitStack()
         self._exit_code = 0
-        self._is_closed = self._is_site = self._only_logs = False
+        self._is_closed = self._is_site = self._has_coordinator = self._only_logs = False
 
     @property
     def round(self) -> int:
@@ -303,7 +303,7 @@ def join(
             peer._stack = stack.pop_all()
     peer.device, peer.num_devices = session.welcome.device, session.welcome.experiment.devices
     peer._local_steps = session.welcome.experiment.training.nominal_local_steps
-    peer._is_site = session.place.is_site
+    peer._is_site, peer._has_coordinator = session.place.is_site, session.coordinator is not None
     if peer._is_site:
         atexit.register(peer._set_exit_code)  # handlers run in reverse order
     atexit.register(peer._close_at_exit)

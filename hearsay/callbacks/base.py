@@ -42,7 +42,7 @@ class BaseCallback:
         self.close()
         peer = self.peer = join(model, optimisers, self._file, **self._options)
         self._had_run = peer._rounds is not None
-        self._is_spent = peer._is_site or bool(os.environ.get(NODE_VARIABLE))
+        self._is_spent = peer._has_coordinator  # which ends with its run
         self._is_training, self._has_returned = True, peer.round > 0
         self._agrees, self._agreed = decides and peer.num_devices > 1, {}
         if self._agrees and self._has_returned:
