@@ -21,14 +21,8 @@ class BaseCallback:
     ) -> None:
         self._file, self._options, self._keeps_open = file, options, keep_open
         self.peer: Peer | None = None
-        """The peer, while the device is in the run."""
         self._is_training = self._has_returned = self._agrees = self._had_run = self._is_spent = False
         self._agreed: dict[str, float] = {}
-
-    def close(self) -> None:
-        """Leave a run that `keep_open` has kept open; the end of the script does so, too."""
-        if self.peer is not None:
-            self.peer.close()
 
     def _join(
         self, model: torch.nn.Module, optimisers: list[torch.optim.Optimizer], *, decides: bool
@@ -39,7 +33,8 @@ class BaseCallback:
                 "training can start only once in a run; train all stages in one call, or in separate runs"
             )
             raise _in_one_line(BadInput(f"hearsay.{type(self).__name__}: {reason}"))
-        self.close()
+        if self.peer:
+            self.peer.close()
         peer = self.peer = join(model, optimisers, self._file, **self._options)
         self._had_run = peer._rounds is not None
         self._is_spent = peer._has_coordinator  # which ends with its run
@@ -104,5 +99,5 @@ class BaseCallback:
         is_launched = bool(os.environ.get(NODE_VARIABLE)) and parent_process() is None
         if self.peer and (is_launched if self._keeps_open is None else self._keeps_open):
             self.peer._end_training()
-        else:
-            self.close()
+        elif self.peer:
+            self.peer.close()

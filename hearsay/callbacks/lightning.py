@@ -12,7 +12,7 @@ import torch
 from hearsay.callbacks.base import BaseCallback
 from hearsay.callbacks.metrics import evaluation_metrics
 from hearsay.callbacks.schedulers import advance_
-from hearsay.peer import _in_one_line
+from hearsay.peer import Peer, _in_one_line
 from protocol.errors import BadInput
 
 # Lightning has two packages, and a trainer takes only the callbacks of its own.
@@ -33,10 +33,13 @@ class LightningCallback(BaseCallback, Callback):
 
     Args:
         file: An experiment file or an invitation; see `join`.
-        keep_open: Whether the device stays in the run until `close` or the end of the script, so that
-            evaluations after training are recorded. By default it does so under `hearsay launch`.
+        keep_open: Whether the device stays in the run until `peer.close()` or the end of the script, so
+            that evaluations after training are recorded. By default it does so under `hearsay launch`.
         **options: Keyword arguments of `join`, such as `num_samples`.
     """
+
+    peer: Peer | None
+    """The peer, from the start of training on."""
 
     def __init__(
         self, file: str | os.PathLike[str] | None = None, *, keep_open: bool | None = None, **options: Any

@@ -16,7 +16,7 @@ from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, has_length
 from hearsay.callbacks.base import BaseCallback
 from hearsay.callbacks.metrics import evaluation_metrics
 from hearsay.callbacks.schedulers import advance_
-from hearsay.peer import _in_one_line
+from hearsay.peer import Peer, _in_one_line
 from protocol.errors import BadInput
 from protocol.host.notes import note, warn
 from protocol.host.storage.decompression import check_size
@@ -33,13 +33,21 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
 
     Args:
         file: An experiment file or an invitation; see `join`.
-        keep_open: Whether the device stays in the run until `close` or the end of the script, so that
-            evaluations after training are recorded. By default it does so under `hearsay launch`.
+        keep_open: Whether the device stays in the run until `peer.close()` or the end of the script, so
+            that evaluations after training are recorded. By default it does so under `hearsay launch`.
         **options: Keyword arguments of `join`, such as `num_samples`.
     """
 
-    _global_step = _epoch_steps = 0
-    """The latter is set if steps were skipped, since the data loader's epochs are then not the run's."""
+    peer: Peer | None
+    """The peer, while the device is in the run."""
+
+    def __init__(
+        self, file: str | os.PathLike[str] | None = None, *, keep_open: bool | None = None, **options: Any
+    ) -> None:
+        super().__init__(file, keep_open=keep_open, **options)
+        self._global_step = 0
+        self._epoch_steps = 0
+        """Is set if steps were skipped, since the data loader's epochs are then not the run's."""
 
     def on_init_end(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: object

@@ -8,6 +8,8 @@ import torch
 from torch import nn
 
 import hearsay
+from node.script.model import adopt
+from node.script.optimiser_state import OptimiserState
 from tests.support.rehearsal import rehearse, scripted
 
 IDEAL = {"devices": 2, "radio": {"kind": "ideal"}, "graph": {"kind": "complete"}}
@@ -54,7 +56,7 @@ class Learner:
             self.optimiser.step()
 
 
-def train(create, keys, **sections):
+def train(create, keys):
     learners = [Learner(device, create) for device in range(2)]
 
     def script(device):
@@ -67,7 +69,7 @@ def train(create, keys, **sections):
                     it.optimiser.load_state_dict(deepcopy(it.optimiser.state_dict()))
             getattr(it.optimiser, "eval", tuple)()
 
-    run = rehearse(scripted(**IDEAL | sections), script=script)
+    run = rehearse(scripted(**IDEAL), script=script)
     return learners, [line for message in (*run.reports[0], run.done[0]) for line in message.warnings]
 
 
@@ -92,9 +94,14 @@ def test_averaged_state_equals_that_of_a_plain_loop(create, keys, first):
     assert warnings == []
 
 
-def test_noise_leaves_second_moments_positive():
-    learners, _ = train(torch.optim.Adam, ["exp_avg_sq"], radio={"kind": "analog"})
-    assert all(it.optimiser.state[it.model.weight]["exp_avg_sq"].min() > 0 for it in learners)
+def test_exchange_leaves_second_moments_positive():
+    (it := Learner(0, torch.optim.Adam)).step(0)
+    model = adopt(it.model, scripted().model, OptimiserState([it.optimiser], ["exp_avg", "exp_avg_sq"]))
+    model.x.fill_(-1)
+    model.keep_variances_positive_()
+    model.scatter_()
+    [state] = it.optimiser.state.values()
+    assert state["exp_avg"].max() < 0 < state["exp_avg_sq"].min()
 
 
 def test_missing_and_wrong_names_are_reported():
