@@ -53,6 +53,12 @@ def test_a_site_that_returns_only_for_the_final_average_has_not_ended_alone():
         assert fleet.processes[2].exit_code == 0
 
 
+def test_waiting_in_the_last_round_and_again_in_the_average_is_no_silence():
+    plan = Plan("local", (Fault("pause", 2, 7, lasts_s=15, delay_s=0.143),), {"rounds": 8}, 0.8, seed=438)
+    with simulate(with_calls(plan)) as fleet:
+        assert {0, 1} <= finishers(fleet).keys()
+
+
 def test_the_final_average_of_workers_reaches_all_devices():
     plan = Plan("local", (), {"devices": 6, "rounds": 1, "resources": {"devices_per_process": 3}}, step_s=0.1)
     with simulate(with_calls(plan)) as fleet:

@@ -63,6 +63,7 @@ class Reducer:
         self._waiting: dict[int, Notice] = {}
         self._values: dict[int, Notice] = {}
         self._answers: dict[int, Notice] = {}
+        self._said_s = monotonic()
         self._heard: set[int] = set()
         self._results: dict[Position, Notice] = {}
         peers.on_notice = self._receive
@@ -103,6 +104,9 @@ class Reducer:
         self._membership.handle_news()
         peers.drain()
         while (outcome := advance()) is None:
+            if monotonic() >= self._said_s + runtime.heartbeat_wall_s:  # the last round is not reported yet
+                self._said_s = monotonic()
+                self._control.say_cut_off()
             has_received, now_s = peers.receive(min(SLICE_WALL_S, runtime.heartbeat_wall_s)), clock()
             heard_s |= dict.fromkeys(self._heard, now_s)
             self._heard, received_s = set(), now_s if has_received else received_s
@@ -118,7 +122,6 @@ class Reducer:
                 heard_s, quiet_s = dict.fromkeys(heard_s, now_s), now_s
             elif now_s > quiet_s + runtime.liveness_wall_s / 2:
                 quiet_s, earliest_s = now_s, now_s - PATIENCE * runtime.liveness_wall_s
-                self._control.say_cut_off()
                 peers.unheard |= {
                     n for n in heard_s if heard_s[n] < earliest_s or n in self._control.finished
                 }
