@@ -2,7 +2,7 @@
 
 import os
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from importlib.util import find_spec
 from math import ceil, isfinite
 from typing import TYPE_CHECKING, Any
@@ -20,8 +20,10 @@ if TYPE_CHECKING or (
     "lightning" in sys.modules or ("pytorch_lightning" not in sys.modules and find_spec("lightning"))
 ):
     from lightning.pytorch import Callback, LightningModule, Trainer
+    from lightning.pytorch.callbacks import Checkpoint, EarlyStopping
 else:
     from pytorch_lightning import Callback, LightningModule, Trainer
+    from pytorch_lightning.callbacks import Checkpoint, EarlyStopping
 
 
 class LightningCallback(BaseCallback, Callback):
@@ -112,9 +114,15 @@ class LightningCallback(BaseCallback, Callback):
 
     def on_train_epoch_end(self, trainer: Trainer, pl_module: LightningModule) -> None:
         """Replace monitored training metrics by their means."""
-        if names := self._monitored & _training_metrics(trainer):
-            self._before_evaluation()
-            self._share(trainer, names)
+
+        def share(hook: str | None = None) -> None:
+            if names := self._monitored & _training_metrics(trainer, hook):
+                self._before_evaluation()
+                self._share(trainer, names)
+
+        share()
+        if self._agrees or self._agreed:  # the module's own hook follows this one, and may log more
+            _before_decisions(trainer, lambda: share("on_train_epoch_end"))
 
     def on_test_end(self, trainer: Trainer, pl_module: LightningModule) -> None:
         """Record the metrics whose names begin with `test`."""
@@ -153,8 +161,26 @@ class LightningCallback(BaseCallback, Callback):
             metrics[name].data.fill_(mean)  # in place, since each access refills the dict from a cache
 
 
-def _training_metrics(trainer: Trainer) -> set[str]:
-    logged = trainer.fit_loop.epoch_loop._results.values()
+def _before_decisions(trainer: Trainer, action: Callable[[], None]) -> None:
+    """Call a function once, between the module's `on_train_epoch_end` and those that decide by a metric.
+
+    Only two classes are called there, and a further instance would become `trainer.checkpoint_callback`.
+    """
+    callbacks = trainer.callbacks  # type: ignore[attr-defined]
+    first = next((one for one in callbacks if isinstance(one, Checkpoint | EarlyStopping)), None)
+    if first is None or "on_train_epoch_end" in vars(first):
+        return
+
+    def hook(trainer: Trainer, pl_module: LightningModule) -> None:
+        del vars(first)["on_train_epoch_end"]
+        action()
+        first.on_train_epoch_end(trainer, pl_module)
+
+    vars(first)["on_train_epoch_end"] = hook
+
+
+def _training_metrics(trainer: Trainer, hook: str | None = None) -> set[str]:
+    logged = [one for one in trainer.fit_loop.epoch_loop._results.values() if hook in (None, one.meta.fx)]
     return {one.meta.name + ending for one in logged for ending in ("", "_step", "_epoch")}
 
 

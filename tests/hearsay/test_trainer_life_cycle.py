@@ -68,7 +68,7 @@ def by_transformers(folder, train, valid, callback, *, epochs=3, stops=False, ev
     )
 
 
-def by_lightning(folder, train, valid, callback, *, epochs=3, stops=False, every=None):
+def by_lightning(folder, train, valid, callback, *, epochs=3, stops=False, every=None, monitor="val_loss"):
     import lightning
     from lightning.pytorch.callbacks import EarlyStopping, ModelCheckpoint
 
@@ -78,6 +78,9 @@ def by_lightning(folder, train, valid, callback, *, epochs=3, stops=False, every
 
         def validation_step(self, batch):
             self.log("val_loss", point(**batch)["loss"])
+
+        def on_train_epoch_end(self):
+            self.log("late", (point.x.item() - valid[0]["labels"]) ** 2)
 
         def test_step(self, batch):
             self.log("test_loss", point(**batch)["loss"])
@@ -89,8 +92,8 @@ def by_lightning(folder, train, valid, callback, *, epochs=3, stops=False, every
     module = Module()
     module.point = point = Point()
     optimiser = torch.optim.SGD(point.parameters(), 0.01)
-    saver = ModelCheckpoint(folder, "{step}", monitor="val_loss" if stops else None, save_top_k=-1)
-    stopper = EarlyStopping("val_loss", patience=2, check_on_train_epoch_end=False)
+    saver = ModelCheckpoint(folder, "{step}", monitor=monitor if stops else None, save_top_k=-1)
+    stopper = EarlyStopping(monitor, patience=2, check_on_train_epoch_end=monitor == "late")
     trainer = lightning.Trainer(
         max_epochs=epochs,
         val_check_interval=every,
@@ -143,6 +146,20 @@ def test_unequal_shards_stop_together_and_keep_the_model_with_the_best_mean(buil
     assert (loss, x) == (pytest.approx((x**2 + (1 - x) ** 2) / 2), pytest.approx(0.5, abs=0.07))
     [evaluations] = {sum(not is_step for is_step, *_ in it.point.trace) for it in trainers}
     assert evaluations < 8
+
+
+def test_metric_that_a_module_logs_at_the_end_of_an_epoch_is_averaged(tmp_path):
+    options = {"epochs": 12, "stops": True, "monitor": "late"}
+    trainers = [
+        by_lightning(
+            tmp_path / str(n), rows(10 + 4 * n, 1 + n), rows(1, n), hearsay.LightningCallback(), **options
+        )
+        for n in range(2)
+    ]
+    run = train_all(trainers)
+    [(loss, x)] = {it.best() for it in trainers}
+    assert (loss, x) == (pytest.approx((x**2 + (1 - x) ** 2) / 2), pytest.approx(0.5, abs=0.07))
+    assert warnings_of(run) == []
 
 
 def test_evaluations_after_the_end_of_another_device_choose_no_model(build):
