@@ -59,7 +59,7 @@ class Peer:
         """Number of devices in the run."""
         self._rounds: ScriptRounds | None = None
         self._stack = ExitStack()
-        self._exit_code = 0
+        self._exit_code, self._pid = 0, os.getpid()
         self._is_closed = self._is_site = self._has_coordinator = self._only_logs = False
 
     @property
@@ -187,6 +187,12 @@ class Peer:
         """Leave the run; after an exception, the other devices continue without this one."""
         self._is_closed = True
         atexit.unregister(self._close_at_exit)
+        if os.getpid() != self._pid:
+            import ctypes
+
+            # A forked child would hang on its parent's sockets, even if it only finalised these contexts.
+            ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._stack))
+            return
         with explained():
             try:
                 self._stack.__exit__(kind, error, traceback)

@@ -8,6 +8,7 @@ import pytest
 import torch
 from torch import nn
 from torch.nn.parallel import DistributedDataParallel
+from torch.nn.utils import prune
 
 import hearsay
 from node.control.control import Leave
@@ -143,6 +144,37 @@ def test_second_join_under_launch_is_refused_without_connecting(monkeypatch):
     for words in ("required: --coordinator", "join only once"):
         with pytest.raises(hearsay.BadInput, match=words):
             hearsay.join(nn.Linear(1, 1))
+
+
+def test_forked_child_that_exits_does_not_leave_the_run():
+    script = """
+import atexit, contextlib, os, sys, hearsay
+@contextlib.contextmanager
+def run():
+    try:
+        yield
+    finally:
+        print("left", flush=True)
+peer = hearsay.Peer()
+peer._stack.enter_context(run())
+atexit.register(peer._close_at_exit)
+os.wait() if os.fork() else sys.exit()
+"""
+    ended = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    assert (ended.stdout, ended.stderr) == ("left\n", "")
+
+
+def test_metric_after_training_is_recorded_if_the_script_has_removed_parameters():
+    def script(_):
+        model = prune.identity(nn.Linear(2, 2, bias=False), "weight")
+        with hearsay.join(model) as peer:
+            peer.step()
+            peer._end_training()
+            prune.remove(model, "weight")
+            peer.log(accuracy=1)
+
+    last = rehearse(scripted(devices=2), script=script).reports[0][-1]
+    assert (last.metrics, last.scored_after) == ({"accuracy": 1}, {"accuracy": 1})
 
 
 def test_step_after_the_block_is_refused_instead_of_training_alone():

@@ -246,7 +246,10 @@ class Checks:
 
     def log_after_end_(self, names: Iterable[str], scored_after: dict[str, int]) -> None:
         """Update the result of `end` for later metrics, which may be those of another model."""
-        model = self._identify()
+        try:
+            model = self._identify()
+        except (AttributeError, RuntimeError):  # the parameter is gone, as after removing a weight norm
+            model = -1  # no hash has this value
         for name in names:
             scored_after.pop(name, None)
             if model != self._final:
