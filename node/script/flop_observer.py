@@ -58,7 +58,7 @@ def _observe(
         kwargs.pop("out", None)
         try:
             listener(_evaluate(formula, args, kwargs, result))
-        except (AssertionError, TypeError, ValueError, RuntimeError):  # must not end the script's training
+        except Exception:  # noqa: BLE001  # must not end the script's training
             note(f"device.cycles_per_sample: torch cannot count {operator} with these arguments")
     return result
 
