@@ -61,7 +61,11 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         *_equal_rewards(run, experiment),
         *_no_rounds(run, experiment),
         *_spent_server(run, experiment),
-        *(_rounds_without_server(run, experiment) or _rounds_alone(run, experiment)),
+        *(
+            _rounds_without_server(run, experiment)
+            or _rounds_alone(run, experiment)
+            or _missed_closing(run, experiment)
+        ),
         *(_values_out_of_range(run, experiment) or _unmixed_packets(run)),
         *(majority_warnings(run, experiment) if of_scores and experiment.training.local_steps != 0 else ()),
     )
@@ -125,6 +129,19 @@ def _rounds_alone(run: History, experiment: Experiment) -> tuple[str, ...]:
     return (
         f"device {device} trained alone for its last {alone} of {longest} rounds, so its model may have "
         "drifted to its own data; give all loops the same length, and skip peer.round rounds after a restart",
+    )
+
+
+def _missed_closing(run: History, experiment: Experiment) -> tuple[str, ...]:
+    """Warn of scripts that had left at a whole round before another ended an unfinished one."""
+    short_ones = {d for d in run.finished if 0 < run.last_steps[d] < experiment.training.nominal_local_steps}
+    closing = max((run.finished[device] - run.idle_rounds[device] for device in short_ones), default=0)
+    early = sorted(d for d, rounds in run.finished.items() if 0 < rounds < closing and d not in short_ones)
+    if not early or experiment.aggregation.kind == "none":
+        return ()
+    return (
+        f"{name_devices(early)} left before the closing exchange in round {closing}, so the final models "
+        "differ; call peer.average() after the loop, or give all loops the same length",
     )
 
 
