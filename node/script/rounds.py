@@ -12,6 +12,7 @@ import torch
 from torch.overrides import has_torch_function
 
 from node.aggregation.collective.calls import Call, Meeting
+from node.aggregation.correction import steps_scale
 from node.averager import Averager
 from node.control.control import Leave
 from node.host.checkpoint import State, from_plain_state, plain_state
@@ -35,6 +36,8 @@ from protocol.wire.notice import Activity, Notice
 
 MAX_SKIPPED = 20
 """Successive losses that may be infinite or NaN while the parameters stay finite; more are a divergence."""
+MAX_SHARE_HELD = 1 / 3
+"""Share of the rounds so far for which the correction of a waiting device may hold the others back."""
 
 
 @dataclass
@@ -94,14 +97,16 @@ class ScriptRounds:
         self._checks = checks
         self._findings: dict[str, object] = {}
         """Fields that the pending report gets when it is sent."""
-        self._num_skipped = self._steps_missed = 0
+        self._num_skipped = self._steps_missed = self._num_followed = 0
         self._calls = ScriptCalls(
-            averager.peers.device, averager.collective.reducer, self._meet, self._end_steps
+            averager.peers.device, averager.collective.reducer, self._meet, self._follow
         )
         self._chosen: torch.Tensor | None = None
         """Other weights that the script has loaded before leaving; the closing rounds do not change them."""
         self._scores: tuple[dict[str, float], dict[str, int]] | None = None
         """The result of `Checks.end` for those weights."""
+        self._relayed: torch.Tensor | None = None
+        """The last average, which they have replaced; sent in each round, they would pull all models back."""
         self._closed_at: int | None = None
         self._scored_after: dict[str, int] | None = None
         """That field of the last report, once the model is final."""
@@ -330,18 +335,42 @@ class ScriptRounds:
             if pending and (outcome.has_averaged or Call.MEAN in outcome.callers):
                 self._pending = self._reporter.amend(pending, has_new_model=outcome.has_averaged)
             if outcome.has_averaged:
-                model.scatter_()
-                averager.restart_round(self.rounds_done)
-                self._start = model.x.clone() if self._needs_start else None
+                self._restart_round()
                 self._checks.after_exact_average()
                 if self._chosen is not None and not torch.equal(self._chosen, model.x):
                     self._chosen = self._scores = None
         return outcome
 
+    def _restart_round(self) -> None:
+        self._model.scatter_()
+        self._averager.restart_round(self.rounds_done)
+        self._start = self._model.x.clone() if self._needs_start else None
+        self._relayed = None
+
+    def _follow(self) -> None:
+        """Take part in a round of longer loops."""
+        model, bias, experiment = self._model, self._averager.bias, self._experiment
+        if self._relayed is not None:
+            model.x.copy_(self._relayed)
+            self._restart_round()
+        self._num_followed += 1
+        is_long = not self._steps.number and self._num_followed > max(1, MAX_SHARE_HELD * self.rounds_done)
+        sums_to_zero = (
+            experiment.correction == "exact_diffusion" or experiment.aggregation.method == "gradient_tracking"
+        )
+        if is_long and sums_to_zero and bias is not None:
+            # Steps with a zero gradient. Without them, the others' biases grow to cancel their gradients.
+            model.gather_(trained=False)
+            model.parameters.detach().sub_(bias, alpha=steps_scale(experiment.training, 1))
+            model.scatter_()
+        self._end_steps()
+
     def _end_steps(self) -> None:
         """End the round with the steps so far, if any."""
         steps, seconds = self._steps, max(0.0, self._clock() - self._steps.began_s)
         self._steps_missed += self._num_steps - steps.number
+        if steps.number:
+            self._num_followed = 0
         trained = Trained(self._mean_loss(steps.losses), steps.samples, seconds, steps.number)
         self._end_round(trained if steps.number else None)
 
@@ -362,6 +391,7 @@ class ScriptRounds:
         averager.radio.compute(trained)
         outcome = averager.end_round(self.rounds_done, learned)
         if self._chosen is not None:
+            self._relayed = model.x.clone()
             model.x.copy_(self._chosen)
         model.scatter_()
         self._pending = self._reporter.prepare(

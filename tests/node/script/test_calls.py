@@ -128,6 +128,21 @@ def test_a_restored_model_outlasts_the_closing_round():
     assert (done.reports[0][-1].metrics, done.reports[0][-1].scored_after) == ({"accuracy": 0.9}, {})
 
 
+@pytest.mark.parametrize("sections", [{}, SERVER, {"aggregation": {"method": "gradient_tracking"}}], ids=str)
+def test_a_device_that_stops_early_with_its_best_model_does_not_hold_the_others_back(sections):
+    def body(it):
+        it.train(2)
+        best = copy.deepcopy(it.model.state_dict())
+        it.train(48 if it.device else 3)
+        if not it.device:
+            it.model.load_state_dict(best)
+        return best["weight"]
+
+    done = run(body, IDEAL | sections)
+    assert (torch.equal(done.models[0], done.results[0]), done.warnings) == (True, [])
+    assert done.models[1].mean().item() == pytest.approx((1 + 4) / 2, abs=0.15)
+
+
 def test_an_average_after_a_whole_round_changes_nothing():
     plain, called = (
         run(lambda it: it.train(4), {}),
