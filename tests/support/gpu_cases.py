@@ -56,7 +56,7 @@ CASES = {
     "sam": f"{VECTORS} training.sam_radius=0.05 training.proximal=0.1 training.momentum=0.5 "
     "training.reset_momentum=true aggregation.correction=quasi_global",
     "outer": f"{VECTORS} aggregation.correction=outer aggregation.outer_nesterov=true "
-    "data.num_classes=2 task.class_weights=[1,3]",
+    "data.num_classes=2 task.class_weights=[1,3] aggregation.final_average=true",
     "private": f"{VECTORS} privacy.noise_multiplier=1 training.batch_size=1 task.class_weights=balanced",
     "two bits": f"{VECTORS} codec.kind=rotated aggregation.method=gradient_tracking",
     "pairs": f"{VECTORS} graph.kind=random_pairs codec.kind=rotated training.local_epochs=1 "

@@ -168,6 +168,7 @@ BAD_VALUES = {
         "outer_rate": ("0", "must be finite and > 0"),
         "outer_adam": ("2", "input should be a valid boolean, unable to interpret input"),
         "outer_nesterov": ("2", "input should be a valid boolean, unable to interpret input"),
+        "final_average": ("2", "input should be a valid boolean, unable to interpret input"),
         "step_decay_rounds": ("0", "must be > 0"),
         "step_exponent": ("-1", "must be >= 0 and <= 1"),
     },
@@ -690,7 +691,7 @@ OTHERS = Experiment(
     runtime=Runtime(torch_threads=2, checkpoint_every=7),
 )
 TRACKING = Experiment(
-    aggregation=Aggregation(method="gradient_tracking"),
+    aggregation=Aggregation(method="gradient_tracking", final_average=True),
     radio=Radio(grid="fitted", contention=Contention(max_repeats=3), duty_cycle=0.1),
 )
 SLEEPING = Experiment(graph=Graph(sleep_share=0.1), device=Device(sleep_power_w=1e-5))
