@@ -377,7 +377,7 @@ def test_coordinator_killed_during_start(hearsay, small, monkeypatch):
     with TemporaryDirectory() as folder:
         monkeypatch.setenv("TMPDIR", folder)
         run = hearsay(small, LONG, preloaded=False)
-        run.wait_until(lambda: (run.out / "logs").exists())
+        run.wait_until(lambda: fork_servers(run))
         run.process.kill()
         run.process.wait()
         wait_until(lambda: not session(run.process))
@@ -387,8 +387,9 @@ def test_coordinator_killed_during_start(hearsay, small, monkeypatch):
 
 def fork_servers(run):
     """Return the processes that load torch, and fork devices from themselves."""
-    commands = {pid: " ".join(psutil.Process(pid).cmdline()) for pid in session(run.process)}
-    return [pid for pid, command in commands.items() if "forkserver" in command]
+    pids = session(run.process)
+    living = psutil.process_iter(["cmdline"], ad_value=[])
+    return [one.pid for one in living if one.pid in pids and "forkserver" in " ".join(one.info["cmdline"])]
 
 
 def test_run_outlives_fork_server(hearsay, small):
