@@ -20,7 +20,7 @@ from hypothesis import HealthCheck, settings
 from node.host.cache import folder_named_by
 from node.learning.tables import store
 from protocol.experiment.files.toml_file import load
-from protocol.host.notes import note
+from protocol.host.notes import note, take_warnings
 from protocol.wire.node_calls import Description
 from tests.support import ROOT
 from tests.support.hold import VARIABLE, Hold
@@ -107,8 +107,10 @@ def state_home(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def unseen_notes():
-    """Forget the printed notes: a process prints each once, so output would depend on earlier tests."""
+    """Forget printed notes and unreported warnings, or output would depend on earlier tests."""
     note.cache_clear()
+    while take_warnings():
+        pass
     yield
     note.cache_clear()
 

@@ -9,11 +9,19 @@ from torch import nn
 
 from hearsay import join
 from node.learning.model.flops import count_flops, create_counter
+from node.script import flop_observer
 from node.script.costs import StepCosts
 from protocol.host.notes import take_warnings
 from tests.support.rehearsal import rehearse, scripted
 
 AUTO = {"cycles_per_sample": "auto"}
+
+
+@pytest.fixture(autouse=True)
+def without_earlier_observers():
+    """Scripts that the fault simulation has killed in this process never stop counting."""
+    while flop_observer._observers:
+        flop_observer._observers.pop()._library._destroy()
 
 
 def is_observed():
@@ -100,7 +108,6 @@ def test_costs_that_are_far_off_get_one_warning(model, device, warning):
         assert number < 3 or is_observed() == (device == AUTO)
         backward(model, torch.ones(8, 400))
 
-    take_warnings()
     cycles_of(model, step, 5, device)
     assert [warning in line for line in take_warnings()] == [True] * bool(warning)
 
