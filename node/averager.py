@@ -106,8 +106,15 @@ class Averager:
         self._keep_start()
 
     def _keep_start(self) -> None:
-        self._before = self.corrector.copy_start(self.model.parameters)
+        self._before = self.corrector.copy_start(self.model.x)[: len(self.model.parameters)]
         self._untrained = self.model.parameters.detach().clone() if self._measures_update else None
+
+    @property
+    def start(self) -> torch.Tensor | None:
+        """The model before this round's local steps, if a component keeps a copy; it must not be written."""
+        if self.corrector.start is None and self.part.values is self.model.x:
+            return self.aggregator.start
+        return self.corrector.start
 
     @property
     def sits_out(self) -> bool:

@@ -39,6 +39,8 @@ class Aggregator(Stateful, Protocol):
     """The method of gossip, or a custom one of a server; None with trees, rings and other servers."""
     sits_out: bool = False
     """Whether this device takes no local steps in the next round, even if it is chosen."""
+    start: torch.Tensor | None = None
+    """The exchanged values before this round's local steps, while it keeps a copy of them."""
 
     @property
     def max_energy_j(self) -> float:

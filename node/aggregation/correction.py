@@ -23,6 +23,7 @@ from typing import Any
 
 import torch
 
+from node.host.pieces import in_pieces
 from node.learning.training import step_weights
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_own, thaw
@@ -44,6 +45,8 @@ class Correction(ABC):
     """A vector of shape (num_values,) that is added to every gradient, or `None`."""
     needs_start = True
     """Whether `after` reads `x`. If not, no copy of it is kept during the round."""
+    _works_in_u = False
+    """Whether `after` ignores `y`, and neither changes nor keeps `x`."""
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint. By default it contains only the bias."""
@@ -118,6 +121,8 @@ class OuterStep(Correction):
     Source: Douillard et al., "DiLoCo: distributed low-communication training of language models", 2023.
     """
 
+    _works_in_u = True
+
     def __init__(self, momentum: float, rate: float, *, nesterov: bool) -> None:
         self._momentum, self._rate, self._nesterov = momentum, rate, nesterov
         self._velocity: torch.Tensor | None = None
@@ -131,12 +136,14 @@ class OuterStep(Correction):
         self._velocity = state["velocity"]
 
     def after(self, x: torch.Tensor, y: torch.Tensor, u: torch.Tensor, scale: float) -> torch.Tensor:
-        """Return the parameters after the outer step. Overwrites x and y."""
-        moved = torch.sub(u, x, out=y)
-        velocity = torch.zeros_like(x) if self._velocity is None else self._velocity
-        self._velocity = velocity.mul_(self._momentum).add_(moved)
-        step = moved.add_(velocity, alpha=self._momentum) if self._nesterov else velocity
-        return x.add_(step, alpha=self._rate)
+        """Return u, overwritten with the parameters after the outer step. Ignores y."""
+        if self._velocity is None:
+            self._velocity = torch.zeros_like(x)
+        for start, moved, velocity in in_pieces(x, u, self._velocity):
+            velocity.mul_(self._momentum).add_(moved.sub_(start))
+            step = moved.add_(velocity, alpha=self._momentum) if self._nesterov else velocity
+            torch.add(start, step, alpha=self._rate, out=moved)
+        return u
 
 
 class OuterAdam(Correction):
@@ -149,6 +156,7 @@ class OuterAdam(Correction):
     """
 
     BETA, TAU = 0.99, 1e-3
+    _works_in_u = True
 
     def __init__(self, momentum: float, rate: float) -> None:
         self._momentum, self._rate = momentum, rate
@@ -163,12 +171,13 @@ class OuterAdam(Correction):
         self._moments = list(state["moments"])
 
     def after(self, x: torch.Tensor, y: torch.Tensor, u: torch.Tensor, scale: float) -> torch.Tensor:
-        """Return the parameters after the outer step. Overwrites x and y."""
-        moved = torch.sub(u, x, out=y)
-        m, v = self._moments = self._moments or [torch.zeros_like(x), torch.full_like(x, self.TAU**2)]
-        m.lerp_(moved, 1 - self._momentum)
-        v.lerp_(moved.square_(), 1 - self.BETA)
-        return x.addcdiv_(m, v.sqrt().add_(self.TAU), value=self._rate)
+        """Return u, overwritten with the parameters after the outer step. Ignores y."""
+        self._moments = self._moments or [torch.zeros_like(x), torch.full_like(x, self.TAU**2)]
+        for start, moved, m, v in in_pieces(x, u, *self._moments):
+            m.lerp_(moved.sub_(start), 1 - self._momentum)
+            v.lerp_(moved.square_(), 1 - self.BETA)
+            torch.addcdiv(start, m, v.sqrt().add_(self.TAU), value=self._rate, out=moved)
+        return u
 
 
 class Corrector:
@@ -182,6 +191,8 @@ class Corrector:
         self._correction = create()
         self._scale = scale
         self._in_pieces = False
+        self.start: torch.Tensor | None = None
+        """The result of `copy_start`, if the correction only reads it; all rounds use the same memory."""
 
     def switch_to_pieces(self) -> bool:
         """Let `correct_piece_` replace `correct_` if the correction allows it; return whether it does."""
@@ -213,11 +224,16 @@ class Corrector:
 
     def copy_start(self, x: torch.Tensor) -> torch.Tensor:
         """Return a copy of x before the local steps if the correction reads it, else x itself."""
-        return self.copy(x) if self._correction and self._correction.needs_start else x
+        if not (self._correction and self._correction.needs_start):
+            return x
+        if not self._correction._works_in_u:
+            return x.clone()
+        self.start = x.clone() if self.start is None else self.start.copy_(x)
+        return self.start
 
     def copy(self, x: torch.Tensor) -> torch.Tensor:
         """Return a copy of x if it is needed, else x itself."""
-        return x if self._correction is None or self._in_pieces else x.clone()
+        return x if self._correction is None or self._in_pieces or self._correction._works_in_u else x.clone()
 
     def correct_(self, u: torch.Tensor, x: torch.Tensor, y: torch.Tensor) -> None:
         """Correct the mixed parameters u in place; x, y: parameters before and after the local steps."""

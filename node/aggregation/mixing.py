@@ -7,6 +7,7 @@ the weights (coordinator/network/mixing_matrix.py).
 """
 
 from collections.abc import Mapping
+from functools import cached_property
 
 import numpy as np
 import torch
@@ -33,21 +34,25 @@ class WeightedSum:
 
     def __init__(self, layout: Layout, x: torch.Tensor) -> None:
         self._layout = layout
-        # One row for each packet, the last one padded: a packet is then read or written by its row.
-        # Packets of different sizes have one row for each value instead.
-        shape = (
-            (layout.num_values, 1)
-            if layout.num_exact
-            else (layout.num_packets, layout.coded.values_per_packet)
-        )
-        self._rows = x.new_zeros(shape)
-        self.s = self._rows.view(-1)[: layout.num_values]
         self.m = np.zeros(layout.num_packets, dtype=np.float32)
         self._empty = True
         self._all = np.ones(layout.num_packets, dtype=np.bool_)
         self._one = x.new_ones(1)
         self._partner: torch.Tensor | None = None
         """The only message so far, if it is whole and has the weight 1/2; it is not in s and m yet."""
+
+    @cached_property
+    def _rows(self) -> torch.Tensor:
+        """One row for each packet, the last one padded; for each value if packets differ in size."""
+        layout = self._layout
+        if layout.num_exact:
+            return self._one.new_zeros(layout.num_values, 1)
+        return self._one.new_zeros(layout.num_packets, layout.coded.values_per_packet)
+
+    @cached_property
+    def s(self) -> torch.Tensor:
+        """The sum. It is allocated at its first use, which a pair or an unbroken tree never makes."""
+        return self._rows.view(-1)[: self._layout.num_values]
 
     def clear_(self) -> None:
         """Reset for a new round."""

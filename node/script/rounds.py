@@ -90,8 +90,7 @@ class ScriptRounds:
         self._pending: PendingReport | None = None
         """The report of the last round; it waits for the metrics that the script logs after that round."""
         self._metrics: dict[str, float] = {}
-        self._start: torch.Tensor | None = None
-        """x at the start of the round, if more than the exchange at its end depends on it."""
+        self._own_start: torch.Tensor | None = None
         self._received: torch.Tensor | None = None
         """The model with which the device has joined a running run, until its first exchange."""
         self._checks = checks
@@ -316,10 +315,20 @@ class ScriptRounds:
             self._send_report()  # the fault may kill this process
         averager.signs.begin(self.rounds_done)
         averager.begin_round(self.rounds_done)
-        self._start = self._model.x.clone() if self._needs_start else None
+        self._keep_start()
         self._hook.begin_round(averager.bias)
         self._costs.listen()
         self._steps = _Steps(self._clock())
+
+    def _keep_start(self) -> None:
+        self._own_start = None  # frees the old copy first
+        if self._needs_start and self._averager.start is None:
+            self._own_start = self._model.x.clone()
+
+    @property
+    def _start(self) -> torch.Tensor | None:
+        """The model at the start of the round, if more than the exchange at its end depends on it."""
+        return self._averager.start if self._own_start is None else self._own_start
 
     def _meet(self, call: Call, value: float) -> Meeting | dict[int, Notice]:
         """Make one attempt at a collective call; its costs belong to the last round."""
@@ -344,7 +353,7 @@ class ScriptRounds:
     def _restart_round(self) -> None:
         self._model.scatter_()
         self._averager.restart_round(self.rounds_done)
-        self._start = self._model.x.clone() if self._needs_start else None
+        self._keep_start()
         self._relayed = None
 
     def _follow(self) -> None:

@@ -51,7 +51,8 @@ class BufferedGather(Gather):
     def _combine(self, round_: Round, inbounds: Sequence[Inbound]) -> Program:
         if round_.update is not None:
             self._queue[self._peers.device] = Arrival(round_.ready_air_s, round_.number)
-            self._updates[self._peers.device] = round_.update, np.ones(self.layout.num_packets, np.bool_)
+            everything = np.ones(self.layout.num_packets, np.bool_)
+            self._updates[self._peers.device] = round_.update.clone(), everything
         for inbound in inbounds:
             yield inbound
             if inbound.has_arrived:

@@ -105,20 +105,25 @@ class GlobalModel(Combiner):
         """Apply the updates; without any, the model and the outer optimiser stay as they are."""
         if not self._mass.any():
             return
-        if self._outer is None:
-            self._combine_(round_)
-            return
-        before = self._parameters.clone()
-        self._combine_(round_)
-        self._outer.correct_(self._parameters, before, torch.empty_like(before))
+        size, arrived, x = mixing_step(self._experiment.aggregation, round_), self._arrived, self._x
+        if self._rule.reads_each:
+            for device in self._shares:  # or a rule would take a device with many samples for an outlier
+                arrived.of(device).s.div_(self._weights[device])
+            new = x.clone() if self._outer else x
+            step = GossipStep(self._server, round_, 0, size, self._shares)
+            self._rule.update_(new, Answers(self._no_update, arrived), step)
+        else:
+            new = torch.addcdiv(
+                x, arrived.s, self._divisor(), value=size, out=arrived.s if self._outer else x
+            )
+        if self._outer:
+            self._outer.correct_(new[: len(self._parameters)], self._parameters, self._parameters)
+            x.copy_(new)
 
-    def _combine_(self, round_: int) -> None:
-        size, arrived = mixing_step(self._experiment.aggregation, round_), self._arrived
-        if not self._rule.reads_each:
-            self._mass[self._mass == 0] = 1  # the sum of such a packet is 0
-            self._x.addcdiv_(arrived.s, spread(bring(self._mass, self._x.device), self._layout), value=size)
-            return
-        for device in self._shares:  # or a rule would take a device with many samples for an outlier
-            arrived.of(device).s.div_(self._weights[device])
-        step = GossipStep(self._server, round_, 0, size, self._shares)
-        self._rule.update_(self._x, Answers(self._no_update, arrived), step)
+    def _divisor(self) -> torch.Tensor:
+        """Return the weight that has arrived for each value; without losses, one number for all."""
+        mass = self._mass
+        mass[mass == 0] = 1  # the sum of such a packet is 0
+        if np.count_nonzero(mass != mass[0]):
+            return spread(bring(mass, self._x.device), self._layout)
+        return self._x.new_full((1,), float(mass[0]))

@@ -14,6 +14,7 @@ from node.aggregation.server.links import ServerLinks
 from node.aggregation.server.phases import Round, RoundPhase
 from node.aggregation.server.scaffold import Scaffold
 from node.host.checkpoint import State
+from node.host.pieces import in_pieces
 from node.peers.frame_filter import PartFormat
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, chosen
@@ -36,7 +37,7 @@ class Role(Aggregator):
         self._x, self._scaffold, self._phases = x, scaffold, phases
         self.method = next((phase.method for phase in phases if isinstance(phase, CustomMessage)), None)
         self._before = torch.empty_like(x)
-        """x before the local steps."""
+        """x before the local steps; during the exchange, their update."""
         self._trains = False
         self._peers.inbox.expect(self._part_formats())
 
@@ -64,8 +65,7 @@ class Role(Aggregator):
 
     def _begin_training(self, round_: int, *, is_chosen: bool) -> None:
         self._trains = is_chosen and not self.sits_out and not self._peers.can_catch_up(round_)
-        if self._trains:
-            self._before.copy_(self._x)
+        self.start = self._before.copy_(self._x) if self._trains or self._experiment.has_script else None
         if self.method is not None and (self._trains or self._peers.device == SERVER):
             self.method.begin_round(self._x)
 
@@ -75,8 +75,11 @@ class Role(Aggregator):
         """Replace x, shape (num_values,), by the newest global model that this device gets."""
         update = None
         if self._trains:
-            update = x - self._before
-            x.copy_(self._before)
+            update, self.start = self._before, None
+            for trained, before in in_pieces(x, update):
+                change = trained - before
+                trained.copy_(before)
+                before.copy_(change)
             # A private step has noise, so this client has taken none: its budget is spent.
             contributes = contributes and not (self._experiment.privacy.is_on and not update.any())
             if self._scaffold is not None and contributes:

@@ -30,6 +30,7 @@ class Scaffold(Correction):
     """The control variates of one device; all have the shape (num_parameters,)."""
 
     needs_start = False
+    _works_in_u = True
 
     def __init__(self, parameters: torch.Tensor, scale: float, *, num_copies: int) -> None:
         """scale: K eta, times the device's weight, since its update is. num_copies: of c_i; 0 on a client."""
