@@ -86,6 +86,8 @@ class PartFormat:
     layout: Layout
     modulations: tuple[Modulation, ...] = ()
     """Modulations allowed for parameters; slots are too short for slower ones. Empty: frames have none."""
+    bucket_bytes: tuple[int, ...] = ()
+    """Payload bytes of each bucket, if parameters are sent in buckets; these are never retransmitted."""
 
     @cached_property
     def modulation_numbers(self) -> frozenset[int]:
@@ -129,6 +131,12 @@ class FrameSpec:
             return False
         size = part.payload_bytes.get(header.kind)
         if size is None or header.attempt >= self.max_attempts:
+            return False
+        if part.bucket_bytes and header.kind is Kind.PARAMETERS:
+            if header.attempt or header.bucket >= len(part.bucket_bytes):
+                return False
+            size = part.bucket_bytes[header.bucket]
+        elif header.bucket:
             return False
         if frame.is_void:
             return not header.payload_bytes

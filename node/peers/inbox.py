@@ -90,8 +90,11 @@ class Sender(SenderState):
     missed: int = -1
     """Newest round of which a frame came too early and was dropped; up to it, nothing more is awaited."""
     frames: dict[tuple[int, int, Kind, int], Frame] = field(default_factory=dict)
+    """By round, part, kind, and attempt or bucket; no frame has both."""
+    newest_bucket: dict[int, tuple[int, int]] = field(default_factory=dict)
+    """Round and number of the latest bucket of each part."""
     missing: dict[tuple[int, Kind], set[int]] = field(default_factory=dict)
-    """Awaited frames of this round that have not arrived: their attempts, by part and kind."""
+    """Awaited frames of this round that have not arrived: their attempts or buckets, by part and kind."""
 
     @property
     def is_busy(self) -> bool:
@@ -101,9 +104,13 @@ class Sender(SenderState):
     def keep(self, frame: Frame, *, is_of_this_round: bool) -> None:
         """Store a frame."""
         header = frame.header
-        self.frames[header.round, header.part, header.kind, header.attempt] = frame
+        self.frames[header.round, header.part, header.kind, header.attempt or header.bucket] = frame
+        if header.bucket:
+            self.newest_bucket[header.part] = header.round, header.bucket
         if is_of_this_round and (attempts := self.missing.get((header.part, header.kind))):
             attempts.discard(header.attempt)
+            if header.bucket:  # earlier ones that are still missing were lost
+                attempts -= {bucket for bucket in attempts if bucket <= header.bucket}
             if not attempts:
                 del self.missing[header.part, header.kind]
 
@@ -199,6 +206,14 @@ class SyncInbox:
             if (self.round, part, kind, attempt) not in sender.frames:
                 sender.missing.setdefault((part, kind), set()).add(attempt)
 
+    def await_bucket(self, device: int, *, part: int, bucket: int) -> bool:
+        """Await a bucket of parameters; False once it has arrived, or can no longer come."""
+        if self._senders[device].newest_bucket.get(part, (-1, 0)) < (self.round, bucket):
+            self.await_((device,), Kind.PARAMETERS, part=part, attempt=bucket)
+            missing = self._senders[device].missing.get((part, Kind.PARAMETERS), ())
+            return bucket in missing and self.may_come(device, Kind.PARAMETERS, part)
+        return False
+
     def stop_awaiting(self, device: int, kind: Kind, *, part: int) -> None:
         """Stop waiting for frames of this round that a neighbour will not send."""
         self._senders[device].missing.pop((part, kind), None)
@@ -231,9 +246,9 @@ class SyncInbox:
         """Return a neighbour's frame of this round; None if it has not arrived."""
         return self._senders[device].frames.get((self.round, part, kind, attempt))
 
-    def take(self, device: int, kind: Kind, *, part: int) -> Frame | None:
+    def take(self, device: int, kind: Kind, *, part: int, bucket: int = 0) -> Frame | None:
         """Return a first attempt as `get` does, and keep only its header: the sender can reuse its buffer."""
-        frames, key = self._senders[device].frames, (self.round, part, kind, 0)
+        frames, key = self._senders[device].frames, (self.round, part, kind, bucket)
         if (frame := frames.get(key)) is not None:
             frames[key] = Frame(frame.header, _NO_PAYLOAD)
         return frame
@@ -364,6 +379,6 @@ class SyncInbox:
             sender.position = max(sender.position, position)
             sender.missed = max(sender.missed, header.round)
             return FrameStatus.TOO_EARLY
-        if (header.round, header.part, header.kind, header.attempt) in sender.frames:
+        if (header.round, header.part, header.kind, header.attempt or header.bucket) in sender.frames:
             return FrameStatus.DUPLICATE
         return FrameStatus.TAKEN if header.round == self.round else FrameStatus.EARLY

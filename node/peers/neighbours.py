@@ -63,6 +63,7 @@ class Stamp(NamedTuple):
     void: bool = False
     unread: bool = False
     adaptation: Adaptation = UNADAPTED
+    bucket: int = 0
 
 
 @dataclass(frozen=True)
@@ -214,6 +215,7 @@ class Peers(Generic[InboxT_co]):
             payload_bytes=len(outgoing.payload),
             air_s=stamp.air_s,
             adaptation=stamp.adaptation,
+            bucket=stamp.bucket,
         )
 
     def _send(self, devices: Iterable[int], header: Header, outgoing: SendBuffer) -> list[int]:

@@ -25,8 +25,11 @@ _FIELDS = struct.Struct("<4sBBBBQIIIIBBHIIId")
 _CRC = struct.Struct("<I")
 HEADER_BYTES = _FIELDS.size + _CRC.size
 _ADAPTATION = struct.Struct("<dddB")
+_BUCKET = struct.Struct("<I")
+_EXTENSIONS = {a * _ADAPTATION.size + b * _BUCKET.size: (a, b) for a in (False, True) for b in (False, True)}
+"""Whether a header has an `Adaptation` and a bucket number, by its further bytes."""
 MAX_HEADER_BYTES = 96
-"""Room that transports keep for a header with its `Adaptation`."""
+"""Room that transports keep for a header with both."""
 
 CODEC_NUMBER = {"float32": 1, "float16": 2, "int8": 3, "fp8": 5, "rotated": 6, "top_k": 7, "random_k": 8}
 OWN_CODEC = 4
@@ -110,7 +113,8 @@ class Header(NamedTuple):
 
     `correction_epoch`: how often corrections have begun anew. `part`: number of the frame within the round,
     since a round may need several; an ACK has the part of its frame. `modulation`: a MODULATION_NUMBER for
-    parameters, otherwise 0.
+    parameters, otherwise 0. `bucket`: number of the payload among the buckets of a large frame; it extends
+    the header unless it is 0.
     """
 
     kind: Kind
@@ -129,6 +133,7 @@ class Header(NamedTuple):
     payload_bytes: int
     air_s: float
     adaptation: Adaptation = UNADAPTED
+    bucket: int = 0
 
     def pack(self) -> bytes:
         """Return the header as bytes, its own CRC-32 last."""
@@ -153,13 +158,14 @@ class Header(NamedTuple):
         )
         if self.adaptation != UNADAPTED:
             fields += _ADAPTATION.pack(self.adaptation.airtime_s, *self.adaptation.tuning)
+        if self.bucket:
+            fields += _BUCKET.pack(self.bucket)
         return fields + _CRC.pack(zlib.crc32(fields))
 
 
 def unpack(data: bytes | memoryview) -> Header:
     """Parse a header; raises FrameError unless all bytes are valid."""
-    is_adapted = len(data) == HEADER_BYTES + _ADAPTATION.size
-    if len(data) != HEADER_BYTES and not is_adapted:
+    if (extensions := _EXTENSIONS.get(len(data) - HEADER_BYTES)) is None:
         raise FrameError(f"header of {len(data)} bytes, expected {HEADER_BYTES}")
     magic, version, kind, codec, flags, *rest = _FIELDS.unpack_from(data)
     if magic != MAGIC:
@@ -176,6 +182,7 @@ def unpack(data: bytes | memoryview) -> Header:
         raise FrameError(f"unknown modulation {modulation}")
     if not 0 <= air_s < inf:
         raise FrameError("air_s is not a time")
+    is_adapted, has_bucket = extensions
     adaptation = _unpack_adaptation(data) if is_adapted else UNADAPTED
     return Header(
         _KIND_OF[kind],
@@ -194,6 +201,7 @@ def unpack(data: bytes | memoryview) -> Header:
         payload_bytes,
         air_s,
         adaptation,
+        _BUCKET.unpack_from(data, -_CRC.size - _BUCKET.size)[0] if has_bucket else 0,
     )
 
 

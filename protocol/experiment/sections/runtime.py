@@ -30,6 +30,9 @@ class Transport(Section):
     ] = 32 * 2**20
     """Size in bytes of the queue at each end of a link. It always holds at least four frames, and four for
     each round of `aggregation.staleness_rounds`."""
+    bucket_bytes: Annotated[int, Field(ge=64, le=2**30), When("aggregation.kind != none")] = 8 * 2**20
+    """Larger models are exchanged in buckets of this size, counted as float32, which bounds the buffers.
+    Without faults, results do not change."""
 
     @property
     def in_step(self) -> bool:

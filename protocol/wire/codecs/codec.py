@@ -41,6 +41,8 @@ FLOAT16_MAX = np.float32(65504.0)
 INT8_MAX = 127
 _MANTISSA_BITS = 23
 _ALIGNMENT_BYTES = 8
+_VECTOR_VALUES = 64
+"""Large buckets begin at multiples of this, so that vectorised loops treat them as in a whole frame."""
 MAX_PAYLOAD_BYTES = 2**32
 """The header has 32 bits for the payload's length."""
 
@@ -279,6 +281,22 @@ class Layout:
             raise BadInput(f"model: {self.num_values} parameters cannot be split into {number} chunks")
         ends = [self.num_values * k // number for k in range(number + 1)]
         return tuple(Chunk(slice(start, stop), self._between(start, stop)) for start, stop in pairwise(ends))
+
+    def buckets(self, bucket_bytes: int) -> tuple["Chunk", ...]:
+        """Split a frame into runs of whole packets, each of at most bucket_bytes as float32, or one packet.
+
+        Unlike `cut`, this changes no packet. If there are several buckets, each has one number format.
+        """
+        if 4 * self.num_values <= bucket_bytes:
+            return (Chunk(slice(0, self.num_values), self),)
+        buckets = []
+        for section in self.sections:
+            layout, first = section.layout, section.values.start
+            num_packets = max(1, bucket_bytes // (4 * layout.values_per_packet))
+            size = layout.values_per_packet * (num_packets - num_packets % _VECTOR_VALUES or num_packets)
+            for start, stop in pairwise((*range(0, layout.num_values, size), layout.num_values)):
+                buckets.append(Chunk(slice(first + start, first + stop), layout._between(start, stop)))
+        return tuple(buckets)
 
     def _between(self, start: int, stop: int) -> "Layout":
         """Return the layout of a frame with only the numbers from start to stop."""

@@ -379,6 +379,7 @@ def test_energy_decides_schedule_with_wall_clock(key, value, settings):
         ("radio.coherence_packets", {"radio.doppler_hz": 0.0}),
         ("device.rx_power_w", {"runtime.clock": "wall"}),
         ("transport.queue_bytes", {"aggregation.kind": "none"}),
+        ("transport.bucket_bytes", {"aggregation.kind": "none"}),
         ("transport.shared_memory", {"aggregation.kind": "none"}),
     ],
 )

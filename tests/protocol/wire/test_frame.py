@@ -69,6 +69,7 @@ headers = st.builds(
     num_values=uint32,
     packet_bytes=uint32,
     payload_bytes=uint32,
+    bucket=st.integers(0, 2**32 - 1),
     air_s=st.floats(0, allow_infinity=False),
     adaptation=st.just(UNADAPTED),
 )
@@ -99,7 +100,7 @@ def with_crc(fields):
 @given(headers)
 def test_header_round_trip(header):
     packed = header.pack()
-    assert len(packed) == HEADER_BYTES
+    assert len(packed) == HEADER_BYTES + 4 * bool(header.bucket)
     assert unpack(packed) == header
     assert unpack(memoryview(bytearray(packed))) == header
 
