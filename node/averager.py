@@ -190,11 +190,11 @@ class Averager:
             self.radio.catch_up(start.air_s, start.spent_j)
             self.radio.sources.add_donor(device_of_checkpoint(start.parameters))
         if start.joins:
-            frame = self.membership.receive_parameters(is_awaited=not start.anew)
-            self.model.load_whole_(frame.payload)
-            self.radio.sources.add_donor(frame.header.sender)
-            self.radio.catch_up(frame.header.air_s, start.spent_j)
-            round_ = max(round_, frame.header.round)
+            header = self.membership.receive_parameters_(self.model.whole(), is_awaited=not start.anew)
+            self.model.accept_whole_()
+            self.radio.sources.add_donor(header.sender)
+            self.radio.catch_up(header.air_s, start.spent_j)
+            round_ = max(round_, header.round)
             self.faults.first_round = min(start.faults_from, round_ + 1)
             self.collective.reducer.joined_round = round_
         if start.anew or start.joins:

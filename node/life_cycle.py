@@ -42,6 +42,7 @@ from protocol.experiment.files.own_options import device_parts
 from protocol.experiment.sized import method_of
 from protocol.host.notes import say, take_warnings
 from protocol.host.own_code import code_hash
+from protocol.host.progress import on_progress
 from protocol.host.status import StatusKeeper, own_status
 from protocol.link.channel import frame_layout
 from protocol.stored.site_models import Finished
@@ -208,15 +209,15 @@ def take_part(
             """Give all devices the weights of the source: a script may have drawn its own without a seed."""
             if not start.handover or has_returned(start):
                 return
-            # A broadcast has no limit on the size of a frame.
-            if (whole := transport.broadcast(model.whole, signs.advance)) is None:
-                source = None
-                if not start.handover.is_source and (frame := membership.receive_first_model(signs.advance)):
-                    model.load_whole_(frame.payload)
-                    source = frame.header.sender
-                membership.send_first_model(model.whole, source)
-            elif welcome.device != 0:
-                model.load_whole_(whole)
+            with on_progress(signs.advance):
+                if transport.broadcast_(model.whole(), signs.advance):
+                    source = 0 if welcome.device else None
+                else:
+                    is_source = start.handover.is_source
+                    source = None if is_source else membership.receive_first_model_(model.whole())
+                    membership.send_first_model(model.whole, source)
+                if source is not None:
+                    model.accept_whole_()
             part.read_(model.x, 0)
 
         averager = create_averager(

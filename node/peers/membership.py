@@ -2,21 +2,22 @@
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from time import monotonic
 
-import numpy as np
-import torch
-
-from node.control.control import SLICE_WALL_S
+from node.control.control import SLICE_WALL_S, Leave
 from node.control.supervisor import Supervisor
+from node.host.tensor_bytes import TensorBytes
 from node.peers.frame_filter import Frame, signed_frame
 from node.peers.inbox import Inbox
+from node.peers.model_transfer import Download, Signal, Upload, answer
 from node.peers.neighbours import Peers
-from node.transport.payloads import SendBuffer
 from node.transport.transport import Delivery, Outlook, Transport
 from protocol.errors import FrameError, RunError
+from protocol.host.progress import advanced
 from protocol.host.running_clock import RunningClock
 from protocol.wire.frame import (
+    Header,
     Kind,
     run_number,
 )
@@ -26,6 +27,8 @@ from protocol.wire.messages.from_device import Waiting
 
 MAX_EARLY_MESSAGES = 16
 """Messages per neighbour that a device keeps while it waits for its first parameters."""
+MAX_HELD_MESSAGES = 256
+"""Those that a donor keeps while it sends its model; its neighbours are in the exchange of that round."""
 
 
 class Membership:
@@ -45,6 +48,7 @@ class Membership:
         self._has_late_devices = welcome.experiment.has_late_devices
         self._in_need: list[int] = []
         """Neighbours that have returned and need parameters."""
+        peers.on_model = self._answer
 
     def handle_news(self, round_: int = 0) -> bool:
         """Stop waiting for neighbours that have died, and admit those that have returned.
@@ -90,15 +94,46 @@ class Membership:
         """Let the next `send_parameters` serve these neighbours, too."""
         self._in_need += devices
 
-    def send_parameters(self, whole: Callable[[], torch.Tensor], round_: int, air_s: float) -> None:
+    def send_parameters(self, whole: Callable[[], TensorBytes], round_: int, air_s: float) -> None:
         """Send all parameters at the start of a round to neighbours that have returned and need them."""
         if self._in_need:
-            model = SendBuffer(whole().detach().cpu().clone().numpy().view(np.uint8), expires=False)
-            reached = self._peers.send_model(self._in_need, model, round_, air_s)
+            upload = Upload(self._peers, whole(), round_, air_s)
+            reached = upload.offer(dict.fromkeys(self._in_need))
             self._in_need = [d for d in self._in_need if d not in reached and not self._inbox.is_dead(d)]
+            with suppress(Leave):  # the next wait finds the reason again; a final model must still be saved
+                self._serve(upload)
 
-    def receive_parameters(self, *, is_awaited: bool = False) -> Frame:
-        """Wait for the parameters of a neighbour, and drop frames that come earlier.
+    def _serve(self, upload: Upload) -> None:
+        """Send buckets until each receiver is done, dead, or has made no progress for too long."""
+        clock, progressed_s = RunningClock(monotonic), dict.fromkeys(upload.requests, 0.0)
+        held = deque[Delivery](maxlen=MAX_HELD_MESSAGES * len(self._peers.neighbours))
+        while upload.requests:
+            if frame := self._receive_model(held):
+                if frame.header.attempt == Signal.PROGRESS:
+                    progressed_s[frame.header.sender] = clock()
+                if frame.header.sender in upload.requests:
+                    upload.feed(frame.header)
+                if frame.header.sender not in upload.requests:
+                    self._answer(frame.header)
+            upload.send()
+            self.handle_news()
+            advanced()
+            for device in list(upload.requests):
+                is_gone = self._inbox.is_dead(device) or device in self._peers.left
+                if is_gone or clock() > progressed_s[device] + self._liveness_wall_s:
+                    del upload.requests[device]
+        self._peers.put_back(held)
+
+    def _answer(self, header: Header) -> None:
+        """Decline an offer, or serve a neighbour again that was given up; this device has its model."""
+        if header.run == self._run and header.sender in self._peers.neighbours:
+            if header.attempt == Signal.OFFER:
+                answer(self._peers, header, Signal.DONE)
+            elif header.attempt == Signal.REQUEST and header.sender not in self._in_need:
+                self._in_need.append(header.sender)
+
+    def receive_parameters_(self, model: TensorBytes, *, is_awaited: bool = False) -> Header:
+        """Overwrite a model with that of a neighbour, and drop frames that come earlier.
 
         Other neighbours are awaited only once they were heard: their frames of this round may be gone.
         The coordinator ends the wait if no neighbour is left: raises Leave as `handle_news`. Without a
@@ -107,55 +142,70 @@ class Membership:
         is_awaited: all neighbours begin the run with this device, which thus keeps their frames of round 0.
         """
         clock, timeout_s = RunningClock(monotonic), 2 * self._liveness_wall_s
-        progressed_s = 0.0
+        download, told_s = Download(self._peers, model, self._liveness_wall_s), 0.0
         early = deque[Delivery](maxlen=is_awaited * MAX_EARLY_MESSAGES * len(self._peers.neighbours))
         while True:
             self.handle_news()
-            is_due = clock() > progressed_s + self._liveness_wall_s / 4
-            if is_due and self._transport.look(self._inbox.round) is Outlook.ARRIVING:
-                progressed_s = clock()
+            if download.progressed_s > told_s + self._liveness_wall_s / 8:
+                told_s = download.progressed_s
                 if not self._control.absent:
                     self._control.send(Waiting())  # not Working: no other device waits for this one
-            if self._control.absent and clock() > progressed_s + timeout_s:
+            if self._control.absent and clock() > download.progressed_s + timeout_s:
                 raise RunError(f"no neighbour sent its parameters within {timeout_s:g} s")
-            if frame := self._receive_model(early):
-                if is_awaited and frame.header.round == 0 and len(early) != early.maxlen:
+            if header := self._advance(download, clock, early):
+                if is_awaited and header.round == 0 and len(early) != early.maxlen:
                     self._peers.put_back(early)
-                    return frame
+                    return header
                 for device, neighbour in self._peers.neighbours.items():
-                    if device != frame.header.sender and not self._inbox.is_dead(device):
+                    if device != header.sender and not self._inbox.is_dead(device):
                         self._inbox.returned(device, neighbour.incarnation)
-                return frame
+                return header
 
-    def receive_first_model(self, attend: Callable[[], object]) -> Frame | None:
-        """Wait for the model with which a neighbour begins a run; attend: is called meanwhile.
+    def receive_first_model_(self, model: TensorBytes) -> int | None:
+        """Overwrite a model with the one with which a neighbour begins a run, and return that neighbour.
 
         Each device passes that model to its neighbours before any other frame, so that none is dropped here.
         Returns None if all neighbours are lost and may join later: they then take this device's model.
         Raises RunError after `runtime.join_wall_s` without progress, or as `handle_news`.
         """
-        clock, progressed_s = RunningClock(monotonic), 0.0
-        while (frame := self._receive_model()) is None:
+        clock, download = RunningClock(monotonic), Download(self._peers, model, self._liveness_wall_s)
+        while (header := self._advance(download, clock)) is None:
             self.handle_news()
-            attend()
-            if self._transport.look(self._inbox.round) is Outlook.ARRIVING:
-                progressed_s = clock()
+            advanced()
             is_alone = all(map(self._inbox.is_dead, self._peers.neighbours))
-            if is_alone and self._has_late_devices:
-                break
-            if is_alone or clock() > progressed_s + self._join_wall_s:
+            if is_alone and self._has_late_devices and not download.has_written:
+                return None
+            if is_alone or clock() > download.progressed_s + self._join_wall_s:
                 why = "all were lost" if is_alone else f"runtime.join_wall_s = {self._join_wall_s:g}"
-                raise RunError(f"no neighbour sent the first model ({why})")
-        return frame
+                rest = "; a part of it has overwritten this model, so start again" * download.has_written
+                raise RunError(f"no neighbour sent the first model ({why}){rest}")
+        if header.round and download.has_written:  # memories of compressed links assume the model of round 0
+            raise RunError(
+                f"device {header.sender} began without this one, since the first model stalled; start again, "
+                "or raise runtime.liveness_wall_s"
+            )
+        return header.sender
 
-    def send_first_model(self, whole: Callable[[], torch.Tensor], source: int | None) -> None:
+    def _advance(
+        self, download: Download, clock: RunningClock, others: deque[Delivery] | None = None
+    ) -> Header | None:
+        """Wait a moment for a part of the model; return the header of the frame that completes it."""
+        if (frame := self._receive_model(others)) and download.feed(frame, clock()):
+            return frame.header
+        is_due = clock() > download.progressed_s + min(self._liveness_wall_s, self._join_wall_s) / 8
+        if is_due and self._transport.look(self._inbox.round) is Outlook.ARRIVING:
+            download.note_progress(clock())
+        download.recover(clock())
+        return None
+
+    def send_first_model(self, whole: Callable[[], TensorBytes], source: int | None) -> None:
         """Pass the first model to all neighbours but the one from which it came."""
         self.donate_to(device for device in self._peers.neighbours if device != source)
         self.send_parameters(whole, 0, 0.0)
         self._peers.settle()
 
     def _receive_model(self, others: deque[Delivery] | None = None) -> Frame | None:
-        """Wait a moment for a frame; return it if it has a neighbour's model, else add it to `others`."""
+        """Wait a moment for a frame; return it if it is of kind MODEL, else add it to `others`."""
         delivery = self._transport.receive(SLICE_WALL_S)
         try:
             frame = None if delivery is None else signed_frame(delivery)
@@ -164,7 +214,7 @@ class Membership:
         is_model = frame is not None and frame.header.kind is Kind.MODEL and frame.header.run == self._run
         if delivery is not None and others is not None and not is_model:
             others.append(delivery)
-        return frame if is_model else None
+        return frame if frame and is_model and frame.header.sender in self._peers.neighbours else None
 
     def join(self, round_: int) -> None:
         """Begin in the middle of a run."""

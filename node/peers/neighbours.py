@@ -27,6 +27,7 @@ from protocol.wire.frame import (
     FLAG_LEAVES,
     FLAG_UNREAD,
     FLAG_VOID,
+    HEADER_BYTES,
     MODULATION_NUMBER,
     PACING_KINDS,
     UNADAPTED,
@@ -112,6 +113,7 @@ class Peers(Generic[InboxT_co]):
         """Whether a site has given up its neighbours; no exchange waits until one of them is heard."""
         self.unheard: set[int] = set()
         """Neighbours that collective calls leave out until their next frame."""
+        self.on_model: Callable[[Header], None] = lambda _: None
         self.on_notice: Callable[[int, Notice], None] = lambda *_: None
 
     @property
@@ -170,12 +172,20 @@ class Peers(Generic[InboxT_co]):
         """
         return self._send(devices, self._header(Kind.ROUND_PASSED, NOTHING, Stamp(air_s), round_), NOTHING)
 
-    def send_model(self, devices: Iterable[int], model: SendBuffer, round_: int, air_s: float) -> list[int]:
-        """Send all parameters as they are at the start of a round.
+    def send_model(
+        self, devices: Iterable[int], outgoing: SendBuffer, round_: int, stamp: Stamp, *, counts_as: int = 0
+    ) -> list[int]:
+        """Send a frame of model_transfer.py, not by radio; return the neighbours whose queue accepted it.
 
-        This is not a radio transmission. Returns the neighbours whose queue accepted them.
+        counts_as: its payload in `bytes_sent`. An offer counts as the whole model and other frames not at
+        all, since the choice of a donor depends on the host's timing.
         """
-        return self._send(devices, self._header(Kind.MODEL, model, Stamp(air_s), round_), model)
+        before = self._bundles.bytes_sent
+        reached = self._send(devices, self._header(Kind.MODEL, outgoing, stamp, round_), outgoing)
+        sent = self._bundles.bytes_sent - before
+        num_counted = sent // (HEADER_BYTES + len(outgoing.payload)) if counts_as else 0
+        self._bytes_before += sent - num_counted * (HEADER_BYTES + counts_as)
+        return reached
 
     def send_notice(self, devices: Collection[int], notice: Notice) -> None:
         """Send a notice. Only models count as bytes sent, since the number of others depends on the host."""
@@ -299,7 +309,11 @@ class Peers(Generic[InboxT_co]):
                 yield False
             else:
                 # The first model of scripts comes from several neighbours, which is no fault.
-                is_surplus = frame.header.kind is Kind.MODEL and self._me.experiment.has_script
+                is_surplus = frame.header.kind is Kind.MODEL and (
+                    self._me.experiment.has_script or frame.header.attempt
+                )
+                if is_surplus:
+                    self.on_model(frame.header)
                 status = None if is_surplus or is_notice else self.inbox.feed(frame)
                 if status in _GENUINE:
                     self._note_contact(frame.header)

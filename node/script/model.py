@@ -1,21 +1,21 @@
 """The model of a user's script as a flat vector, whatever the types and places of its tensors."""
 
 from collections.abc import Mapping
-from itertools import accumulate
 
-import numpy as np
 import torch
 from torch import nn
 from torch.nn.parallel import DistributedDataParallel
 from torch.nn.parameter import is_lazy
 
+from node.host.tensor_bytes import BUCKET_BYTES, TensorBytes
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.frozen import Frozen
 from node.learning.model.roles import Roles, find_roles, named_tensors
 from node.script.optimiser_state import SECOND_MOMENTS, WEIGHTS, OptimiserState
-from protocol.arrays import Bytes
-from protocol.errors import BadInput, RunError
+from node.script.snapshot import snapshot
+from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Model
+from protocol.host.system import return_free_memory
 from protocol.wire.messages.from_device import MAX_TENSOR_CHARACTERS, MAX_TENSORS
 
 FLOATS = (torch.float32, torch.bfloat16, torch.float16, torch.float64)
@@ -40,7 +40,10 @@ class ScriptModel(FlatModel):
         processor = tensors[roles.parameters[0]].device
         self._final: dict[str, torch.Tensor] = {}
         self._copied: list[tuple[torch.Tensor, torch.Tensor]] = []
-        super().__init__(module, torch.zeros(size, dtype=torch.float32, device=processor), roles)
+        # On the CPU, x takes memory only as tensors move into it and free their own.
+        x = torch.empty(size, dtype=torch.float32, device=processor)
+        x[sum(tensors[name].numel() for name in roles.shared) :].zero_()  # the optimiser's entries
+        super().__init__(module, x, roles)
         self._fixed = {n: one for n in roles.frozen if isinstance(one := tensors[n], nn.Parameter)}
         self._variances += [self._views[name] for name in self._entries if name.endswith(SECOND_MOMENTS)]
         self._note_variances(trained=False)
@@ -62,7 +65,7 @@ class ScriptModel(FlatModel):
 
     def gather_(self, *, trained: bool = True) -> None:
         """End local steps: x gets the values of all shared tensors."""
-        self._copied = []
+        self._copied, freed_bytes = [], 0
         for place, (name, view) in zip(self._places, self._views.items(), strict=False):
             tensor = getattr(*place)
             if tensor.data_ptr() == view.data_ptr():
@@ -75,6 +78,9 @@ class ScriptModel(FlatModel):
             if tensor.dtype == view.dtype and tensor.is_cpu and view.is_cpu and _has_strides(tensor, view):
                 # A storage of its own: safetensors refuses parts of one, and torch.save writes all of it.
                 tensor.data = torch.from_numpy(view.numpy())
+                if (freed_bytes := freed_bytes + view.nbytes) > BUCKET_BYTES:
+                    freed_bytes = 0
+                    return_free_memory()
             else:
                 self._copied.append((tensor, view))
         for name, (number, key) in self._entries.items():
@@ -97,31 +103,28 @@ class ScriptModel(FlatModel):
 
     def state(self) -> dict[str, torch.Tensor]:
         """Return tensors by name, for the file of a trained model; NumPy could not read bfloat16."""
-        state = self._final or super().state()
-        return {n: one.float() if one.dtype == torch.bfloat16 else one for n, one in state.items()}
+        state = dict(self._final or self._saved_tensors())
+        for name, one in state.items():
+            if one.dtype == torch.bfloat16:
+                view = self._views.get(name)  # x has room for the conversion
+                fits = view is not None and view.is_cpu and view.shape == one.shape
+                state[name] = self._views[name].copy_(one) if fits else one.cpu().float()
+        return {name: one.cpu().contiguous() for name, one in state.items()}
 
     def fix_state(self) -> None:
         """Keep the result of `state`, even if the script goes on to merge, quantise or reload its model."""
-        self._final = {name: one.clone() for name, one in super().state().items()}
+        tensors = self._saved_tensors()
+        self._final = dict(zip(tensors, snapshot(list(tensors.values())), strict=True))
 
-    def whole(self) -> torch.Tensor:
+    def whole(self) -> TensorBytes:
         """Return the bytes of x and of the tensors that devices may have drawn at random."""
-        parts = [one.detach().cpu().contiguous().view(-1).view(torch.uint8) for one in self._constants()]
-        return torch.cat([self.x.cpu().view(torch.uint8), *parts])
+        return TensorBytes([self.x, *self._constants()])
 
-    def load_whole_(self, payload: Bytes) -> None:
-        """Take over the result of `whole` of another device; raises RunError if it does not fit."""
-        tensors = [self.x, *self._constants()]
-        *starts, end = accumulate((one.nbytes for one in tensors), initial=0)
-        if end != len(payload):
-            raise RunError(f"a neighbour's model has {len(payload):,} bytes, and this one {end:,}")
-        for start, tensor in zip(starts, tensors, strict=True):
-            if tensor.numel():
-                values = torch.from_numpy(np.array(payload[start : start + tensor.nbytes]))
-                tensor.detach().copy_(values.view(tensor.dtype).view(tensor.shape))
+    def accept_whole_(self) -> None:
+        """Continue with the model of another device, which was written into `whole`."""
         self.scatter_()
         self._note_variances(trained=False)
-        if len(tensors) > 1:
+        if self._constants():
             self.frozen = Frozen(self.module, self.roles.frozen)
 
     def _constants(self) -> list[torch.Tensor]:

@@ -26,6 +26,7 @@ from node.script.costs import StepCosts
 from node.script.keeper import Keeper
 from node.script.model import ScriptModel
 from node.script.optimisers import BiasHook
+from node.script.snapshot import snapshot
 from node.transport.transport import PeerLost
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
@@ -115,7 +116,7 @@ class ScriptRounds:
         """Begin the first round; raises Leave when the run is ended, as all methods do."""
         with self._keeper, self._heartbeats, plain_torch():
             self.rounds_done = round_
-            self._received = self._model.x.clone() if has_returned else None
+            self._received = snapshot([self._model.x])[0] if has_returned else None
             self._begin_round()
 
     def step(self, loss: torch.Tensor | float | None, num_samples: int | None) -> bool:

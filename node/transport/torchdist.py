@@ -33,6 +33,7 @@ from torch.distributed import PrefixStore, Store, TCPStore  # type: ignore[attr-
 
 from node.host.process_info import ProcessInfo
 from node.host.processor import CPU
+from node.host.tensor_bytes import TensorBytes
 from node.transport.envelopes import (
     ENVELOPE_BYTES,
     INLINE_BYTES,
@@ -66,8 +67,6 @@ from protocol.host.threads import start_thread
 from protocol.wire.messages.from_coordinator import Neighbour, Start
 from protocol.wire.messages.from_device import Way
 
-BROADCAST_BYTES = 2**24
-"""Size of the pieces of a broadcast; each has a deadline of its own."""
 MAX_LOANS = 64
 """Payloads that one neighbour may hold in shared memory."""
 MAX_UNCONFIRMED = 64
@@ -188,13 +187,16 @@ class TorchTransport(Transport):
         if self._device != CPU:
             self._start_nccl(self._group, neighbours)
 
-    def broadcast(self, whole: Callable[[], torch.Tensor], attend: Callable[[], object]) -> Bytes:
-        """Return the bytes of rank 0, written over the result of `whole`; raises PeerLost."""
-        values, others = whole(), set(range(self._experiment.devices)) - {self._rank}
-        for piece in torch.split(values, BROADCAST_BYTES) if self._group else ():
+    def broadcast_(self, model: TensorBytes, attend: Callable[[], object]) -> bool:
+        """Overwrite a model with that of rank 0, with a deadline for each bucket; raises PeerLost."""
+        others = set(range(self._experiment.devices)) - {self._rank}
+        for bucket in range(model.num_buckets) if self._group else ():
             attend()
-            self._complete(self._begin(others, partial(self._links.broadcast, piece)))
-        return values.numpy()
+            payload = np.empty(model.size_of(bucket), np.uint8) if self._rank else model.read(bucket)
+            self._complete(self._begin(others, partial(self._links.broadcast, _as_tensor(payload))))
+            if self._rank:
+                model.write_(bucket, payload)
+        return True
 
     def allocate(self, num_bytes: int) -> SendBuffer:
         """Return a new payload buffer, in shared memory if it is large and that is possible."""

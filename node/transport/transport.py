@@ -14,8 +14,7 @@ from protocol.wire.messages.from_device import Way
 from protocol.wire.traffic import LinkTraffic, Route
 
 if TYPE_CHECKING:  # it loads torch, and `python -m node` imports this module before it needs that
-    import torch
-
+    from node.host.tensor_bytes import TensorBytes
     from node.transport.payloads import SendBuffer
 
 Awaited: TypeAlias = Callable[[], Iterable[int]]
@@ -76,9 +75,9 @@ class Transport(Protocol):
         """Wait for the routes of all links to other hosts, and return them; attend: is called meanwhile."""
         return {}
 
-    def broadcast(self, whole: Callable[[], torch.Tensor], attend: Callable[[], object]) -> Bytes | None:
-        """Return the bytes that `whole` gives on device 0, calling `attend`; None without a broadcast."""
-        return None
+    def broadcast_(self, model: TensorBytes, attend: Callable[[], object]) -> bool:
+        """Overwrite a model with that of device 0, calling `attend`; False if there is no broadcast."""
+        return False
 
     def allocate(self, num_bytes: int) -> SendBuffer:
         """Return a new payload buffer in the memory from which this transport sends fastest."""

@@ -16,6 +16,7 @@ import torch
 from torch import nn
 from torch.nn.parameter import is_lazy
 
+from node.host.tensor_bytes import TensorBytes
 from node.learning.global_state.seeded import seeded
 from node.learning.inputs import Inputs, forward
 from node.learning.language.deepseek import EMBEDDING_STD, Experts, deepseek
@@ -25,7 +26,6 @@ from node.learning.model.networks import Vector, cnn, mlp, vector
 from node.learning.model.resnet import resnet20
 from node.learning.model.roles import Roles, find_roles, is_variance, named_tensors
 from node.learning.model.vit import Positions, vit
-from protocol.arrays import Bytes
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.sections.learning import Model
@@ -138,13 +138,12 @@ class FlatModel:
         self._own_variances = [variance.clone() for variance in self._variances]
         self._has_measured = trained
 
-    def whole(self) -> torch.Tensor:
-        """Return all that a device needs of this one to join it."""
-        return self.x
+    def whole(self) -> TensorBytes:
+        """Return all that a device needs of this one to join it, without a copy."""
+        return TensorBytes([self.x])
 
-    def load_whole_(self, payload: Bytes) -> None:
-        """Take over the bytes of `whole` of another device."""
-        self.x.copy_(torch.from_numpy(payload.view("<f4").copy()))
+    def accept_whole_(self) -> None:
+        """Continue with the model of another device, which was written into `whole`."""
 
     def keep_variances_positive_(self) -> None:
         """End an exchange: a variance that is no longer positive gets the value that the device had before.
@@ -183,11 +182,14 @@ class FlatModel:
 
     def state(self) -> dict[str, torch.Tensor]:
         """Return tensors by name, for the file of a trained model."""
+        return {name: one.cpu().contiguous() for name, one in self._saved_tensors().items()}
+
+    def _saved_tensors(self) -> dict[str, torch.Tensor]:
         wanted = {*self.roles.shared, *self.roles.local, *self.frozen.replaced, *self.frozen.changed()}
         if self.saves_frozen:
             wanted |= self.frozen.tensors().keys() & self.module.state_dict().keys()
         tensors = named_tensors(self.module)
-        return {name: one.detach().cpu().contiguous() for name, one in tensors.items() if name in wanted}
+        return {name: one.detach() for name, one in tensors.items() if name in wanted}
 
 
 def flatten(

@@ -15,6 +15,7 @@ import zmq
 
 from node.control.control import Control, Leave, as_failed
 from node.host.process_info import TorchrunEnv
+from node.host.tensor_bytes import TensorBytes
 from node.transport.transport import Outlook
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
@@ -527,7 +528,7 @@ def test_parameters_that_arrive_slowly(absent, monkeypatch):
         look=lambda _: Outlook.ARRIVING, receive=lambda _: setattr(now, "s", next(seconds))
     )
     with pytest.raises(StopIteration):
-        membership.receive_parameters()
+        membership.receive_parameters_(TensorBytes([]))
     assert [message.kind for message in said] == ([] if absent else ["waiting"] * 99)
 
 
@@ -535,7 +536,7 @@ def test_parameters_that_never_come():
     """A device that returns waits for them with a deadline, also if the coordinator is gone."""
     membership = membership_of(SimpleNamespace(absent=True, news=list), liveness_wall_s=0.005)
     with pytest.raises(RunError, match=r"no neighbour sent its parameters within 0\.01 s"):
-        membership.receive_parameters()
+        membership.receive_parameters_(TensorBytes([]))
 
 
 def test_site_leaves_if_the_run_has_ended_while_it_was_loading(context, terminated, monkeypatch):
@@ -566,6 +567,6 @@ def test_site_learns_when_the_coordinator_goes_and_returns(context, terminated):
 
 def test_a_script_without_neighbours_keeps_its_model_only_if_they_can_join_later():
     control = SimpleNamespace(news=list)
-    assert membership_of(control, start_devices=2).receive_first_model(tuple) is None
+    assert membership_of(control, start_devices=2).receive_first_model_(TensorBytes([])) is None
     with pytest.raises(RunError, match="first model"):
-        membership_of(control).receive_first_model(tuple)
+        membership_of(control).receive_first_model_(TensorBytes([]))
