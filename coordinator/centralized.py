@@ -14,7 +14,7 @@ from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import without_inactive
 from protocol.experiment.files.resolve import parse
-from protocol.experiment.participation import num_training
+from protocol.experiment.participation import learners, num_training
 from protocol.host.own_code import read_parameters, short
 
 CENTRALIZED = "centralized"
@@ -74,10 +74,10 @@ def centralized(experiment: Experiment, num_samples: Sequence[int]) -> Experimen
 
 def _steps(experiment: Experiment, num_samples: Sequence[int]) -> dict[str, int]:
     """Return the settings with which one device takes as many samples in a round as all do on average."""
-    training, share = experiment.training, num_training(experiment) / experiment.devices
+    training, share = experiment.training, num_training(experiment) / len(learners(experiment))
     batch_size, epochs = training.batch_size, training.local_epochs
     if epochs and share == 1:
-        return {"warmup_steps": training.warmup_steps * experiment.devices}
+        return {"warmup_steps": training.warmup_steps * num_training(experiment)}
     samples = sum(epochs * own or training.nominal_local_steps * min(batch_size, own) for own in num_samples)
     steps = round(share * samples / min(batch_size, sum(num_samples)))
     return {

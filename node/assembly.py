@@ -46,6 +46,7 @@ from protocol.experiment.cycles import with_flops
 from protocol.experiment.evaluation import OWN_TEST_SETS, evaluates_mean, is_evaluated_throughout
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import device_parts
+from protocol.experiment.participation import learners
 from protocol.experiment.sized import with_sizes
 from protocol.host.notes import say, warn
 from protocol.host.progress import on_progress
@@ -130,7 +131,7 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
         data=StoredData(is_local=summary.is_local, fingerprints=(), encoding=schema),
         weight=lambda _: mine.weight,
         signs=signs,
-        num_samples=len(mine.train),
+        num_samples=len(mine.train) if device in learners(experiment) else 0,
         num_test=len(mine.test),
         fingerprint=summary.fingerprint,
         score=score_of(task),

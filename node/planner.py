@@ -83,7 +83,7 @@ class Planner:
     @property
     def relays(self) -> bool:
         """Whether this device takes no local steps and only relays others' updates; no mean includes it."""
-        return self._num == 0 and self._experiment.training.local_steps != 0
+        return self._num == 0 and self._radio.hardware.local_steps != 0
 
     def begin_round(self, round_: int, exchange_max_energy_j: float) -> bool:
         """Set the local steps of this round; return False if the budgets do not even cover the exchange."""

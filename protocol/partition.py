@@ -1,7 +1,7 @@
 """Split the training samples over the devices.
 
 Every split is complete and disjoint, and a pure function of its arguments. BadInput says why a request cannot
-be met; no device is ever left empty.
+be met; only a base station is left empty.
 """
 
 from collections.abc import Sequence
@@ -21,12 +21,20 @@ _MAX_DRAWS = 1000
 
 
 def partition(
-    labels: Labels, num_devices: int, data: Data, *, seed: int, groups: Indices | None = None
+    labels: Labels,
+    num_devices: int,
+    data: Data,
+    *,
+    seed: int,
+    groups: Indices | None = None,
+    num_empty: int = 0,
 ) -> list[Indices]:
     """Return the sorted sample indices of each device; together they cover labels, shape (num_samples, ...).
 
     groups: group of each sample, counted from 0; None if the data set has none.
+    num_empty: the first so many devices are servers without data.
     """
+    num_devices -= num_empty
     check_num_samples(len(labels), num_devices, data)
     rng = stream(seed, Purpose.PARTITION)
     match data.partition:
@@ -42,8 +50,8 @@ def partition(
         case "groups":
             parts = _by_group(groups, num_devices, data, rng)
         case _:
-            parts = _own(labels, num_devices, data, seed, groups)
-    return [np.sort(part) for part in parts]
+            parts = _own(labels, num_devices, data, seed, groups, num_empty)
+    return [np.arange(0)] * num_empty + [np.sort(part) for part in parts]
 
 
 def check_num_samples(num_samples: int, num_devices: int, data: Data) -> None:
@@ -116,15 +124,24 @@ def _by_group(
     return [np.flatnonzero(owner[groups] == device) for device in range(num_devices)]
 
 
-def _own(labels: Labels, num_devices: int, data: Data, seed: int, groups: Indices | None) -> list[Indices]:
+def _own(
+    labels: Labels, num_devices: int, data: Data, seed: int, groups: Indices | None, num_empty: int
+) -> list[Indices]:
     """Call the user's function, and check its split: no sample twice, no device without enough samples."""
-    given = {"labels": labels, "num_devices": num_devices, "seed": seed, "groups": groups}
-    found = call("data.partition", data.partition, given, thaw(data.options))
+
+    def split(number: int) -> list[Indices]:
+        given = {"labels": labels, "num_devices": number, "seed": seed, "groups": groups}
+        found = call("data.partition", data.partition, given, thaw(data.options))
+        return list(map(np.asarray, found)) if isinstance(found, Sequence) else []
+
     where = f"data.partition = {short(data.partition)}"
-    arrays = list(map(np.asarray, found)) if isinstance(found, Sequence) else []
+    arrays = split(num_devices)
+    if num_empty and not any(part.size for part in arrays[:num_empty]):  # it leaves out the servers itself
+        arrays = split(num_empty + num_devices)[num_empty:]
     are_indices = all(part.ndim == 1 and (part.dtype.kind in "iu" or not len(part)) for part in arrays)
     if len(arrays) != num_devices or not are_indices:
-        raise BadInput(f"{where}: must return a list of {num_devices} arrays of indices, one for each device")
+        each = "client" if num_empty else "device"
+        raise BadInput(f"{where}: must return a list of {num_devices} arrays of indices, one for each {each}")
     parts = [part.astype(np.int64) for part in arrays]
     every = np.concatenate(parts)
     if len(every) and not 0 <= every.min() <= every.max() < len(labels):
@@ -133,9 +150,10 @@ def _own(labels: Labels, num_devices: int, data: Data, seed: int, groups: Indice
         raise BadInput(f"{where}: assigns a sample to two devices; assign each sample at most once")
     least = min(map(len, parts))
     if least < data.min_samples_per_device:
+        hint = "; for a server without data, set aggregation.server_trains = false"
         raise BadInput(
             f"{where}: gives a device {least} samples, below data.min_samples_per_device = "
-            f"{data.min_samples_per_device}"
+            f"{data.min_samples_per_device}{'' if num_empty or len(parts[0]) else hint}"
         )
     return parts
 

@@ -731,7 +731,8 @@ class Roster:
 
     def _begin_with(self, num_samples: Sequence[int], flops_per_sample: float) -> None:
         self._data.has_begun = True
-        sizes = self._starts.num_samples = tuple(with_estimates(num_samples))
+        first = self.experiment.aggregation.num_base_stations
+        sizes = self._starts.num_samples = (*num_samples[:first], *with_estimates(num_samples[first:]))
         experiment = with_sizes(with_flops(self.experiment, flops_per_sample), sizes)
         self._scheduler.experiment = self._starts.experiment = experiment
         self._starts.flops_per_sample = flops_per_sample

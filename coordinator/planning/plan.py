@@ -35,7 +35,7 @@ from protocol.experiment.checks.conflicts import MAX_PAIRED_DEVICES
 from protocol.experiment.cycles import cycles_warnings, with_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import inactive
-from protocol.experiment.participation import clusters_of, num_chosen, num_training
+from protocol.experiment.participation import clusters_of, learners, num_chosen, num_training
 from protocol.experiment.sections.aggregation import ROBUST_RULES
 from protocol.experiment.sized import with_method, with_sizes
 from protocol.host.own_code import short
@@ -162,7 +162,8 @@ def make_plan(
         if compares
         else _custom_gap(experiment, network),
         packet_loss_mean=float(np.mean([fmean(link.packet_loss) for link in links])) if has_links else None,
-        has_lossless_downlink=has_server and experiment.radio.kind == "analog",
+        has_lossless_downlink=(has_server and experiment.radio.kind == "analog")
+        or experiment.aggregation.has_ideal_downlink,
         collided=collided,
         hardware=tuple(
             PlannedDevice(
@@ -214,7 +215,9 @@ def _planned_links(experiment: Experiment, network: Network) -> Iterator[Planned
         ends = None if one_way is None else (float(one_way[a, b]), float(one_way[b, a]))
         weight = float(network.weights[a, b])
         if 1 < num_servers <= max(a, b):  # the mixing matrix has only the links between edge servers
-            weight = 1 / len(clusters_of(experiment)[min(a, b)])
+            weight = 1 / (
+                len(clusters_of(experiment)[min(a, b)]) - (not experiment.aggregation.server_trains)
+            )
         if network.rounds is None or weight or any(ends or ()):
             yield PlannedLink.model_construct(
                 fields,
@@ -247,19 +250,20 @@ def _weights(experiment: Experiment) -> str:
 
 
 def _device_weights(experiment: Experiment, described: Description) -> tuple[float, ...]:
+    first = experiment.aggregation.num_base_stations
     if experiment.training.device_weights == "equal":
-        return (1.0,) * experiment.devices
+        return (0.0,) * first + (1.0,) * (experiment.devices - first)
     samples = [sum(row) for row in described.samples_per_class]
-    return tuple(own / fmean(samples) for own in samples)
+    return tuple(own / fmean(samples[first:]) for own in samples)
 
 
 def _privacy_warnings(experiment: Experiment, described: Description) -> Iterator[str]:
     yield from described.epsilon_caveats
-    share = num_training(experiment) / experiment.devices
+    share = num_training(experiment) / len(learners(experiment))
     rounds = [
         most / (share * max(own.local_steps, 1))
         for most, own in zip(described.private_steps, fleet(experiment), strict=False)
-    ]
+    ][experiment.aggregation.num_base_stations :]
     if isfinite(experiment.privacy.max_epsilon) and rounds and min(rounds) < experiment.rounds:
         yield (
             f"privacy.max_epsilon = {experiment.privacy.max_epsilon:g} ends the training of the first device "
@@ -272,7 +276,7 @@ def _has_random_order(experiment: Experiment) -> bool:
     """Say whether a server steps with the first of several updates whose airtime is random."""
     aggregation, radio = experiment.aggregation, experiment.radio
     is_random = radio.attempts > 1 or (radio.kind == "digital" and radio.rate == "adaptive")
-    return aggregation.has_buffer and is_random and num_chosen(experiment) < experiment.devices
+    return aggregation.has_buffer and is_random and num_chosen(experiment) < len(learners(experiment))
 
 
 def _warnings(experiment: Experiment, access: Access, described: Description) -> Iterator[str]:
@@ -282,7 +286,7 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
             f"bounds and no comparison with trees and rings"
         )
     deadline_s = experiment.aggregation.round_deadline_air_s
-    if deadline_s < access.data_turn_s:
+    if deadline_s < access.data_turn_s and not experiment.policy.is_active:  # which may shorten frames
         yield (
             f"aggregation.round_deadline_air_s = {deadline_s:g}: every frame is late, since its airtime is "
             f"{access.data_turn_s:.4g} s; set a longer deadline"

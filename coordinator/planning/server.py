@@ -17,7 +17,7 @@ from coordinator.schedule.pricing.server.replay import (
     price_server,
 )
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import SERVER, num_chosen
+from protocol.experiment.participation import SERVER, learners, num_chosen
 from protocol.link.budgets.step_rule import RunningMean, StepRule
 from protocol.radio.hardware import fleet
 
@@ -134,11 +134,11 @@ def _aggregation(experiment: Experiment, costs: ServerCosts) -> PlannedAggregati
     tx_j, rx_j = (float(joules.sum()) / experiment.rounds for joules in (costs.tx_j, costs.rx_j))
     air_s, number = costs.exchanges_air_s / experiment.rounds, num_chosen(experiment)
     idle_j = air_s * sum(own.idle_power_w for own in fleet(experiment))
-    clusters = experiment.aggregation.clusters
+    clusters, total = experiment.aggregation.clusters, len(learners(experiment))
     servers = f"{clusters} edge servers" if clusters > 1 else "server"
     only = Alternative(
-        name=f"{servers}, {number} of {experiment.devices} devices",
-        exact=number == experiment.devices and clusters == 1 and experiment.radio.kind != "analog",
+        name=f"{servers}, {number} of {total} devices",
+        exact=number == total and clusters == 1 and experiment.radio.kind != "analog",
         tx_joules=tx_j,
         rx_joules=rx_j,
         idle_joules=idle_j,

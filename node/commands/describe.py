@@ -123,6 +123,8 @@ def schema_of_sites(experiment: Experiment) -> Schema | None:
 
 def _plan_privacy(experiment: Experiment, device: int, num_samples: int) -> PrivacySpent:
     """Return what a device spends in a run without interruptions; raises BadInput if it gets no step."""
+    if not num_samples:
+        return PrivacySpent(steps=0, epsilon=0.0)
     accountant = Accountant(experiment.privacy, sampling_rate(experiment.training, num_samples))
     accountant.require_a_step(device)
     steps = accountant.allowed_steps(experiment.rounds * experiment.training.steps_per_round(num_samples))

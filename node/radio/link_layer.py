@@ -195,8 +195,9 @@ class LinkLayer:
     ) -> Outbound:
         """Send a frame to neighbours, each in its turn of this device's slot, not before ready_air_s."""
         together = self._phy.config.cast == "broadcast"
+        acknowledged = self._is_acknowledged(self.peers.device)
         sending = Sending(
-            turns if self._phy.acknowledged else (),
+            turns if acknowledged else (),
             max_attempts=self._phy.config.attempts,
             together=together,
         )
@@ -213,7 +214,7 @@ class LinkLayer:
             outbound.reached += reached
         for device in outbound.reached:
             self.radio.counters(device).packets_sent += frame_format.layout.num_packets
-        if self._phy.acknowledged:
+        if acknowledged:
             self.peers.inbox.await_(outbound.reached, Kind.ACK, part=frame_format.part)
             for device in turns:
                 self._receive_ack(outbound, device)  # gives up receivers that are gone or were not reached
@@ -269,7 +270,7 @@ class LinkLayer:
             while inbound.is_open and self._receive_frame(inbound, watch):
                 pass
         self._inbounds = [inbound for inbound in self._inbounds if inbound.is_open]
-        for outbound in self._outbounds if self._phy.acknowledged else ():
+        for outbound in self._outbounds if self._is_acknowledged(self.peers.device) else ():
             for device in outbound.turns:
                 self._receive_ack(outbound, device)
             for retransmission in outbound.sending.retransmissions():
@@ -311,6 +312,9 @@ class LinkLayer:
         has_ended = self.peers.inbox.has_ended(device)
         self.radio.counters(device).missing = "air" if is_late else "dead" if has_ended else "wall"
 
+    def _is_acknowledged(self, sender: int) -> bool:
+        return self._phy.acknowledged and not self._phy.is_free(sender)
+
     def _transmit(self, transmission: Transmission, ready_air_s: float) -> tuple[float, list[int]]:
         """Send as soon as the turn is free; return the start time and the receivers reached."""
         free_air_s = self._free_air_s.get(transmission.turn, 0.0)
@@ -338,7 +342,7 @@ class LinkLayer:
         watch.lap("decode")
         if self._waives_acks and attempt.header.flags & FLAG_FINAL:
             self._presume_ack(inbound.device, inbound.frame_format)
-        elif self._phy.acknowledged:
+        elif self._is_acknowledged(inbound.device):
             ack_end_air_s = self._acknowledge(inbound, arrival_air_s)
             if on_time:  # a late frame is acknowledged after the round has ended
                 self.end_air_s = max(self.end_air_s, ack_end_air_s)
@@ -367,7 +371,7 @@ class LinkLayer:
     def _is_on_time(self, inbound: Inbound, arrival_air_s: float) -> bool:
         """Return whether an attempt meets the deadline, and this device has time left for the ACK."""
         on_time = arrival_air_s <= inbound.deadline_air_s
-        if not self._phy.acknowledged:
+        if not self._is_acknowledged(inbound.device):
             return on_time
         ack_end_air_s = self._ack_start_s(inbound, arrival_air_s) + self._phy.grid.access.ack_turn_s
         return on_time and ack_end_air_s <= self.radio.until_air_s

@@ -16,6 +16,7 @@ from node.radio.radio import RadioState, SlotTiming
 from node.radio.receptions import Receptions
 from node.transport.payloads import SendBuffer
 from protocol.arrays import Floats
+from protocol.experiment.participation import SERVER
 from protocol.experiment.sections.radio import Modulation
 from protocol.link.access.contention import Attempt, Passage
 from protocol.link.access.medium_access import Access
@@ -103,11 +104,20 @@ class Phy:
         self._round, self.grid, self.acknowledged = round_, grid, acknowledged
         self.config = grid.access.radio
 
+    def is_free(self, sender: int) -> bool:
+        """Say whether the frames of a sender bypass the radio; they are not acknowledged."""
+        return self.grid.access.has_ideal_downlink and sender == SERVER
+
     def transmit(self, transmission: Transmission, ready_air_s: float) -> Transmitted:
         """Send a transmission in its first turn that does not begin before ready_air_s.
 
         It is not sent if it or its ACKs would end after this device has to be silent.
         """
+        if self.is_free(self._peers.device):
+            modulation = self.grid.access.modulations[0]
+            stamp = Stamp(ready_air_s, transmission.frame_format.part, transmission.attempt, modulation)
+            reached = self._peers.send(transmission.receivers, Kind.PARAMETERS, transmission.outgoing, stamp)
+            return Transmitted(ready_air_s, ready_air_s, reached, modulation)
         tuning = self.radio.tuning
         if tuning.bits < FULL_BITS:
             transmission = transmission._replace(frame_format=transmission.frame_format.on_air(tuning))
@@ -152,7 +162,7 @@ class Phy:
 
         Returns the simulated time at which it has arrived completely [s], and which packets survive.
         """
-        if self._ideal:
+        if self._ideal or self.is_free(header.sender):
             return header.air_s, frame_format.without_errors
         modulation, sender = MODULATION_OF[header.modulation], header.sender
         slot, tuning = self.grid.slots[sender], header.adaptation.tuning

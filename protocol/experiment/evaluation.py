@@ -57,5 +57,5 @@ def weight_in_mean(experiment: Experiment, device: int, num_samples: Sequence[in
     """
     cluster = clusters_of(experiment)[device] if experiment.aggregation.num_servers > 1 else (device,)
     if experiment.training.device_weights == "equal":
-        return len(cluster)
-    return sum(num_samples[one] for one in cluster)
+        return max(len(cluster) - bool(experiment.aggregation.num_base_stations), 1)
+    return sum(num_samples[one] for one in cluster) or int(device < experiment.aggregation.num_base_stations)

@@ -27,9 +27,19 @@ def server_above(experiment: Experiment, device: int) -> int | None:
     return SERVER if device != SERVER and experiment.graph.kind == "star" else None
 
 
+def learners(experiment: Experiment) -> range:
+    """Return the devices that have training data."""
+    return range(experiment.aggregation.num_base_stations, experiment.devices)
+
+
+def _candidates(experiment: Experiment) -> list[tuple[int, ...]]:
+    """Return the devices of each cluster that can be chosen."""
+    return [one[1:] if experiment.aggregation.num_base_stations else one for one in clusters_of(experiment)]
+
+
 def nums_chosen(experiment: Experiment) -> list[int]:
     """Return how many devices of each cluster train in each round."""
-    return [max(1, round(experiment.aggregation.participation * len(one))) for one in clusters_of(experiment)]
+    return [max(1, round(experiment.aggregation.participation * len(one))) for one in _candidates(experiment)]
 
 
 def num_chosen(experiment: Experiment) -> int:
@@ -59,9 +69,9 @@ def chosen(experiment: Experiment, round_: int, server: int | None = None) -> li
     server: only those of its cluster. A server with a buffer chooses all, and leaves out the busy ones.
     """
     if experiment.aggregation.staleness_rounds:
-        return list(range(experiment.devices))
+        return list(learners(experiment))
     rng = stream(experiment.seed, Purpose.PARTICIPATION, round_=round_)
-    sizes = zip(clusters_of(experiment), nums_chosen(experiment), strict=True)
+    sizes = zip(_candidates(experiment), nums_chosen(experiment), strict=True)
     drawn = [rng.choice(cluster, number, replace=False).tolist() for cluster, number in sizes]
     return sorted(chain(*drawn) if server is None else drawn[server])
 

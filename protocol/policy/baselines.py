@@ -73,7 +73,7 @@ def _ends_of_best(state: RoundState, scores: Floats, *, breaks_ties_at_random: b
     else:
         a = b = np.flatnonzero(state.links[:, state.server])
         of_links = scores[a, state.server]
-        sends[state.server] = len(a) < room or _is_turn_of_server(state)
+        sends[state.server] = state.available[state.server] and (len(a) < room or _is_turn_of_server(state))
         room -= int(sends[state.server])
     ties = state.rng.random(len(a)) if breaks_ties_at_random else np.arange(len(a))
     order = np.lexsort((ties, -of_links))

@@ -151,7 +151,7 @@ class Decider:
         asked = complete(
             Decision(trains=decision.trains, sends=decision.sends), self._limits, has_server=True
         )
-        trains = asked.trains & (state.links[:, SERVER] | (devices == SERVER))
+        trains = asked.trains & state.available
         if trains.sum() > state.num_chosen:
             raise InvalidDecision(
                 f"device {devices[trains][state.num_chosen]}: trains = True, so {trains.sum()} train; "

@@ -90,6 +90,14 @@ class RoundState:
         return _read_only(found)
 
     @cached_property
+    def available(self) -> Bools:
+        """Which devices can be chosen: those with a link in this round, and a server only if it trains."""
+        found: Bools = (self.links | self.links.T).any(axis=1)
+        if self.server is not None:
+            found[self.server] = self._experiment.aggregation.server_trains
+        return _read_only(found)
+
+    @cached_property
     def link_snr_db(self) -> Floats:
         """SNR (Es/N0) of each link with this round's fading, in dB; NaN without a link.
 
@@ -106,7 +114,7 @@ class RoundState:
     def snr_db(self) -> Floats:
         """`link_snr_db` of each device's uplink, or in gossip of its weakest link.
 
-        It is infinity for the server, and minus infinity for a device without a link in this round.
+        It is infinity for a server that trains, and minus infinity for a device that is not `available`.
         """
         return self._of_devices(self.link_snr_db, -inf, inf)
 
@@ -187,7 +195,7 @@ class RoundState:
     def _of_devices(self, of_links: Floats, without_link: float, of_server: float) -> Floats:
         which = np.arange(self.num_devices), self._receivers
         found = np.where(self.links[which], of_links[which], without_link)
-        if self.server is not None:
+        if self.server is not None and self.available[self.server]:
             found[self.server] = of_server
         return _read_only(found)
 

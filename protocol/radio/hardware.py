@@ -41,7 +41,7 @@ class Hardware:
     batch_size: float
     """Samples per local step, twice with SAM; with local epochs the mean over the batches of a pass."""
     local_steps: int
-    """Local steps per round as set; 1 if the device chooses them."""
+    """Local steps per round as set; 1 if the device chooses them, and 0 on a server without data."""
     budget_j: float
     """Energy budget for the run: the smaller of the device's own budget and its share of the run's."""
     budget_air_s: float
@@ -108,6 +108,8 @@ def fleet(experiment: Experiment) -> tuple[Hardware, ...]:
     cycles = USUAL_CYCLES if device.cycles_per_sample == "auto" else device.cycles_per_sample
     sender = device if experiment.radio.kind == "digital" else Device()  # analog ones pay what they radiate
     share_j = budget.run_joules / num_devices
+    sizes = list(sizes_of(experiment) or (training.batch_size,) * num_devices)
+    sizes[: experiment.aggregation.num_base_stations] = [0] * experiment.aggregation.num_base_stations
     return tuple(
         Hardware(
             cpu_hz=cpu_hz,
@@ -116,8 +118,8 @@ def fleet(experiment: Experiment) -> tuple[Hardware, ...]:
             tx_power_dbm=tx_power_dbm,
             rx_power_w=device.rx_power_w,
             idle_power_w=device.idle_power_w,
-            batch_size=training.gradients_per_step * size / ceil(size / training.batch_size),
-            local_steps=training.steps_per_round(size),
+            batch_size=training.gradients_per_step * size / ceil(size / training.batch_size) if size else 1,
+            local_steps=training.steps_per_round(size) if size else 0,
             budget_j=min(joules, share_j),
             budget_air_s=min(seconds, budget.run_seconds),
             tx_circuit_power_w=sender.tx_circuit_power_w,
@@ -130,7 +132,7 @@ def fleet(experiment: Experiment) -> tuple[Hardware, ...]:
             of_each(experiment.radio.tx_power_dbm, Drawn.TX_POWER_DBM),
             of_each(budget.joules, Drawn.BUDGET_J),
             of_each(budget.seconds, Drawn.BUDGET_AIR_S),
-            sizes_of(experiment) or (training.batch_size,) * num_devices,
+            sizes,
             strict=True,
         )
     )

@@ -42,7 +42,8 @@ def losses(experiment):
     i, k = np.meshgrid(np.arange(data.num_samples), np.arange(data.num_features), indexing="ij")
     a, b = 0.5 + (3 * i + 5 * k) % 8 / 8, (5 * i + 3 * k) % 8 - 3.5
     labels = np.zeros(data.num_samples, np.int64)
-    parts = partition(labels, experiment.devices, data, seed=experiment.seed, groups=i[:, 0])
+    more = {"groups": i[:, 0], "num_empty": experiment.aggregation.num_base_stations}
+    parts = partition(labels, experiment.devices, data, seed=experiment.seed, **more)
     return [(a[part], b[part]) for part in parts]
 
 
@@ -54,7 +55,7 @@ def plain_loop(experiment, *, mu=0.0, scaffold=False, rate=lambda step: 1.0, lea
     leaves = leaves or {}
     training, own = experiment.training, losses(experiment)
     eta, num_steps = training.learning_rate, training.local_epochs or training.local_steps
-    n = np.array([len(a) if training.device_weights == "samples" else 1 for a, _ in own])
+    n = np.array([len(a) if training.device_weights == "samples" else min(len(a), 1) for a, _ in own])
     x, c, c_of = np.zeros(NUM_VALUES), np.zeros(NUM_VALUES), np.zeros((len(own), NUM_VALUES))
     for round_ in range(experiment.rounds):
         clients = [i for i in chosen(experiment, round_) if i not in leaves or round_ < leaves[i][0]]

@@ -27,7 +27,9 @@ class PolicySummary(Strict):
 
 def policy_summary(devices: Sequence[DeviceTotals], experiment: Experiment) -> PolicySummary | None:
     """Return the means of a run's decisions; None without a policy."""
-    totals = ChoiceTotals.sum(device.choices for device in devices)
+    totals = ChoiceTotals.sum(
+        device.choices for device in devices[experiment.aggregation.num_base_stations :]
+    )
     if not totals.num_rounds:
         return None
     sent = [device.choices.sends if device.choices else 0 for device in devices]

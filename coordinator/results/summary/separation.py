@@ -112,7 +112,8 @@ class Separation:
     @cached_property
     def policy_skips_devices(self) -> bool:
         """Whether a policy has left out more devices throughout than random sampling would."""
-        choices = [one.choices for one in self._run.devices if one.choices]
+        first = self._experiment.aggregation.num_base_stations
+        choices = [one.choices for one in self._run.devices[first:] if one.choices]
         counts = [min(one.trains, one.sends, one.local_steps) for one in choices]
         return self._policy_selects and self._too_many_unused(counts)
 

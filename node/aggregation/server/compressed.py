@@ -24,6 +24,7 @@ from node.aggregation.server.phases import (
     RoundPhase,
     Route,
     Upload,
+    downlink_route,
 )
 from node.host.checkpoint import State
 from node.host.processor import bring
@@ -54,6 +55,8 @@ def client_phases(
     """Return the phases of a client; update: returns what it sends in a round."""
     route.links.acknowledged = True
     cycles = coding_cycles(experiment, route.frame_format.layout, 1)
+    if experiment.aggregation.has_ideal_downlink:
+        return [CompressedUpload(route, update, cycles), Overwrite(downlink_route(experiment, route), x)]
     return [CompressedUpload(route, update, cycles), CompressedOverwrite(route, x)]
 
 
@@ -63,6 +66,9 @@ def server_phases(
     """Return the phases of a server; method: applies the updates to x."""
     route.links.acknowledged = True
     cycles = coding_cycles(experiment, route.frame_format.layout, 1)
+    if experiment.aggregation.has_ideal_downlink:
+        down = Broadcast(downlink_route(experiment, route), x, is_last=True)
+        return [CompressedGather(route, method, cycles), down]
     return [CompressedGather(route, method, cycles), CompressedDownlinks(route, x)]
 
 

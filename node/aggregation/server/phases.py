@@ -8,7 +8,7 @@ All phases of a round begin to listen at once, and then run one after the other.
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from math import inf
 
@@ -23,10 +23,12 @@ from node.radio.link_layer import Inbound, Outbound, accumulate_
 from node.radio.packets import encode_packets, quantised, rounding_stream, spans
 from node.radio.phy import FrameFormat
 from node.transport.payloads import BufferPool
+from protocol.experiment.experiment import Experiment
 from protocol.link.access.star import Star, Turn
 from protocol.link.budgets.max_energy import digital_step_j
 from protocol.random_streams import Purpose, stream
 from protocol.wire.choice import FULL_BITS
+from protocol.wire.codecs.codec import Layout
 from protocol.wire.frame import Kind
 
 
@@ -60,6 +62,14 @@ class Route:
     """The part of the server's frame that follows the uplinks, if that is not their own."""
 
 
+def downlink_route(experiment: Experiment, route: Route) -> Route:
+    """Return the way of a vector to the clients; an ideal downlink has float32, whatever the codec."""
+    if not experiment.aggregation.has_ideal_downlink:
+        return route
+    layout = Layout("float32", route.frame_format.layout.num_values, experiment.codec.packet_bytes, False)
+    return replace(route, frame_format=replace(route.frame_format, layout=layout))
+
+
 class Combiner(ABC):
     """The method of a `Gather`: it combines the vectors of the clients."""
 
@@ -90,7 +100,7 @@ class Combiner(ABC):
 class RoundPhase(ABC):
     """One step of a round, for as long as the run lasts."""
 
-    sends = False
+    sends = is_downlink = False
 
     def __init__(self, route: Route) -> None:
         self._links, self._star, self._format = route.links, route.star, route.frame_format
@@ -102,6 +112,8 @@ class RoundPhase(ABC):
     @property
     def max_energy_j(self) -> float:
         """Energy that the budget reserves for this phase in a round [J]."""
+        if self.is_downlink and self._radio.grid.access.has_ideal_downlink:
+            return 0.0
         sent_to, receives = (self._max_links, 0) if self.sends else (0, self._max_links)
         return digital_step_j(self._radio.grid.access, self._radio.hardware, sent_to, receives=receives)
 
@@ -222,7 +234,7 @@ class Gather(RoundPhase):
 class Broadcast(RoundPhase):
     """A server sends a vector to the clients that have a downlink."""
 
-    sends = True
+    sends = is_downlink = True
 
     def __init__(self, route: Route, vector: torch.Tensor, *, is_last: bool) -> None:
         """is_last: whether it ends the round, and so gives the other clients the simulated time.
@@ -240,20 +252,22 @@ class Broadcast(RoundPhase):
         turns = {d: turn for d, turn in star.downlinks.items() if self._is_free(round_, d, turn)}
         if turns:
             sent = self._send(round_, self._vector, turns)
-            if self._links.acknowledged:
+            if self._links.acknowledged and not self._radio.grid.access.has_ideal_downlink:
                 yield sent
         self._send_void([d for d in star.clients if d not in turns], self._links.end() * self._is_last)
 
     def _is_free(self, round_: Round, device: int, turn: Turn) -> bool:
         """Say whether a client is still in the run, and done with its last update when its turn begins."""
         grid = self._radio.grid
-        start_air_s = grid.access.data_start_s(round_.ready_air_s, grid.slot, turn.data)
+        start_air_s = grid.access.downlink.data_start_s(round_.ready_air_s, grid.slot, turn.data)
         is_busy = round_.busy_until_air_s.get(device, 0.0) > start_air_s
         return not (is_busy or self._peers.inbox.has_ended(device))
 
 
 class Overwrite(RoundPhase):
     """A client replaces a vector by its server's; it keeps its older values for packets that it misses."""
+
+    is_downlink = True
 
     def __init__(self, route: Route, vector: torch.Tensor) -> None:
         super().__init__(route)

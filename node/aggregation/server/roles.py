@@ -26,14 +26,23 @@ from node.aggregation.server.compressed import client_phases, server_phases
 from node.aggregation.server.custom import CustomMessage, CustomModel
 from node.aggregation.server.global_model import GlobalModel
 from node.aggregation.server.links import ServerLinks
-from node.aggregation.server.phases import Broadcast, Gather, Overwrite, Round, RoundPhase, Route, Upload
+from node.aggregation.server.phases import (
+    Broadcast,
+    Gather,
+    Overwrite,
+    Round,
+    RoundPhase,
+    Route,
+    Upload,
+    downlink_route,
+)
 from node.aggregation.server.scaffold import ControlMean, Scaffold
 from node.aggregation.server.tiers import backhaul_phases
 from node.radio.phy import FrameFormat
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import max_links, server_of
+from protocol.experiment.participation import learners, max_links, server_of
 from protocol.link.access.server_turns import uplink_layout
 from protocol.link.access.star import Star, star_of
 from protocol.link.channel import frame_layout
@@ -93,11 +102,11 @@ def _client(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
     if learner.experiment.codec.has_memory:
         return client_phases(learner.experiment, model, update, learner.x)
     up = AnalogUpload(model, update, learner.x) if is_analog else Upload(model, update)
-    down = Overwrite(model, learner.x)
+    down = Overwrite(downlink_route(learner.experiment, model), learner.x)
     if not (scaffold := learner.scaffold):
         return [up, down]
     own = Upload(control, lambda round_: None if round_.update is None else scaffold.own)
-    return [up, own, down, Overwrite(control, scaffold.mean)]
+    return [up, own, down, Overwrite(downlink_route(learner.experiment, control), scaffold.mean)]
 
 
 def _server(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
@@ -117,11 +126,12 @@ def _server(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
     up = AnalogGather(model, method, learner.x, weights) if is_analog else Gather(model, method)
     if learner.experiment.aggregation.staleness_rounds:
         up = BufferedGather(model, method, learner.experiment, learner.x)
-    down = Broadcast(model, learner.x, is_last=not scaffold)
+    down = Broadcast(downlink_route(learner.experiment, model), learner.x, is_last=not scaffold)
     if not scaffold:
         return [up, *backhaul_phases(learner.experiment, model, learner.x, weights), down]
     mean = ControlMean(scaffold, control.frame_format.layout, weights, control.links.peers.inbox.has_ended)
-    return [up, down, Gather(control, mean), Broadcast(control, scaffold.mean, is_last=True)]
+    last = Broadcast(downlink_route(learner.experiment, control), scaffold.mean, is_last=True)
+    return [up, down, Gather(control, mean), last]
 
 
 def _custom(learner: Learner, model: Route, *, is_server: bool) -> list[RoundPhase]:
@@ -135,12 +145,12 @@ def _custom(learner: Learner, model: Route, *, is_server: bool) -> list[RoundPha
         return [
             message,
             AnalogUpload(uplink, vector, x) if is_analog else Upload(uplink, vector),
-            Overwrite(model, x),
+            Overwrite(downlink_route(experiment, model), x),
         ]
     weights = _weights(learner)
     method = CustomModel(experiment, layout, x, weights, message.method)
     up = AnalogGather(uplink, method, x, weights) if is_analog else Gather(uplink, method)
-    return [message, up, Broadcast(model, x, is_last=True)]
+    return [message, up, Broadcast(downlink_route(experiment, model), x, is_last=True)]
 
 
 def _update(learner: Learner, round_: Round) -> torch.Tensor | None:
@@ -153,8 +163,8 @@ def _update(learner: Learner, round_: Round) -> torch.Tensor | None:
 
 
 def _weights(learner: Learner) -> list[float]:
-    """Return the weight of each device, 1 on average."""
-    num_devices, total = learner.experiment.devices, sum(learner.num_samples)
+    """Return the weight of each device, 1 on average over those with data."""
+    training, total = learners(learner.experiment), sum(learner.num_samples)
     if learner.experiment.training.device_weights == "equal":
-        return [1.0] * num_devices
-    return [own * num_devices / total for own in learner.num_samples]
+        return [0.0] * training.start + [1.0] * len(training)
+    return [own * len(training) / total for own in learner.num_samples]

@@ -91,7 +91,7 @@ class ControlMean(Combiner):
         """Compute the mean."""
         living = [d for d in range(len(self._weights)) if d == SERVER or not self._is_dead(d)]
         total, mean = sum(self._weights[device] for device in living), self._scaffold.mean.zero_()
-        for device in living:
+        for device in living if total else ():  # a server without data may be the only one
             mean.add_(self._scaffold.copies[device], alpha=self._weights[device] / total)
 
 

@@ -22,7 +22,7 @@ import torch
 from node.aggregation.exchange_loop import ExchangeLoop
 from node.aggregation.programs import Program, Wait
 from node.aggregation.server.links import ServerLinks
-from node.aggregation.server.phases import Broadcast, Overwrite, Round, RoundPhase
+from node.aggregation.server.phases import Round, RoundPhase
 from node.aggregation.server.role import Role
 from node.aggregation.server.roles import MODEL, Learner, create_phases
 from node.aggregation.server.scaffold import Scaffold
@@ -56,7 +56,7 @@ class ScheduledRole(Role, ABC):
         """The links of the downlinks or the uplinks that are under way."""
         phases = create_phases(learner, links, lambda _: self._star, answer_part=END)
         super().__init__(learner.experiment, links, loop, learner.x, learner.scaffold, phases)
-        self._downlinks = [phase for phase in phases if isinstance(phase, Broadcast | Overwrite)]
+        self._downlinks = [phase for phase in phases if phase.is_downlink]
         self._uplinks = [phase for phase in phases if phase not in self._downlinks]
         most = Signalling.at_most(learner.experiment, radio.grid.access)
         self._signalling_j = sum(most.tx_rx_j(radio.hardware, learner.device))
@@ -142,9 +142,8 @@ class SchedulingServer(ScheduledRole):
             radio.grid.access.radio.cast == "broadcast",
         )
         downlinks = dict.fromkeys(receivers, Turn()) if is_broadcast else _turns(receivers)
-        self._star = Star(
-            SERVER, clients if self._experiment.codec.has_memory else (*downlinks,), {}, downlinks
-        )
+        has_memory = self._experiment.codec.has_memory and not self._experiment.aggregation.has_ideal_downlink
+        self._star = Star(SERVER, clients if has_memory else (*downlinks,), {}, downlinks)
         start_air_s = radio.air_s + self._signalling.schedule_s
         yield from _run(self._downlinks, Round(round_, None, start_air_s))
         end_air_s = max(start_air_s, self._links.end())

@@ -43,6 +43,7 @@ from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import learners
 from protocol.experiment.sections.learning import Data, Model
 from protocol.partition import Indices, Labels, partition
 from protocol.stored.evaluated_run import evaluated_data
@@ -69,16 +70,21 @@ class DeviceData:
         return self.found.samples.is_lazy
 
     def share(self, schema: Schema) -> Share:
-        """Return the samples that the device trains and tests on; raises BadInput."""
-        experiment = self.experiment
+        """Return the samples that the device trains and tests on; raises BadInput.
+
+        A base station never trains, but needs samples to check the model and to count its operations.
+        """
+        experiment, training = self.experiment, learners(self.experiment)
         prepare = DeviceData._prepare
         samples, test, parts = prepare(self, schema) if self.summary.is_local else once(prepare, self, schema)
-        mine = self.rows.train[parts[0 if self.summary.is_local else self.device]]
+        mine = self.rows.train
+        if not self.summary.is_local:
+            mine = mine[parts[max(self.device, training.start)]]
         weighted = experiment.training.device_weights == "samples" and experiment.aggregation.kind != "none"
         return Share(
             self._source(samples, mine, schema),
             test(),
-            weight=len(mine) * experiment.devices / schema.num_train if weighted else 1.0,
+            weight=len(mine) * len(training) / schema.num_train if weighted else 1.0,
             class_weights=once(DeviceData._balanced_weights, self, schema)
             if experiment.task.balances_classes and not self.summary.is_local
             else class_weights(experiment, schema),
@@ -87,7 +93,8 @@ class DeviceData:
     def _balanced_weights(self, schema: Schema) -> tuple[float, ...]:
         """Return the weights for common data, whose partition every device knows."""
         samples, train = self.found.samples, self.rows.train
-        sizes = (class_sizes(samples, train[part], self.summary.labels) for part in self.parts(schema))
+        parts = filter(len, self.parts(schema))
+        sizes = (class_sizes(samples, train[part], self.summary.labels) for part in parts)
         return balanced_weights(sizes, schema.labels, self.experiment)
 
     def _prepare(self, schema: Schema) -> _Prepared:
@@ -104,7 +111,7 @@ class DeviceData:
         """Return for each device that uses these data its indices among the training samples."""
         experiment, data, num_train = self.experiment, self.experiment.data, len(self.rows.train)
         if self.summary.is_local:
-            return [np.arange(num_train)]
+            return [np.arange(self.summary.num_train)]
         if is_own(data.partition):
             labels = self._labels(schema)
         elif data.partition not in ("shards", "dirichlet"):
@@ -116,7 +123,10 @@ class DeviceData:
                 f"data.partition = {data.partition}: needs classes, and the labels are "
                 f"{schema.labels.meaning}; use iid, quantity or groups"
             )
-        return partition(labels, experiment.devices, data, seed=experiment.seed, groups=self.rows.groups)
+        groups, num_empty = self.rows.groups, experiment.aggregation.num_base_stations
+        return partition(
+            labels, experiment.devices, data, seed=experiment.seed, groups=groups, num_empty=num_empty
+        )
 
     def classes(self, schema: Schema) -> Labels | None:
         """Return the class of each training sample, or its most likely one; None if it has no single one."""
@@ -190,7 +200,10 @@ def open_data(
     with _opening:
         found, rows, summary = _open(request)
     summary = summary.model_copy(update={"model_revision": revision_of(experiment.model)})
-    if summary.is_local and experiment.task.balances_classes:
+    if summary.is_local and device not in learners(experiment):
+        unused = f"device {device} uses its data only for testing, since aggregation.server_trains = false"
+        summary = summary.model_copy(update={"num_train": 0, "notes": (*summary.notes, unused)})
+    elif summary.is_local and experiment.task.balances_classes:
         sizes = class_sizes(found.samples, rows.train, summary.labels)
         summary = summary.model_copy(update={"train_classes": sizes})
     return DeviceData(experiment, device, found, rows, summary)

@@ -113,6 +113,15 @@ PARTS: tuple[Part, ...] = (
     Part("aggregation.kind = server", "tree", needs=(T.ALL_LINKS,)),
     Part("aggregation.kind != server", "server", breaks=(T.SERVER,)),
     Part("aggregation.participation", breaks=(T.FIXED_STEPS,), only=_SERVER),
+    # The server would score and export local layers that nobody has trained.
+    Part(
+        "aggregation.server_trains = false",
+        "true",
+        needs=(T.TRAINER, T.ONE_MODEL),
+        because={T.ONE_MODEL: Reason.NOT_IMPLEMENTED},
+        only=_SERVER,
+    ),
+    Part("aggregation.downlink = ideal", "radio", needs=(T.ONE_SERVER,), only=_SERVER),
     Part("aggregation.outer_adam", "false", needs=(T.SERVER,), because={T.SERVER: Reason.NOT_IMPLEMENTED}),
     # A script cannot skip its steps while it is a straggler.
     Part(_DEADLINE, needs=(T.TRAINER, T.PLAIN_UPLINKS, T.FRESH_UPDATES), only=_SERVER),

@@ -73,6 +73,12 @@ class Aggregation(Section):
     participation: Annotated[float, Field(gt=0, le=1), When("kind = server or policy.kind != none")] = 1.0
     """Fraction of the devices that are chosen in each round, and at least one device. With `staleness_rounds`
     all devices train, and this is the size of the server's buffer."""
+    server_trains: Annotated[bool, When("kind = server")] = True
+    """Whether the server's device also trains. If not, it is a base station without training data: the other
+    devices share all samples, and `participation` is a fraction of them. This also holds for edge servers."""
+    downlink: Annotated[Literal["radio", "ideal"], When("kind = server")] = "radio"
+    """How the server sends its model. `radio`: over the channel, in the format of `codec.kind`. `ideal`:
+    exactly, and without time, energy or a share of the band."""
     clusters: Annotated[int, Field(ge=1, le=256), When("kind = server")] = 1
     """Number of clusters of hierarchical FedAvg. The first devices are their edge servers, which `graph.kind`
     links. With `star` they average at a further server on device 0 (HierFAVG), and with any other graph by
@@ -169,6 +175,16 @@ class Aggregation(Section):
     def num_servers(self) -> int:
         """Number of servers; they run on the first devices."""
         return self.clusters if self.kind == "server" else 0
+
+    @property
+    def has_ideal_downlink(self) -> bool:
+        """Whether there is a server whose model reaches the clients exactly and at no cost."""
+        return self.kind == "server" and self.downlink == "ideal"
+
+    @property
+    def num_base_stations(self) -> int:
+        """Number of servers without training data; they are the first devices."""
+        return 0 if self.server_trains else self.num_servers
 
     @property
     def is_scheduled(self) -> bool:

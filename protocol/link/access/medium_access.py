@@ -76,6 +76,12 @@ class Access(Airtime):
     """When superframes begin, if not back to back from second 0 on."""
     uplink: "Access | None" = None
     """The analog turns of a server's clients, which precede the data slots."""
+    has_ideal_downlink: bool = False
+
+    @cached_property
+    def downlink(self) -> "Access":
+        """The timing of a server's frames, and of the ACKs for them."""
+        return Access(self.radio, 0, inf, 1, 0.0, 0, 0.0, 0.0) if self.has_ideal_downlink else self
 
     @cached_property
     def uplink_s(self) -> float:
@@ -201,6 +207,8 @@ def plan_access(
     num_frames, most_attempts = aggregation.gossip_steps, attempts
     if aggregation.kind == "server":  # the downlink follows the last attempt of an uplink at once
         num_frames, most_attempts = experiment.correction_spec.num_vectors, 2 * attempts - 1
+    if aggregation.has_ideal_downlink:
+        most_attempts = attempts
     lengths_s = access.superframe_s, least_period_s(experiment, access, max_degree)
     work = Computing.of(experiment, layout, max_degree)
     if slots and experiment.radio.kind == "digital":  # a device may compute during the slots before its own
@@ -229,6 +237,7 @@ def least_period_s(experiment: Experiment, access: Access, max_degree: int) -> f
             server.num_data - server.num_clients,
             min(server.num_clients + server.num_backhaul, access.ack_turns),
         )
+        sent = max(sent, Turns(1, 0), key=lambda turns: _on_air_s(access, turns))  # or a client
     elif experiment.radio.kind == "analog":  # it sends in the slot of each neighbour
         sent = Turns(max_degree, 0)
     return _on_air_s(access, sent) / experiment.radio.duty_cycle
@@ -263,10 +272,11 @@ def plan_turns(
     parallel_acks = max_degree if shares_band(radio) and radio.cast == "broadcast" else 1
     bare = Access(radio, 0, bandwidth_hz, 1, 0.0, 0, 0.0, 0.0, parallel_acks=parallel_acks)
     num_slots = num_colours if radio.access == "tdma" else 0
-    model = layout
+    model, is_free = layout, experiment.aggregation.has_ideal_downlink
     if server:  # digital turns are equally long, so they hold the larger of an uplink and a downlink
         uplink = uplink_layout(experiment, model)
-        layout = uplink if radio.kind == "analog" or uplink.payload_bytes > model.payload_bytes else model
+        is_larger = uplink.payload_bytes > model.payload_bytes
+        layout = uplink if radio.kind == "analog" or is_free or is_larger else model
     if radio.kind == "analog":
         one_by_one = radio.analog.superposition == "orthogonal"
         # Each sender announces the energy of its blocks, then the receiver announces their scale.
@@ -277,7 +287,7 @@ def plan_turns(
         packet_s = bare.symbols_airtime_s(layout.coded.values_per_packet)
         turns = Turns(max_degree if one_by_one else 1, 0)
         analog = Access(radio, num_slots, bandwidth_hz, turns.data, turn_s, turns.ack, 0.0, packet_s)
-        return _with_downlink(analog, model) if server else analog
+        return _with_downlink(analog, model, is_ideal=is_free) if server else analog
     modulation = permitted(radio, slowest)[0]
     bitmap_bits = layout.num_packets
     side_bits = max(
@@ -302,14 +312,15 @@ def plan_turns(
         bare.packets_airtime_s(float(layout.max_packet_bits), modulation),
         slowest,
         parallel_acks,
+        has_ideal_downlink=is_free,
     )
 
 
-def _with_downlink(uplink: Access, layout: Layout) -> Access:
+def _with_downlink(uplink: Access, layout: Layout, *, is_ideal: bool) -> Access:
     """Append the downlink to a server's analog uplink: one uncoded broadcast at `radio.modulation`."""
     radio = uplink.radio.model_copy(update={"rate": "fixed", "code_rate": 1.0, "cast": "broadcast"})
-    access = replace(uplink, radio=radio, data_turns=1, uplink=uplink)
-    return replace(access, data_turn_s=access.frame_airtime_s(layout, radio.modulation))
+    access = replace(uplink, radio=radio, data_turns=1, uplink=uplink, has_ideal_downlink=is_ideal)
+    return replace(access, data_turn_s=0.0 if is_ideal else access.frame_airtime_s(layout, radio.modulation))
 
 
 def plan_scheduled_access(

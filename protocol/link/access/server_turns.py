@@ -3,7 +3,7 @@
     data turns   an uplink for each client, then one downlink, or with unicast one for each client
     ACK turns    the server's for each uplink, then each client's for the downlink
 
-An analog uplink precedes the data turns, and takes none of them.
+An analog uplink precedes the data turns, and takes none of them. An ideal downlink takes no turns.
 
 With clusters, each has such a slot. An edge server sends to others in its downlink turns, and has further ACK
 turns for them.
@@ -34,6 +34,7 @@ class ServerTurns(NamedTuple):
     is_analog: bool = False
     num_backhaul: int = 0
     """The most links from one edge server to others."""
+    has_ideal_downlink: bool = False
 
     @classmethod
     def of(cls, experiment: Experiment) -> "ServerTurns":
@@ -44,17 +45,20 @@ class ServerTurns(NamedTuple):
             is_analog or experiment.radio.cast == "broadcast",
             is_analog,
             experiment.aggregation.clusters - 1,
+            experiment.aggregation.has_ideal_downlink,
         )
 
     @property
     def num_data(self) -> int:
         """Number of data turns."""
+        if self.has_ideal_downlink and not self.is_analog:
+            return self.num_clients
         return self.downlink(max(self.num_clients, self.num_backhaul) - 1) + 1
 
     @property
     def num_acks(self) -> int:
         """Number of ACK turns, if packets are retransmitted or refer to a memory."""
-        return 2 * self.num_clients + self.num_backhaul
+        return self.num_clients if self.has_ideal_downlink else 2 * self.num_clients + self.num_backhaul
 
     def downlink(self, rank: int) -> int:
         """Return the turn in which the server sends to a client."""

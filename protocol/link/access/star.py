@@ -5,8 +5,8 @@ from typing import NamedTuple, Self
 
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, client_ranks, clusters_of, max_clients
+from protocol.link.access.medium_access import Access
 from protocol.link.access.server_turns import ServerTurns
-from protocol.link.airtime import Airtime
 from protocol.radio.hardware import Hardware
 
 ENTRY_BITS = 5 * 32
@@ -49,13 +49,13 @@ class Signalling(NamedTuple):
     """Of one report."""
 
     @classmethod
-    def of(cls, access: Airtime, num_clients: int) -> Self:
+    def of(cls, access: Access, num_clients: int) -> Self:
         """Return the signalling of a round in which so many clients train."""
-        schedule_s = access.side_airtime_s(ENTRY_BITS * num_clients) if num_clients else 0.0
+        schedule_s = access.downlink.side_airtime_s(ENTRY_BITS * num_clients) if num_clients else 0.0
         return cls(num_clients, schedule_s, access.side_airtime_s(REPORT_BITS))
 
     @classmethod
-    def at_most(cls, experiment: Experiment, access: Airtime) -> Self:
+    def at_most(cls, experiment: Experiment, access: Access) -> Self:
         """Return the most signalling that a round may need; none without a policy."""
         return cls.of(access, max_clients(experiment)) if experiment.policy.is_active else cls(0, 0.0, 0.0)
 

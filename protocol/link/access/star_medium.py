@@ -29,7 +29,7 @@ class StarMedium:
         if sender == SERVER:
             return self._downlinks(attempt.round).passage(attempt, sender, receiver)
         passage = self._uplinks(attempt.round).passage(attempt, sender, receiver)
-        if attempt.number or not attempt.part:
+        if attempt.number or not attempt.part or self._access.has_ideal_downlink:
             return passage
         # Meanwhile, the downlink of the previous vector takes the channel.
         busy_s = self._downlinks(attempt.round).longest_s(attempt._replace(part=attempt.part - 1))

@@ -54,6 +54,9 @@ def server_round_j(experiment: Experiment, access: Access, device: int, *, num_v
         sent_to, receives = (num_links, 0) if device == SERVER else (0, 1)
         downlink_j = digital_step_j(access, own, sent_to, receives=receives)
         return analog_uplink_j(access, own, num_links) + downlink_j + signalling_j
+    if access.has_ideal_downlink:
+        sent_to, receives = (0, num_links) if device == SERVER else (1, 0)
+        return num_vectors * digital_step_j(access, own, sent_to, receives=receives) + signalling_j
     return digital_gossip_j(access, own, num_links, num_steps=num_vectors) + signalling_j
 
 

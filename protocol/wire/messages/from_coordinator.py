@@ -228,7 +228,7 @@ class Start(Message):
     """With gloo and nccl: address of device 0 where all devices connect; empty if torchrun provides one."""
     resume: Resume | None = None
     """None for a new run."""
-    num_samples: tuple[PositiveInt, ...] = ()
+    num_samples: tuple[NonNegativeInt, ...] = ()
     """With local epochs: training samples of each device, since the slowest sets the length of a round. A
     server gets them in any case, for the weights of the devices, and so do a policy and weighted scripts."""
     links_change: bool = False

@@ -138,6 +138,8 @@ BAD_VALUES = {
     },
     "aggregation": {
         "kind": ("'star'", "expected 'gossip', 'tree', 'ring', 'auto', 'server' or 'none'"),
+        "server_trains": ("3", "expected true or false"),
+        "downlink": ("'free'", "expected 'radio' or 'ideal'"),
         "clusters": ("0", "must be >= 1 and <= 256"),
         "cluster_rounds": ("0", "must be >= 1 and <= 1000"),
         "participation": ("0", "must be > 0 and <= 1"),
@@ -702,6 +704,7 @@ REAL = Experiment(radio=Radio(phy=CHIRPS), device=Device(tx_circuit_power_w=0.1,
 FEDADAM = Experiment(
     aggregation=Aggregation(kind="server", correction="outer", outer_adam=True, clusters=2, cluster_rounds=3)
 )
+STATION = Experiment(aggregation=Aggregation(kind="server", server_trains=False, downlink="ideal"))
 FLEET = Experiment(runtime=Runtime(start_devices=3, round_deadline_wall_s=2.5))
 
 
@@ -723,7 +726,10 @@ def section_of(experiment, name):
 
 def test_round_trip_covers_all_keys():
     every = {f"{name}.{key}" for name, model in SECTIONS.items() for key in model.model_fields.keys() - OWN}
-    assert set().union(*map(changed, (SETTINGS, OTHERS, TRACKING, SLEEPING, REAL, FEDADAM, FLEET))) == every
+    assert (
+        set().union(*map(changed, (SETTINGS, OTHERS, TRACKING, SLEEPING, REAL, FEDADAM, STATION, FLEET)))
+        == every
+    )
 
 
 @pytest.mark.parametrize("experiment", [SETTINGS, OTHERS, TRACKING], ids=["config", "others", "tracking"])

@@ -181,6 +181,7 @@ class ServerReplay:
         if self._experiment.codec.has_memory:
             ready_s = ready_s + self._compress(round_, up)
         if self.shared:
+            down = {} if self._access.has_ideal_downlink else down
             ends_s, tx_j, rx_j = self.shared.exchange(round_, ready_s, up, list(down))
             self.tx_j, self.rx_j = self.tx_j + tx_j, self.rx_j + rx_j
             return ends_s
@@ -201,7 +202,9 @@ class ServerReplay:
             if part == 0:
                 self.stepped_s, self._sitting_out = summed_s, down.keys() - free.keys() | self._queue.keys()
             downlinks = self._downlinks(free)
-            _, received_s = self._send(downlinks, [summed_s] * len(downlinks), round_)
+            received_s = [summed_s] * len(free)
+            if not self._access.has_ideal_downlink:
+                _, received_s = self._send(downlinks, [summed_s] * len(downlinks), round_)
         in_time_s = {
             device: at_s
             for device, at_s, arrival_s in zip(up, sent_s, arrivals_s, strict=True)
@@ -261,7 +264,7 @@ class ServerReplay:
                 self._busy_until_s[way.sender] = min(at_s, latest_s)
 
     def _is_free(self, device: int, rank: int, ready_s: float) -> bool:
-        start_s = self._access.data_start_s(ready_s, 0, self._turns.downlink(rank))
+        start_s = self._access.downlink.data_start_s(ready_s, 0, self._turns.downlink(rank))
         return self._busy_until_s.get(device, 0.0) <= start_s
 
     def _downlinks(self, ranks: dict[int, int]) -> list[Way]:
