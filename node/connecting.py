@@ -12,6 +12,7 @@ from node.control.control import Control, Leave
 from node.control.supervisor import NewsFeed, Supervisor
 from node.host.process_info import ProcessInfo
 from node.transport.in_worker import WorkerTransport
+from node.transport.payloads import MAX_BUCKETS_IN_FLIGHT
 from node.transport.shared_folder import BufferFolder
 from node.transport.torchdist import TorchTransport
 from node.transport.transport import Transport
@@ -22,6 +23,7 @@ from protocol.host.network.addresses import is_local, tcp_url
 from protocol.host.network.connections import Keys
 from protocol.host.progress import advanced
 from protocol.host.system import network_namespace
+from protocol.link.buckets import uses_buckets
 from protocol.wire.frame import PARAMETER_BYTES
 from protocol.wire.messages.from_coordinator import Start, Welcome
 from protocol.wire.messages.from_device import Ready
@@ -105,6 +107,8 @@ def open_transport(session: Session[Supervisor], ready: Ready) -> Iterator[Trans
         return
     shares_memory = experiment.transport.kind == "zmq" and experiment.transport.shared_memory
     is_alone = place.worker == range(experiment.devices)  # no other process runs devices
+    is_large = max(frame_bytes, model_bytes) > experiment.transport.bucket_bytes
+    has_buckets = is_large and uses_buckets(experiment)
 
     def open_as(kind: type[ZmqT]) -> AbstractContextManager[ZmqT]:
         return kind.open(
@@ -117,7 +121,7 @@ def open_transport(session: Session[Supervisor], ready: Ready) -> Iterator[Trans
             frame_bytes=frame_bytes,
             model_bytes=model_bytes + experiment.has_script * ready.unshared_bytes,
             queue_bytes=experiment.transport.queue_bytes,
-            num_pieces=num_pieces(experiment),
+            num_pieces=num_pieces(experiment) + has_buckets * MAX_BUCKETS_IN_FLIGHT,
             shares_memory=shares_memory,
             folder=BufferFolder.named_in(os.environ) if shares_memory else None,
             keys=Keys(expected=control.expected_keys) if control.has_key and not is_alone else None,

@@ -17,7 +17,7 @@ from node.aggregation.gossip.asynchronous.create import meet_asynchronously
 from node.aggregation.gossip.compressed import CompressedExchange
 from node.aggregation.gossip.digital import DigitalExchange
 from node.aggregation.gossip.gossip import Gossip, GossipExchange
-from node.aggregation.gossip.ideal import IdealExchange, needs_link_layer
+from node.aggregation.gossip.ideal import IdealExchange
 from node.aggregation.gossip.link_memories import LinkMemoryExchange
 from node.aggregation.methods.choice import create_method
 from node.aggregation.methods.method import Method, create_accumulator
@@ -45,6 +45,7 @@ from node.radio.real_time_clock import RealTimeClock
 from node.transport.transport import Transport
 from protocol.experiment.checks.changing import has_link_memories
 from protocol.experiment.participation import server_above
+from protocol.link.buckets import needs_link_layer
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.codecs.differences import DifferenceLayout
 from protocol.wire.messages.from_coordinator import Start, Welcome

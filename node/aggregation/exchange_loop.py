@@ -9,7 +9,7 @@ from typing import Protocol
 from node.control.control import FLUSH_WALL_S, SLICE_WALL_S, Terminated
 from node.control.supervisor import NewsFeed
 from node.host.stopwatch import Stopwatch
-from node.peers.inbox import Inbox
+from node.peers.inbox import Inbox, SyncInbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
 from node.radio.radio import RadioState
@@ -56,6 +56,8 @@ class ExchangeLoop:
         self._pacer = pacer
         self._liveness_wall_s = liveness_wall_s
         self._limit_wall_s = limit_wall_s
+        self.is_stalled = False
+        """Whether the current wait has had no progress for half of its time."""
 
     def pace(self) -> None:
         """With a paced clock, wait until the host's clock has reached this device's simulated time."""
@@ -98,19 +100,25 @@ class ExchangeLoop:
         peers.drain()
         limit_s = 0.0 if peers.is_alone else self._limit_wall_s
         next_look, deadline = SLICE_WALL_S, min(self._liveness_wall_s, limit_s)
+        inbox, self.is_stalled = peers.inbox, False
+        num_taken = num_seen = inbox.num_buckets_taken if isinstance(inbox, SyncInbox) else 0
         while not exchange.advance(watch):
+            if isinstance(inbox, SyncInbox) and inbox.num_buckets_taken > num_taken:
+                num_taken, deadline = inbox.num_buckets_taken, min(clock() + self._liveness_wall_s, limit_s)
             received = peers.receive(min(deadline - clock(), SLICE_WALL_S))
             watch.lap("wait")
             now = clock()
             if not received or now >= next_look:  # the latter if frames keep coming
                 is_slow, outlook = membership.handle_news(), peers.look()
-                if outlook is Outlook.ARRIVING:
+                if outlook is Outlook.ARRIVING or num_taken > num_seen:
+                    num_seen = num_taken
                     advanced()  # others may wait for this device meanwhile
                 if outlook is Outlook.CLOSED and not received:
                     give_up()
                 elif is_slow or outlook in (Outlook.ARRIVING, Outlook.WORKING):
                     deadline = min(now + self._liveness_wall_s, limit_s)
                 next_look = now + SLICE_WALL_S
+            self.is_stalled = deadline - now < self._liveness_wall_s / 2
             if now >= deadline:
                 give_up()
         peers.settle()

@@ -60,6 +60,7 @@ class Bundles:
             self._gathered is not None
             and len(outgoing.payload) <= SMALL_BYTES
             and len(header) == HEADER_BYTES
+            and not outgoing.is_bucket
         ):
             self._gathered.setdefault(device, []).append((header, outgoing))
             return True

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import cached_property
-from typing import NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from node.transport.transport import Delivery
 from protocol.arrays import Bytes
@@ -29,6 +29,9 @@ from protocol.wire.frame import (
     unpack,
 )
 from protocol.wire.messages.from_coordinator import Welcome
+
+if TYPE_CHECKING:
+    import torch
 
 Position: TypeAlias = tuple[int, int]
 """Progress of a device: its round, and the gossip step in it; SCHEDULED before the first gossip step."""
@@ -58,6 +61,8 @@ class Frame(NamedTuple):
 
     header: Header
     payload: Bytes
+    values: "torch.Tensor | None" = None
+    """With nccl, the rest of the payload, as float32 on the GPU."""
 
     @property
     def is_void(self) -> bool:
@@ -72,7 +77,7 @@ class Frame(NamedTuple):
 
 def signed_frame(delivery: Delivery) -> Frame:
     """Parse a received message; raises FrameError unless its sender is the one that its header names."""
-    frame = Frame(unpack(delivery.header), delivery.payload)
+    frame = Frame(unpack(delivery.header), delivery.payload, delivery.values)
     if delivery.peer != str(frame.header.sender):
         raise FrameError(f"signed as device {frame.header.sender}")
     return frame
@@ -127,7 +132,8 @@ class FrameSpec:
         header = frame.header
         part = self.gossip_format if header.part < self.num_gossip_steps else scheduled.get(header.part)
         found = (header.codec, header.flags & ~_FLAGS, header.num_values, header.packet_bytes)
-        if part is None or found != self.codec_fields or header.payload_bytes != len(frame.payload):
+        num_bytes = len(frame.payload) + (0 if frame.values is None else frame.values.nbytes)
+        if part is None or found != self.codec_fields or header.payload_bytes != num_bytes:
             return False
         size = part.payload_bytes.get(header.kind)
         if size is None or header.attempt >= self.max_attempts:
@@ -143,7 +149,7 @@ class FrameSpec:
         if header.modulation not in (part.modulation_numbers if header.kind is Kind.PARAMETERS else {0}):
             return False
         if header.attempt == 0 or header.kind is not Kind.PARAMETERS:
-            return len(frame.payload) == size
+            return num_bytes == size
         try:
             parse_selection(frame.payload, part.layout)
         except FrameError:

@@ -93,6 +93,8 @@ class Sender(SenderState):
     """By round, part, kind, and attempt or bucket; no frame has both."""
     newest_bucket: dict[int, tuple[int, int]] = field(default_factory=dict)
     """Round and number of the latest bucket of each part."""
+    lost_bucket: dict[int, tuple[int, int]] = field(default_factory=dict)
+    """The same for the latest one that this device has done without."""
     missing: dict[tuple[int, Kind], set[int]] = field(default_factory=dict)
     """Awaited frames of this round that have not arrived: their attempts or buckets, by part and kind."""
 
@@ -104,6 +106,8 @@ class Sender(SenderState):
     def keep(self, frame: Frame, *, is_of_this_round: bool) -> None:
         """Store a frame."""
         header = frame.header
+        if self.lost_bucket and (header.round, header.bucket) <= self.lost_bucket.get(header.part, ()):
+            frame = Frame(header, _NO_PAYLOAD)  # late buckets would add up to a whole model
         self.frames[header.round, header.part, header.kind, header.attempt or header.bucket] = frame
         if header.bucket:
             self.newest_bucket[header.part] = header.round, header.bucket
@@ -140,6 +144,7 @@ class SyncInbox:
         self._has_had_fault = False
         """Whether a neighbour was ever given up or has returned, or this device has joined."""
         self.dropped: Counter[tuple[int, FrameStatus]] = Counter()
+        self.num_buckets_taken = 0
 
     @property
     def may_be_awaited(self) -> bool:
@@ -246,9 +251,13 @@ class SyncInbox:
         """Return a neighbour's frame of this round; None if it has not arrived."""
         return self._senders[device].frames.get((self.round, part, kind, attempt))
 
-    def take(self, device: int, kind: Kind, *, part: int, bucket: int = 0) -> Frame | None:
+    def take(self, device: int, kind: Kind, *, part: int, bucket: int | None = None) -> Frame | None:
         """Return a first attempt as `get` does, and keep only its header: the sender can reuse its buffer."""
-        frames, key = self._senders[device].frames, (self.round, part, kind, bucket)
+        frames, key = self._senders[device].frames, (self.round, part, kind, bucket or 0)
+        if bucket is not None:
+            self.num_buckets_taken += 1
+            if key not in frames:
+                self._senders[device].lost_bucket[part] = self.round, bucket
         if (frame := frames.get(key)) is not None:
             frames[key] = Frame(frame.header, _NO_PAYLOAD)
         return frame

@@ -20,6 +20,7 @@ from node.transport.transport import Delivery, Outlook, Transport
 from protocol.arrays import Bytes
 from protocol.errors import FrameError
 from protocol.experiment.sections.radio import Modulation
+from protocol.link.buckets import stays_on_gpu
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.frame import (
     FLAG_BEHIND,
@@ -95,6 +96,7 @@ class Peers(Generic[InboxT_co]):
         self._codec_fields = codec_fields(layout)
         self._misnamed: Counter[str] = Counter()
         self._bytes_before = 0
+        self.sends_from_gpu = stays_on_gpu(welcome.experiment)
         self.leaves = False
         """Whether this round is the device's last one; its frames announce that."""
         self.epoch = CorrectionEpoch(welcome.correction_epoch)
@@ -222,7 +224,7 @@ class Peers(Generic[InboxT_co]):
             flags=flags | leaves * FLAG_LEAVES | stamp.final * FLAG_FINAL | stamp.void * FLAG_VOID,
             num_values=num_values,
             packet_bytes=packet_bytes,
-            payload_bytes=len(outgoing.payload),
+            payload_bytes=outgoing.num_bytes,
             air_s=stamp.air_s,
             adaptation=stamp.adaptation,
             bucket=stamp.bucket,

@@ -7,12 +7,15 @@ docs/developers/wire.md has the layout.
 
 import struct
 from enum import IntEnum
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 import numpy as np
+import torch
 
 from protocol.arrays import Bytes
 from protocol.wire.frame import MAX_HEADER_BYTES
+
+Payload: TypeAlias = Bytes | torch.Tensor
 
 _SIZES = struct.Struct("<BBB?I")
 """Start of an envelope: its kind, bytes of header and reference, `is_lent`, and bytes of the payload."""
@@ -22,6 +25,7 @@ INLINE_BYTES = ENVELOPE_BYTES - _INLINE_AT
 """Largest payload in an envelope; enough for acknowledgements of models of up to a million parameters."""
 _CLOCK = slice(-8, None)
 """Place of the logical clock, in an envelope that contains no payload."""
+_GPU_BYTES = slice(-16, -8)
 _EMPTY = np.empty(0, dtype=np.uint8)
 
 
@@ -33,6 +37,8 @@ class EnvelopeKind(IntEnum):
     """With nccl: its sender will receive the oldest announced payload that it has not accepted yet."""
     LAST = 3
     """Nothing more follows on this link."""
+    GPU_FRAME = 4
+    """With nccl: a frame whose values stay on the GPU; the envelope has the start of its payload."""
 
 
 class Envelope(NamedTuple):
@@ -42,13 +48,15 @@ class Envelope(NamedTuple):
     kind: EnvelopeKind
     header: bytes
     payload_bytes: int
-    payload: Bytes | None
+    payload: Payload | None
     reference: bytes = b""
     """To the shared memory in which a large payload lies, if it does."""
     is_lent: bool = False
     """Whether the receiver reads the payload there, so that none follows."""
     clock: int = 0
     """With nccl: the logical time of an announcement or an acceptance (gpu_batches.py)."""
+    side: Bytes = _EMPTY
+    """The part of a GPU_FRAME on the host; `payload` is the rest."""
 
 
 def pack_envelope(
@@ -59,12 +67,14 @@ def pack_envelope(
     *,
     is_lent: bool = False,
     clock: int = 0,
+    gpu_bytes: int = 0,
 ) -> bytearray:
     """Return an envelope, with a copy of the payload if that fits, and else with the reference."""
     packed = bytearray(ENVELOPE_BYTES)
     _SIZES.pack_into(packed, 0, kind, len(header), len(reference), is_lent, len(payload))
     packed[_SIZES.size : _SIZES.size + len(header)] = header
     packed[_CLOCK] = clock.to_bytes(8, "little")
+    packed[_GPU_BYTES] = gpu_bytes.to_bytes(8, "little")
     inline = payload.tobytes() if len(payload) <= INLINE_BYTES else reference
     packed[_INLINE_AT : _INLINE_AT + len(inline)] = inline
     return packed
@@ -76,6 +86,9 @@ def parse_envelope(sender: int, packed: bytearray) -> Envelope:
     header = bytes(packed[_SIZES.size : _SIZES.size + header_bytes])
     if payload_bytes <= INLINE_BYTES and kind != EnvelopeKind.ACCEPTED:
         inline = np.frombuffer(packed[_INLINE_AT : _INLINE_AT + payload_bytes], dtype=np.uint8)
+        if kind == EnvelopeKind.GPU_FRAME:
+            gpu_bytes, clock = (int.from_bytes(packed[place], "little") for place in (_GPU_BYTES, _CLOCK))
+            return Envelope(sender, EnvelopeKind(kind), header, gpu_bytes, None, clock=clock, side=inline)
         return Envelope(sender, EnvelopeKind(kind), header, payload_bytes, inline)
     reference = bytes(packed[_INLINE_AT : _INLINE_AT + reference_bytes])
     payload = _EMPTY if is_lent or not payload_bytes else None

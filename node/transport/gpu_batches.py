@@ -24,14 +24,13 @@ from collections import defaultdict, deque
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from node.transport.envelopes import Envelope
-from protocol.arrays import Bytes
+from node.transport.envelopes import Envelope, Payload
 
 
 class Batch(NamedTuple):
     """Transfers that begin together: receivers with their payloads, and senders with their sizes [bytes]."""
 
-    sends: list[tuple[int, Bytes]]
+    sends: list[tuple[int, Payload]]
     receives: list[tuple[int, int]]
 
     @property
@@ -46,7 +45,7 @@ class _Accepted(NamedTuple):
     time: int
     receiver: int
     peer: int
-    payload: Bytes | None = None
+    payload: Payload | None = None
     payload_bytes: int = 0
 
 
@@ -56,7 +55,7 @@ class GpuBatches:
     def __init__(self, rank: int) -> None:
         self._rank = rank
         self.clock = 0
-        self._announced: defaultdict[int, deque[Bytes]] = defaultdict(deque)
+        self._announced: defaultdict[int, deque[Payload]] = defaultdict(deque)
         """Payloads that their receivers have not accepted yet."""
         self._to_accept: list[tuple[int, int]] = []
         self._accepted: list[_Accepted] = []
@@ -73,7 +72,7 @@ class GpuBatches:
         """Say whether frames of a rank wait for a payload."""
         return bool(self._held.get(sender))
 
-    def announce(self, receiver: int, payload: Bytes) -> None:
+    def announce(self, receiver: int, payload: Payload) -> None:
         """Record that an envelope has announced a payload of this rank."""
         self._announced[receiver].append(payload)
 
@@ -126,7 +125,7 @@ class GpuBatches:
         del self._accepted[: len(links)]
         return self._begun
 
-    def finish(self, payloads: Sequence[Bytes]) -> Iterator[Envelope]:
+    def finish(self, payloads: Sequence[Payload]) -> Iterator[Envelope]:
         """End the batch with the payloads of its receives; yield the frames that are now complete."""
         assert self._begun is not None
         batch, self._begun = self._begun, None

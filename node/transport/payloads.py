@@ -12,6 +12,8 @@ from protocol.host.threads import start_thread
 if TYPE_CHECKING:
     from node.transport.shared_memory import SharedBuffer
 
+MAX_BUCKETS_IN_FLIGHT = 4
+"""Buckets that may be under way on a link without faults."""
 _FOR_ALL_GPUS = 1
 """cudaHostRegisterPortable."""
 
@@ -27,17 +29,33 @@ class Tracker(Protocol):
 class SendBuffer:
     """A payload buffer that ZeroMQ or a neighbour may still be reading."""
 
-    def __init__(self, payload: Bytes, shared: "SharedBuffer | None" = None, *, expires: bool = True) -> None:
+    def __init__(
+        self,
+        payload: Bytes,
+        shared: "SharedBuffer | None" = None,
+        *,
+        expires: bool = True,
+        values: torch.Tensor | None = None,
+    ) -> None:
         """shared: the shared memory that the payload lies in, if any.
 
         expires: whether later frames make this one needless, so that a link without a route may drop it.
+        values: for nccl, a float32 vector on the GPU that follows a payload of at most 512 bytes.
         """
+        self.values = values
+        self.is_bucket = values is not None
+        """Whether the buffer is needed again within the exchange, so that links must not keep it."""
         self.expires = expires
         self.payload = payload
         self.shared = shared
         self.pool: Iterable[SendBuffer] = ()
         """The buffers with which it alternates, itself included."""
         self._trackers: list[Tracker] = []
+
+    @property
+    def num_bytes(self) -> int:
+        """Size of the payload with its values on the GPU."""
+        return len(self.payload) + (0 if self.values is None else self.values.nbytes)
 
     @property
     def free(self) -> bool:

@@ -6,8 +6,8 @@ block, and receiving does not depend on what the rank's own thread does. An exch
 ZeroMQ therefore completes over gloo. Between ranks of one host, large payloads stay in shared memory
 (shared_memory.py), and gloo carries only their envelopes.
 
-With nccl, payloads that do not fit into envelopes are copied to the GPU, sent to the neighbour's, and copied
-to its host; `GpuBatches` decides when. Only the rank's own thread begins such transfers, and none is under
+With nccl, values on the GPU stay there, and other payloads that do not fit into envelopes pass through both
+GPUs; `GpuBatches` decides when. Only the rank's own thread begins such transfers, and none is under
 way after an exchange, where it could block a script's own collectives. Envelopes always use gloo, which
 reports at once that a neighbour has gone; nccl does not.
 
@@ -15,7 +15,7 @@ A link ends in order with a last envelope each way. If it closes without one, th
 """
 # See docs/decisions/0025-ranks-go-in-step.md
 
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -69,6 +69,8 @@ from protocol.wire.messages.from_device import Way
 
 MAX_LOANS = 64
 """Payloads that one neighbour may hold in shared memory."""
+MAX_BUCKET_SENDS = 2
+"""Buckets on a link over gloo after which `send` waits for the oldest."""
 MAX_UNCONFIRMED = 64
 """Envelopes after which `settle` waits for their transfers, which costs two switches between threads."""
 
@@ -79,6 +81,17 @@ class _Exchange:
 
     has_payloads: bool = False
     done: bool = False
+
+
+@dataclass
+class _BucketSend:
+    """Tracks one bucket on one link over gloo."""
+
+    transfers: list[Transfer]
+
+    @property
+    def done(self) -> bool:
+        return not self.transfers
 
 
 class TorchTransport(Transport):
@@ -113,6 +126,7 @@ class TorchTransport(Transport):
         self._deliveries: deque[Delivery] = deque()
         self._exchange = _Exchange()
         self._sends: list[Transfer] = []
+        self._bucket_sends: defaultdict[int, deque[_BucketSend]] = defaultdict(deque)
         self._last_sends: dict[int, list[Transfer]] = {}
         """Neighbours that were sent the last envelope."""
         self._left: set[int] = set()
@@ -207,8 +221,16 @@ class TorchTransport(Transport):
         if device not in self._readers:
             return False
         payload = outgoing.payload
-        self.bytes_sent += len(header) + len(payload)
+        self.bytes_sent += len(header) + outgoing.num_bytes
         if device in self._last_sends:  # as with zmq, the sender does not notice that a frame is never read
+            return True
+        if outgoing.values is not None:
+            size, clock = outgoing.values.nbytes, self._batches.clock
+            envelope = pack_envelope(EnvelopeKind.GPU_FRAME, header, payload, clock=clock, gpu_bytes=size)
+            self._sends += self._send(device, envelope)
+            self._batches.announce(device, outgoing.values.view(torch.uint8))
+            if size >= MIN_BYTES:
+                self.large_payload_bytes["tcp_clear"] += size
             return True
         reference, is_lent = self._lender.refer(device, outgoing)
         envelope = pack_envelope(
@@ -219,6 +241,8 @@ class TorchTransport(Transport):
             self.large_payload_bytes["shared_memory" if is_lent else "tcp_clear"] += len(payload)
         if is_lent:
             self._lender.lend(device, outgoing)
+        elif len(payload) > INLINE_BYTES and outgoing.is_bucket:
+            self._send_bucket(device, outgoing)
         elif len(payload) > INLINE_BYTES:
             self._exchange.has_payloads = True
             outgoing.sent(self._exchange)
@@ -252,6 +276,9 @@ class TorchTransport(Transport):
         """
         if self._device != CPU:
             self._wait(self._batches.waiting_for, uses_gpu=True)
+        for device, buckets in self._bucket_sends.items():
+            while buckets:
+                self._complete_bucket(device)
         if not (self._exchange.has_payloads or self._disconnected or len(self._sends) >= MAX_UNCONFIRMED):
             return
         sends, self._sends = self._sends, []
@@ -288,6 +315,9 @@ class TorchTransport(Transport):
             for reader in self._readers.values():
                 reader.join(max(0.0, end_s - monotonic()))
             self._readers, self._sends, self._last_sends = {}, [], {}
+            for buckets in self._bucket_sends.values():
+                while buckets:
+                    buckets.pop().transfers = []
             group.close()
 
     def flush(self, linger_s: float) -> None:
@@ -357,6 +387,22 @@ class TorchTransport(Transport):
     def _send(self, device: int, array: Bytes | bytearray) -> list[Transfer]:
         return self._begin({device}, partial(self._links.send, _as_tensor(array), device))
 
+    def _send_bucket(self, device: int, outgoing: SendBuffer) -> None:
+        """Send the payload of a bucket so that its buffer is free again before the exchange ends."""
+        if self._device != CPU:
+            self._batches.announce(device, torch.from_numpy(outgoing.payload).to(self._device))
+            return
+        outgoing.sent(sent := _BucketSend(self._send(device, outgoing.payload)))
+        self._bucket_sends[device].append(sent)
+        if len(self._bucket_sends[device]) > MAX_BUCKET_SENDS:
+            self._complete_bucket(device)
+
+    def _complete_bucket(self, device: int) -> None:
+        """Wait for the oldest bucket on a link, since gloo shows the end of a transfer only to a wait."""
+        sent = self._bucket_sends[device].popleft()
+        transfers, sent.transfers = sent.transfers, []
+        self._complete(transfers)
+
     def _send_last(self, device: int) -> None:
         if device not in self._last_sends:
             self._last_sends[device] = []
@@ -412,7 +458,7 @@ class TorchTransport(Transport):
 
     def _handle(self, event: Event) -> None:
         match event:
-            case Envelope(kind=EnvelopeKind.FRAME):
+            case Envelope(kind=EnvelopeKind.FRAME | EnvelopeKind.GPU_FRAME):
                 if event.payload_bytes > self._largest_bytes:
                     raise RunError(
                         f"device {event.sender} announces a payload of {event.payload_bytes} bytes; the "
@@ -438,6 +484,11 @@ class TorchTransport(Transport):
     def _deliver(self, frame: Envelope) -> None:
         assert frame.payload is not None
         peer, payload = str(frame.sender), frame.payload
+        if isinstance(payload, torch.Tensor):
+            if frame.kind is EnvelopeKind.GPU_FRAME:
+                self._deliveries.append(Delivery(peer, frame.header, frame.side, payload.view(torch.float32)))
+                return
+            payload = payload.cpu().numpy()
         if frame.reference:
             payload = self._opened.resolve(peer, frame.reference, payload)
         self._deliveries.append(Delivery(peer, frame.header, payload))
@@ -449,13 +500,13 @@ class TorchTransport(Transport):
         if (batch := self._batches.begin()) is None:
             return
         distinct = {id(payload): payload for _, payload in batch.sends}
-        copies = {key: torch.from_numpy(payload).to(self._device) for key, payload in distinct.items()}
+        copies = {key: torch.as_tensor(payload).to(self._device) for key, payload in distinct.items()}
         sent = [(n, copies[id(payload)]) for n, payload in batch.sends]
         rooms = [(n, torch.empty(size, dtype=torch.uint8, device=self._device)) for n, size in batch.receives]
 
         def deliver() -> None:
             sent.clear()  # they were needed until now
-            for frame in self._batches.finish([room.cpu().numpy() for _, room in rooms]):
+            for frame in self._batches.finish([room for _, room in rooms]):
                 self._deliver(frame)
 
         if begun := self._begin(batch.ranks, partial(self._links.pass_on_gpus, sent, rooms), over_nccl=True):

@@ -14,6 +14,8 @@ from protocol.wire.messages.from_device import Way
 from protocol.wire.traffic import LinkTraffic, Route
 
 if TYPE_CHECKING:  # it loads torch, and `python -m node` imports this module before it needs that
+    import torch
+
     from node.host.tensor_bytes import TensorBytes
     from node.transport.payloads import SendBuffer
 
@@ -28,6 +30,8 @@ class Delivery:
     peer: str
     header: bytes
     payload: Bytes
+    values: torch.Tensor | None = None
+    """As in `SendBuffer`."""
 
 
 class Outlook(Enum):
@@ -85,7 +89,7 @@ class Transport(Protocol):
     def send(self, device: int, header: bytes, outgoing: SendBuffer) -> bool:
         """Queue a frame for a neighbour; False if its queue is full or gone.
 
-        The payload must not be written until `outgoing.free`, nor before the exchange has settled.
+        The payload must not be written until `outgoing.free`, nor its values before the exchange has settled.
         """
 
     def receive(self, timeout_s: float) -> Delivery | None:

@@ -4,8 +4,6 @@ Frames and results are those of `DigitalExchange`. But without airtime, bit erro
 link layer has nothing to decide, and its bookkeeping would take a tenth of a small model's round.
 """
 
-from math import isinf
-
 import numpy as np
 
 from node.aggregation.gossip.digital import DigitalExchange
@@ -14,21 +12,7 @@ from node.host.stopwatch import Stopwatch
 from node.peers.frame_filter import Frame, FrameStatus
 from node.peers.neighbours import Stamp
 from node.radio.packets import decode_packets, finite, is_finite
-from protocol.experiment.experiment import Experiment
 from protocol.wire.frame import Kind
-
-
-def needs_link_layer(experiment: Experiment) -> bool:
-    """Say whether uncompressed frames may be damaged, late, tuned, acknowledged or carry statistics."""
-    aggregation = experiment.aggregation
-    return (
-        experiment.radio.kind != "ideal"
-        or not isinf(aggregation.round_deadline_air_s)
-        or bool(experiment.budget.limited)
-        or experiment.policy.is_active
-        or aggregation.method_spec.sends_shares
-        or experiment.training.is_adaptive
-    )
 
 
 class IdealExchange(DigitalExchange):

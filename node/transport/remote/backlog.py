@@ -1,14 +1,15 @@
 """The recent frames for one neighbour, which are sent again if their connection is replaced.
 
 A neighbour whose frames of an exchange have arrived has completed the exchange before. So the frames of the
-current exchange and of the previous one are enough. The receiver drops duplicates.
+current exchange and of the previous one are enough, and of buckets those that may be in flight. The receiver
+drops duplicates.
 """
 
 from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from node.transport.payloads import SendBuffer
+from node.transport.payloads import MAX_BUCKETS_IN_FLIGHT, SendBuffer
 
 
 @dataclass(slots=True)
@@ -45,6 +46,11 @@ class Backlog:
             assert kept.outgoing is not None
             transmit(kept.header, kept.outgoing)
             self._sent.append(self.unsent.popleft())
+            if kept.outgoing.is_bucket:
+                buckets = [one for one in self._sent if one.outgoing and one.outgoing.is_bucket]
+                for old in buckets[:-MAX_BUCKETS_IN_FLIGHT]:
+                    old.outgoing = None
+                    self._sent.remove(old)
 
     def rewind(self) -> None:
         """Count all frames as unsent."""

@@ -5,8 +5,8 @@ import weakref
 import numpy as np
 import pytest
 
-from node.aggregation.gossip.ideal import needs_link_layer
 from protocol.experiment.sections.radio import Radio
+from protocol.link.buckets import needs_link_layer
 from tests.support import ROOT
 from tests.support.devices import EPOCH, Device, complete, experiment_of, frame_from
 from tests.support.ether import Script

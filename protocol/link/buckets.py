@@ -1,0 +1,55 @@
+"""Which experiments exchange large models in buckets (`Layout.buckets`), and which need whole frames."""
+# See docs/decisions/0140-large-models-pass-in-buckets.md
+
+from math import isinf
+
+from protocol.experiment.checks.compression import has_compressed_tree
+from protocol.experiment.experiment import Experiment
+from protocol.wire.codecs.codec import BODY_DTYPE, Chunk, Layout
+
+MAX_DIVISOR = 16
+"""With more neighbours, buckets shrink no further, since each has a fixed cost."""
+
+
+def needs_link_layer(experiment: Experiment) -> bool:
+    """Say whether uncompressed frames may be damaged, late, tuned, acknowledged or carry statistics."""
+    aggregation = experiment.aggregation
+    return (
+        experiment.radio.kind != "ideal"
+        or not isinf(aggregation.round_deadline_air_s)
+        or bool(experiment.budget.limited)
+        or experiment.policy.is_active
+        or aggregation.method_spec.sends_shares
+        or experiment.training.is_adaptive
+    )
+
+
+def gossips_in_buckets(experiment: Experiment) -> bool:
+    """Say whether gossip uses buckets, also where it replaces a tree or a ring."""
+    return not (
+        needs_link_layer(experiment)
+        or experiment.aggregation.staleness_rounds
+        or not (experiment.codec.kind in BODY_DTYPE or has_compressed_tree(experiment))
+        # Buckets advance at the pace of the slowest neighbour, so a straggler would make all devices late.
+        or not isinf(experiment.runtime.round_deadline_wall_s)
+    )
+
+
+def uses_buckets(experiment: Experiment) -> bool:
+    """Say whether no exchange of an experiment needs a frame with the whole model."""
+    return experiment.aggregation.kind in ("gossip", "none") and gossips_in_buckets(experiment)
+
+
+def stays_on_gpu(experiment: Experiment) -> bool:
+    """Say whether buckets pass from GPU to GPU; even a small model is then sent as a bucket."""
+    return experiment.transport.kind == "nccl" and experiment.codec.kind == "float32"
+
+
+def gossip_buckets(experiment: Experiment, layout: Layout, max_degree: int) -> tuple[Chunk, ...]:
+    """Return the buckets of gossip, or none for whole frames; a device's neighbours share the bucket size."""
+    bucket_bytes = experiment.transport.bucket_bytes
+    if not gossips_in_buckets(experiment):
+        return ()
+    if len(buckets := layout.buckets(bucket_bytes)) == 1:
+        return buckets if stays_on_gpu(experiment) else ()
+    return layout.buckets(bucket_bytes // min(max(max_degree, 1), MAX_DIVISOR))
