@@ -78,6 +78,8 @@ OTHER = {
     "policy.inversion_snr_db": -20.0,
     "aggregation.clusters": 2,
     "aggregation.cluster_rounds": 1,
+    "aggregation.server_trains": False,
+    "aggregation.downlink": "ideal",
     "graph.weights": "max_degree",
     "aggregation.tolerated": 0,
     "aggregation.correction_step": 0.1,

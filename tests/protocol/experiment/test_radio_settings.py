@@ -138,7 +138,7 @@ BAD_VALUES = {
     },
     "aggregation": {
         "kind": ("'star'", "expected 'gossip', 'tree', 'ring', 'auto', 'server' or 'none'"),
-        "server_trains": ("3", "expected true or false"),
+        "server_trains": ("3", "input should be a valid boolean, unable to interpret input"),
         "downlink": ("'free'", "expected 'radio' or 'ideal'"),
         "clusters": ("0", "must be >= 1 and <= 256"),
         "cluster_rounds": ("0", "must be >= 1 and <= 1000"),
