@@ -25,6 +25,13 @@ def mixing_step(aggregation: Aggregation, round_: int) -> float:
     return float(aggregation.step / (1 + round_ / aggregation.step_decay_rounds) ** aggregation.step_exponent)
 
 
+def weight_of_values(of_packets: Float32s, layout: Layout, x: torch.Tensor) -> torch.Tensor:
+    """Return the weight of each value's packet, where x is; one number if all are equal."""
+    if np.count_nonzero(of_packets != of_packets[0]):
+        return spread(bring(of_packets, x.device), layout)
+    return x.new_full((1,), float(of_packets[0]))
+
+
 class WeightedSum:
     """Accumulator of received parameters: sum s, shape (num_values,), and weights m, shape (num_packets,).
 
@@ -120,6 +127,14 @@ class WeightedSum:
         sums = self._rows[rows]
         sums.view(-1)[: len(values)].add_(values, alpha=weight)
         self._rows[rows] = sums
+        self.m[packets] += weight
+        self._empty = False
+
+    def add_range_(self, xj: torch.Tensor, weight: float, span: slice, packets: slice) -> None:
+        """Add adjacent packets of a neighbour: xj holds their span of the values."""
+        if self._empty:
+            self.s.fill_(-0.0)  # adding to it keeps even the sign of a zero
+        self.s[span].add_(xj, alpha=weight)
         self.m[packets] += weight
         self._empty = False
 

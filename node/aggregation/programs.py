@@ -1,6 +1,5 @@
 """The runner of the programs of trees, rings and servers: generators that yield what they wait for."""
 
-from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import TypeAlias
@@ -12,7 +11,7 @@ Wait: TypeAlias = Inbound | Outbound | Callable[[], bool]
 Program: TypeAlias = Iterator[Wait]
 
 
-class ProgramRunner(ABC):
+class ProgramRunner:
     """Runs the programs of one exchange side by side, and closes the frames that they have waited for."""
 
     def __init__(self, link_layer: LinkLayer, *, has_small_frames: bool) -> None:
@@ -28,6 +27,10 @@ class ProgramRunner(ABC):
         """Return the simulated time at which the last frame sent or awaited here has ended [s]."""
         return self.link_layer.end_air_s
 
+    def break_off(self) -> None:
+        """Stop waiting for frames."""
+        self.broken = True
+
     def is_pending(self, wait: Wait) -> bool:
         """Say whether a program still has to wait."""
         if isinstance(wait, Inbound):
@@ -36,11 +39,11 @@ class ProgramRunner(ABC):
             return any(self.link_layer.awaits_ack(wait, device) for device in wait.turns)
         return wait()
 
-    @abstractmethod
     def _close_missing(self, inbound: Inbound) -> None:
         """Handle an awaited frame of which no attempt has arrived."""
+        self.broken = True
 
-    def _note_missed(self, receivers: Iterable[int]) -> None:  # noqa: B027  # they see a missing frame
+    def _note_missed(self, receivers: Iterable[int]) -> None:  # they see a missing frame
         """Handle the receivers whose queue has not accepted a frame."""
 
     @contextmanager

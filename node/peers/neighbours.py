@@ -49,6 +49,8 @@ MAX_REASONS = 64
 """Reasons for refused frames that are counted in a round; strangers could invent any number of them."""
 MAX_BATCH_FRAMES = 256
 """Frames after which a device looks at its deadlines again."""
+MAX_SIDE_BYTES = 512
+"""The most bytes that can precede values on the GPU."""
 _ACCEPTED = (FrameStatus.TAKEN, FrameStatus.EARLY)
 _GENUINE = (*_ACCEPTED, FrameStatus.STALE, FrameStatus.TOO_EARLY)
 NOTHING = SendBuffer(np.empty(0, dtype=np.uint8))
@@ -192,10 +194,14 @@ class Peers(Generic[InboxT_co]):
     def send_notice(self, devices: Collection[int], notice: Notice) -> None:
         """Send a notice. Only models count as bytes sent, since the number of others depends on the host."""
         if devices:
-            outgoing, before = SendBuffer(notice.pack()), self._bundles.bytes_sent
-            self._send(
-                devices, self._header(Kind.NOTICE, outgoing, Stamp(0.0), notice.position.round), outgoing
-            )
+            outgoing, before, model = SendBuffer(notice.pack()), self._bundles.bytes_sent, notice.model
+            if model is not None:
+                if self.sends_from_gpu and not model.is_cpu and len(outgoing.payload) <= MAX_SIDE_BYTES:
+                    outgoing = SendBuffer(outgoing.payload, values=model)
+                else:
+                    outgoing = SendBuffer(notice.pack(model.cpu().numpy().view(np.uint8)))
+            stamp = Stamp(0.0, bucket=notice.position.bucket)
+            self._send(devices, self._header(Kind.NOTICE, outgoing, stamp, notice.position.round), outgoing)
             if not (notice.position.stage == 1 and len(notice.values)):
                 self._bytes_before += self._bundles.bytes_sent - before
 
@@ -331,7 +337,7 @@ class Peers(Generic[InboxT_co]):
         header, neighbour = frame.header, self.neighbours.get(frame.header.sender)
         if neighbour is None or (header.run, header.incarnation) != (self._run, neighbour.incarnation):
             return False
-        notice = parse_notice(header.round, frame.payload)
+        notice = parse_notice(header.round, frame.payload, header.bucket)._replace(model=frame.values)
         if notice.status is Status.WAITING:
             self._note_contact(header)
             self.inbox.pause(header.sender, header.round)

@@ -3,6 +3,7 @@
 
 from math import isinf
 
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.compression import has_compressed_tree
 from protocol.experiment.experiment import Experiment
 from protocol.wire.codecs.codec import BODY_DTYPE, Chunk, Layout
@@ -35,9 +36,25 @@ def gossips_in_buckets(experiment: Experiment) -> bool:
     )
 
 
+def reduces_in_buckets(experiment: Experiment) -> bool:
+    """Say whether trees, rings and servers use buckets."""
+    aggregation = experiment.aggregation
+    if aggregation.kind == "server":  # edge servers that gossip send before they receive
+        gossips = aggregation.clusters > 1 and experiment.graph.kind != "star"
+        if gossips or is_own(aggregation.method):
+            return False
+    return gossips_in_buckets(experiment) and not experiment.codec.has_memory
+
+
+def needs_buckets(experiment: Experiment, layout: Layout) -> bool:
+    """Say whether a frame is larger than a bucket, or would otherwise leave the GPU."""
+    return 4 * layout.num_values > experiment.transport.bucket_bytes or stays_on_gpu(experiment)
+
+
 def uses_buckets(experiment: Experiment) -> bool:
     """Say whether no exchange of an experiment needs a frame with the whole model."""
-    return experiment.aggregation.kind in ("gossip", "none") and gossips_in_buckets(experiment)
+    only_gossips = experiment.aggregation.kind in ("gossip", "none")
+    return gossips_in_buckets(experiment) if only_gossips else reduces_in_buckets(experiment)
 
 
 def stays_on_gpu(experiment: Experiment) -> bool:

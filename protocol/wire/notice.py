@@ -2,7 +2,7 @@
 
 import struct
 from enum import IntEnum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -18,11 +18,12 @@ _FIELDS = struct.Struct("<IBBB?Q")
 
 
 class Position(NamedTuple):
-    """Identifies a reduction: the next round to end, the call within that round, and its stage."""
+    """Identifies a reduction: the next round to end, the call within that round, its stage and bucket."""
 
     round: int
     call: int = 0
     stage: int = 0
+    bucket: int = 0
 
 
 class Status(IntEnum):
@@ -59,19 +60,21 @@ class Notice(NamedTuple):
     cut: int = 0
     """A bit for each of `Start.ranked_edges` that cannot be used."""
     values: Bytes = NO_VALUES
+    model: Any = None
+    """A float32 tensor that follows the values. It arrives as a part of them, unless it stays on the GPU."""
 
-    def pack(self) -> Bytes:
-        """Return the payload; the round is in the header of its frame."""
+    def pack(self, tail: Bytes = NO_VALUES) -> Bytes:
+        """Return the payload; round and bucket are in the header of its frame."""
         cut = self.cut.to_bytes(-(-self.cut.bit_length() // 64) * 8, "little")
-        fields = _FIELDS.pack(*self.position[1:], self.status, self.activity, self.is_missing, len(cut))
-        return np.concatenate((np.frombuffer(fields + cut, dtype=np.uint8), self.values))
+        fields = _FIELDS.pack(*self.position[1:3], self.status, self.activity, self.is_missing, len(cut))
+        return np.concatenate((np.frombuffer(fields + cut, dtype=np.uint8), self.values, tail))
 
 
-def parse_notice(round_: int, payload: Bytes) -> Notice:
+def parse_notice(round_: int, payload: Bytes, bucket: int = 0) -> Notice:
     """Return the notice in a payload, without copying its values; raises FrameError."""
     try:
         call, stage, status, activity, is_missing, cut_bytes = _FIELDS.unpack_from(payload.data)
-        head = Position(round_, call, stage), Status(status), Activity(activity)
+        head = Position(round_, call, stage, bucket), Status(status), Activity(activity)
     except (struct.error, ValueError) as error:
         raise FrameError("not a notice") from error
     if (end := _FIELDS.size + cut_bytes) > min(len(payload), MAX_NOTICE_BYTES):

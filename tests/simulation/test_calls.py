@@ -37,8 +37,8 @@ def test_a_restarted_script_takes_part_in_later_calls():
     plan = Plan("scripts", (Fault("kill", 1, 1, lasts_s=0.2),), {"rounds": 12})
     with simulate(replace(plan, has_calls=True)) as fleet:
         lives = finishers(fleet)
-        assert lives[0].calls[2, 0, 0][0] == 101 / 2
-        assert [life.calls[12, 0, 0][0] for life in lives.values()] == [111 / 3] * 3
+        assert lives[0].calls[2, 0, 0, 0][0] == 101 / 2
+        assert [life.calls[12, 0, 0, 0][0] for life in lives.values()] == [111 / 3] * 3
         assert fleet.summary.consensus_distance == 0
 
 

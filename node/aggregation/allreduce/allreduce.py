@@ -6,7 +6,7 @@ mean. A packet lost on the way back leaves the devices behind it with their own 
 waited for is gone, the exchange is broken, and nothing received in it is used.
 """
 
-from abc import abstractmethod
+from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from math import inf
 from typing import Literal
@@ -31,7 +31,7 @@ from protocol.wire.messages.from_device import Averaged
 from protocol.wire.sources import EXCHANGE
 
 
-class Allreduce(ProgramRunner):
+class Allreduce(ProgramRunner, ABC):
     """One device's part in exact averaging, for as long as its schedule lasts."""
 
     def __init__(
@@ -91,10 +91,6 @@ class Allreduce(ProgramRunner):
         with self._sharing_messages():
             self._start(self._programs())
 
-    def break_off(self) -> None:
-        """Stop waiting for frames, and use nothing that has been received."""
-        self.broken = True
-
     def advance(self, watch: Stopwatch) -> bool:
         """Run the programs as far as frames allow; True once all have ended or the exchange is broken."""
         self.link_layer.process_frames(watch)
@@ -131,9 +127,6 @@ class Allreduce(ProgramRunner):
         """Break off if the queue of a living receiver was full: it would wait in vain."""
         for device in receivers:
             self.broken = self.broken or not self._inbox.is_dead(device)
-
-    def _close_missing(self, inbound: Inbound) -> None:
-        self.broken = True
 
     def _listen(
         self, partial: PartialMean, device: int, *, part: int, turn: int, deadline_s: float = inf

@@ -7,6 +7,7 @@ import torch
 from node.aggregation.aggregator import Aggregator, Outcome
 from node.aggregation.allreduce.allreduce import Allreduce
 from node.aggregation.allreduce.compressed_tree import CompressedTree, TreeMemories
+from node.aggregation.allreduce.in_buckets import BucketAllreduce
 from node.aggregation.allreduce.partial_mean import PartialMean
 from node.aggregation.allreduce.ring import Ring
 from node.aggregation.allreduce.tree import Tree
@@ -16,6 +17,7 @@ from node.aggregation.mixing import mixing_step
 from node.host.checkpoint import State
 from node.radio.link_layer import LinkLayer
 from protocol.experiment.experiment import Experiment
+from protocol.link.buckets import needs_buckets, reduces_in_buckets
 from protocol.link.budgets.step_rule import starts_epoch
 from protocol.link.channel import tree_chunks
 from protocol.wire.codecs.codec import Layout
@@ -50,12 +52,12 @@ class Scheduled(Aggregator):
         self._layout = layout
         self._x = x
         self._can_gossip = can_gossip
-        self._aggregation = experiment.aggregation
+        self._experiment, self._aggregation = experiment, experiment.aggregation
         self._adaptive = experiment.training.is_adaptive
         self._chunks = tree_chunks(experiment, layout)
         self._memories = TreeMemories(experiment, self._chunks, x) if experiment.codec.has_memory else None
         self._schedule: Schedule | None = None
-        self._allreduce: Allreduce | None = None
+        self._allreduce: Allreduce | BucketAllreduce | None = None
         """Tree or ring of this epoch, even if broken: neighbours may still wait for this device's gossip."""
 
     def state_dict(self) -> State:
@@ -101,6 +103,8 @@ class Scheduled(Aggregator):
         match schedule.place if schedule else None:
             case same if self._allreduce is not None and before is not None and same == before.place:
                 self._allreduce.broken = False  # its buffers stay: neighbours have opened them
+            case TreePosition() | RingPosition() as place if self._has_buckets(place):
+                self._allreduce = BucketAllreduce(self._link_layer, place, self._layout, self._experiment)
             case TreePosition() as place if self._memories:
                 self._allreduce = CompressedTree(self._link_layer, place, self._memories)
             case TreePosition() as place:
@@ -117,6 +121,13 @@ class Scheduled(Aggregator):
                 self._allreduce = None
         self._peers.inbox.expect(
             self._allreduce.part_formats if self._allreduce else {}, since=schedule.round if schedule else 0
+        )
+
+    def _has_buckets(self, place: TreePosition | RingPosition) -> bool:
+        """Say whether to leave out the link layer; for a tree in float32 that is faster at any size."""
+        is_faster = isinstance(place, TreePosition) and self._layout.kind == "float32"
+        return reduces_in_buckets(self._experiment) and (
+            is_faster or needs_buckets(self._experiment, self._layout)
         )
 
     def average(

@@ -1,6 +1,5 @@
-"""Collective calls. A first reduction shows who has called what; an exact average has two more."""
+"""Collective calls. A first reduction shows who has called what; an exact average adds one per bucket."""
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
 from typing import NamedTuple
@@ -9,15 +8,17 @@ import numpy as np
 import torch
 
 from node.aggregation.collective.costs import charge_model, charge_number
-from node.aggregation.collective.reduction import Reducer
+from node.aggregation.collective.reduction import Combine, Reducer
 from node.aggregation.collective.spanning_tree import Place
+from node.host.pieces import in_pieces
+from node.host.processor import bring
 from node.peers.outage import Outage
+from node.radio.packets import is_finite
 from node.radio.radio import RadioState
-from protocol.arrays import Bytes
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
 from protocol.wire.codecs.codec import Layout
-from protocol.wire.notice import Notice, Position
+from protocol.wire.notice import Notice, Position, Status
 
 
 class Call(IntEnum):
@@ -77,23 +78,38 @@ class Collective:
 
     def _average_(self, met: Notice) -> float:
         """Replace x by the mean of all finite models; return the simulated time of all transfers [s]."""
-        experiment, me, own = self.experiment, self.device, self.x.detach().cpu().numpy()
-        counts = self.weight and np.isfinite(own).all()
-        values = np.concatenate(([self.weight], own), dtype="<f4") if counts else np.zeros(1, dtype="<f4")
-        result = self._continue(met, values.view(np.uint8), _add_models)
-        if len(mean := result.values.view("<f4")[1:]):
-            self.x.copy_(torch.from_numpy(mean.copy()))
-        place, num_senders = self._place_in(result), experiment.aggregation.num_servers or experiment.devices
-        layout = Layout(
-            "float32", len(own), experiment.codec.packet_bytes, experiment.radio.kind == "digital"
-        )
-        at_root = 4 * experiment.devices + experiment.aggregation.gossip_steps + 4  # after a round's steps
+        experiment, me, x, result = self.experiment, self.device, self.x.detach(), met
+        layout = Layout("float32", len(x), experiment.codec.packet_bytes, experiment.radio.kind == "digital")
+        counts = self.weight and (is_finite(x) or all(one.isfinite().all() for (one,) in in_pieces(x)))
+        had_company = self.reducer.source is not None or self.reducer.place(me, met.cut).links
+        is_alone, num_senders = False, experiment.aggregation.num_servers or experiment.devices
+        for number, bucket in enumerate(layout.buckets(experiment.transport.bucket_bytes)):
+            own, position = x[bucket.values], met.position._replace(stage=1, bucket=number)
+            share = _weighted(self.weight, own.clone()) if counts else _weighted(0.0, None)
+            result = self._continue(position, result.cut, share, self._add_models, asks_again=not is_alone)
+            if len(mean := self._model_in(result)):
+                own.copy_(mean)
+            self._note_sources(result, num_senders)
+            is_alone = self.reducer.source is None and not self._place_in(result).links
+        if is_alone and had_company and result.position.bucket:
+            warn(
+                "this device lost all others during an exact average, and kept its own values for the rest "
+                "of the model; if they still run, check its link, or raise runtime.liveness_wall_s"
+            )
+        place = self._place_in(result)
         sending_s = 0.0
         for neighbour in place.links:
             child, parent = (me, neighbour) if neighbour == place.parent else (neighbour, me)
             for link in [(child, parent)] * (child < num_senders) + [(parent, child)]:
                 took_s = charge_model(self.radio, layout, result.position, link, sends=link[0] == me)
                 sending_s += took_s * (link[0] == me)
+        # This also keeps each device in the run until all have the model.
+        total = self._continue(met.position._replace(stage=2), result.cut, _pack(sending_s), _add_numbers)
+        return float(total.values.view("<f8")[0])
+
+    def _note_sources(self, result: Notice, num_senders: int) -> None:
+        experiment, place = self.experiment, self._place_in(result)
+        at_root = 4 * experiment.devices + experiment.aggregation.gossip_steps + 4  # after a round's steps
         steps = {child: at_root - place.depth for child in place.children if child < num_senders}
         if (source := self.reducer.source) is not None:  # its parent, unless it was left out
             steps[source] = at_root + (place.depth if source == place.parent else experiment.devices)
@@ -102,14 +118,25 @@ class Collective:
             self.radio.sources.has_effect = True
         if steps and self.outage:  # a site that has the common model has not ended alone
             self.outage.add_round(result.position.round - 1, dict.fromkeys(steps, ""), ())
-        # This also keeps each device in the run until all have the model.
-        return float(self._continue(result, _pack(sending_s), _add_numbers).values.view("<f8")[0])
 
-    def _continue(self, last: Notice, own: Bytes, combine: Callable[[Bytes, Bytes], Bytes]) -> Notice:
-        """Run the next stage of a call; a device that was left out asks its neighbours again."""
-        reducer = self.reducer
-        reducer.move_to(last.position._replace(stage=last.position.stage + 1))
-        result = reducer.reduce(own, combine, last.cut if reducer.place(self.device, last.cut).links else 0)
+    def _model_in(self, notice: Notice) -> torch.Tensor:
+        return bring(notice.values.view("<f4")[1:], self.x.device) if notice.model is None else notice.model
+
+    def _add_models(self, first: Notice, second: Notice) -> Notice:
+        """Join two weighted means; unlike a sum, this leaves equal models as they are."""
+        weight_a, weight_b = first.values.view("<f4")[0], second.values.view("<f4")[0]
+        if not (weight_a and weight_b):
+            return first if weight_a else second
+        a, b, total = self._model_in(first), self._model_in(second), weight_a + weight_b
+        return _weighted(total, (b - a).mul_(float(weight_b / total)).add_(a))
+
+    def _continue(
+        self, position: Position, cut: int, own: Notice, combine: Combine, *, asks_again: bool = True
+    ) -> Notice:
+        """Run the next reduction of a call; a device that was left out may ask its neighbours again."""
+        self.reducer.move_to(position)
+        starts_anew = asks_again and not self.reducer.place(self.device, cut).links
+        result = self.reducer.reduce(own, combine, 0 if starts_anew else cut)
         assert isinstance(result, Notice)
         return result
 
@@ -134,21 +161,15 @@ class Collective:
         return place
 
 
-def _pack(*numbers: float) -> Bytes:
-    return np.array(numbers, dtype="<f8").view(np.uint8)
+def _pack(*numbers: float, dtype: str = "<f8") -> Notice:
+    return Notice(Position(0), Status.WAITING, values=np.array(numbers, dtype=dtype).view(np.uint8))
 
 
-def _add_numbers(first: Bytes, second: Bytes) -> Bytes:
+def _weighted(weight: float, model: torch.Tensor | None) -> Notice:
+    return _pack(weight, dtype="<f4")._replace(model=model)
+
+
+def _add_numbers(first: Notice, second: Notice) -> Notice:
     """Return the sums of the first two numbers, and the maxima of the others."""
-    pairs = list(zip(first.view("<f8").tolist(), second.view("<f8").tolist(), strict=True))
+    pairs = list(zip(first.values.view("<f8").tolist(), second.values.view("<f8").tolist(), strict=True))
     return _pack(*(a + b for a, b in pairs[:2]), *map(max, pairs[2:]))
-
-
-def _add_models(first: Bytes, second: Bytes) -> Bytes:
-    """Join two means, each preceded by its weight; unlike a sum, this leaves equal models as they are."""
-    a, b = first.view("<f4"), second.view("<f4")
-    if not (a[0] and b[0]):
-        return first if a[0] else second
-    mean = a + (b - a) * (b[0] / (a[0] + b[0]))
-    mean[0] = a[0] + b[0]
-    return np.asarray(mean).view(np.uint8)

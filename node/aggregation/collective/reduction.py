@@ -9,6 +9,7 @@ its next exchange or call, with the result if it has one.
 from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache, partial, reduce
 from time import monotonic
+from typing import TypeAlias
 
 from node.aggregation.collective.spanning_tree import find_place
 from node.control.control import SLICE_WALL_S
@@ -17,16 +18,18 @@ from node.peers.inbox import Inbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
 from node.transport.transport import Outlook
-from protocol.arrays import Bytes
 from protocol.experiment.experiment import Experiment
 from protocol.host.progress import advanced
 from protocol.host.running_clock import RunningClock
 from protocol.wire.notice import MAX_NOTICE_BYTES, NO_VALUES, Activity, Notice, Position, Status
 
 MAX_RESULTS = 64
-"""Results that are kept for devices that are behind; only the newest model is among them."""
+"""Results that are kept for devices that are behind; only the newest bucket of a model is among them."""
 PATIENCE = 1.5
 """Liveness timeouts until a neighbour is left out; it reads no frames while it waits for a schedule."""
+
+Combine: TypeAlias = Callable[[Notice, Notice], Notice]
+"""Joins the values and models of two notices."""
 
 
 class Reducer:
@@ -80,9 +83,7 @@ class Reducer:
         for device in [device for device, one in self._waiting.items() if one.position < position]:
             self._answer(device, self._waiting.pop(device))
 
-    def reduce(
-        self, own: Bytes, combine: Callable[[Bytes, Bytes], Bytes], cut: int = 0
-    ) -> Notice | dict[int, Notice]:
+    def reduce(self, own: Notice, combine: Combine, cut: int = 0) -> Notice | dict[int, Notice]:
         """Return the result, or else the neighbours' notices once one has passed; raises Leave."""
         if (
             self._peers.inbox.round < self.position.round - 1
@@ -129,9 +130,7 @@ class Reducer:
         peers.settle()
         return outcome
 
-    def _advance(
-        self, own: Bytes, combine: Callable[[Bytes, Bytes], Bytes]
-    ) -> Notice | dict[int, Notice] | None:
+    def _advance(self, own: Notice, combine: Combine) -> Notice | dict[int, Notice] | None:
         """Send what is due; return None while the reduction goes on."""
         peers, position, cut = self._peers, self.position, self._cut or 0
         notices = {n: one for n, one in self._waiting.items() if one.position == position} | self._answers
@@ -154,11 +153,12 @@ class Reducer:
         place = self.place(peers.device, cut)
         if self._has_sent or not all(map(self._has_values_of, place.children)):
             return None
-        values = reduce(combine, (self._values[child].values for child in place.children), own)
+        joined = reduce(combine, (self._values[child] for child in place.children), own)
+        result = Notice(position, Status.RESULT, cut=cut, values=joined.values, model=joined.model)
         if place.parent is None:
-            return self._conclude(Notice(position, Status.RESULT, cut=cut, values=values), None)
+            return self._conclude(result, None)
         self._has_sent = True
-        self._send([place.parent], Status.WAITING, values=values)
+        peers.send_notice([place.parent], result._replace(status=Status.WAITING, activity=self.activity))
         return None
 
     def _has_values_of(self, child: int) -> bool:
@@ -174,8 +174,8 @@ class Reducer:
         self.source, links = sender, self.place(self._peers.device, result.cut).links
         self._peers.send_notice([device for device in links if device != sender], result)
         kept = list(self._results.values())[-MAX_RESULTS:]
-        if len(result.values) > MAX_NOTICE_BYTES:
-            kept = [one for one in kept if len(one.values) <= MAX_NOTICE_BYTES]
+        if _is_large(result):
+            kept = [one for one in kept if not _is_large(one)]
         self._results = {one.position: one for one in (*kept, result)}
         return result
 
@@ -186,10 +186,8 @@ class Reducer:
             lacks_values = device in place.children and not self._has_values_of(device)
             self._send([device], Status.WAITING, is_missing=lacks_values or device == place.parent)
 
-    def _send(
-        self, devices: Collection[int], status: Status, *, is_missing: bool = False, values: Bytes = NO_VALUES
-    ) -> None:
-        notice = Notice(self.position, status, self.activity, is_missing, self._cut or 0, values)
+    def _send(self, devices: Collection[int], status: Status, *, is_missing: bool = False) -> None:
+        notice = Notice(self.position, status, self.activity, is_missing, self._cut or 0)
         self._peers.send_notice(devices, notice)
 
     def _receive(self, device: int, notice: Notice) -> None:
@@ -204,7 +202,7 @@ class Reducer:
             self._answer(device, notice)
         else:
             is_repeated = device in self._waiting
-            self._waiting[device] = notice._replace(values=NO_VALUES)
+            self._waiting[device] = notice._replace(values=NO_VALUES, model=None)
             if len(notice.values):
                 self._values[device] = notice
             elif self._cut is None and is_repeated:
@@ -222,3 +220,8 @@ class Reducer:
         elif answer.cut == asked.cut and not asked.is_missing:  # the tree delivers it
             answer = Notice(asked.position, Status.COMING)
         self._peers.send_notice([device], answer)
+
+
+def _is_large(notice: Notice) -> bool:
+    num_bytes = len(notice.values) + (0 if notice.model is None else notice.model.nbytes)
+    return notice.position.bucket > 0 or num_bytes > MAX_NOTICE_BYTES

@@ -13,13 +13,11 @@ import torch
 
 from node.aggregation.correction import create_corrector
 from node.aggregation.methods.method import Answers, GossipStep, create_accumulator
-from node.aggregation.mixing import mixing_step
+from node.aggregation.mixing import mixing_step, weight_of_values
 from node.aggregation.mixing_rule import create_rule
 from node.aggregation.server.phases import Combiner, Round
 from node.host.checkpoint import State
-from node.host.processor import bring
 from node.radio.link_layer import Inbound, accumulate_
-from node.radio.packets import spread
 from protocol.arrays import Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, chosen
@@ -95,6 +93,11 @@ class GlobalModel(Combiner):
             accumulate_(self._arrived.of(inbound.device), inbound, 1.0, inbound.usable)
             self._mass[inbound.usable] += self._weights[inbound.device]
 
+    def add_range_(self, device: int, values: torch.Tensor, span: slice, packets: slice) -> None:
+        """Add adjacent packets of a client's update."""
+        self._arrived.of(device).add_range_(values, 1.0, span, packets)
+        self._mass[packets] += self._weights[device]
+
     def add_sum_(self, updates: torch.Tensor, mass: Float32s) -> None:
         """Add a sum of updates, shape (num_values,), with the sum of their weights for each packet."""
         assert not self._rule.reads_each  # such rules have no effect with an analog radio, and are refused
@@ -113,17 +116,9 @@ class GlobalModel(Combiner):
             step = GossipStep(self._server, round_, 0, size, self._shares)
             self._rule.update_(new, Answers(self._no_update, arrived), step)
         else:
-            new = torch.addcdiv(
-                x, arrived.s, self._divisor(), value=size, out=arrived.s if self._outer else x
-            )
+            self._mass[self._mass == 0] = 1  # the sum of such a packet is 0
+            mass = weight_of_values(self._mass, self._layout, x)
+            new = torch.addcdiv(x, arrived.s, mass, value=size, out=arrived.s if self._outer else x)
         if self._outer:
             self._outer.correct_(new[: len(self._parameters)], self._parameters, self._parameters)
             x.copy_(new)
-
-    def _divisor(self) -> torch.Tensor:
-        """Return the weight that has arrived for each value; without losses, one number for all."""
-        mass = self._mass
-        mass[mass == 0] = 1  # the sum of such a packet is 0
-        if np.count_nonzero(mass != mass[0]):
-            return spread(bring(mass, self._x.device), self._layout)
-        return self._x.new_full((1,), float(mass[0]))

@@ -22,10 +22,11 @@ class ServerLinks(ProgramRunner):
         super().__init__(link_layer, has_small_frames=has_policy)
         self.peers, self.radio = link_layer.peers, link_layer.radio
         self._server = server
-        self._is_overdue = False
+        self._is_overdue = self._has_given_up_server = False
 
     def run(self, loop: ExchangeLoop, round_: int, ack_turns: dict[int, int], program: Program) -> None:
         """Run the exchange of a round; ack_turns: in which this device acknowledges each sender."""
+        self._has_given_up_server = False
         grid = replace(self.radio.grid, turns=ack_turns)
         self.link_layer.begin(round_, SCHEDULED, grid, acknowledged=self.acknowledged)
         with self._sharing_messages():
@@ -42,6 +43,11 @@ class ServerLinks(ProgramRunner):
         watch.lap("mix")
         return not self._waits or self._is_overdue
 
+    def await_bucket(self, device: int, part: int, bucket: int) -> bool:
+        """Await a bucket; False once it has arrived, or can no longer come."""
+        is_given_up = self._has_given_up_server and device == self._server
+        return not is_given_up and self.peers.inbox.await_bucket(device, part=part, bucket=bucket)
+
     def has_server_left(self, part: int) -> bool:
         """Say whether the server's frame of this round announces that it leaves, or it has left before."""
         if self._server is None:
@@ -55,6 +61,7 @@ class ServerLinks(ProgramRunner):
         # A client never marks its server as silent: it would run ahead, and not be heard again.
         if not self.peers.inbox.mark_silent(but=self._server) and self._server is not None:
             self.peers.inbox.give_up_round(self._server)
+            self._has_given_up_server = True
 
     def _close_missing(self, inbound: Inbound) -> None:
         inbound.is_open = False

@@ -18,6 +18,7 @@ from node.aggregation.mixing import WeightedSum
 from node.aggregation.programs import Program
 from node.aggregation.server.links import ServerLinks
 from node.host.checkpoint import State
+from node.peers.frame_filter import PartFormat
 from node.peers.neighbours import Stamp
 from node.radio.link_layer import Inbound, Outbound, accumulate_
 from node.radio.packets import encode_packets, quantised, rounding_stream, spans
@@ -60,6 +61,10 @@ class Route:
     """The most links of this device that use the radio in one direction."""
     answer_part: int | None = None
     """The part of the server's frame that follows the uplinks, if that is not their own."""
+    bucket_bytes: int = 0
+    """0 if the vector is sent as one frame."""
+    num_uplinks: int = 1
+    """The most clients that send to one server in a round."""
 
 
 def downlink_route(experiment: Experiment, route: Route) -> Route:
@@ -93,6 +98,10 @@ class Combiner(ABC):
         """Add the usable packets of a client's frame, if any; clients come in ascending order."""
 
     @abstractmethod
+    def add_range_(self, device: int, values: torch.Tensor, span: slice, packets: slice) -> None:
+        """Add adjacent packets of a client, which carry a span of its vector."""
+
+    @abstractmethod
     def step_(self, round_: int) -> None:
         """Apply the result."""
 
@@ -106,7 +115,7 @@ class RoundPhase(ABC):
         self._links, self._star, self._format = route.links, route.star, route.frame_format
         self._peers, self._radio = route.links.peers, route.links.radio
         self.part, self.layout = route.frame_format.part, route.frame_format.layout
-        self._max_links = route.max_links
+        self._route, self._max_links = route, route.max_links
         self._answer_part = self.part if route.answer_part is None else route.answer_part
 
     @property
@@ -123,6 +132,11 @@ class RoundPhase(ABC):
         if self.sends:
             return {Kind.ACK: -(-self.layout.num_packets // 8)}
         return {Kind.PARAMETERS: self._format.side_bytes + self.layout.payload_bytes}
+
+    @property
+    def part_formats(self) -> dict[int, PartFormat]:
+        """Formats by part that replace those of `expected_bytes`."""
+        return {}
 
     def senders(self, round_: int) -> Mapping[int, Turn]:
         """Return the devices from which it receives a frame in a round, void or not."""
@@ -184,8 +198,11 @@ class Upload(RoundPhase):
         if turn is None or (vector := self._vector(round_)) is None:
             self._send_void([star.server])
             return
-        sent = self._send(round_, vector, {star.server: turn})
-        yield lambda: self._links.is_pending(sent) and self._may_answer(star.server)
+        yield from self._upload(round_, vector, star.server, turn)
+
+    def _upload(self, round_: Round, vector: torch.Tensor, server: int, turn: Turn) -> Program:
+        sent = self._send(round_, vector, {server: turn})
+        yield lambda: self._links.is_pending(sent) and self._may_answer(server)
 
 
 class Gather(RoundPhase):
@@ -251,10 +268,13 @@ class Broadcast(RoundPhase):
         self._radio.is_out_of_time = False
         turns = {d: turn for d, turn in star.downlinks.items() if self._is_free(round_, d, turn)}
         if turns:
-            sent = self._send(round_, self._vector, turns)
-            if self._links.acknowledged and not self._radio.grid.access.has_ideal_downlink:
-                yield sent
+            yield from self._broadcast(round_, turns)
         self._send_void([d for d in star.clients if d not in turns], self._links.end() * self._is_last)
+
+    def _broadcast(self, round_: Round, turns: Mapping[int, Turn]) -> Program:
+        sent = self._send(round_, self._vector, turns)
+        if self._links.acknowledged and not self._radio.grid.access.has_ideal_downlink:
+            yield sent
 
     def _is_free(self, round_: Round, device: int, turn: Turn) -> bool:
         """Say whether a client is still in the run, and done with its last update when its turn begins."""

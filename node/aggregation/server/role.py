@@ -116,7 +116,8 @@ class Role(Aggregator):
         yield from chain(*[phase.begin(round_) for phase in self._phases])
 
     def _part_formats(self) -> dict[int, PartFormat]:
-        return {phase.part: self._part_format(phase) for phase in self._phases if not phase.sends}
+        whole = {phase.part: self._part_format(phase) for phase in self._phases if not phase.sends}
+        return whole | {part: one for phase in self._phases for part, one in phase.part_formats.items()}
 
     def _part_format(self, receiving: RoundPhase) -> PartFormat:
         """Return the format of all frames that this device receives in the part of a phase."""

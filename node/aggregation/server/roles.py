@@ -25,6 +25,7 @@ from node.aggregation.server.buffered import BufferedGather
 from node.aggregation.server.compressed import client_phases, server_phases
 from node.aggregation.server.custom import CustomMessage, CustomModel
 from node.aggregation.server.global_model import GlobalModel
+from node.aggregation.server.in_buckets import phase_types
 from node.aggregation.server.links import ServerLinks
 from node.aggregation.server.phases import (
     Broadcast,
@@ -42,9 +43,10 @@ from node.radio.phy import FrameFormat
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import learners, max_links, server_of
+from protocol.experiment.participation import learners, max_clients, max_links, server_of
 from protocol.link.access.server_turns import uplink_layout
 from protocol.link.access.star import Star, star_of
+from protocol.link.buckets import needs_buckets, reduces_in_buckets
 from protocol.link.channel import frame_layout
 
 MODEL, CONTROL = 0, 1
@@ -82,12 +84,15 @@ def create_phases(
     experiment = learner.experiment
     server = server_of(experiment, learner.device)
     layout = frame_layout(experiment, len(learner.x), learner.num_statistics)
+    has_buckets = reduces_in_buckets(experiment) and needs_buckets(experiment, layout)
     model = Route(
         links,
         star or lru_cache(1)(partial(star_of, experiment, server=server)),
         FrameFormat(MODEL, layout),
         max_links(experiment, learner.device),
         answer_part,
+        experiment.transport.bucket_bytes if has_buckets else 0,
+        max_clients(experiment),
     )
     if is_own(experiment.aggregation.method):
         return _custom(learner, model, is_server=learner.device == server)
@@ -101,12 +106,14 @@ def _client(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
     update, is_analog = partial(_update, learner), learner.experiment.radio.kind == "analog"
     if learner.experiment.codec.has_memory:
         return client_phases(learner.experiment, model, update, learner.x)
-    up = AnalogUpload(model, update, learner.x) if is_analog else Upload(model, update)
-    down = Overwrite(downlink_route(learner.experiment, model), learner.x)
+    upload, _, _, overwrite = phase_types(model.bucket_bytes)
+    up = AnalogUpload(model, update, learner.x) if is_analog else upload(model, update)
+    down = overwrite(downlink_route(learner.experiment, model), learner.x)
     if not (scaffold := learner.scaffold):
         return [up, down]
-    own = Upload(control, lambda round_: None if round_.update is None else scaffold.own)
-    return [up, own, down, Overwrite(downlink_route(learner.experiment, control), scaffold.mean)]
+    own = upload(control, lambda round_: None if round_.update is None else scaffold.own)
+    middle = (down, own) if model.bucket_bytes else (own, down)  # buckets need the server's order
+    return [up, *middle, overwrite(downlink_route(learner.experiment, control), scaffold.mean)]
 
 
 def _server(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
@@ -123,15 +130,16 @@ def _server(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
     if learner.experiment.codec.has_memory:
         return server_phases(learner.experiment, model, method, learner.x)
     is_analog = learner.experiment.radio.kind == "analog"
-    up = AnalogGather(model, method, learner.x, weights) if is_analog else Gather(model, method)
+    _, gather, broadcast, _ = phase_types(model.bucket_bytes)
+    up = AnalogGather(model, method, learner.x, weights) if is_analog else gather(model, method)
     if learner.experiment.aggregation.staleness_rounds:
         up = BufferedGather(model, method, learner.experiment, learner.x)
-    down = Broadcast(downlink_route(learner.experiment, model), learner.x, is_last=not scaffold)
+    down = broadcast(downlink_route(learner.experiment, model), learner.x, is_last=not scaffold)
     if not scaffold:
         return [up, *backhaul_phases(learner.experiment, model, learner.x, weights), down]
     mean = ControlMean(scaffold, control.frame_format.layout, weights, control.links.peers.inbox.has_ended)
-    last = Broadcast(downlink_route(learner.experiment, control), scaffold.mean, is_last=True)
-    return [up, down, Gather(control, mean), last]
+    last = broadcast(downlink_route(learner.experiment, control), scaffold.mean, is_last=True)
+    return [up, down, gather(control, mean), last]
 
 
 def _custom(learner: Learner, model: Route, *, is_server: bool) -> list[RoundPhase]:

@@ -87,6 +87,10 @@ class ControlMean(Combiner):
         """Renew the copy of a client's control variate."""
         overwrite_(self._scaffold.copies[inbound.device], inbound, self._scratch)
 
+    def add_range_(self, device: int, values: torch.Tensor, span: slice, packets: slice) -> None:
+        """Renew a span of that copy."""
+        self._scaffold.copies[device, span] = values
+
     def step_(self, round_: int) -> None:
         """Compute the mean."""
         living = [d for d in range(len(self._weights)) if d == SERVER or not self._is_dead(d)]

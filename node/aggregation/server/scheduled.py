@@ -78,6 +78,7 @@ class ScheduledRole(Role, ABC):
         choice = self._radio.choice
         assert choice is not None
         self._begin_training(round_, is_chosen=choice.trains)
+        self.start = None  # the caller may still repair the variances of the received model
         if self._scaffold is not None:
             self._scaffold.renew_bias()
         return True

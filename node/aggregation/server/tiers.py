@@ -17,20 +17,10 @@ from functools import partial
 import numpy as np
 import torch
 
-from node.aggregation.mixing import WeightedSum
-from node.aggregation.server.phases import (
-    Broadcast,
-    Combiner,
-    Gather,
-    Overwrite,
-    Round,
-    RoundPhase,
-    Route,
-    Upload,
-)
-from node.host.processor import bring
+from node.aggregation.mixing import WeightedSum, weight_of_values
+from node.aggregation.server.in_buckets import phase_types
+from node.aggregation.server.phases import Combiner, Round, RoundPhase, Route
 from node.radio.link_layer import Inbound, accumulate_
-from node.radio.packets import spread
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, clusters_of
 from protocol.link.access.star import backhaul_of
@@ -59,6 +49,10 @@ class ClusterMix(Combiner):
         """Add the packets of a model that have arrived."""
         accumulate_(self._arrived, inbound, self._weights[inbound.device], inbound.usable)
 
+    def add_range_(self, device: int, values: torch.Tensor, span: slice, packets: slice) -> None:
+        """Add adjacent packets of a model."""
+        self._arrived.add_range_(values, self._weights[device], span, packets)
+
     def step_(self, round_: int) -> None:
         """Mix; the weight of a lost packet stays with x."""
         self._arrived.mix_(self._x, None)
@@ -70,8 +64,9 @@ class ClusterMean(ClusterMix):
     def step_(self, round_: int) -> None:
         """Average each packet over the clusters from which it has arrived."""
         if self._arrived.m.any():
-            total = spread(bring(self._arrived.m + np.float32(1), self._x.device), self._layout)
-            self._x.add_(self._arrived.s).div_(total)
+            self._x.add_(self._arrived.s).div_(
+                weight_of_values(self._arrived.m + np.float32(1), self._layout, self._x)
+            )
 
 
 def backhaul_phases(
@@ -89,11 +84,13 @@ def backhaul_phases(
         cluster,
         star=partial(backhaul_of, experiment, centre, indices),
         frame_format=replace(cluster.frame_format, part=BACKHAUL),
+        num_uplinks=len(totals) - 1,
     )
+    upload, gather, broadcast, overwrite = phase_types(route.bucket_bytes)
     if is_client:
-        return [Upload(route, lambda _: x), Overwrite(route, x)]
-    send, ratios = Broadcast(route, x, is_last=False), {d: totals[d] / totals[me] for d in others}
+        return [upload(route, lambda _: x), overwrite(route, x)]
+    send, ratios = broadcast(route, x, is_last=False), {d: totals[d] / totals[me] for d in others}
     if experiment.graph.kind == "star":
-        return [Gather(route, ClusterMean(route, x, ratios)), send]
+        return [gather(route, ClusterMean(route, x, ratios)), send]
     shares = {d: link.weight * min(1.0, ratios[d]) for d, link in others.items()}
-    return [send, Gather(route, ClusterMix(route, x, shares))]
+    return [send, gather(route, ClusterMix(route, x, shares))]

@@ -192,7 +192,7 @@ def test_small_chunks_share_a_message():
     ether = Ether(2)
     ports = [Counting(ether, number) for number in range(2)]
     average(
-        experiment_of(IDEAL, devices=2, kind="tree", chunks=8),
+        experiment_of(Radio(fading="none"), devices=2, kind="tree", chunks=8),
         tree_places([None, 0]),
         ether=ether,
         ports=ports,
@@ -218,7 +218,8 @@ def test_tree_keeps_its_buffers_while_it_is_the_same():
 
 
 @KINDS
-def test_part_numbers_follow_gossip_steps(kind):
+def test_part_numbers_follow_gossip_steps(kind, monkeypatch):
+    monkeypatch.setattr("node.aggregation.allreduce.in_buckets.ONE_CHUNK_BYTES", 0)
     experiment = experiment_of(IDEAL, devices=3, kind=kind, chunks=2, gossip_steps=4)
     ether = Ether(3)
     ports = [Port(ether, number) for number in range(3)]

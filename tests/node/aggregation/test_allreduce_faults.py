@@ -49,6 +49,12 @@ FRAMES = {
 """Frames of device 1 in a round: three up and three to each of two children, or eight steps; and ACKs."""
 
 
+@pytest.fixture(autouse=True)
+def in_chunks(monkeypatch):
+    """Keep the chunks of a small model, so that faults can strike between them."""
+    monkeypatch.setattr("node.aggregation.allreduce.in_buckets.ONE_CHUNK_BYTES", 0)
+
+
 class FakeControl:
     """A control connection that reports failed devices and answers requests for a schedule."""
 

@@ -1,0 +1,91 @@
+"""Trees, rings, servers and the exact average in buckets, against whole frames."""
+
+from collections import Counter
+
+import numpy as np
+import pytest
+
+from node.peers.inbox import Sender
+from protocol.wire.frame import Kind
+from tests.support.rehearsal import NUM_VALUES, experiment_of, rehearse
+
+TREE, RING, SERVER = {"kind": "tree", "chunks": 2}, {"kind": "ring"}, {"kind": "server"}
+WIDE = {"model": {"hidden": [24]}}
+CASES = {
+    "diloco": {"aggregation": TREE | {"correction": "outer", "outer_nesterov": True}},
+    "damped tree": {"aggregation": TREE | {"step": 0.7}, "codec": {"kind": "int8"}},
+    "ring": {"aggregation": RING, "codec": {"kind": "fp8"}},
+    "fedadam": {"aggregation": SERVER | {"correction": "outer", "outer_adam": True, "participation": 0.6}},
+    "scaffold": {
+        "aggregation": SERVER | {"correction": "scaffold", "participation": 0.6},
+        "codec": {"kind": "int8"},
+    },
+    "median": {"aggregation": SERVER | {"rule": "median"}, "codec": {"kind": "float16"}},
+    "tiers": {"aggregation": SERVER | {"clusters": 2, "cluster_rounds": 2}, "graph": {"kind": "star"}},
+    "final average": {"aggregation": {"final_average": True}, "radio": {"kind": "digital"}},
+}
+
+
+def ideal(bucket_bytes=2**23, **sections):
+    usual = {"devices": 5, "rounds": 2, "radio": {"kind": "ideal"}}
+    return experiment_of(**usual | sections, transport={"bucket_bytes": bucket_bytes})
+
+
+def results(run):
+    reports = [one.model_dump(exclude={"bytes_sent"}) for some in run.ledgers().values() for one in some]
+    return reports, {name: x.tobytes() for name, x in run.parameters.items()}
+
+
+def in_whole_frames(experiment):
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("node.aggregation.allreduce.scheduled.reduces_in_buckets", lambda _: False)
+        return rehearse(experiment)
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_buckets_change_no_model_and_no_report(name):
+    run = rehearse(ideal(64, **WIDE | CASES[name]))
+    assert any(header.bucket for _, header, _ in run.said[1])
+    assert results(run) == results(in_whole_frames(ideal(**WIDE | CASES[name])))
+
+
+def test_a_small_model_crosses_a_tree_in_one_frame():
+    run = rehearse(experiment := ideal(aggregation={"kind": "tree"}))
+    frames = Counter((to, header.round) for to, header, _ in run.said[1] if header.kind is Kind.PARAMETERS)
+    assert set(frames.values()) == {1}
+    assert results(run) == results(in_whole_frames(experiment))
+
+
+@pytest.mark.parametrize(("aggregation", "devices"), [(TREE, 4), (SERVER, 3), (SERVER, 9)])
+def test_few_buckets_wait_at_a_device(aggregation, devices, monkeypatch):
+    keep, waiting_bytes = Sender.keep, []
+
+    def measure(sender, frame, **options):
+        keep(sender, frame, **options)
+        if frame.header.sender:
+            waiting_bytes.append(sum(len(one.payload) for one in sender.frames.values()))
+
+    monkeypatch.setattr(Sender, "keep", measure)
+    monkeypatch.setattr("node.aggregation.server.in_buckets.MIN_UPLINK_BYTES", 64)
+    rehearse(ideal(512, devices=devices, rounds=1, aggregation=aggregation, model={"hidden": [100]}))
+    assert max(waiting_bytes) <= (4 * 520 if aggregation is TREE else 2 * 512 / (devices - 1))
+
+
+def test_a_lost_bucket_of_an_update_costs_only_its_packets():
+    def without(*buckets):
+        def lets_through(sender, to, header):
+            return (sender, header.kind, header.part) != (
+                2,
+                Kind.PARAMETERS,
+                0,
+            ) or header.bucket not in buckets
+
+        return rehearse(ideal(64, devices=3, rounds=1, aggregation=SERVER), lets_through=lets_through)
+
+    whole, run, silent = without(), without(1), without(0, 1, 2, 3)
+    assert [link.packets_lost for link in run.reports[0][0].links.values()] == [0, 1]
+    for name, x in run.parameters.items():
+        is_lost = (np.arange(NUM_VALUES) - 4) // 16 == 1  # a file has the four biases first
+        np.testing.assert_equal(
+            x, np.where(is_lost, silent.parameters[min(run.parameters)], whole.parameters[name])
+        )
