@@ -133,21 +133,27 @@ class Run:
         return load_of_run(*self._find_model(device))
 
     @explaining_out_of_memory()
-    def save_model(self, folder: str | Path, device: int | Literal["mean"] = "mean") -> Path:
+    def save_model(
+        self,
+        folder: str | Path,
+        device: int | Literal["mean"] = "mean",
+        *,
+        model_format: Literal["auto", "transformers"] = "auto",
+    ) -> Path:
         """Write a trained model for use without Hearsay, and return its folder.
-
-        A pretrained model is written for `from_pretrained` of transformers, any other as a `state_dict`.
 
         Args:
             folder: A new folder.
             device: The number of a device, or `"mean"` for the mean of the devices' parameters.
+            model_format: With `"auto"`, a pretrained model is written for `from_pretrained` of transformers,
+                and any other as a `state_dict`. `"transformers"` also converts the built-in language model.
 
         Raises:
             BadInput: The run has no such model, or the folder cannot be used.
         """
         with needing_node():
             from node.learning.export import export_model
-        export_model(*self._find_model(device), Path(folder))
+        export_model(*self._find_model(device), Path(folder), model_format)
         return Path(folder)
 
     def predict(self, rows: object, device: int | Literal["mean"] = 0) -> "Array":

@@ -237,7 +237,9 @@ def _use_model(request: ExportRequest | GenerationRequest | PredictionRequest) -
             generate(request)
         elif isinstance(request, ExportRequest):
             folder = Path(request.run_dir).resolve()
-            export_model(stored_experiment(folder), folder, request.device, Path(request.out))
+            export_model(
+                stored_experiment(folder), folder, request.device, Path(request.out), request.model_format
+            )
             sys.stdout.write(f"{request.out}\n")
         else:
             write_prediction(request)

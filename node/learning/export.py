@@ -10,6 +10,10 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file, save_file
 from torch import nn
 
+from node.learning.language.decoding import END
+from node.learning.language.deepseek import DeepSeek
+from node.learning.language.problems import MARK
+from node.learning.language.transformers_format import save_checkpoint
 from node.learning.pretrained.build import pinned
 from node.learning.pretrained.head import select_outputs_
 from node.learning.pretrained.hub import WEIGHTS, first_line
@@ -25,8 +29,18 @@ from protocol.host.storage.files import temporary_path
 from protocol.host.storage.run_files import parameters_file
 
 
-def export_model(experiment: Experiment, run_dir: Path, device: Which, out: Path) -> None:
+def export_model(
+    experiment: Experiment, run_dir: Path, device: Which, out: Path, model_format: str = "auto"
+) -> None:
     """Write a model of a run to a new folder, whole or not at all; raises BadInput."""
+    if model_format not in ("auto", "transformers"):
+        raise BadInput(f"model format {model_format}: no such format; use auto or transformers")
+    if model_format == "transformers" and (
+        experiment.has_script or experiment.model.kind not in ("deepseek", "pretrained")
+    ):
+        raise BadInput(
+            f"{run_dir}: the format transformers needs model.kind = deepseek or pretrained; use auto"
+        )
     out = out.resolve()
     if out.exists() and (not out.is_dir() or any(out.iterdir())):
         raise BadInput(f"{out}: exists; name a new folder for the model")
@@ -39,6 +53,13 @@ def export_model(experiment: Experiment, run_dir: Path, device: Which, out: Path
         draft.mkdir(parents=True)
         if module is not None and experiment.model.is_pretrained:
             _save_pretrained(module, experiment, schema_of_run(experiment, run_dir), draft)
+        elif isinstance(module, DeepSeek) and model_format == "transformers":
+            form = schema_of_run(experiment, run_dir).form
+            if form.is_problem:
+                save_checkpoint(module, draft, end_token=ord(MARK))
+            else:
+                end_token = END if experiment.task.has_problems else None
+                save_checkpoint(module, draft, context=form.shape[0] - 1, end_token=end_token)
         else:
             save_file({name: t.clone().contiguous() for name, t in tensors.items()}, draft / WEIGHTS)
         for file in draft.glob("*.safetensors"):  # which only their owner could read

@@ -69,6 +69,8 @@ def parameters_file(key: str, place_name: str, device: int) -> Path:
             raise BadInput(f"{key} = {place_name}: the model of device {device} stayed in its site folder")
         return own
     files = sorted(place.glob("device-*.safetensors"), key=lambda file: int(file.stem.partition("-")[2]))
+    if not files and (place / run_files.EXPORTED_WEIGHTS).is_file():
+        return place / run_files.EXPORTED_WEIGHTS
     if not files:
         raise BadInput(f"{key} = {place_name}: has no device-*.safetensors; name a finished run")
     # A lost device has no file, which must not shift those of the others.

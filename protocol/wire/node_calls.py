@@ -99,6 +99,7 @@ class ExportRequest(Message):
     device: int | dict[int, int]
     """A device, or the weight of each in a mean."""
     out: str
+    model_format: str = "auto"
 
 
 class PredictionRequest(Message):

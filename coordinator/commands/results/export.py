@@ -39,6 +39,14 @@ def export(
             help="With --model: the device whose model is written, or the mean over devices.",
         ),
     ] = "mean",
+    model_format: Annotated[
+        str,
+        typer.Option(
+            metavar="auto|transformers",
+            help="With --model: auto writes a pretrained model for transformers, and any other as a state "
+            "dict. transformers also converts the built-in language model.",
+        ),
+    ] = "auto",
 ) -> None:
     """Export results as CSV or Parquet tables, or export a trained model.
 
@@ -52,7 +60,9 @@ def export(
         if model:
             if len(folders) > 1 or out or form != "csv":
                 raise BadInput("--model: writes the model of one run; name one, without --out and --format")
-            _export_model(folders[0], device, model)
+            _export_model(folders[0], device, model, model_format)
+        if model_format != "auto":
+            raise BadInput(f"--model-format {model_format}: is the format of a model; add --model DIR")
         if device != "mean":
             raise BadInput(f"--device {device}: chooses a model; add --model DIR")
         from coordinator.sweep.analysis.export import write_tables
@@ -61,10 +71,12 @@ def export(
             typer.echo(file)
 
 
-def _export_model(run_dir: Path, device: str, out: Path) -> None:
+def _export_model(run_dir: Path, device: str, out: Path, model_format: str) -> None:
     from coordinator.results.history.chosen_model import choose_devices
     from protocol.wire.node_calls import ExportRequest
 
     run_dir = choose_model(run_dir, "")
-    request = ExportRequest(run_dir=str(run_dir), device=choose_devices(run_dir, device), out=str(out))
+    request = ExportRequest(
+        run_dir=str(run_dir), device=choose_devices(run_dir, device), out=str(out), model_format=model_format
+    )
     hand_to_node("--export", request.model_dump_json())

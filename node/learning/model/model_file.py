@@ -10,6 +10,8 @@ from safetensors import SafetensorError, safe_open
 from safetensors.torch import save_file
 from torch import nn
 
+from node.learning.language.deepseek import DeepSeek
+from node.learning.language.transformers_format import EMBEDDING, load_checkpoint_
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.roles import named_tensors
 from protocol.errors import BadInput
@@ -35,6 +37,9 @@ def save_model(model: FlatModel, file: Path, metadata: Mapping[str, str]) -> Non
 def load_model_(model: FlatModel, file: Path) -> None:
     """Overwrite the tensors of a model by those in a file; raises BadInput if it does not fit."""
     saved, metadata = _read(file)
+    if isinstance(model.module, DeepSeek) and EMBEDDING in saved:
+        load_checkpoint_(model.module, saved, file)
+        return
     frozen_hash = metadata.get(FROZEN_HASH)
     tensors, frozen = named_tensors(model.module), set(model.roles.frozen)
     for name, tensor in tensors.items():

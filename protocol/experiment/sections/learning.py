@@ -256,10 +256,10 @@ class Model(Section):
     heads: Annotated[int, Field(ge=1, le=256), When("kind = vit")] = 4
     """Number of attention heads per block. It must divide `width`."""
     start_from: str = ""
-    """Run folder or `.safetensors` file with the initial parameters. From a run, each device takes those of
-    the device with the same number; from a run with a server and without `model.local`, all take the global
-    model, which for clusters is the weighted mean of the edge servers. If empty, all devices start from the
-    same random parameters."""
+    """Run folder, exported model or `.safetensors` file with the initial parameters. From a run, each device
+    takes those of the device with the same number; from a run with a server and without `model.local`, all
+    take the global model, which for clusters is the weighted mean of the edge servers. If empty, all devices
+    start from the same random parameters."""
     local: tuple[str, ...] = ()
     """Personalised parts, which each device trains but never sends: names of tensors or layers, or layer
     classes, with `*` as a wildcard. `["BatchNorm*"]` gives FedBN."""

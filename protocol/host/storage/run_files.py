@@ -5,6 +5,8 @@ from pathlib import Path
 EXPERIMENT = "experiment.toml"
 SWEEP_RECORD = "sweep.json"
 CHECKPOINTS = "checkpoints"
+EXPORTED_WEIGHTS = "model.safetensors"
+"""The tensors in the folder of an exported model."""
 SAMPLE = "sample.txt"
 """What the model of device 0 does, as text; only some tasks have it."""
 PRIVACY = "-privacy.json"

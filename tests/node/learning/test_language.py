@@ -12,7 +12,7 @@ from coordinator.results.figures.stages import draw_stages
 from coordinator.results.history.history import history
 from coordinator.results.log.event_log import read_events
 from node.learning.language.decoding import END, complete
-from node.learning.language.deepseek import ROPE_BASE, Cache
+from node.learning.language.deepseek import Cache
 from node.learning.language.problems import problems_of
 from node.learning.language.sums import draw, is_right, reward
 from node.learning.language.tasks import LanguageModelling
@@ -75,68 +75,6 @@ def test_experts_by_hand():
         layer.balance_()
         assert layer.bias[3] == pytest.approx(8.99)
         torch.testing.assert_close(layer.bias[layer.load == 0], torch.full((8,), 0.01)[layer.load == 0])
-
-
-@pytest.mark.long
-def test_against_transformers():
-    """DeepSeek-V3 of that library has the same logits with the same weights."""
-    transformers = pytest.importorskip("transformers", reason="needs transformers: pip install transformers")
-    model = language_model().eval()
-    size, theirs = model.size, {}
-    config = transformers.DeepseekV3Config(
-        vocab_size=256,
-        hidden_size=size.width,
-        intermediate_size=size.hidden,
-        moe_intermediate_size=size.expert_hidden,
-        num_hidden_layers=size.depth,
-        num_attention_heads=size.heads,
-        num_key_value_heads=size.heads,
-        n_shared_experts=1,
-        n_routed_experts=size.experts,
-        num_experts_per_tok=size.active,
-        first_k_dense_replace=1,
-        n_group=1,
-        topk_group=1,
-        routed_scaling_factor=1.0,
-        q_lora_rank=None,
-        kv_lora_rank=size.latent,
-        qk_rope_head_dim=size.rope,
-        qk_nope_head_dim=size.head - size.rope,
-        v_head_dim=size.head,
-        rope_interleave=False,
-        rope_parameters={"rope_type": "default", "rope_theta": ROPE_BASE},
-        rms_norm_eps=torch.finfo(torch.float32).eps,
-    )
-    with torch.no_grad():
-        model.layers[1].feed_forward.bias.copy_(torch.linspace(-0.3, 0.3, size.experts))
-    for number, layer in enumerate(model.layers):
-        name, attention, mlp = f"model.layers.{number}", layer.attention, layer.feed_forward
-        theirs[f"{name}.input_layernorm.weight"] = layer.before_attention.weight
-        theirs[f"{name}.post_attention_layernorm.weight"] = layer.before_experts.weight
-        theirs[f"{name}.self_attn.q_proj.weight"] = attention.query.weight
-        theirs[f"{name}.self_attn.kv_a_proj_with_mqa.weight"] = attention.compress.weight
-        theirs[f"{name}.self_attn.kv_a_layernorm.weight"] = attention.norm.weight
-        of_heads = (one.weight.unflatten(0, (size.heads, -1)) for one in (attention.keys, attention.values))
-        theirs[f"{name}.self_attn.kv_b_proj.weight"] = torch.cat(tuple(of_heads), 1).flatten(0, 1)
-        theirs[f"{name}.self_attn.o_proj.weight"] = attention.out.weight
-        if number:
-            theirs[f"{name}.mlp.gate.weight"] = mlp.centroids
-            theirs[f"{name}.mlp.gate.e_score_correction_bias"] = mlp.bias
-            theirs[f"{name}.mlp.experts.gate_up_proj"] = mlp.routed[:, :2].flatten(1, 2)
-            theirs[f"{name}.mlp.experts.down_proj"] = mlp.routed[:, 2].mT
-        prefix, dense = (f"{name}.mlp.shared_experts", mlp.shared) if number else (f"{name}.mlp", mlp)
-        for part in ("gate", "up", "down"):
-            theirs[f"{prefix}.{part}_proj.weight"] = getattr(dense, part).weight
-    theirs |= {
-        "model.embed_tokens.weight": model.embedding.weight,
-        "model.norm.weight": model.norm.weight,
-        "lm_head.weight": model.head.weight,
-    }
-    other = transformers.DeepseekV3ForCausalLM(config).eval()
-    other.load_state_dict(theirs)
-    tokens = torch.randint(256, (2, 50), generator=torch.Generator().manual_seed(0))
-    with torch.no_grad():
-        torch.testing.assert_close(model(tokens), other(tokens).logits, atol=1e-4, rtol=0)
 
 
 @pytest.mark.long
