@@ -33,6 +33,7 @@ ROWS = (
     Row("peak memory, dpsgd, 2 devices", "dpsgd", "memory", 3),
     Row("peak memory, dpsgd, 4 devices", "complete", "memory", 3),
     Row("peak memory, dpsgd, bfloat16", "bfloat16", "memory", 3),
+    Row("peak GB with torch, without gradients", "no_gradients", "process_gb", 7),
     Row("peak GPU memory, dpsgd, nccl", "nccl", "gpu_memory", 3),
     Row("peak memory, two bits", "two_bits", "memory", 7.5),
     Row("peak memory, DiLoCo", "diloco", "memory", 5.5),

@@ -43,6 +43,8 @@ class Case(NamedTuple):
     devices: int = 2
     graph: str = "complete"
     dtype: torch.dtype = torch.float32
+    num_layers: int = NUM_LAYERS
+    has_gradients: bool = True
 
 
 GPU_RING = (4, "ring") if USES_MOCK or NUM_GPUS >= 4 else (2, "complete")
@@ -50,6 +52,7 @@ CASES = {
     "dpsgd": Case("dpsgd"),
     "complete": Case("dpsgd", devices=4),
     "bfloat16": Case("dpsgd", dtype=torch.bfloat16),
+    "no_gradients": Case("dpsgd", num_layers=256, has_gradients=False),
     "nccl": Case("dpsgd", "nccl", *GPU_RING),
     "two_bits": Case("two_bits"),
     "gloo": Case("dpsgd", "gloo"),
@@ -142,7 +145,7 @@ def run_rank(case: Case, rank: int, width: int, folder: Path, barrier: Barrier) 
     place: dict[str, Any] = {"device": "cuda" if has_gpu else "cpu", "dtype": case.dtype}
     with meter if has_gpu else nullcontext():
         model = torch.nn.ModuleList(
-            torch.nn.Linear(width, width, bias=False, **place) for _ in range(NUM_LAYERS)
+            torch.nn.Linear(width, width, bias=False, **place) for _ in range(case.num_layers)
         )
         optimiser, file = torch.optim.SGD(model.parameters(), lr=0.01), Path(f"{rank}.toml")
         with (
@@ -151,8 +154,11 @@ def run_rank(case: Case, rank: int, width: int, folder: Path, barrier: Barrier) 
             else plain_exchange(case.method, model) as exchange
         ):
             for _ in range(NUM_ROUNDS):
-                for p in model.parameters():  # in place: the holes that new gradients leave in the heap vary
-                    p.grad = torch.outer(*torch.randn(2, width, **place) / width**0.5, out=p.grad)
+                for k, p in enumerate(model.parameters()):
+                    if case.has_gradients:  # in place: the holes that new gradients leave in the heap vary
+                        p.grad = torch.outer(*torch.randn(2, width, **place) / width**0.5, out=p.grad)
+                    else:
+                        p.detach().fill_(k + rank)
                 optimiser.step()
                 meter.copied_bytes.clear()
                 cpu_s = process_time()  # other threads may receive before this one has left the barrier
@@ -161,6 +167,8 @@ def run_rank(case: Case, rank: int, width: int, folder: Path, barrier: Barrier) 
                 exchange()
                 barrier.wait(WALL_S)
                 times.append((process_time() - cpu_s, perf_counter() - wall_s))
+            if not case.has_gradients:
+                assert all((p == k + 0.5).all() for k, p in enumerate(model.parameters())), "a wrong mean"
             cpu_s, wall_s = map(median, zip(*times[WARM_UP_ROUNDS:], strict=True))
             figures = {
                 "memory": 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss,
@@ -203,12 +211,15 @@ def run_ranks(case: Case, width: int) -> dict[str, float]:
 
 def measure(case: Case, millions: float) -> dict[str, float]:
     """Return bytes in float32 models, and times per parameter. The memory of torch is that of a small run."""
-    width = round((1e6 * millions / NUM_LAYERS) ** 0.5)
+    width = round((1e6 * millions / case.num_layers) ** 0.5)
     if not ((small := run_ranks(case, SMALL_WIDTH)) and (large := run_ranks(case, width))):
         return {}
+    process = {"process_gb": large["memory"] / 1e9}
     large["memory"] = (large["memory"] - small["memory"]) / (1 - (SMALL_WIDTH / width) ** 2)
-    size = NUM_LAYERS * width**2
-    return {name: value / (size if name.endswith("_ns") else 4 * size) for name, value in large.items()}
+    size = case.num_layers * width**2
+    return process | {
+        name: value / (size if name.endswith("_ns") else 4 * size) for name, value in large.items()
+    }
 
 
 if __name__ == "__main__":

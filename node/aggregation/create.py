@@ -14,6 +14,7 @@ from node.aggregation.exchange_loop import ExchangeLoop
 from node.aggregation.gossip.analog import AnalogExchange
 from node.aggregation.gossip.announcements import AnnouncingGossip
 from node.aggregation.gossip.asynchronous.create import meet_asynchronously
+from node.aggregation.gossip.bucketed import BucketExchange
 from node.aggregation.gossip.compressed import CompressedExchange
 from node.aggregation.gossip.digital import DigitalExchange
 from node.aggregation.gossip.gossip import Gossip, GossipExchange
@@ -45,7 +46,7 @@ from node.radio.real_time_clock import RealTimeClock
 from node.transport.transport import Transport
 from protocol.experiment.checks.changing import has_link_memories
 from protocol.experiment.participation import server_above
-from protocol.link.buckets import needs_link_layer
+from protocol.link.buckets import gossip_buckets, needs_link_layer
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.codecs.differences import DifferenceLayout
 from protocol.wire.messages.from_coordinator import Start, Welcome
@@ -147,7 +148,9 @@ def create_aggregator(
         exchange = AnalogExchange(sync_peers, radio, layout, arrived, x, aggregation)
     else:
         sizes = DigitalExchange.payload_bytes(layout, adaptive=adaptive)
-        frames = PartFormat(sizes, layout, radio.grid.access.modulations)
+        buckets = gossip_buckets(experiment, layout, start.max_degree)
+        bucket_bytes = tuple(bucket.layout.payload_bytes for bucket in buckets)
+        frames = PartFormat(sizes, layout, radio.grid.access.modulations, bucket_bytes)
         peers = sync_peers = _meet(welcome, start, transport, layout, frames)
         membership, loop, method, arrived = begin(peers)
         link_layer = LinkLayer(sync_peers, Phy(peers, radio))
@@ -156,6 +159,9 @@ def create_aggregator(
             initial = pad(parameters, (0, layout.coded.num_values - len(parameters)))
             with_memory = LinkMemoryExchange if has_link_memories(experiment) else CompressedExchange
             exchange = with_memory(link_layer, layout, arrived, initial, experiment)
+        elif buckets:
+            whole = None if type(method) is WeightedMean else arrived
+            exchange = BucketExchange(link_layer, loop, buckets, whole, x, aggregation)
         else:
             needs_acks = aggregation.method_spec.sends_shares
             exchange_type = DigitalExchange if needs_link_layer(experiment) else IdealExchange

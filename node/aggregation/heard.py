@@ -10,7 +10,7 @@ from node.aggregation.mixing import WeightedSum
 from node.host.processor import bring
 from node.radio.packets import spread
 from protocol.link.bit_errors import Mask
-from protocol.wire.codecs.codec import Layout, Selection
+from protocol.wire.codecs.codec import Chunk, Layout, Selection
 
 
 @dataclass(frozen=True)
@@ -55,6 +55,11 @@ class _Message(WeightedSum):
 
     def add_(self, xj: torch.Tensor, weight: float, intact: Mask) -> None:
         super().add_(xj, 1.0, intact)
+
+    def add_bucket_(
+        self, xj: torch.Tensor, weight: float, bucket: Chunk, first_packet: int, intact: Mask | None
+    ) -> None:
+        super().add_bucket_(xj, 1.0, bucket, first_packet, intact)
 
     def add_selection_(self, xj: torch.Tensor, weight: float, selection: Selection, counted: Mask) -> None:
         super().add_selection_(xj, 1.0, selection, counted)

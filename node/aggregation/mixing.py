@@ -17,7 +17,7 @@ from node.radio.packets import packet_rows, spread, take_packets, value_indices
 from protocol.arrays import Float32s
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.link.bit_errors import Counts, Mask
-from protocol.wire.codecs.codec import Layout, Selection
+from protocol.wire.codecs.codec import Chunk, Layout, Selection
 
 
 def mixing_step(aggregation: Aggregation, round_: int) -> float:
@@ -136,6 +136,19 @@ class WeightedSum:
             self.s.fill_(-0.0)  # adding to it keeps even the sign of a zero
         self.s[span].add_(xj, alpha=weight)
         self.m[packets] += weight
+        self._empty = False
+
+    def add_bucket_(
+        self, xj: torch.Tensor, weight: float, bucket: Chunk, first_packet: int, intact: Mask | None
+    ) -> None:
+        """Add a neighbour's bucket; intact: those of its packets that count, None for all."""
+        if self._empty:
+            self.s.fill_(-0.0)  # unlike 0, it keeps the sign of a zero that is added
+        if intact is not None:
+            xj = xj.masked_fill(spread(bring(~intact, xj.device), bucket.layout), 0)
+        self.s[bucket.values].add_(xj, alpha=weight)
+        m = self.m[first_packet : first_packet + bucket.layout.num_packets]
+        np.add(m, weight, out=m, where=True if intact is None else intact)
         self._empty = False
 
     def deliver(self) -> tuple[torch.Tensor, Float32s]:

@@ -35,6 +35,14 @@ class BucketFrames:
         outgoing = self._take(side_bytes + layout.payload_bytes)
         return outgoing, encode_packets(values, layout, outgoing.payload[side_bytes:], rounding)
 
+    def in_place(self, values: torch.Tensor, layout: Layout) -> SendBuffer | None:
+        """Return values as a payload without a copy, if `Peers.complete` can wait for it."""
+        if not (self._peers.sends_in_place and layout.kind == "float32" and values.is_cpu):
+            return None
+        outgoing = SendBuffer(values.contiguous().numpy().view(np.uint8))
+        outgoing.is_bucket = True
+        return outgoing
+
     def forward(self, frame: Frame) -> SendBuffer:
         """Return a received bucket in a buffer of this device."""
         if frame.values is not None:

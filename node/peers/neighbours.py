@@ -99,6 +99,9 @@ class Peers(Generic[InboxT_co]):
         self._misnamed: Counter[str] = Counter()
         self._bytes_before = 0
         self.sends_from_gpu = stays_on_gpu(welcome.experiment)
+        settings = welcome.experiment.transport
+        self.sends_in_place = settings.kind == "gloo" and not settings.shared_memory
+        """Whether a bucket needs no buffer, if its sender calls `complete` before it changes the values."""
         self.leaves = False
         """Whether this round is the device's last one; its frames announce that."""
         self.epoch = CorrectionEpoch(welcome.correction_epoch)
@@ -364,6 +367,10 @@ class Peers(Generic[InboxT_co]):
         reason = f"device {peer}: {error}"
         is_counted = reason in self._misnamed or len(self._misnamed) < MAX_REASONS
         self._misnamed[reason if is_counted else "other reasons"] += 1
+
+    def complete(self, outgoing: SendBuffer) -> None:
+        """Wait until a bucket that was sent in place has left."""
+        self._transport.complete(outgoing)
 
     def settle(self) -> None:
         """Send all queued frames at the end of an exchange, even if no answer to them is awaited."""

@@ -1,9 +1,11 @@
 """Payload buffers: sent without copying, and reused once neither ZeroMQ nor a receiver reads them."""
 
+from collections import deque
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Protocol
 from weakref import WeakSet, finalize
 
+import numpy as np
 import torch
 
 from protocol.arrays import Bytes
@@ -95,6 +97,26 @@ class BufferPool:
             self._buffers.append(fresh)
             free.append(fresh)
         return free
+
+
+class ReceiveBuffers:
+    """Memory into which one thread receives buckets. It is reused, since new memory costs page faults."""
+
+    MIN_BYTES = 2**18
+
+    def __init__(self, max_bytes: int) -> None:
+        self._max_bytes = max_bytes
+        self._free: deque[Bytes] = deque(maxlen=MAX_BUCKETS_IN_FLIGHT)
+
+    def take(self, num_bytes: int) -> Bytes:
+        """Return an array whose memory is free again once all its views are gone."""
+        if not self.MIN_BYTES <= num_bytes <= self._max_bytes:
+            return np.empty(num_bytes, dtype=np.uint8)
+        if not self._free or len(memory := self._free.pop()) < num_bytes:
+            memory = np.empty(num_bytes, dtype=np.uint8)
+        payload = np.frombuffer(memory.data, dtype=np.uint8, count=num_bytes)
+        finalize(payload, self._free.append, memory).atexit = False
+        return payload
 
 
 def in_host_memory(num_bytes: int) -> SendBuffer:

@@ -44,7 +44,7 @@ from node.transport.envelopes import (
 )
 from node.transport.gpu_batches import GpuBatches
 from node.transport.lender import Lender
-from node.transport.payloads import SendBuffer
+from node.transport.payloads import ReceiveBuffers, SendBuffer
 from node.transport.process_group import (
     ABORT_WALL_S,
     ENDLESS,
@@ -88,6 +88,7 @@ class _BucketSend:
     """Tracks one bucket on one link over gloo."""
 
     transfers: list[Transfer]
+    outgoing: SendBuffer | None
 
     @property
     def done(self) -> bool:
@@ -269,6 +270,12 @@ class TorchTransport(Transport):
                     self._handle(self._watchdog.events.get(timeout=timeout_s))
         return self._deliveries.popleft() if self._deliveries else None
 
+    def complete(self, outgoing: SendBuffer) -> None:
+        """Wait until a bucket has been sent over gloo; raises PeerLost."""
+        for device, buckets in self._bucket_sends.items():
+            while any(one.outgoing is outgoing for one in buckets):
+                self._complete_bucket(device)
+
     def settle(self) -> None:
         """Wait until all payloads have been sent, and no transfer over nccl is under way; raises PeerLost.
 
@@ -359,14 +366,14 @@ class TorchTransport(Transport):
     def _read(self, group: ProcessGroup, sender: int) -> None:
         """Turn all that comes over gloo from a neighbour into events; runs in a thread of its own."""
         events, goes_on, packed = self._watchdog.events, True, bytearray(ENVELOPE_BYTES)
-        envelope_room = _as_tensor(packed)
+        envelope_room, rooms = _as_tensor(packed), ReceiveBuffers(2 * self._experiment.transport.bucket_bytes)
         try:
             while goes_on:
                 group.receive(envelope_room, sender).wait(ENDLESS)
                 envelope = parse_envelope(sender, packed)
                 is_sane = envelope.payload_bytes <= self._largest_bytes
                 if envelope.payload is None and is_sane and self._device == CPU:
-                    payload = np.empty(envelope.payload_bytes, dtype=np.uint8)
+                    payload = rooms.take(envelope.payload_bytes)
                     group.receive(_as_tensor(payload), sender).wait(ENDLESS)
                     envelope = envelope._replace(payload=payload)
                 goes_on = is_sane and envelope.kind is not EnvelopeKind.LAST
@@ -392,7 +399,7 @@ class TorchTransport(Transport):
         if self._device != CPU:
             self._batches.announce(device, torch.from_numpy(outgoing.payload).to(self._device))
             return
-        outgoing.sent(sent := _BucketSend(self._send(device, outgoing.payload)))
+        outgoing.sent(sent := _BucketSend(self._send(device, outgoing.payload), outgoing))
         self._bucket_sends[device].append(sent)
         if len(self._bucket_sends[device]) > MAX_BUCKET_SENDS:
             self._complete_bucket(device)
@@ -400,7 +407,7 @@ class TorchTransport(Transport):
     def _complete_bucket(self, device: int) -> None:
         """Wait for the oldest bucket on a link, since gloo shows the end of a transfer only to a wait."""
         sent = self._bucket_sends[device].popleft()
-        transfers, sent.transfers = sent.transfers, []
+        transfers, sent.transfers, sent.outgoing = sent.transfers, [], None
         self._complete(transfers)
 
     def _send_last(self, device: int) -> None:

@@ -111,6 +111,10 @@ class Transport(Protocol):
         """Return the real traffic with each neighbour on another host since the last call."""
         return {}
 
+    def complete(self, outgoing: SendBuffer) -> None:
+        """Wait until a bucket is free; only gloo without shared memory can, as its receivers always read."""
+        return
+
     def settle(self) -> None:
         """Send all queued frames at the end of an exchange."""
 

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import numpy as np
 
 from protocol.arrays import Floats, Int64s
+from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.compression import has_compressed_tree
 from protocol.experiment.experiment import Experiment
@@ -20,6 +21,7 @@ from protocol.experiment.sized import message_size
 from protocol.link.access.medium_access import Access
 from protocol.link.access.rhythm import planned_compute_s
 from protocol.link.bit_errors import Reception, apply_errors, receive
+from protocol.link.buckets import uses_buckets
 from protocol.radio.bursts import burst_mask
 from protocol.radio.delivery import Delivery
 from protocol.radio.fading import BlockFading, ClarkeFading
@@ -30,7 +32,7 @@ from protocol.radio.modulation import ROBUST, coded_bit_error_probability
 from protocol.radio.packet_errors import PacketErrorTable, packet_loss, residual_ber
 from protocol.random_streams import Purpose, link_stream, stream
 from protocol.topology.places import Places, lag_rounds
-from protocol.wire.codecs.codec import Chunk, Layout
+from protocol.wire.codecs.codec import MAX_PAYLOAD_BYTES, Chunk, Layout
 from protocol.wire.codecs.rotated import RotatedLayout, least_packet_bytes
 from protocol.wire.codecs.sparse import SparseLayout
 from protocol.wire.codecs.split import SplitLayout
@@ -57,7 +59,14 @@ def frame_layout(experiment: Experiment, num_values: int, num_statistics: int = 
     if (size := message_size(experiment)) and experiment.aggregation.kind != "server":
         num_values, num_statistics = size, 0
     kind = "float32" if has_compressed_tree(experiment) else experiment.codec.kind
-    return _layout(experiment, kind, num_values, num_statistics)
+    layout = _layout(experiment, kind, num_values, num_statistics)
+    if layout.payload_bytes >= MAX_PAYLOAD_BYTES and not uses_buckets(experiment):
+        raise BadInput(
+            f"model: {num_values:,} parameters need a frame of {layout.payload_bytes:,} bytes, which must be "
+            f'below {MAX_PAYLOAD_BYTES:,}; use buckets, as with radio.kind = "ideal" and method = "dpsgd" '
+            "(docs/large-models.md), or a smaller model or codec.kind"
+        )
+    return layout
 
 
 def tree_chunks(experiment: Experiment, layout: Layout) -> tuple[Chunk, ...]:

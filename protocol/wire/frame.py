@@ -217,7 +217,7 @@ def _unpack_adaptation(data: bytes | memoryview) -> Adaptation:
 def codec_fields(layout: Layout) -> tuple[int, int, int, int]:
     """Return (codec, flags, num_values, packet_bytes) for the header of a frame with this layout."""
     flags = _FLAG_CHECKED if layout.checked else 0
-    return CODEC_NUMBER.get(layout.kind, OWN_CODEC), flags, layout.num_values, layout.packet_bytes
+    return CODEC_NUMBER.get(layout.kind, OWN_CODEC), flags, layout.num_values % 2**32, layout.packet_bytes
 
 
 def run_number(run_id: str) -> int:

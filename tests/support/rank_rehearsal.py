@@ -11,7 +11,6 @@ import torch.distributed as dist
 from node.host.process_info import ProcessInfo
 from node.host.processor import CPU
 from node.transport.torchdist import TorchTransport
-from protocol.experiment.sections.runtime import Transport
 from tests.support import gpu, rehearsal
 from tests.support.ether import PATIENCE_S, short_run
 from tests.support.ranks import alike
@@ -82,7 +81,10 @@ def rehearse_over(kind, experiment, **options):
             patch.setattr(TorchTransport, "meet", meet_with_gpu)
             patch.setattr(dist, "ProcessGroupNCCL", HostNccl, raising=False)
         runtime = experiment.runtime.model_copy(update={"liveness_wall_s": PATIENCE_S})
-        changes = {"transport": Transport(kind="gloo"), "runtime": runtime}
+        changes = {
+            "transport": experiment.transport.model_copy(update={"kind": "gloo"}),
+            "runtime": runtime,
+        }
         return rehearsal.rehearse(experiment.model_copy(update=changes), **options)
 
 

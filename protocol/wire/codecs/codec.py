@@ -67,14 +67,6 @@ class Layout:
     def __post_init__(self) -> None:
         if self.values_per_packet < 1:
             raise BadInput(f"codec.packet_bytes = {self.packet_bytes}: too small for one {self.kind} number")
-        self._check_size()
-
-    def _check_size(self) -> None:
-        if self.payload_bytes >= MAX_PAYLOAD_BYTES:
-            raise BadInput(
-                f"model: {self.num_values:,} parameters need a frame of {self.payload_bytes:,} bytes, "
-                f"which must be below {MAX_PAYLOAD_BYTES:,}; use a smaller model or codec.kind"
-            )
 
     @property
     def coded(self) -> "Layout":

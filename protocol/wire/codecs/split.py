@@ -41,7 +41,7 @@ class SplitLayout(Layout):
         )
 
     def __post_init__(self) -> None:
-        self._check_size()
+        """Check nothing: both sections have been checked."""
 
     @property
     def coded(self) -> Layout:

@@ -1,0 +1,115 @@
+"""Gossip in buckets, against whole frames."""
+
+import numpy as np
+import pytest
+
+from protocol.errors import BadInput
+from protocol.experiment.sections.radio import Radio
+from protocol.experiment.sections.runtime import Transport
+from protocol.link.channel import frame_layout
+from tests.support import ROOT, devices
+from tests.support.devices import LIVENESS_WALL_S, Device, complete, learned, live_together, path
+from tests.support.ether import Ether, Faulty, Gone, Port
+from tests.support.rank_rehearsal import assert_same, rehearse_over
+from tests.support.rehearsal import experiment_of, rehearse
+
+PARTS = ROOT / "tests/support/custom_methods.py"
+PAIRS, IDEAL = {"kind": "random_pairs"}, {"kind": "ideal"}
+
+
+def in_buckets(experiment, bucket_bytes=64, *, shares=True):
+    return experiment.model_copy(
+        update={"transport": Transport(bucket_bytes=bucket_bytes, shared_memory=shares)}
+    )
+
+
+def without_bytes(run):
+    return [one.model_dump(exclude={"bytes_sent"}) for reports in run.ledgers().values() for one in reports]
+
+
+@pytest.mark.parametrize(
+    ("aggregation", "sections"),
+    [
+        ({"correction": "exact_diffusion"}, {}),
+        ({"gossip_steps": 2, "step": 0.7}, {"graph": PAIRS | {"sleep_share": 0.3}}),
+        ({}, {"graph": PAIRS, "codec": {"kind": "int8", "packet_bytes": 65}}),
+        ({}, {"graph": {"kind": "exponential"}, "codec": {"kind": "fp8"}}),
+        ({"rule": "median"}, {"codec": {"kind": "float16"}}),
+        ({"method": "gradient_tracking"}, {}),
+        ({"method": f"{PARTS}:Sometimes"}, {}),
+        ({"method": f"{PARTS}:Addressed", "options": {"upwards": True}}, {"graph": PAIRS}),
+    ],
+)
+@pytest.mark.usefixtures("few_sampled_rounds")
+def test_runs_have_the_bits_and_reports_of_whole_frames(aggregation, sections):
+    sections |= {"model": {"hidden": [16]}, "device": {"cpu_hz": [1e9, 2e8, 5e8, 3e9]}}
+    experiment = experiment_of(
+        rounds=3, radio=IDEAL, aggregation={"kind": "gossip"} | aggregation, **sections
+    )
+    whole, found = rehearse(experiment), rehearse(in_buckets(experiment))
+    assert max(header.bucket for _, header, _ in found.said[0]) > 2
+    np.testing.assert_equal(found.parameters, whole.parameters)
+    assert without_bytes(found) == without_bytes(whole)
+
+
+def test_ranks_have_the_bits_of_other_transports():
+    sections = {"model": {"hidden": [200]}, "aggregation": {"kind": "gossip"}}
+    experiment = in_buckets(experiment_of(devices=3, rounds=2, radio=IDEAL, **sections), 2048)
+    expected = rehearse(experiment)
+    for kind, shares in (("gloo", True), ("gloo", False), ("nccl", True)):
+        assert_same(rehearse_over(kind, in_buckets(experiment, 2048, shares=shares)), expected)
+
+
+def live_with_fault(weights, lets_through):
+    """Run one round in buckets of 16 values; the frames of device 0 pass `lets_through`."""
+    ether = Ether(len(weights))
+    experiment = in_buckets(devices.experiment_of(Radio(kind="ideal"), devices=len(weights)))
+    ports = [Faulty(ether, 0, lets_through), *(Port(ether, n) for n in range(1, len(weights)))]
+    return live_together(ether, experiment, weights, 1, ports=ports), ether.wall_s
+
+
+def test_a_missing_bucket_counts_as_lost_packets_and_costs_no_timeout():
+    pasts, wall_s = live_with_fault(complete(2), lambda _, header: header.bucket != 3)
+    expected = (learned(0, 0) + learned(1, 0)) / 2
+    np.testing.assert_equal(pasts[0].x[0], expected)
+    expected[48:64] = learned(1, 0)[48:64]
+    np.testing.assert_equal(pasts[1].x[0], expected)
+    link = pasts[1].links[0][0]
+    assert (link.packets_lost, link.attempts, link.missing, wall_s) == (1, 1, "wall", 0)
+
+
+def test_only_a_device_that_falls_silent_between_two_buckets_is_given_up():
+    def until_third(_, header):
+        if header.bucket == 3:
+            raise Gone
+        return True
+
+    pasts, wall_s = live_with_fault(path(5), until_third)
+    assert [(n, k) for n in range(1, 5) for k, link in pasts[n].links[0].items() if link.missing] == [(1, 0)]
+    assert wall_s < 1.5 * LIVENESS_WALL_S
+    x = [learned(n, 0) for n in range(3)]
+    x[0][48:] = x[1][48:]
+    np.testing.assert_allclose(pasts[1].x[0], sum(x) / 3, atol=1e-6)
+
+
+@pytest.mark.parametrize("rule", ["weighted_mean", "median"])
+def test_packets_that_are_not_finite_are_left_out_as_in_whole_frames(rule):
+    def run(experiment):
+        ether = Ether(3)
+        three = [Device(experiment, complete(3), n, Port(ether, n)) for n in range(3)]
+        three[0].x[70] = np.inf
+        return ether.run({n: lambda one=one: one.live([0]) for n, one in enumerate(three)})[1]
+
+    experiment = devices.experiment_of(Radio(kind="ideal"), devices=3, rule=rule)
+    whole, found = run(experiment), run(in_buckets(experiment, 256))
+    np.testing.assert_allclose(found.x, whole.x, atol=1e-6)
+    assert found.links == whole.links
+    assert found.links[0][0].packets_not_finite == 1
+
+
+def test_only_whole_frames_end_at_4_gib():
+    assert frame_layout(experiment_of(radio=IDEAL, aggregation={"kind": "gossip"}), 2**31).num_values == 2**31
+    with pytest.raises(
+        BadInput, match=r'must be below 4,294,967,296; use buckets, as with radio.kind = "ideal"'
+    ):
+        frame_layout(experiment_of(), 2**31)
