@@ -17,9 +17,9 @@ from node.aggregation.aggregator import Outcome
 from node.aggregation.mixing import mixing_step
 from node.aggregation.programs import Program, ProgramRunner, Wait
 from node.host.stopwatch import Stopwatch
-from node.peers.buckets import WINDOW, BucketFrames, unpack_values
 from node.peers.frame_filter import SCHEDULED, Frame, PartFormat
 from node.peers.neighbours import Stamp
+from node.radio.buckets import WINDOW, BucketFrames, unpack_values
 from node.radio.link_layer import LinkLayer
 from node.radio.packets import finite, is_finite, rounding_stream
 from node.transport.payloads import SendBuffer

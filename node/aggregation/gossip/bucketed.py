@@ -18,9 +18,9 @@ from node.aggregation.gossip.gossip import Encoded
 from node.aggregation.mixing import WeightedSum, mixing_step
 from node.host.checkpoint import State
 from node.host.stopwatch import Stopwatch
-from node.peers.buckets import WINDOW, BucketFrames, unpack_values
 from node.peers.frame_filter import Frame, FrameStatus
 from node.peers.neighbours import Stamp
+from node.radio.buckets import WINDOW, BucketFrames, unpack_values
 from node.radio.link_layer import LinkLayer
 from node.radio.packets import finite, is_finite, rounding_stream
 from node.transport.payloads import MAX_BUCKETS_IN_FLIGHT, SendBuffer

@@ -14,9 +14,9 @@ import torch
 
 from node.aggregation.programs import Program
 from node.aggregation.server.phases import Broadcast, Gather, Overwrite, Round, RoundPhase, Upload
-from node.peers.buckets import WINDOW, BucketFrames, unpack_values
 from node.peers.frame_filter import Frame, PartFormat
 from node.peers.neighbours import Stamp
+from node.radio.buckets import WINDOW, BucketFrames, unpack_values
 from node.radio.packets import finite, is_finite, rounding_stream, spans
 from protocol.wire.codecs.codec import Chunk
 from protocol.wire.frame import Kind
