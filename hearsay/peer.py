@@ -57,6 +57,10 @@ class Peer:
         """Number of this device, counted from 0."""
         self.num_devices = 1
         """Number of devices in the run."""
+        self.rank = 0
+        """Number of this process within its device, which has several with DDP or FSDP2."""
+        self.num_ranks = 1
+        """Number of processes of this device."""
         self._rounds: ScriptRounds | None = None
         self._stack = ExitStack()
         self._exit_code, self._pid = 0, os.getpid()
@@ -271,6 +275,7 @@ def join(
 
     Args:
         model: The model whose trained parameters are averaged, or a list or dict of modules and parameters.
+            If it is in DDP or FSDP2 under torchrun, the ranks of its process group are one device.
         optimiser: Its optimiser, or a list of optimisers. Drift corrections need it.
         file: An experiment file or an invitation. It is not read under `hearsay launch`.
         score: The metric of `Peer.log` that tables and curves show.
@@ -290,7 +295,12 @@ def join(
     with explained():
         with _without_collections():
             opened = _find_run(
-                None if file is None else Path(file), terminated, folder, secret, insecure=insecure
+                None if file is None else Path(file),
+                terminated,
+                folder,
+                secret,
+                insecure=insecure,
+                model=model,
             )
             if opened is None:
                 peer._local_steps = _local_steps_in(Path(file)) if file else LOCAL_STEPS
@@ -308,6 +318,7 @@ def join(
             )
             peer._stack = stack.pop_all()
     peer.device, peer.num_devices = session.welcome.device, session.welcome.experiment.devices
+    peer.rank, peer.num_ranks = peer._rounds.group.rank, peer._rounds.group.size
     peer._local_steps = session.welcome.experiment.training.nominal_local_steps
     peer._is_site, peer._has_coordinator = session.place.is_site, session.coordinator is not None
     if peer._is_site:
@@ -323,6 +334,7 @@ def _find_run(
     secret: str | os.PathLike[str] | None,
     *,
     insecure: bool,
+    model: object,
 ) -> AbstractContextManager[Session[Supervisor]] | None:
     """Return the run that this process is started for; None if it runs alone."""
     if arguments := os.environ.get(NODE_VARIABLE):
@@ -367,7 +379,7 @@ def _find_run(
         from hearsay.standalone.ranks import among_ranks
 
         folder, secret = (Path(one) if one else None for one in (folder, secret))
-        return among_ranks(file, terminated, folder=folder, secret=secret, insecure=insecure)
+        return among_ranks(file, terminated, folder=folder, secret=secret, insecure=insecure, model=model)
     if has_other_ranks():
         raise BadInput("hearsay.join: several ranks need an experiment file; pass it as the third argument")
     if file is not None:

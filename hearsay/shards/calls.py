@@ -18,7 +18,8 @@ def shard(
     """Return this device's part of a data set that all devices have in the same order.
 
     The parts are disjoint, and have the indices that the built-in trainer would use. The call works before
-    and after `join`. If the script runs alone, it returns `dataset` itself.
+    and after `join`. If the script runs alone, it returns `dataset` itself. The ranks of a device in DDP or
+    FSDP2 get equally many samples of its part.
 
     Args:
         dataset: A tensor, array, list, data frame or Hugging Face data set, which keeps its type; a map-style
@@ -43,7 +44,7 @@ def shard(
 
 
 def device_seed(seed: int = 0, *, file: str | os.PathLike[str] | None = None) -> int:
-    """Return a 32-bit seed that depends on the device and on the experiment's `seed`.
+    """Return a 32-bit seed that depends on the device, its rank, and the experiment's `seed`.
 
     Use it for batches, dropout and noise, but not to shuffle or split the data before `shard`.
 
@@ -56,4 +57,5 @@ def device_seed(seed: int = 0, *, file: str | os.PathLike[str] | None = None) ->
             return seed
     from protocol.random_streams import Purpose, sub_seed
 
-    return (int(seed) + sub_seed(position.sharding.seed, Purpose.BATCHES, a=position.device)) % 2**32
+    number = position.device + position.rank * position.sharding.devices
+    return (int(seed) + sub_seed(position.sharding.seed, Purpose.BATCHES, a=number)) % 2**32

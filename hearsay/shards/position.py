@@ -41,7 +41,16 @@ def _before_join(caller: str, file: Path | None) -> Position | None:
             return Position(found.device, Sharding.of(read_contents(found, invitation)[0]))
         return Position(found.device, ask_for_sharding(found, CONNECT_WALL_S))
     from hearsay.standalone.ranks import find_ranks, read_for_ranks
+    from protocol.experiment.files.toml_text import read_toml
 
     among = find_ranks().among
-    size = among.world_size
-    return Position(among.rank, Sharding.of(read_for_ranks(file, size)) if file else Sharding(devices=size))
+    if file is None:
+        return Position(among.rank, Sharding(devices=among.world_size))
+    if (joined := shard_record().joined) and joined.num_ranks > 1:
+        return joined._replace(sharding=Sharding.of(read_for_ranks(file, among.world_size, joined.num_ranks)))
+    devices = read_toml(file).get("devices")
+    num_ranks = 1
+    if isinstance(devices, int) and devices > 1 and among.world_size % devices == 0:
+        num_ranks = among.world_size // devices  # `join` checks these groups
+    device, rank = divmod(among.rank, num_ranks)
+    return Position(device, Sharding.of(read_for_ranks(file, among.world_size, num_ranks)), rank, num_ranks)

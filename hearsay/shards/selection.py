@@ -66,10 +66,18 @@ class Selection:
         device, size, devices = self.position.device, len(dataset), self.position.sharding.devices
         if self.labels is not None or self.groups is not None or size < devices:
             raise BadInput(f"hearsay.shard: contiguous=True needs {devices} samples, and no labels or groups")
-        return slice(device * size // devices, (device + 1) * size // devices)
+        own = range(device * size // devices, (device + 1) * size // devices)
+        length, rank = self._per_rank(len(own)), self.position.rank
+        return slice(own.start + rank * length, own.start + (rank + 1) * length)
+
+    def _per_rank(self, num_samples: int) -> int:
+        """Return the same length for all ranks of the device, since they take each step together."""
+        if 0 < num_samples < (num_ranks := self.position.num_ranks):
+            raise BadInput(f"hearsay.shard: {num_ranks} ranks cannot share {num_samples} samples; add some")
+        return num_samples // num_ranks
 
     def _indices(self, dataset: Sized) -> Indices:
-        device, sharding = self.position
+        device, sharding, rank, num_ranks = self.position
         data, classes, groups = sharding.data, np.zeros(len(dataset), np.int64), None
         if data.partition in ("dirichlet", "shards") and self.labels is not None:
             classes = _numbered(dataset, self.labels, "labels")
@@ -81,14 +89,15 @@ class Selection:
         if data == Data():  # the samples may be a few files
             data = Data(min_samples_per_device=1)
         shard_record().has_partitioned |= data.partition != "iid"
-        return partition(classes, sharding.devices, data, seed=sharding.seed, groups=groups)[device]
+        own = partition(classes, sharding.devices, data, seed=sharding.seed, groups=groups)[device]
+        return own[rank::num_ranks][: self._per_rank(len(own))]
 
     def _of_stream(self, dataset: Any) -> object:  # noqa: ANN401
         is_labelled = self.labels is not None or self.groups is not None
         if self.contiguous or (is_labelled and self.position.sharding.data.partition != "iid"):
             raise BadInput("hearsay.shard: an iterable data set has only IID parts; pass list(dataset)")
-        device, sharding = self.position
-        is_own = partial(_is_own, device, sharding.devices, sharding.seed)
+        device, sharding, rank, num_ranks = self.position
+        is_own = partial(_is_own, device * num_ranks + rank, sharding.devices * num_ranks, sharding.seed)
         if _is_hugging_face(dataset, "IterableDataset"):
             return dataset.filter(is_own, with_indices=True)
         stream = _Stream(dataset, is_own)

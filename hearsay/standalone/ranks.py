@@ -27,6 +27,7 @@ from hearsay.standalone.supervisor import Standalone
 from node.connecting import Session
 from node.host.addresses import own_address
 from node.host.process_info import ProcessInfo, TorchrunEnv, torchrun
+from node.script.group import find_group, require_separable
 from node.transport.process_group import launcher_store
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
@@ -38,6 +39,7 @@ from protocol.host.network.connections import new_key_pair
 from protocol.host.network.keys import MIN_SECRET_BYTES, Key, read_secret
 from protocol.host.storage.files import lock
 from protocol.host.storage.user_folders import state_folder
+from protocol.stored.rank import run_of_rank
 from protocol.wire.messages.base import PROTOCOL_VERSION
 from protocol.wire.presence import Introduction, Versioned
 
@@ -52,6 +54,8 @@ class _Arrival(Versioned):
     run_id: Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$")]
     """That of rank 0 counts; it names a folder."""
     host: str
+    group: tuple[int, ...]
+    """The ranks of its device."""
 
 
 class _Contact(BaseModel):
@@ -93,15 +97,24 @@ def find_ranks() -> Ranks:
 
 @contextmanager
 def among_ranks(
-    file: Path, terminated: Event, *, folder: Path | None, secret: Path | None, insecure: bool
+    file: Path,
+    terminated: Event,
+    *,
+    folder: Path | None,
+    secret: Path | None,
+    insecure: bool,
+    model: object = None,
 ) -> Iterator[Session[Standalone]]:
     """Find the other ranks, and open a session with them; raises BadInput, RunError or Terminated.
 
-    folder: takes a new folder of this run, with one for each rank; None: runs.
+    folder: takes a new folder of this run, with one for each rank; None: runs. model: that of `join`.
     """
     ranks = find_ranks()
     rank, world_size = ranks.among.rank, ranks.among.world_size
-    experiment = read_for_ranks(file, world_size)
+    group = find_group(model, is_among_ranks=True)
+    experiment = read_for_ranks(file, world_size, group.size)
+    if group.size > 1:
+        require_separable(experiment)
     key = _find_secret(ranks, experiment, secret, insecure=insecure)
     wait_wall_s = experiment.runtime.join_wall_s
     if rank == 0 or "TORCHELASTIC_RUN_ID" not in os.environ:  # then even the store waits for rank 0
@@ -109,24 +122,26 @@ def among_ranks(
     with _store_errors(ranks):
         store = launcher_store(timedelta(seconds=wait_wall_s))
         rendezvous = Rendezvous(store, rank, world_size, key, wait_wall_s, terminated)
-        run_id, host = _meet(rendezvous, ranks, experiment)
+        run_id, host, groups = _meet(rendezvous, ranks, experiment, group.ranks or (rank,))
+    partners = [one[group.rank] for one in groups]
+    device = partners.index(rank)
     parent = (folder or Path("runs")) / run_id
-    own = parent.absolute() / f"device-{rank}"
+    own = parent.absolute() / (f"device-{device}" + f"-rank-{group.rank}" * (group.size > 1))
 
     def directory(contact: Contact) -> dict[int, Contact]:
         with _store_errors(ranks):
             record = _Contact(address=contact.address, public_key=contact.public_key)
             found = _exchange(rendezvous, "contact", record)
-        return {device: Contact(one.address, one.public_key) for device, one in enumerate(found)}
+        return {n: Contact(found[one].address, found[one].public_key) for n, one in enumerate(partners)}
 
     setup = Setup(
         experiment=experiment,
-        run_id=run_id,
-        device=rank,
+        run_id=run_of_rank(run_id, group.rank),
+        device=device,
         key=None if key is None else new_key_pair(),
         directory=directory,
         place=ProcessInfo(host, ranks.among, folder=own, has_read_experiment=True),
-        on_ready=partial(_compare, rendezvous, ranks),
+        on_ready=partial(_compare, rendezvous, ranks, partners),
         terminated=terminated,
     )
     try:
@@ -142,19 +157,20 @@ def among_ranks(
             sys.stderr.write(f"hearsay: the ranks' folders are in {parent}; {copy}merge them: {command}\n")
 
 
-def read_for_ranks(file: Path, world_size: int) -> Experiment:
-    """Return the experiment of a file with a device for each rank; raises BadInput."""
+def read_for_ranks(file: Path, world_size: int, group_size: int = 1) -> Experiment:
+    """Return the experiment of a file with a device for each group of ranks; raises BadInput."""
+    devices = world_size // group_size
     if "devices" in read_toml(file):
         experiment = load_for_script(file)
     else:
         try:
-            experiment = load_for_script(file, [f"devices={world_size}"])
+            experiment = load_for_script(file, [f"devices={devices}"])
         except BadInput as error:
             raise BadInput(str(error).replace(" with --set", f" with {world_size} ranks", 1)) from error
-    if experiment.devices != world_size:
+    if experiment.devices != devices:
         raise BadInput(
             f"{file}: devices = {experiment.devices}, but the world size is {world_size}; leave devices "
-            f"out, or start {experiment.devices} ranks"
+            f"out, or start {experiment.devices * group_size} ranks"
         )
     require_standalone(experiment)
     return experiment
@@ -206,11 +222,13 @@ def _version() -> str:
     return f"{version('hearsay')}, protocol {PROTOCOL_VERSION}"
 
 
-def _meet(rendezvous: Rendezvous, ranks: Ranks, experiment: Experiment) -> tuple[str, str]:
-    """Wait for all ranks; return the name of the run, and the address at which they reach this host."""
+def _meet(
+    rendezvous: Rendezvous, ranks: Ranks, experiment: Experiment, group: tuple[int, ...]
+) -> tuple[str, str, list[tuple[int, ...]]]:
+    """Wait for all ranks; return the name of the run, the address of this host, and all groups."""
     here = _version()
     host = LOOPBACK if ranks.are_on_one_host else own_address(ranks.master)
-    own = _Arrival(version=here, run_id=new_run_id(experiment), host=host)
+    own = _Arrival(version=here, run_id=new_run_id(experiment), host=host, group=group)
     records = rendezvous.meet(own.model_dump_json().encode())
     for rank, found in enumerate(_parsed(records, Versioned)):
         if found.version != here:
@@ -219,18 +237,21 @@ def _meet(rendezvous: Rendezvous, ranks: Ranks, experiment: Experiment) -> tuple
                 f"release on all hosts"
             )
     arrivals = _parsed(records, _Arrival)
+    groups = sorted({one.group for one in arrivals})
+    if len(groups) * len(group) != len(arrivals) or len(set(map(len, groups))) > 1:
+        raise BadInput(f"hearsay.join: the models have the ranks {groups}; use separate groups of equal size")
     # On the store's own host, its name may resolve to a loopback address.
     other = next((one.host for one in arrivals if not is_local(one.host)), None)
-    return arrivals[0].run_id, own_address(other) if other and is_local(host) else host
+    return arrivals[0].run_id, own_address(other) if other and is_local(host) else host, groups
 
 
-def _compare(rendezvous: Rendezvous, ranks: Ranks, own: Introduction) -> None:
+def _compare(rendezvous: Rendezvous, ranks: Ranks, partners: list[int], own: Introduction) -> None:
     """Raise BadInput on every rank if any two differ in settings or model, neighbours or not."""
     with _store_errors(ranks):
         introductions = _exchange(rendezvous, "ready", own)
-    for rank, other in enumerate(introductions):
-        if line := find_difference(own, other, rank):
-            raise BadInput(f"hearsay.join on device {rendezvous.rank}: {line}")
+    for device, rank in enumerate(partners):
+        if line := find_difference(own, introductions[rank], device):
+            raise BadInput(f"hearsay.join on device {partners.index(rendezvous.rank)}: {line}")
 
 
 def _exchange(rendezvous: Rendezvous, step: str, own: Record) -> list[Record]:

@@ -63,11 +63,11 @@ class Upload:
     def feed(self, header: Header) -> None:
         """Note the signal of a receiver; one that offers a model has one."""
         wanted = self.requests[header.sender]
+        is_new = header.bucket < self.model.num_buckets and header.bucket not in wanted
         if header.attempt in (Signal.DONE, Signal.OFFER):
             del self.requests[header.sender]
-        elif (header.attempt, header.round) == (Signal.REQUEST, self.round):
-            if header.bucket < self.model.num_buckets and header.bucket not in wanted:
-                wanted.append(header.bucket)
+        elif is_new and (header.attempt, header.round) == (Signal.REQUEST, self.round):
+            wanted.append(header.bucket)
 
     def send(self) -> None:
         """Send the requested buckets, as far as the queues take them."""

@@ -4,7 +4,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from threading import Event
+from typing import Any
 
 import torch
 
@@ -12,10 +14,13 @@ from node.connecting import Session
 from node.control.control import Leave, as_failed
 from node.control.supervisor import Supervisor
 from node.custom_components import try_averaging_parts, with_custom_components_from_disk
+from node.learning.model.roles import named_tensors
 from node.life_cycle import has_returned, require_exchange, take_part
 from node.records.outputs import save_parameters
 from node.script.checks.checks import Checks
 from node.script.costs import StepCosts
+from node.script.group import Group, find_group
+from node.script.local_shards import is_sharded
 from node.script.model import ScriptModel, adopt
 from node.script.optimiser_state import OptimiserState
 from node.script.optimisers import describe, unwrap, with_wrappers
@@ -27,6 +32,7 @@ from protocol.experiment.cycles import with_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.script_optimiser import ScriptOptimiser, with_optimiser
 from protocol.experiment.sharding import Sharding
+from protocol.stored.rank import RANK, Rank
 from protocol.wire.messages.from_coordinator import Start
 from protocol.wire.messages.from_device import Failed, Score
 
@@ -82,18 +88,29 @@ def _run_script(
     experiment, optimisers = welcome.experiment, unwrap(optimiser)
     try_averaging_parts(experiment)
     state = OptimiserState(with_wrappers(optimiser), state_keys)
-    own_optimiser, model = describe(optimisers), adopt(module, experiment.model, state)
+    group = find_group(module, is_among_ranks=place.has_read_experiment and place.torchrun is not None)
+    kind = ScriptModel
+    if group.is_sharded:  # importing FSDP takes a second
+        from node.script.sharded_model import ShardedModel
+
+        kind = ShardedModel
+    own_optimiser, model = describe(optimisers), adopt(module, experiment.model, state, kind)
+    if group.is_sharded and not all(group.gather(len(model.parameters))):
+        raise BadInput(
+            f"hearsay.join: the model has too few rows for {group.size} shards; use smaller groups"
+        )
     with_optimiser(experiment, own_optimiser)  # refuses before any other device depends on this one
     if experiment.transport.kind == "nccl":
         _select_gpu(model)
     size = checked_size(experiment, num_samples, has_state=bool(state.keys))
+    size = size if num_samples is None else round(sum(group.gather(size)))
     weight = partial(device_weight, experiment, welcome.device)
-    shard_record().confirm(Position(welcome.device, Sharding.of(experiment)))
+    shard_record().confirm(Position(welcome.device, Sharding.of(experiment), group.rank, group.size))
     life_cycle = take_part(
         replace(session, welcome=welcome),
         model,
         model.layout_hash,
-        partial(_as_agreed, model=model, own=own_optimiser),
+        partial(_as_agreed, model=model, own=own_optimiser, group=group),
         weight=weight,
         num_samples=size,
         score=score,
@@ -104,12 +121,16 @@ def _run_script(
     with ExitStack() as stack:
         with plain_torch():
             participant = stack.enter_context(life_cycle)
+            if group.size > 1 and place.folder:
+                _record_rank(place.folder, group, model)
             experiment, averager = participant.welcome.experiment, participant.averager
             first_round = participant.resume()
             participant.find_routes(first_round)
             reporter = participant.create_reporter()
-            checks = Checks(experiment, model, with_wrappers(optimiser), welcome.device)
-        costs = StepCosts(welcome.experiment, model.module)
+            checks = Checks(
+                experiment, model, with_wrappers(optimiser), welcome.device, is_group=bool(group.ranks)
+            )
+        costs = StepCosts(welcome.experiment, model.joined)
         stack.callback(costs.stop)
         rounds = ScriptRounds(
             experiment,
@@ -119,6 +140,7 @@ def _run_script(
             reporter,
             checks,
             costs=costs,
+            group=group,
             weight=weight(participant.start),
         )
         if not place.is_site:  # a site stores its model once, with the final score
@@ -152,6 +174,19 @@ def _run_script(
         raise ending
 
 
+def _record_rank(folder: Path, group: Group, model: ScriptModel) -> None:
+    """Store what `hearsay report` needs to join the folders of a device."""
+    tensors: dict[str, Any] = named_tensors(model.joined)
+    averaged = model.roles.shared + model.roles.parameters * len(model.optimiser_state.keys)
+    record = Rank(
+        rank=group.rank,
+        num_ranks=group.size,
+        num_parameters=sum(tensors[name].numel() for name in averaged),
+        shard_dims={name: one.placements[0].dim for name, one in tensors.items() if is_sharded(one)},
+    )
+    (folder / RANK).write_text(record.model_dump_json(), encoding="utf-8")
+
+
 def _select_gpu(model: ScriptModel) -> None:
     """Make the model's GPU the current one, through which nccl sends; raises BadInput if it has none."""
     if not model.x.is_cuda:
@@ -162,7 +197,9 @@ def _select_gpu(model: ScriptModel) -> None:
     torch.cuda.set_device(model.x.device.index)
 
 
-def _as_agreed(experiment: Experiment, start: Start, model: ScriptModel, own: ScriptOptimiser) -> Experiment:
+def _as_agreed(
+    experiment: Experiment, start: Start, model: ScriptModel, own: ScriptOptimiser, group: Group
+) -> Experiment:
     """Return the experiment for the optimiser of all devices; raises BadInput if this one does not fit."""
     agreed = start.optimiser or own
     # With `auto`, all plan without computing, as the coordinator does: no step has been counted yet.
@@ -173,7 +210,7 @@ def _as_agreed(experiment: Experiment, start: Start, model: ScriptModel, own: Sc
             f"use the optimiser of the other devices"
         )
     if start.handover:
-        model.saves_frozen = start.handover.frozen_hash is None
+        model.saves_frozen = any(group.gather(start.handover.frozen_hash is None))
         if start.handover.frozen_hash not in (None, model.frozen.hash):
             raise BadInput(
                 "hearsay.join: the frozen weights differ from those of the other devices; load the same "

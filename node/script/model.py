@@ -29,7 +29,11 @@ class ScriptModel(FlatModel):
     after it. So are averaged entries of the optimiser's state, which count as running statistics.
     """
 
+    moves_tensors = True
+
     def __init__(self, module: nn.Module, roles: Roles, optimiser_state: OptimiserState) -> None:
+        self.joined = module
+        """The module that the script calls."""
         self.roles, self.optimiser_state, tensors = roles, optimiser_state, named_tensors(module)
         self._entries = {
             f"{name}.{key}": (number, key)
@@ -75,7 +79,13 @@ class ScriptModel(FlatModel):
                     f"{name}: its shape has changed to {list(tensor.shape)}; resize it before hearsay.join"
                 )
             view.copy_(tensor.detach())
-            if tensor.dtype == view.dtype and tensor.is_cpu and view.is_cpu and _has_strides(tensor, view):
+            if (
+                self.moves_tensors
+                and tensor.dtype == view.dtype
+                and tensor.is_cpu
+                and view.is_cpu
+                and _has_strides(tensor, view)
+            ):
                 # A storage of its own: safetensors refuses parts of one, and torch.save writes all of it.
                 tensor.data = torch.from_numpy(view.numpy())
                 if (freed_bytes := freed_bytes + view.nbytes) > BUCKET_BYTES:
@@ -152,15 +162,15 @@ def _as_module(module: object, name: str = "the model") -> nn.Module:
     module = getattr(module, "_orig_mod", module)  # of torch.compile, which prefixes all names
     if not isinstance(module, nn.Module):
         raise BadInput(f"hearsay.join: {name} is a {type(module).__name__}; pass a torch.nn.Module")
-    if isinstance(module, DistributedDataParallel):
-        raise BadInput(
-            f"hearsay.join: {name} is a DistributedDataParallel, which already averages gradients; "
-            "remove the wrapper, and train the module itself"
-        )
-    return module
+    return _as_module(module.module) if isinstance(module, DistributedDataParallel) else module
 
 
-def adopt(given: object, settings: Model, optimiser_state: OptimiserState | None = None) -> ScriptModel:
+def adopt(
+    given: object,
+    settings: Model,
+    optimiser_state: OptimiserState | None = None,
+    kind: type[ScriptModel] = ScriptModel,
+) -> ScriptModel:
     """Return the flat model of a script's modules, in whatever mode; raises BadInput if they have none."""
     module = _as_module(given)
     tensors = named_tensors(module)
@@ -184,7 +194,7 @@ def adopt(given: object, settings: Model, optimiser_state: OptimiserState | None
             f"hearsay.join: {wrong[0]} has the type {tensors[wrong[0]].dtype}, which cannot be averaged; use "
             f"real numbers, or name it in model.local"
         )
-    return ScriptModel(module, roles, optimiser_state or OptimiserState())
+    return kind(module, roles, optimiser_state or OptimiserState())
 
 
 def _has_strides(tensor: torch.Tensor, view: torch.Tensor) -> bool:

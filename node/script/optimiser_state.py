@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import torch
 
+from node.script.local_shards import local_shard, whole_of
 from protocol.errors import BadInput
 
 WEIGHTS = ("z", "slow_buffer", "slow_param", "slow_params", "cached_params", "lookahead_slow_buff")
@@ -26,7 +27,7 @@ class OptimiserState:
 
     def of(self, parameter: torch.Tensor) -> Iterator[Mapping[str, object]]:
         """Yield each optimiser's state for a parameter."""
-        return (getattr(one, "state", {}).get(parameter, {}) for one in self._optimisers)
+        return (getattr(one, "state", {}).get(whole_of(parameter), {}) for one in self._optimisers)
 
     def entry(self, parameter: torch.Tensor, key: str) -> torch.Tensor | None:
         """Return an entry if it exists yet; raises BadInput if it cannot be averaged."""
@@ -34,7 +35,7 @@ class OptimiserState:
         if not found:
             return None
         self.unseen.discard(key)
-        one, *others = found.values()
+        one, *others = map(local_shard, found.values())
         if others or not (torch.is_tensor(one) and one.is_floating_point() and one.shape == parameter.shape):
             raise BadInput(
                 f"hearsay.join: optimiser_state: {key!r} is not one float tensor with the shape of its "

@@ -10,6 +10,7 @@ from torch.optim import SGD, Optimizer
 
 from node.learning.gradients import dense_gradient
 from node.learning.model.flat_model import FlatModel
+from node.script.local_shards import local_shard
 from protocol.errors import BadInput
 from protocol.experiment.script_optimiser import ScriptOptimiser
 
@@ -112,15 +113,17 @@ class BiasHook:
             factor = self._rate / rate if self._rate and rate > self._rate else 1.0
             factor *= 1.0 if loss_scale is None else float(loss_scale)
             for p in dict.fromkeys(group["params"]):  # tied weights may be listed twice
-                if (part := self._part_for(p)) is not None and p.requires_grad:
+                if (part := self._part_for(local_shard(p))) is not None and p.requires_grad:
                     if (gradient := p.grad) is None or gradient.is_sparse:
                         gradient = p.grad = dense_gradient(p)
-                    gradient.add_(part if part.device == p.device else part.to(p.device), alpha=factor)
+                    local_shard(gradient).add_(
+                        part if part.device == p.device else part.to(p.device), alpha=factor
+                    )
 
     def _part_for(self, p: torch.Tensor) -> torch.Tensor | None:
         if p not in self._parts:  # the bias is new, or the script has replaced a parameter
             assert self._bias is not None
             groups = (group for optimiser in self._optimisers for group in optimiser.param_groups)
-            self._parts = {one: None for group in groups for one in group["params"]}
+            self._parts = {local_shard(one): None for group in groups for one in group["params"]}
             self._parts.update(self._model.split(self._bias))
         return self._parts[p]

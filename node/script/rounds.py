@@ -23,12 +23,13 @@ from node.records.outputs import LocalUpdate, PendingReport, Reporter
 from node.script.calls import ScriptCalls, require_exact_average
 from node.script.checks.checks import Checks
 from node.script.costs import StepCosts
+from node.script.group import Group
 from node.script.keeper import Keeper
 from node.script.model import ScriptModel
 from node.script.optimisers import BiasHook
 from node.script.snapshot import snapshot
 from node.transport.transport import PeerLost
-from protocol.errors import BadInput
+from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
 from protocol.host.progress import on_progress
@@ -65,9 +66,12 @@ class ScriptRounds:
         *,
         costs: StepCosts,
         weight: float,
+        group: Group,
     ) -> None:
         """weight: the factor of the device's updates, as in `Trainer.local_sgd`."""
-        self._costs, self._weight = costs, weight
+        self._costs, self._weight, self.group = costs, weight, group
+        self._mixed = 0
+        """In a group, a hash of the neighbours that each round so far has mixed."""
         self._experiment, self._averager, self._model, self._reporter = experiment, averager, model, reporter
         self._num_steps = experiment.training.nominal_local_steps
         self._has_bias = experiment.correction != "none" or experiment.aggregation.method != "mixing"
@@ -137,7 +141,16 @@ class ScriptRounds:
             # Neighbours that have stopped waiting for this device are ahead; it follows without steps.
             while self._averager.peers.can_catch_up(self.rounds_done):
                 self._end_round(None)
+        self._compare_ranks()
         return True
+
+    def _compare_ranks(self) -> None:
+        """Raise RunError if a fault has left the ranks of this device with parts of different averages."""
+        if len(set(self.group.gather(self._mixed))) > 1:
+            raise RunError(
+                f"the ranks of device {self._averager.peers.device} have mixed different neighbours; "
+                "make the same calls on all ranks, and raise runtime.liveness_wall_s if one was stalled"
+            )
 
     def log(self, metrics: Mapping[str, object]) -> None:
         """Add metrics to the last finished round, or else to the first; raises BadInput."""
@@ -160,9 +173,12 @@ class ScriptRounds:
             if self._steps.number:
                 self._end_steps()
             self._calls.call(Call.EXACT if exact else Call.AVERAGE)
+        self._compare_ranks()
 
     def mean(self, value: float) -> float:
         """Return the mean of a number over all devices."""
+        first, *others = self.group.gather(value)
+        value = sum(others, first) / (1 + len(others))
         with self._keeper, self._heartbeats, plain_torch():
             self._calls.announce(Activity.COLLECTIVE)
             return self._calls.call(Call.MEAN, value)
@@ -170,14 +186,17 @@ class ScriptRounds:
     def close(self) -> None:
         """End an unfinished round, and take part in the closing rounds and the calls of other devices."""
         aggregation, peers, reducer = self._experiment.aggregation, self._averager.peers, self._calls.reducer
+        if self._closed_at == self.rounds_done and not self._steps.number:
+            self._keeper.check()
+            return
+        with plain_torch():
+            has_chosen = any(self.group.gather(any(self._checks.find_other_weights())))
         with self._keeper, self._heartbeats, plain_torch():
-            if self._closed_at == self.rounds_done and not self._steps.number:
-                return
             stays = self._steps.number or aggregation.final_average
             self._calls.announce(Activity.COLLECTIVE if stays else Activity.FINISHED)
             if reducer.activity is Activity.FINISHED and aggregation.staleness_rounds:
                 return  # the neighbours' rounds depend on the simulated time at which it leaves
-            if any(self._checks.find_other_weights()):
+            if has_chosen:
                 self._model.gather_()
                 self._chosen, self._scores = self._model.x.clone(), self._checks.end(is_stopped=False)
             elif self._steps.number and all(map(peers.is_gone, peers.neighbours)):
@@ -190,6 +209,7 @@ class ScriptRounds:
                 if aggregation.final_average or reducer.position.round > self.rounds_done:
                     raise
             self._closed_at = self.rounds_done
+        self._compare_ranks()
 
     def end_training(self) -> None:
         """Leave the neighbours and fix the final model; the last report still waits for metrics."""
@@ -243,7 +263,7 @@ class ScriptRounds:
             "costs": self._costs.state_dict(),
             "parts": {name: part.state_dict() for name, part in self._averager.stateful_parts.items()},
         }
-        return plain_state(state)
+        return plain_state(state | ({"shard": self.group.rank} if self.group.is_sharded else {}))
 
     def load_state_dict(self, plain: Mapping[str, Any]) -> None:
         """Continue from such a state; raises BadInput for one that does not fit."""
@@ -301,6 +321,11 @@ class ScriptRounds:
             raise BadInput(
                 f"{where}: this is not the state of a peer; pass the result of peer.state_dict()"
             ) from error
+        if state.get("shard", self.group.rank) != self.group.rank:
+            raise BadInput(
+                f"{where}: rank {self.group.rank} got the shard of rank {state['shard']}; save "
+                "one state for each peer.device and peer.rank"
+            )
         if layout_hash != self._model.layout_hash:
             raise BadInput(f"{where}: the state belongs to a model with different tensors; use that model")
         if changed := [key for key, value in self._state_settings.items() if settings.get(key) != value]:
@@ -408,6 +433,9 @@ class ScriptRounds:
             self.rounds_done, learned, outcome, averager.faults_met, is_last=False
         )
         self.rounds_done += 1
+        if self.group.size > 1:
+            senders = frozenset(sender for _, sender, _ in self._pending.build({}).sources or ())
+            self._mixed = hash((self._mixed, self.rounds_done, senders)) % 2**52
         if steps_hash := self._checks.after_exchange(self._pending.build):
             self._findings["steps_hash"] = steps_hash
         self._begin_round()

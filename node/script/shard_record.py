@@ -16,6 +16,9 @@ class Position(NamedTuple):
 
     device: int
     sharding: "Sharding"
+    rank: int = 0
+    num_ranks: int = 1
+    """Of the device, which splits its part among them."""
 
 
 @dataclass
@@ -31,6 +34,12 @@ class ShardRecord:
         """Note the run that the script joins; raises BadInput if a call has assumed another."""
         assumed, self.assumed, self.joined = self.assumed, set(), None
         if wrong := [name for name, one in assumed if one != position]:
+            if position.num_ranks > 1:
+                raise BadInput(
+                    f"{min(wrong)}: was called before the groups of ranks were known; call it after "
+                    f"hearsay.join, or pass file=... with devices = {position.sharding.devices} if each "
+                    "group has consecutive ranks"
+                )
             raise BadInput(
                 f"{min(wrong)}: was called without the devices, seed and partition of this run; pass it the "
                 "file of hearsay.join, as file=..., or call it after hearsay.join"

@@ -2,7 +2,6 @@
 
 import json
 import re
-import subprocess
 import sys
 
 import pytest
@@ -10,7 +9,7 @@ import pytest
 import hearsay
 from tests.support import ROOT
 from tests.support.rank_script import STEPS, steps_of
-from tests.support.runs import RUN_WALL_S, end_session
+from tests.support.torchrun import finish
 
 pytestmark = [pytest.mark.long, pytest.mark.processes]
 SCRIPT = str(ROOT / "tests" / "support" / "rank_script.py")
@@ -25,23 +24,6 @@ FILES = {
     for variant, text in VARIANTS.items()
     for kind, over in (("gloo", GLOO), ("zmq", ""))
 }
-
-
-def finish(command, folder):
-    process = subprocess.Popen(
-        [sys.executable, "-m", *command],
-        cwd=folder,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        start_new_session=True,
-    )
-    try:
-        output, _ = process.communicate(timeout=4 * RUN_WALL_S)
-    finally:
-        end_session(process)
-    assert process.returncode == 0, output
-    return output
 
 
 def weights(folder, name, when):

@@ -2,8 +2,29 @@
 
 import re
 import shlex
+import subprocess
+import sys
 
 import pytest
+
+from tests.support.runs import RUN_WALL_S, end_session
+
+
+def finish(command, folder):
+    process = subprocess.Popen(
+        [sys.executable, "-m", *command],
+        cwd=folder,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        start_new_session=True,
+    )
+    try:
+        output, _ = process.communicate(timeout=4 * RUN_WALL_S)
+    finally:
+        end_session(process)
+    assert process.returncode == 0, output
+    return output
 
 
 def where(run):

@@ -15,6 +15,7 @@ from coordinator.results.log.event_log import EventLog
 from coordinator.results.log.parts import EVENTS, PARTS
 from coordinator.results.outcome import read_outcome
 from coordinator.results.sites.log_format import PROCESS_FILES
+from coordinator.results.sites.ranks import join_shards
 from coordinator.results.sites.reader import COPY_AGAIN, SiteRecord, find_sites, read_sites
 from coordinator.results.sites.replay import Replay
 from coordinator.results.summary.validity import late_warnings
@@ -23,6 +24,7 @@ from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.storage.files import lock, temporary_path
 from protocol.host.storage.run_files import EXPERIMENT, SAMPLE, parameters_file, privacy_file
+from protocol.stored.rank import read_rank
 from protocol.stored.reading import stored_experiment
 from protocol.stored.site import SITE_LOG
 from protocol.stored.version import write_format
@@ -157,6 +159,11 @@ def _write_run(sites: Mapping[int, SiteRecord], path: Path, run_id: str) -> tupl
 
 
 def _copy_results(site: SiteRecord, device: int, experiment: Experiment, path: Path) -> None:
+    if (rank := read_rank(site.folder)) and rank.shard_dims:
+        shards = [one.file.parents[1] / parameters_file(device) for one in site.processes[-1].ranks]
+        if all(file.is_file() and not file.is_symlink() for file in shards):
+            join_shards(shards, rank.shard_dims, path / parameters_file(device))
+        return
     has_trained = any(process.rounds for process in site.processes)
     spent = site.folder / privacy_file(device)
     if experiment.privacy.is_on and has_trained and (spent.is_symlink() or not spent.is_file()):

@@ -3,16 +3,18 @@
 import sys
 from base64 import b64decode
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Annotated
 
 from pydantic import BaseModel, Field, FiniteFloat, ValidationError
 
-from coordinator.results.log.events import Scheduled
+from coordinator.results.log.events import Scheduled, sum_by_way
 from coordinator.results.sites.log_format import LOG_FORMAT, PROCESS_FILES, SETUP, Header, Trimmed
+from coordinator.results.sites.ranks import join_reports, join_samples
 from protocol.errors import BadInput
 from protocol.host.storage.run_files import EXPERIMENT
+from protocol.stored.rank import Rank, read_rank, run_of_rank
 from protocol.stored.site import SITE, SITE_LOG
 from protocol.stored.version import check_format, refuse_newer
 from protocol.wire.messages.from_coordinator import DeviceDied
@@ -60,11 +62,19 @@ class Process:
     scheduled: list[Scheduled] = field(default_factory=list)
     deaths: set[tuple[int, int]] = field(default_factory=set)
     """Device and incarnation of the neighbours that it gave up."""
+    ranks: Sequence["Process"] = ()
+    """The logs that this one joins, if the device has several ranks."""
 
     def reports(self) -> Iterator[tuple[Report, float, bytes]]:
         """Yield each report with its time and its consensus sample, which may be empty; raises BadInput."""
         started = self.header.started
         sample_bytes = 4 * consensus_sample_size(len(started.pids), started.num_parameters)
+        if self.ranks:
+            sizes = [one.header.started.num_parameters for one in self.ranks]
+            for entries in zip(*(one.reports() for one in self.ranks), strict=False):
+                reports, times_s, samples = zip(*entries, strict=True)
+                yield join_reports(reports), times_s[0], join_samples(samples, sizes, sample_bytes // 4)
+            return
         for number, entry in _entries(self.file):
             if isinstance(entry.message, Report):
                 try:
@@ -139,11 +149,18 @@ def _why_no_site(folder: Path) -> str:
 def read_sites(folders: Sequence[Path]) -> dict[int, SiteRecord]:
     """Return the sites of one run by device; raises BadInput if the folders do not belong together."""
     sites: dict[int, SiteRecord] = {}
-    for folder in folders:
-        site = _read_site(folder)
+    found = {folder: _read_site(folder) for folder in folders}
+    logs = {
+        (one.header.started.run_id, one.header.device): one.processes[-1] for one in found.values() if one
+    }
+    for folder, site in found.items():
         if site is None:
             sys.stderr.write(f"hearsay: {folder}: its log is empty, so it is skipped\n")
             continue
+        if rank := read_rank(folder):
+            site = SiteRecord(folder, (_with_all_ranks(site, rank, logs),))
+            if rank.rank:
+                continue
         if sites:
             _check_same_run(next(iter(sites.values())).processes[0], site.processes[0])
         device = site.header.device
@@ -151,6 +168,35 @@ def read_sites(folders: Sequence[Path]) -> dict[int, SiteRecord]:
     if not sites:
         raise BadInput(f"{folders[0]}: no device has started its first round, so there is nothing to merge")
     return dict(sorted(sites.items()))
+
+
+def _with_all_ranks(site: SiteRecord, rank: Rank, logs: dict[tuple[str, int], Process]) -> Process:
+    """Return the log of a device of several ranks, up to the last round that all have; raises BadInput."""
+    run_id, device = site.header.started.run_id.removesuffix(run_of_rank("", rank.rank)), site.header.device
+    keys = [(run_of_rank(run_id, number), device) for number in range(rank.num_ranks)]
+    if missing := [number for number, key in enumerate(keys) if key not in logs]:
+        raise BadInput(
+            f"{site.folder}: is a part of device {device}; add the folder of its rank {missing[0]}"
+        )
+    ranks = [logs[key] for key in keys]
+    header, ends = ranks[0].header, [one.end for one in ranks if isinstance(one.end, Done)]
+    sizes = {
+        "num_parameters": rank.num_parameters,
+        "payload_bytes": sum(one.header.started.payload_bytes for one in ranks),
+    }
+    worst = min(ranks, key=lambda one: (isinstance(one.end, Done), one.end is None, not one.was_stopped))
+    totals = {
+        "warnings": tuple(dict.fromkeys(line for one in ends for line in one.warnings)),
+        "lacks_model": any(one.lacks_model for one in ends),
+        "large_payload_bytes": sum_by_way(one.large_payload_bytes for one in ends),
+    }
+    return replace(
+        worst,
+        header=header.model_copy(update={"started": header.started.model_copy(update=sizes)}),
+        rounds=min((one.rounds for one in ranks), key=len),
+        end=worst.end.model_copy(update=totals) if isinstance(worst.end, Done) else worst.end,
+        ranks=ranks,
+    )
 
 
 def _read_site(folder: Path) -> SiteRecord | None:

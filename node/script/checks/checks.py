@@ -63,8 +63,15 @@ class Checks:
     """The checks of one device; they only read the model. given: the optimisers of `join`, with wrappers."""
 
     def __init__(
-        self, experiment: Experiment, model: ScriptModel, given: Sequence[object], device: int
+        self,
+        experiment: Experiment,
+        model: ScriptModel,
+        given: Sequence[object],
+        device: int,
+        *,
+        is_group: bool,
     ) -> None:
+        self._is_group = is_group
         self._experiment, self._model, self._given = experiment, model, given
         self._averages = experiment.aggregation.kind != "none" and experiment.devices > 1
         self._must_train = device >= experiment.aggregation.num_servers
@@ -373,10 +380,11 @@ class Checks:
 
     def _check_all(self, *, has_ended: bool) -> None:
         self._check_unshared()
-        if not self._num_rounds and is_data_parallel(self._model.module):
+        if not (self._num_rounds or self._is_group) and is_data_parallel(self._model.module):
             warn(
                 "a DistributedDataParallel wraps the model, and averages gradients outside the simulated "
-                "network; remove the wrapper, and call the module itself"
+                "network; remove the wrapper, and call the module itself, or pass hearsay.join the wrapper "
+                "if each process group is one device"
             )
         every: Collection[int] = {row for rows in self._rows.values() for row in rows}
         holders = [*self._rows.items(), *((one, every or range(len(self._first))) for one in self._given)]

@@ -12,6 +12,7 @@ from torch.optim import Optimizer
 
 from node.learning.model.roles import named_tensors
 from node.script.checks.probe import Probe, checksum, name_tensors
+from node.script.local_shards import local_shard
 from node.script.model import FLOATS, ScriptModel
 from node.script.optimiser_state import OptimiserState
 
@@ -92,7 +93,7 @@ class Unshared:
 
 def parameters_of(optimiser: Optimizer) -> list[torch.Tensor]:
     """Return the parameters of all groups, except lazy and sparse ones, which have no memory to read."""
-    every = (p for group in optimiser.param_groups for p in group["params"])
+    every = (local_shard(p) for group in optimiser.param_groups for p in group["params"])
     return [p for p in every if not nn.parameter.is_lazy(p) and p.layout == torch.strided]
 
 
@@ -114,18 +115,20 @@ def copy_of_weights(
     own = {probe.tensor(one).data_ptr() for one in rows}
     entries = (averaged.entry(probe.tensor(one), key) for one in rows for key in averaged.keys)
     own |= {entry.data_ptr() for entry in entries if entry is not None}
-    names = {id(one): key for state in averaged.of(probe.tensor(row)) for key, one in state.items()}
+    named = (one for state in averaged.of(probe.tensor(row)) for one in state.items())
+    names = {one.data_ptr(): key for key, value in named for one in tensors_in(value, 0)}
     weights = probe.take(row, probe.tensor(row)).float()
     for tensor in tensors_in(getattr(optimiser, "__dict__", {}), depth=4):
         if tensor.numel() == probe.sizes[row] > 1 and tensor.data_ptr() not in own:
             values = probe.take(row, tensor).to(weights)
             if (values - weights).norm() < max(float(values.norm()), float(weights.norm())) / 2:
-                return names.get(id(tensor), "")
+                return names.get(tensor.data_ptr(), "")
     return None
 
 
 def tensors_in(value: object, depth: int) -> Iterator[torch.Tensor]:
     """Yield the float tensors in the nested containers of an optimiser."""
+    value = local_shard(value)
     if type(value) is torch.Tensor and value.layout == torch.strided and value.dtype in FLOATS:
         yield value
     elif depth and isinstance(value, dict | list | tuple):

@@ -1,0 +1,48 @@
+"""The flat model of one rank's shards of a module in FSDP2."""
+
+from torch import nn
+from torch.distributed.fsdp import FSDPModule
+
+from node.learning.model.roles import Roles
+from node.script.local_shards import is_sharded, local_shard, whole_of
+from node.script.model import ScriptModel
+from node.script.optimiser_state import OptimiserState
+
+
+def reshard(module: nn.Module) -> None:
+    """Drop the whole parameters that FSDP2 keeps after a forward pass; all ranks must do so together."""
+    for layer in module.modules():
+        if isinstance(layer, FSDPModule):
+            layer.reshard()
+
+
+class ShardedModel(ScriptModel):
+    """Its `module` mirrors that of the script, with the local shards as plain parameters."""
+
+    moves_tensors = False  # FSDP2 keeps its own pointer to each shard
+
+    def __init__(self, module: nn.Module, roles: Roles, optimiser_state: OptimiserState) -> None:
+        self._mirrors = mirrors = {layer: nn.Module() for layer in module.modules()}
+        for layer, mirror in mirrors.items():
+            mirror._modules = {name: mirrors[child] for name, child in layer.named_children()}
+            mirror._parameters = {name: local_shard(p) for name, p in layer._parameters.items()}
+            mirror._buffers = layer._buffers
+            mirror._non_persistent_buffers_set = layer._non_persistent_buffers_set
+        super().__init__(mirrors[module], roles, optimiser_state)
+        self.joined = module
+
+    def gather_(self, *, trained: bool = True) -> None:
+        """End local steps; the script may have replaced parameters, or be amid an evaluation."""
+        for layer, mirror in self._mirrors.items():
+            for name, found in layer._parameters.items():
+                known = whole_of(shard) if (shard := mirror._parameters.get(name)) is not None else None
+                is_gathered = is_sharded(known) and getattr(found, "device_mesh", None) != getattr(
+                    known, "device_mesh", None
+                )
+                mirror._parameters[name] = local_shard(known if is_gathered else found)
+        super().gather_(trained=trained)
+
+    def scatter_(self) -> None:
+        """End an exchange; the next forward pass gathers the new shards."""
+        reshard(self.joined)
+        super().scatter_()

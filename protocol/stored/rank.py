@@ -1,0 +1,30 @@
+"""`rank.json`: marks the folder of one of several ranks of a device."""
+
+from pathlib import Path
+
+from pydantic import BaseModel, NonNegativeInt, PositiveInt
+
+from protocol.host.storage.files import read_stored
+
+RANK = "rank.json"
+
+
+class Rank(BaseModel, frozen=True):
+    """Which part of its device's model and ledger a folder has."""
+
+    rank: NonNegativeInt
+    num_ranks: PositiveInt
+    num_parameters: PositiveInt
+    """Of the whole model."""
+    shard_dims: dict[str, NonNegativeInt]
+    """The dimension along which each sharded tensor is split."""
+
+
+def run_of_rank(run_id: str, rank: int) -> str:
+    """Return the name of the run that the ranks with this number in their devices have among themselves."""
+    return f"{run_id}-rank-{rank}" if rank else run_id
+
+
+def read_rank(folder: Path) -> Rank | None:
+    """Return the record in a folder; None for a device of one process. Raises BadInput."""
+    return read_stored(folder / RANK, Rank.model_validate_json, "copy the folder from its host again")
