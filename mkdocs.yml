@@ -122,6 +122,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - developers/architecture.md
       - developers/wire.md
       - developers/simulation.md
+      - developers/ns3.md
       - developers/inputs.md
       - developers/events.md
       - developers/runtime.md

@@ -10,6 +10,7 @@ from coordinator.results.log.events import Scheduled
 from coordinator.schedule.collisions import collision_warnings
 from coordinator.schedule.cost_estimate import estimate_costs, estimate_server_costs
 from coordinator.schedule.epochs import Epochs, Reports, SchedulePosition, plan_gossip
+from coordinator.schedule.hearing import hearing_warnings
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.server.replay import price_server
 from protocol.experiment.experiment import Experiment
@@ -47,15 +48,16 @@ class AllReduceScheduler:
         self.experiment = with_method(self.experiment, ready.method)
         layout = frame_layout(self.experiment, ready.num_exchanged, ready.num_statistics)
         inputs = CostInputs(self.experiment, layout, self.network, self.packet_errors)
+        self.warnings = tuple(hearing_warnings(inputs.whole.grid))
         if self.experiment.aggregation.kind == "server":
             self.cost_estimates.update(estimate_server_costs(inputs))
             if self.experiment.radio.contends:
-                self.warnings = tuple(collision_warnings(self.experiment, price_server(inputs).collided))
+                self.warnings += tuple(collision_warnings(self.experiment, price_server(inputs).collided))
             return {}
         if not self.experiment.aggregation.is_scheduled:
             cost = plan_gossip(inputs).cost
             self.cost_estimates.update(estimate_costs(self.experiment, cost))
-            self.warnings = tuple(collision_warnings(self.experiment, cost.collided))
+            self.warnings += tuple(collision_warnings(self.experiment, cost.collided))
             return {}
         self._epochs = Epochs(self.experiment, self.network, inputs)
         plan = self._epochs.first()

@@ -16,7 +16,7 @@ from coordinator.network.graphs import DeviceGraph, given_edges, graph_of
 from coordinator.network.interference import Interference, slot_interference
 from coordinator.network.losses import GRID_DB, losses_on_grid, snrs_of_losses_db
 from coordinator.network.mixing_matrix import SparseFloats, given_matrix, mixing_matrix
-from coordinator.network.snr_matrix import read_snr_matrix
+from coordinator.network.snr_matrix import all_snrs_db, read_snr_matrix
 from coordinator.network.stability.changing_steps import check_changing_outer_steps
 from coordinator.network.stability.convergence import check_matrix, is_checked, limit_warnings, matrix_of
 from coordinator.network.stability.outer_steps import check_outer_steps
@@ -70,6 +70,9 @@ class Network:
     rounds: Rounds | None = None
     drifts_db: Mapping[tuple[int, int], Floats] = field(default_factory=dict)
     """With traced positions on a fixed graph: edge a < b -> gain of its SNR in some rounds of the run."""
+    snr_matrix_db: tuple[tuple[float | None, ...], ...] = ()
+    """With random access: all of `radio.snr_file`."""
+    tables: tuple[PacketErrorTable, ...] = ()
 
     @cached_property
     def usual_degrees(self) -> list[int]:
@@ -179,7 +182,8 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
         drifts_db = dict(
             zip(edges, snr_drifts_db(experiment, measured.replay, edges, measured.run_rounds), strict=True)
         )
-    network = Network(graph, weights, colours, measured, deliveries, rounds, drifts_db)
+    matrix_db = all_snrs_db(radio.snr_file, len(graph)) if radio.contends and radio.snr == "matrix" else ()
+    network = Network(graph, weights, colours, measured, deliveries, rounds, drifts_db, matrix_db, tables)
     snrs_db = _mean_snrs_db(experiment, network)
     sinrs_db = snrs_db - noise_rise_db
     packet_bits = full_packet_bits(experiment)

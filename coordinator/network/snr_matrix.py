@@ -37,6 +37,12 @@ def read_snr_matrix(file: str, num_devices: int, edges: list[tuple[int, int]]) -
     return matrix
 
 
+def all_snrs_db(file: str, num_devices: int) -> tuple[tuple[float | None, ...], ...]:
+    """Return the whole matrix, also for devices without a link; None where a signal does not arrive."""
+    rows = read_snr_matrix(file, num_devices, []).tolist()
+    return tuple(tuple(min(db, SNR_MAX_DB) if db >= SNR_MIN_DB else None for db in row) for row in rows)
+
+
 def _read(file: Path, size: int, source: str) -> Floats:
     """Return the matrix; warn if its numbers alone make another, which is what earlier releases read."""
     plain = plain_numbers(file, source)

@@ -24,6 +24,7 @@ from coordinator.results.summary.notebook import as_html, as_text
 from coordinator.results.summary.unused_updates import unused_update_warnings
 from coordinator.schedule.collisions import collision_warnings
 from coordinator.schedule.epochs import Epochs, plan_gossip
+from coordinator.schedule.hearing import hearing_warnings
 from coordinator.schedule.pricing.changing import fullest_access
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.grid import SlotGrid
@@ -184,6 +185,7 @@ def make_plan(
             *(_warnings(experiment, access, described) if has_links else ()),
             *unused,
             *policy_warnings(inputs, access),
+            *hearing_warnings(grid),
             *collision_warnings(experiment, collided),
             *_privacy_warnings(experiment, described),
             *network.warnings(experiment),

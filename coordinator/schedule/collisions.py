@@ -13,7 +13,7 @@ def collision_warnings(experiment: Experiment, collided: float | None) -> Iterat
     radio = experiment.radio
     if collided is None or collided <= MANY_COLLISIONS:
         return
-    has_server = experiment.aggregation.kind == "server"  # its clients sense each other, and send unicast
+    has_server = experiment.aggregation.kind == "server"  # its clients send unicast
     is_broadcast = radio.cast == "broadcast" and not has_server
     again = "set radio.cast = unicast" if is_broadcast else "raise radio.contention.max_repeats"
     rarer = (
@@ -21,9 +21,13 @@ def collision_warnings(experiment: Experiment, collided: float | None) -> Iterat
         if radio.access == "aloha"
         else "raise radio.contention.window_min"
     )
-    has_hidden = radio.access == "csma" and not has_server
+    has_hidden = radio.access == "csma" and not has_server and not radio.senses_power
     hidden = "; devices sense only their neighbours in the graph" if has_hidden else ""
+    causes = "collisions and undetected signals" if radio.senses_power else "collisions"
+    if radio.assesses_channel:
+        causes = "collisions, undetected signals and a busy channel"
+        again = "raise radio.contention.max_backoffs"
     yield (
-        f"radio.access = {radio.access}: collisions destroy about {collided:.0%} of the packets{hidden}; "
+        f"radio.access = {radio.access}: {causes} destroy about {collided:.0%} of the packets{hidden}; "
         f"{again}, {rarer}, or set radio.access = tdma"
     )

@@ -149,7 +149,7 @@ class Phy:
         reached = self._peers.send(receivers, Kind.PARAMETERS, transmission.outgoing, stamp)
         if reached and passage:
             self.radio.ledger.wait_for_slot(start_air_s, start_air_s + passage.waited_s)
-            sending_s = airtime_s + passage.repeats_s
+            sending_s = passage.sending_s(airtime_s, self._header_s(frame_format))
             self.radio.ledger.transmit(reached, sending_s, joules=self.radio.tx_power_w * sending_s)
         elif reached and not self._ideal:
             self.radio.ledger.wait_for_slot(ready_air_s, start_air_s)
@@ -178,6 +178,9 @@ class Phy:
             passage = self.radio.medium.passage(attempt, sender, self._peers.device)
             arrival_air_s, acks_s = header.air_s + self._took_s(frame_format, passage), passage.acks_s
             reception = reception.only(passage.clear)
+            if passage.intact is not None:
+                reception = reception._replace(intact=passage.intact)
+            airtime_s = passage.receiving_s(airtime_s, self._header_s(frame_format))
         if arrival_air_s <= self.radio.until_air_s:
             self.radio.ledger.receive(sender, airtime_s)
             if acks_s:
@@ -190,7 +193,10 @@ class Phy:
         return access if tuning.band == 1 else replace(access, bandwidth_hz=tuning.band * access.bandwidth_hz)
 
     def _took_s(self, frame_format: FrameFormat, passage: Passage) -> float:
-        return self.grid.access.side_airtime_s(frame_format.side_bits) + passage.took_s
+        return self._header_s(frame_format) + passage.took_s
+
+    def _header_s(self, frame_format: FrameFormat) -> float:
+        return self.grid.access.side_airtime_s(frame_format.side_bits)
 
     def _airtime_s(self, frame_format: FrameFormat, modulation: Modulation, tuning: Tuning) -> float:
         return self._access(tuning).frame_airtime_s(

@@ -23,10 +23,12 @@ from protocol.link.access.medium_access import (
     plan_scheduled_access,
     waiting_power_w,
 )
+from protocol.link.access.power_medium import PowerMedium, medium_of
 from protocol.link.access.round_slots import SlotsOfRounds
 from protocol.link.access.star_medium import StarMedium
 from protocol.link.budgets.energy_ledger import Ledger
 from protocol.link.channel import LinkChannel
+from protocol.link.received_power import Measurements, received_power
 from protocol.policy.state import Private
 from protocol.radio.hardware import hardware
 from protocol.radio.modulation import permitted
@@ -93,14 +95,19 @@ class RadioState:
         self.row = self._without_accomplices(MixingRow(weights, weights))
         """The neighbours of this round."""
         self._device = device
-        self._rounds = SlotsOfRounds(experiment, layout, access, start.slots)
+        power = None
+        if self.config.senses_power:
+            given = Measurements(start.replay, start.snr_matrix_db, start.packet_errors)
+            power = received_power(experiment, access, layout.max_packet_bits, given)
+        self._rounds = SlotsOfRounds(experiment, layout, access, start.slots, power)
         self._round_end_air_s = 0.0
-        self.medium: Medium | StarMedium | None = None
+        self.medium: Medium | PowerMedium | StarMedium | None = None
         """With random access: the channel for which the devices of this round contend."""
         if self.config.contends and experiment.aggregation.kind == "server":
-            self.medium = StarMedium(experiment, access)
+            self.medium = StarMedium(experiment, access, power)
         elif self.config.contends and not self.links_change:
-            self.medium = Medium(experiment, access, [*start.edges, *((b, a) for a, b in start.edges)])
+            ways = [*start.edges, *((b, a) for a, b in start.edges)]
+            self.medium = medium_of(experiment, access, ways, power)
         self.hardware = hardware(experiment, device)
         self.ledger = Ledger(self.hardware)
         self._counters = defaultdict[int, LinkCounters](LinkCounters)

@@ -10,13 +10,14 @@ channels", IEEE Trans. Wireless Commun. 5(12), 2006.
 # See docs/decisions/0019-one-process-of-scattered-waves.md
 # See docs/decisions/0030-fades-are-a-function-of-time.md
 
+from functools import cached_property
 from math import pi, sqrt
 
 import numpy as np
 
 from protocol.arrays import Floats, Int64s
 from protocol.random_streams import Purpose, link_stream
-from protocol.theory.fading_distributions import Fading, gains_of
+from protocol.theory.fading_distributions import Complexes, Fading, gains_of
 
 NUM_WAVES = 128
 """Sinusoids of a Clarke process. With M sinusoids a deep fade, P(g < x) for small x, is too rare by 1 / (2 M)
@@ -77,7 +78,15 @@ class ClarkeFading:
         self._phases = 2 * pi * phases
         self._round_phases = 2 * pi * round_s * shifts_hz
         self._block_phases = 2 * pi * block_s * shifts_hz
-        self._next_blocks = np.exp(1j * np.multiply.outer(np.arange(_STRIDE), self._block_phases))
+
+    @cached_property
+    def _next_blocks(self) -> Complexes:
+        turns: Complexes = np.exp(1j * np.multiply.outer(np.arange(_STRIDE), self._block_phases))
+        return turns
+
+    def scatter(self, round_: int) -> complex:
+        """Return s(t) at the start of a round."""
+        return complex(np.exp(1j * (self._phases + round_ * self._round_phases)).sum()) / sqrt(NUM_WAVES)
 
     def gains(self, round_: int, blocks: Int64s) -> Floats:
         """Return the power gain of blocks of a round, same shape."""

@@ -30,6 +30,12 @@ _SPECTRA: dict[float, tuple[int, int, tuple[int, ...]]] = {
 }
 """Convolutional code of 802.11 by rate: information bits per period, free distance, and the wrong bits of all
 paths at this and the following distances."""
+_PATHS = {
+    1 / 2: (11, 0, 38, 0, 193, 0, 1331, 0, 7275, 0, 40406, 0, 234969, 0, 1337714, 0, 7594819),
+    2 / 3: (1, 16, 48, 158, 642, 2435, 9174, 34701, 131533, 499312),
+    3 / 4: (8, 31, 160, 892, 4512, 23297, 120976, 624304, 3229885, 16721329),
+}
+"""The number of these paths."""
 
 
 class _Coding(NamedTuple):
@@ -69,7 +75,10 @@ def phy_bit_error_probability(radio: Radio, modulation: Modulation, snr: Floats)
         case "gfsk":
             ber = _q(np.sqrt(snr))
         case "ofdm":
-            ber = _after_viterbi(_uncoded(modulation, snr), _code_rate(radio))
+            is_soft = radio.senses_power if radio.phy.decoder == "auto" else radio.phy.decoder == "soft"
+            ber = (_after_soft_viterbi if is_soft else _after_viterbi)(
+                _uncoded(modulation, snr), _code_rate(radio)
+            )
         case "chirp":
             # Elshabrawy and Robert, "Closed-form approximation of LoRa modulation BER performance", IEEE
             # Commun. Lett. 22(9), 2018.
@@ -116,6 +125,17 @@ def _uncoded(modulation: Modulation, snr: Floats) -> Floats:
     bits = _OFDM_BITS[modulation]
     ber: Floats = 4 / bits * (1 - 2 ** (-bits / 2)) * _q(np.sqrt(3 * snr / (2**bits - 1)))
     return ber
+
+
+def _after_soft_viterbi(ber: Floats, code_rate: float) -> Floats:
+    """Return the union bound of error events per bit with soft decisions: sum_d a_d Q(sqrt(d) Q^-1(ber)).
+
+    An event counts as one wrong bit, since all its errors fall into the same packet.
+    """
+    (period, free_distance, _), x = _SPECTRA[code_rate], -scipy.special.ndtri(ber)
+    terms = [paths * _q(sqrt(d) * x) for d, paths in enumerate(_PATHS[code_rate], free_distance) if paths]
+    bound: Floats = np.sum(terms, axis=0) / period
+    return bound
 
 
 def _after_viterbi(ber: Floats, code_rate: float) -> Floats:

@@ -65,6 +65,7 @@ class StartMessages:
             given_edges=network.rounds.given if network.rounds else (),
             slots=self._slots,
             mean_snrs_db=self._mean_snrs_db,
+            snr_matrix_db=network.snr_matrix_db if self.experiment.radio.senses_power else (),
             replay=network.measured.replay if network.measured else None,
             optimiser=self._scripts.optimiser,
             handover=self._scripts.first_model(device),

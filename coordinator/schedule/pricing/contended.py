@@ -9,11 +9,13 @@ from typing import NamedTuple
 
 import numpy as np
 
+from coordinator.network.changing import MAX_ROUNDS
 from coordinator.schedule.pricing.frames import Hops, powers_w
 from protocol.arrays import Floats
 from protocol.experiment.experiment import Experiment
 from protocol.link.access.contention import Attempt, Medium
 from protocol.link.access.medium_access import Access
+from protocol.link.access.power_medium import PowerMedium
 from protocol.link.access.star_medium import StarMedium
 from protocol.random_streams import Purpose, stream
 from protocol.wire.codecs.codec import Layout
@@ -43,6 +45,13 @@ def num_played(experiment: Experiment, num_packets: float) -> int:
     return max(min(int(_NUM_PACKETS / max(num_packets, 1)), _MOST_ROUNDS, experiment.rounds), 1)
 
 
+def played_rounds(experiment: Experiment, num_packets: float) -> range:
+    """Return these rounds; they are spread over the run if positions and fades affect the contention."""
+    number = num_played(experiment, num_packets)
+    step = min(experiment.rounds, MAX_ROUNDS) // number if experiment.radio.senses_power else 1
+    return range(0, number * step, step)
+
+
 def radio_j(experiment: Experiment, steps: Sequence[Contended], on_s: Floats) -> tuple[Floats, Floats]:
     """Return each device's energy for sending, and for receiving and listening; its radio is on for on_s."""
     tx_s, rx_s = np.sum([(step.tx_s, step.rx_s) for step in steps], axis=0)
@@ -57,7 +66,7 @@ class ContendedLinks:
     experiment: Experiment
     access: Access
     layout: Layout
-    medium: Medium | StarMedium
+    medium: Medium | PowerMedium | StarMedium
     hops: Hops
 
     def steps(self, losses: Floats, rounds: Sequence[int], number: int) -> list[Contended]:
@@ -91,19 +100,20 @@ class ContendedLinks:
                     )
                     passages = [self.medium.passage(attempt, sender, to) for to in receivers.tolist()]
                     clear = np.array([passage.clear for passage in passages])
-                    missing[np.ix_(rows, packets)] &= ~clear | (
-                        rng.random(clear.shape) < p[links[rows], None]
-                    )
+                    lost = ~clear | (rng.random(clear.shape) < p[links[rows], None])
+                    intact = passages[0].intact
+                    missing[np.ix_(rows, packets)] &= lost if intact is None else ~intact
                     if not number:
                         collided += (1 - clear.mean(axis=1)).tolist()
                     bits, sent = (
                         (layout.num_packets, layout.subset(packets)) if number else (first_bits, layout)
                     )
                     frame_s = access.frame_airtime_s(sent, access.modulations[0], side_bits=bits)
-                    end_s += access.side_airtime_s(bits) + passages[0].took_s + access.ack_turn_s
+                    header_s = access.side_airtime_s(bits)
+                    end_s += header_s + passages[0].took_s + access.ack_turn_s
                     took_s[draw, links[rows]] = end_s
-                    tx_s[sender] += frame_s + passages[0].repeats_s
+                    tx_s[sender] += passages[0].sending_s(frame_s, header_s)
                     rx_s[sender] += len(rows) * access.ack_turn_s
                     tx_s[receivers] += passages[0].acks_s + access.ack_turn_s
-                    rx_s[receivers] += frame_s
+                    rx_s[receivers] += [passage.receiving_s(frame_s, header_s) for passage in passages]
         return Contended(took_s, tx_s / num_draws, rx_s / num_draws, float(np.mean(collided)))

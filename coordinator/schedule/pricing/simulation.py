@@ -13,7 +13,7 @@ import numpy as np
 
 from coordinator.network.network import Network
 from coordinator.schedule.pricing.asynchronous import static_async_cost
-from coordinator.schedule.pricing.contended import ContendedLinks, num_played, radio_j
+from coordinator.schedule.pricing.contended import ContendedLinks, played_rounds, radio_j
 from coordinator.schedule.pricing.frames import Cast, Hops, SimulatedLinks
 from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.segmentation import Segmentation
@@ -31,8 +31,8 @@ from coordinator.schedule.routes.ring import ring_hops
 from coordinator.schedule.routes.tree import Tree
 from protocol.arrays import Floats
 from protocol.experiment.experiment import Experiment
-from protocol.link.access.contention import Medium
 from protocol.link.access.medium_access import Turns
+from protocol.link.access.power_medium import medium_of
 from protocol.link.access.rhythm import has_room
 from protocol.link.coding_cost import coding_cycles
 from protocol.radio.hardware import fleet
@@ -183,9 +183,9 @@ class AggregationSimulation:
         """Return the cost of gossip with random access; a device listens whenever it does not send."""
         experiment, (cut, grid) = self.experiment, self.whole
         links = zip(hops.senders[hops.of_links].tolist(), hops.receivers.tolist(), strict=True)
-        medium = Medium(experiment, grid.of_gossip, links)
+        medium = medium_of(experiment, grid.of_gossip, links, grid.sensed_power)
         air = ContendedLinks(experiment, grid.of_gossip, grid.layout, medium, hops)
-        rounds = range(num_played(experiment, len(hops.senders) * grid.layout.num_packets))
+        rounds = played_rounds(experiment, len(hops.senders) * grid.layout.num_packets)
         steps = air.steps(self.air.losses(hops, cut), rounds, gossip_steps)
         ends = contended_ends_s(hops, [step.took_s for step in steps])
         moments = replay_rounds(experiment, ends, self._busy_s())

@@ -9,6 +9,7 @@ from protocol.experiment.base.section import OrAuto, Section
 
 Window: TypeAlias = Annotated[int, Field(ge=1, le=1_000_000)]
 Seconds: TypeAlias = Annotated[float, Field(ge=0, le=1000)]
+Threshold: TypeAlias = OrAuto[Annotated[float, Field(ge=-40, le=100)]]
 
 
 class Contention(Section):
@@ -26,12 +27,32 @@ class Contention(Section):
     window_min: Annotated[Window, When("radio.access = csma")] = 16
     """Initial contention window. A backoff has between 0 and `window_min` - 1 slots."""
     window_max: Annotated[
-        Window, When("radio.access = csma", "radio.cast = unicast or aggregation.kind = server")
+        Window,
+        When(
+            "radio.access = csma",
+            "radio.cast = unicast or aggregation.kind = server or radio.sensing = power",
+            "radio.cast = unicast or aggregation.kind = server or radio.phy.kind = oqpsk",
+        ),
     ] = 1024
-    """Each collision doubles the contention window up to this size. A larger `window_min` is kept."""
+    """Each collision, or in IEEE 802.15.4 each busy channel, doubles the contention window up to this size.
+    A larger `window_min` is kept."""
     ack_s: Annotated[Seconds, When("radio.cast = unicast or aggregation.kind = server")] = 60e-6
     """Seconds that a receiver needs to acknowledge a packet, including the turnaround."""
     max_repeats: Annotated[
         int, Field(ge=0, le=1000), When("radio.cast = unicast or aggregation.kind = server")
     ] = 7
     """Maximum number of retries after collisions, after which a packet is lost."""
+    max_backoffs: Annotated[
+        int,
+        Field(ge=0, le=1000),
+        When("radio.sensing = power", "radio.access = csma", "radio.phy.kind = oqpsk"),
+    ] = 4
+    """Maximum number of further backoffs on a busy channel, after which IEEE 802.15.4 drops the packet."""
+    sensing_snr_db: Annotated[Threshold, When("radio.sensing = power", "radio.access = csma")] = "auto"
+    """Carrier-sense threshold: the total received power, in dB above the noise, from which the channel is
+    busy. It is also busy while a packet is received. `auto` follows the radio (see docs/access.md)."""
+    detection_snr_db: Annotated[Threshold, When("radio.sensing = power")] = "auto"
+    """Lowest SNR in dB at which a receiver detects a packet. `auto` follows the radio."""
+    capture_db: Annotated[Threshold, When("radio.sensing = power")] = "auto"
+    """Capture threshold: the lowest SINR in dB at which a receiver synchronises to the start of a packet.
+    `auto` follows the radio."""

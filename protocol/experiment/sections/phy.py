@@ -22,6 +22,9 @@ class PhySection(Section):
     """Physical layer, which determines the bit rate and the error curve. `textbook`: `radio.modulation`
     without preambles and gaps. `oqpsk`: IEEE 802.15.4. `gfsk`: Bluetooth LE. `ofdm`: IEEE 802.11a. `chirp`:
     LoRa."""
+    decoder: Annotated[Literal["auto", "hard", "soft"], When("kind = ofdm")] = "auto"
+    """Decisions of the Viterbi decoder. `hard` is the NIST model of ns-3. `soft` needs about 3 dB less, as do
+    the default tables of ns-3. `auto` is `soft` with `radio.sensing = "power"`, and otherwise `hard`."""
     preamble_symbols: Annotated[float, Field(ge=0, le=1e5)] = 0.0
     """Number P of symbols that precede each packet, for synchronisation and the length field."""
     header_bytes: Annotated[int, Field(ge=0, le=1000)] = 0

@@ -170,6 +170,9 @@ class Radio(Section):
     access: Literal["tdma", "parallel", "aloha", "csma"] = "tdma"
     """Medium access (MAC). `tdma`: time slots from a graph colouring. `parallel`: orthogonal links that
     transmit simultaneously. `aloha`, `csma`: slotted ALOHA and CSMA/CA, in which packets can collide."""
+    sensing: Annotated[Literal["graph", "power"], When("access = csma|aloha", "snr != trace")] = "graph"
+    """Which devices sense and disturb each other in random access. `power`: all, by their received power,
+    with capture. `graph`: only neighbours, and any overlap destroys a packet."""
     grid: Annotated[
         Literal["continuous", "fitted"],
         When(
@@ -249,6 +252,16 @@ class Radio(Section):
     def contends(self) -> bool:
         """Whether devices contend for the channel."""
         return self.kind != "ideal" and self.access in ("aloha", "csma")
+
+    @property
+    def senses_power(self) -> bool:
+        """Whether contending devices sense and disturb each other by received power."""
+        return self.contends and self.sensing == "power" and self.snr != "trace"
+
+    @property
+    def assesses_channel(self) -> bool:
+        """Whether devices follow the CSMA-CA of IEEE 802.15.4."""
+        return self.senses_power and self.access == "csma" and self.phy.kind == "oqpsk"
 
     @property
     def acknowledged(self) -> bool:

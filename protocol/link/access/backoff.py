@@ -18,7 +18,7 @@ from protocol.link.bit_errors import Mask
 
 Devices: TypeAlias = tuple[int, ...]
 
-_NEVER = 1 << 200
+NEVER = 1 << 200
 _DRAWS = 4096
 """Random numbers that are drawn at once."""
 
@@ -64,7 +64,7 @@ def contend(
 ) -> list[Sent]:
     """Let each device send so many packets to each of its receivers; return what became of them."""
     packet_ns, slot_ns, idle_ns, ack_ns, windows, max_repeats, spacing_ns = rules
-    is_unicast, uniform = max_repeats is not None, _uniforms(rng).__next__
+    is_unicast, uniform = max_repeats is not None, uniforms(rng).__next__
     senses = [station.hears if windows else () for station in stations]
     around = [itemgetter(device, device, *station.hears) for device, station in enumerate(stations)]
     totals = [num_packets * (len(s.receivers) if is_unicast else bool(s.receivers)) for s in stations]
@@ -78,9 +78,9 @@ def contend(
     # The last packet of the contention before needs its silence, too.
     first_ns = max(idle_ns, spacing_ns - packet_ns)
     # free: when a device's backoff continues. due: when it sends if all stays silent, or its packet ends.
-    free = [s.ready_ns + first_ns if total else _NEVER for s, total in zip(stations, totals, strict=True)]
-    due = [at + backoff_ns(device, 0) if at < _NEVER else at for device, at in enumerate(free)]
-    began, sending, collided = [-_NEVER] * len(due), [False] * len(due), [0] * len(due)
+    free = [s.ready_ns + first_ns if total else NEVER for s, total in zip(stations, totals, strict=True)]
+    due = [at + backoff_ns(device, 0) if at < NEVER else at for device, at in enumerate(free)]
+    began, sending, collided = [-NEVER] * len(due), [False] * len(due), [0] * len(due)
     records: list[list[tuple[int, int, bool]]] = [[] for _ in stations]
 
     def defer(devices: Devices, now: int, noticed: int, until: int) -> None:
@@ -92,14 +92,14 @@ def contend(
                 if at >= noticed and not sending[other]:
                     due[other] = until + (at - since if since >= now else -((now - at) // slot_ns) * slot_ns)
 
-    while (now := min(due)) < _NEVER:
+    while (now := min(due)) < NEVER:
         device = due.index(now)
         record, confirmed = records[device], False
         if sending[device]:
             start, end = began[device], now + 1
             receivers = stations[device].receivers
             receiver = receivers[len(record) % len(receivers)]
-            began[device] = -_NEVER
+            began[device] = -NEVER
             confirmed = max(around[receiver](began)) <= start - packet_ns
             began[device] = start
             if confirmed and ack_ns:
@@ -119,7 +119,7 @@ def contend(
         else:
             collided[device] += 1
         if len(record) == totals[device]:
-            free[device] = due[device] = _NEVER
+            free[device] = due[device] = NEVER
         else:
             free[device] = max(free[device], end + idle_ns, start + spacing_ns)
             due[device] = free[device] + backoff_ns(device, collided[device])
@@ -127,6 +127,7 @@ def contend(
     return [Sent(ends.copy(), tries.astype(np.int16), confirmed > 0) for ends, tries, confirmed in tables]
 
 
-def _uniforms(rng: np.random.Generator) -> Iterator[float]:
+def uniforms(rng: np.random.Generator) -> Iterator[float]:
+    """Yield random numbers from [0, 1) without end."""
     while True:
         yield from rng.random(_DRAWS).tolist()

@@ -5,7 +5,7 @@ and attempt. So both ends of a link agree without messages, whatever the host do
 """
 # See docs/decisions/0070-every-device-plays-through-the-contention.md
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Sequence
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -32,6 +32,17 @@ class Attempt(NamedTuple):
     num_packets: int
     """Packets of one sender's frame in this attempt."""
 
+    @property
+    def rounded(self) -> "Attempt":
+        """The attempt to simulate: retransmissions have few sizes, so that there are few contentions."""
+        return self._replace(num_packets=1 << (self.num_packets - 1).bit_length()) if self.number else self
+
+    def stream(self, seed: int) -> np.random.Generator:
+        """Return the generator of its contention."""
+        return stream(
+            seed, Purpose.CONTENTION, round_=self.round, attempt=self.part * MAX_ATTEMPTS + self.number
+        )
+
 
 class Passage(NamedTuple):
     """How the packets of a frame have got to a receiver."""
@@ -46,6 +57,20 @@ class Passage(NamedTuple):
     """Airtime of transmissions that were repeated after a collision."""
     acks_s: float
     """Time in which the receiver has confirmed packets."""
+    sent_share: float = 1.0
+    """Time in which the sender transmits, besides `repeats_s`, relative to the airtime of the packets."""
+    received_share: float = 1.0
+    """The same for the time in which the receiver receives them."""
+    intact: Mask | None = None
+    """Packets that arrived, if the contention has simulated noise as well."""
+
+    def sending_s(self, frame_s: float, header_s: float) -> float:
+        """Return how long the sender transmits for a frame with this airtime, which includes its header."""
+        return frame_s + self.repeats_s + (self.sent_share - 1) * (frame_s - header_s)
+
+    def receiving_s(self, frame_s: float, header_s: float) -> float:
+        """Return how long the receiver receives it."""
+        return frame_s + (self.received_share - 1) * (frame_s - header_s)
 
 
 class Medium:
@@ -65,12 +90,10 @@ class Medium:
         self._rules = rules_of(radio, access.packet_s)
         self._ack_s = radio.contention.ack_s
         self._at_once = _stations(radio, experiment.devices, links, all_hear=all_hear)
-        self._others_s = _others_s(self._at_once, access)
-        busy_s = np.array(training_s(experiment))
-        slot_ns = self._rules.slot_ns
+        self._others_s = side_traffic_s(self._at_once, access)
         self._after_training = tuple(
-            station._replace(ready_ns=slot_ns * round(later_s * _NS / slot_ns))
-            for station, later_s in zip(self._at_once, (busy_s - busy_s.min()).tolist(), strict=True)
+            station._replace(ready_ns=at_ns)
+            for station, at_ns in zip(self._at_once, trained_ns(experiment, self._rules), strict=True)
         )
 
     def passage(self, attempt: Attempt, sender: int, receiver: int) -> Passage:
@@ -79,9 +102,7 @@ class Medium:
         No device knows what the others retransmit. They count with about as many packets as this sender.
         """
         num_packets, rules, stations = attempt.num_packets, self._rules, self._stations_in(attempt)
-        if attempt.number:  # few sizes, so that a device plays through few contentions
-            attempt = attempt._replace(num_packets=1 << (num_packets - 1).bit_length())
-        played = _play(stations, rules, self._seed, attempt)
+        played = _play(stations, rules, self._seed, attempt.rounded)
         sent, receivers = played.sent[sender], stations[sender].receivers
         if rules.max_repeats is None:
             own = slice(num_packets)
@@ -114,6 +135,12 @@ class Medium:
         return self._at_once if attempt.part or attempt.number else self._after_training
 
 
+def trained_ns(experiment: Experiment, rules: Rules) -> list[int]:
+    """Return how much later than the fastest device each one has trained, rounded to slots."""
+    busy_s, slot_ns = np.array(training_s(experiment)), rules.slot_ns
+    return [slot_ns * round(later_s * _NS / slot_ns) for later_s in (busy_s - busy_s.min()).tolist()]
+
+
 def rules_of(radio: Radio, packet_s: float) -> Rules:
     """Return the protocol for packets of this airtime."""
     keys, is_unicast = radio.contention, radio.cast == "unicast"
@@ -122,7 +149,7 @@ def rules_of(radio: Radio, packet_s: float) -> Rules:
         slot_ns = max(round(packet_s * _NS), 2) + ack_ns
         return Rules(slot_ns, slot_ns, max_repeats=max_repeats)
     windows = [keys.window_min]
-    while is_unicast and windows[-1] < keys.window_max:
+    while (is_unicast or radio.assesses_channel) and windows[-1] < keys.window_max:
         windows.append(min(2 * windows[-1], keys.window_max))
     gap_s = radio.phy.gap_s if radio.is_real else 0.0  # `idle_s` takes its place
     packet_ns = max(round((packet_s - gap_s) * _NS), 2)
@@ -142,6 +169,13 @@ def _stations(
     if all_hear:
         active = {device for device, others in enumerate(hears) if others}
         hears = [active - {device} if others else others for device, others in enumerate(hears)]
+    return stations_of(radio, receivers, hears)
+
+
+def stations_of(
+    radio: Radio, receivers: Sequence[Collection[int]], hears: Sequence[Collection[int]]
+) -> tuple[Station, ...]:
+    """Return the stations, given the receivers of each and the devices that it hears."""
 
     def probability(device: int) -> float:
         given = radio.contention.send_probability
@@ -150,11 +184,11 @@ def _stations(
 
     return tuple(
         Station(tuple(sorted(hears[device])), tuple(sorted(receivers[device])), 0, probability(device))
-        for device in range(num_devices)
+        for device in range(len(hears))
     )
 
 
-def _others_s(stations: tuple[Station, ...], access: Access) -> list[float]:
+def side_traffic_s(stations: tuple[Station, ...], access: Access) -> list[float]:
     """Return how long headers and bitmaps hold the channel around each device, besides those of one link."""
     header_s = access.side_airtime_s(0)
     own_s = [header_s * bool(one.receivers) + access.ack_turn_s * len(one.receivers) for one in stations]
@@ -185,6 +219,5 @@ class _Played:
 
 @lru_cache(maxsize=16)  # for all links of a device, and all devices of a process
 def _play(stations: tuple[Station, ...], rules: Rules, seed: int, attempt: Attempt) -> _Played:
-    number = attempt.part * MAX_ATTEMPTS + attempt.number
-    rng = stream(seed, Purpose.CONTENTION, round_=attempt.round, attempt=number)
+    rng = attempt.stream(seed)
     return _Played(stations, rules.packet_ns, contend(stations, rules, attempt.num_packets, rng))

@@ -170,7 +170,8 @@ class Access(Airtime):
         sending_s, receiving_s = sends * data_s + receives * ack_s, receives * data_s + to * ack_s
         if self.radio.contends and self.radio.cast == "unicast":
             keys, packets = self.radio.contention, data_s / self.packet_s + self.radio.attempts
-            sending_s += packets * (sends * keys.max_repeats * self.packet_s + receives * keys.ack_s)
+            acks = receives * (1 + keys.max_repeats * self.radio.senses_power)  # then ACKs can be lost
+            sending_s += packets * (sends * keys.max_repeats * self.packet_s + acks * keys.ack_s)
         return hardware.tx_power_w * sending_s + hardware.rx_power_w * receiving_s
 
     def _next(self, ready_air_s: float, offset_s: float) -> float:

@@ -20,7 +20,9 @@ from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.experiment import Experiment
 from protocol.link.access.contention import Attempt, Medium
 from protocol.link.access.medium_access import Access, least_period_s, plan_turns
+from protocol.link.access.power_medium import PowerMedium, medium_of
 from protocol.link.access.rhythm import Computing, Rhythm
+from protocol.link.received_power import ReceivedPower
 from protocol.topology.links import Links
 from protocol.wire.choice import UNTUNED
 from protocol.wire.codecs.codec import Layout
@@ -38,7 +40,7 @@ class RoundSlots(NamedTuple):
     slots: list[int]
     """Slot of each device; 0 without a link."""
     end_air_s: float
-    medium: Medium | None = None
+    medium: Medium | PowerMedium | None = None
     """With random access."""
     announcing_s: float = 0.0
     """Time for announcements, which precedes the superframes."""
@@ -59,11 +61,16 @@ class SlotsOfRounds:
     """Gives slots to the links of any round."""
 
     def __init__(
-        self, experiment: Experiment, layout: Layout, access: Access, colours: Sequence[int]
+        self,
+        experiment: Experiment,
+        layout: Layout,
+        access: Access,
+        colours: Sequence[int],
+        power: ReceivedPower | None,
     ) -> None:
         """access, colours: those of the graph of all links that any round may have."""
         self._experiment, self._layout, self._of_all = experiment, layout, access
-        self._all_colours = list(colours)
+        self._all_colours, self._power = list(colours), power
         radio = experiment.radio
         interferes = radio.snr == "geometry" and radio.interference != "none"
         self._colours = np.array(colours) if interferes else None
@@ -104,13 +111,17 @@ class SlotsOfRounds:
             self._coloured = used, slots, used.max_degree
         return self._coloured[1:]
 
-    def _medium(self, links: Links) -> Medium:
+    def _medium(self, links: Links) -> Medium | PowerMedium:
         ways = zip(links.senders.tolist(), links.receivers.tolist(), strict=True)
-        return Medium(
-            self._experiment, self._of_all, ways, all_hear=self._experiment.graph.kind in CHOSEN_KINDS
+        return medium_of(
+            self._experiment,
+            self._of_all,
+            ways,
+            self._power,
+            all_hear=self._experiment.graph.kind in CHOSEN_KINDS,
         )
 
-    def _contention_s(self, medium: Medium, round_: int) -> float:
+    def _contention_s(self, medium: Medium | PowerMedium, round_: int) -> float:
         """Return the time for all permitted attempts, each as long as the first, beyond `_plan`."""
         experiment, access, num_packets = self._experiment, self._of_all, self._layout.num_packets
         around_s = access.side_airtime_s(max(num_packets, STATS_BITS)) + access.ack_turn_s

@@ -243,6 +243,8 @@ class Start(Message):
     """Colour of each device, if links change, or if a fitted grid has devices of unequal speed."""
     mean_snrs_db: tuple[tuple[NonNegativeInt, NonNegativeInt, float, float], ...] = ()
     """With a policy: the ends of every possible link, and the mean SNR of the signal of each at the other."""
+    snr_matrix_db: tuple[tuple[float | None, ...], ...] = ()
+    """With sensing by power: all of `radio.snr_file`; None where a signal does not arrive."""
     replay: Replay | None = None
     """Contacts or positions of all devices, if they come from a trace."""
     optimiser: ScriptOptimiser | None = None

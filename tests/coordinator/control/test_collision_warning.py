@@ -18,5 +18,31 @@ from tests.support.rosters import started
     ],
 )
 def test_many_collisions_get_a_warning(radio, remedy):
-    warnings = started(radio=radio).warnings()
+    warnings = [one for one in started(radio=radio).warnings() if not one.startswith("radio.sensing")]
     assert ["collisions" in one and remedy in one for one in warnings] == [True] * bool(remedy)
+
+
+@pytest.mark.parametrize(
+    ("radio", "sections", "words"),
+    [
+        ({}, {}, "would hear each other"),
+        ({"access": "aloha"}, {"mobility": {"kind": "random_waypoint"}}, "would hear each other"),
+        ({}, {"kind": "complete"}, None),
+        ({}, {"kind": "random_pairs"}, None),
+        ({}, {"aggregation": {"kind": "server"}}, None),
+        ({"snr": "given"}, {}, None),
+        ({"sensing": "power"}, {}, None),
+        ({"sensing": "power", "contention": {"detection_snr_db": 90}}, {}, "below the 90 dB"),
+    ],
+)
+def test_a_graph_that_differs_from_the_range_gets_a_warning(radio, sections, words):
+    warnings = started(radio={"access": "csma"} | radio, **sections).warnings()
+    assert [words in one for one in warnings if one.startswith("radio.sensing")] == [True] * bool(words)
+
+
+@pytest.mark.parametrize(("across_db", "is_heard"), [("30", True), ("-10", False), ("nan", False)])
+def test_real_hidden_terminals_get_no_warning(tmp_path, across_db, is_heard):
+    file = tmp_path / "snr.txt"
+    file.write_text(f"{across_db},30,{across_db},30\n30,{across_db},30,{across_db}\n" * 2)
+    warnings = started(radio={"access": "csma", "snr": "matrix", "snr_file": str(file)}).warnings()
+    assert any("2 pairs, such as devices 0 and 2, would hear" in one for one in warnings) == is_heard

@@ -146,6 +146,12 @@ OTHER = {
     "radio.contention.window_max": 16,
     "radio.contention.ack_s": 1e-3,
     "radio.contention.max_repeats": 0,
+    "radio.contention.max_backoffs": 0,
+    "radio.contention.sensing_snr_db": -30.0,
+    "radio.contention.detection_snr_db": 90.0,
+    "radio.contention.capture_db": 90.0,
+    "radio.sensing": "power",
+    "radio.phy.decoder": "soft",
     "radio.shared_bandwidth": True,
     "radio.interference": "none",
     "radio.interference_margin_db": 100.0,
@@ -218,6 +224,7 @@ WITH = {
 }
 """(key, value) -> other settings that the value needs."""
 CONTENDED = {"radio.access": "csma", "radio.cast": "unicast"}
+POWER = {"radio.access": "csma", "radio.sensing": "power"}
 SHARE_SLOTS = {"devices": 6, "graph.kind": "ring"}
 BESIDE = {
     "mobility.kind": {"rounds": 3, "mobility.round_s": 30.0},
@@ -229,6 +236,11 @@ BESIDE = {
         "training.batch_size": 40,
     },
     **{f"radio.contention.{key}": CONTENDED for key in ("window_max", "ack_s", "max_repeats")},
+    "radio.sensing": {"radio.access": "aloha"},
+    "radio.contention.max_backoffs": POWER | {"radio.phy.kind": "oqpsk"},
+    "radio.contention.sensing_snr_db": POWER
+    | {"radio.contention.detection_snr_db": 90.0, "radio.contention.sensing_snr_db": 90.0},
+    "radio.phy.decoder": {"radio.snr": "given", "radio.snr_db": 7.0, "radio.fading": "none"},
     "aggregation.outer_adam": {"aggregation.kind": "server"},
     "aggregation.participation": {"devices": 4},
     "policy.inversion_snr_db": {"policy.power": "channel_inversion"},

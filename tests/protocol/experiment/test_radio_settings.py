@@ -90,6 +90,7 @@ BAD_VALUES = {
         "max_abs_value": ("inf", "must be finite and > 0"),
         "symmetric": ("'maybe'", NO_BOOLEAN),
         "access": ("'cdma'", "expected 'tdma', 'parallel', 'aloha' or 'csma'"),
+        "sensing": ("'range'", "expected 'graph' or 'power'"),
         "contention": ("7", "expected a section with settings"),
         "grid": ("'tight'", "expected 'continuous' or 'fitted'"),
         "duty_cycle": ("0", "must be >= 1e-06 and <= 1"),
@@ -102,6 +103,7 @@ BAD_VALUES = {
     },
     "radio.phy": {
         "kind": ("'ble'", "expected 'textbook', 'oqpsk', 'gfsk', 'ofdm' or 'chirp'"),
+        "decoder": ("'ideal'", "expected 'auto', 'hard' or 'soft'"),
         "preamble_symbols": ("-1", "must be >= 0 and <= 100000"),
         "header_bytes": ("-1", "must be >= 0 and <= 1000 bytes"),
         "max_payload_bytes": ("0", "must be >= 1 and <= 65536 bytes"),
@@ -694,7 +696,13 @@ OTHERS = Experiment(
 )
 TRACKING = Experiment(
     aggregation=Aggregation(method="gradient_tracking", final_average=True),
-    radio=Radio(grid="fitted", contention=Contention(max_repeats=3), duty_cycle=0.1),
+    radio=Radio(
+        grid="fitted",
+        contention=Contention(max_repeats=3),
+        duty_cycle=0.1,
+        sensing="power",
+        phy=PhySection(decoder="soft"),
+    ),
 )
 SLEEPING = Experiment(graph=Graph(sleep_share=0.1), device=Device(sleep_power_w=1e-5))
 CHIRPS = PhySection(

@@ -1,11 +1,11 @@
-"""Costs of a server with random access: the first rounds are simulated, and later ones repeat them."""
+"""Costs of a server with random access: some rounds are simulated, and the others repeat them."""
 
 from collections import defaultdict
 from collections.abc import Mapping
 
 import numpy as np
 
-from coordinator.schedule.pricing.contended import Contended, ContendedLinks, num_played, radio_j
+from coordinator.schedule.pricing.contended import Contended, ContendedLinks, played_rounds, radio_j
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.frames import Hops, SimulatedLinks
 from coordinator.schedule.pricing.simulation import Frames
@@ -21,9 +21,9 @@ class ContendedRounds:
         experiment = self._experiment = inputs.experiment
         self._air, self._uplink, self._downlink = air, uplink, inputs.whole
         self._access = inputs.whole.grid.of_gossip
-        self._medium = StarMedium(experiment, self._access)
+        self._medium = StarMedium(experiment, self._access, inputs.whole.grid.sensed_power)
         self._num_vectors = experiment.correction_spec.num_vectors
-        self._num_played = num_played(experiment, max_clients(experiment) * inputs.layout.num_packets)
+        self._rounds = played_rounds(experiment, max_clients(experiment) * inputs.layout.num_packets)
         self._played = defaultdict[tuple[bool, int], list[tuple[list[int], list[Contended]]]](list)
         """Direction and number of clients -> the devices and the steps of each simulated round."""
 
@@ -60,10 +60,10 @@ class ContendedRounds:
         if not clients:
             return []
         played, devices = self._played[is_up, len(clients)], [SERVER, *clients]
-        if round_ < self._num_played or not played:
+        if round_ in self._rounds or not played:
             played.append((devices, self._play(round_, clients, is_up=is_up)))
             return played[-1][1]
-        earlier, steps = played[round_ % len(played)]
+        earlier, steps = played[round_ % len(played) if round_ >= self._rounds.stop else -1]
 
         def moved(seconds: Floats) -> Floats:
             found = np.zeros_like(seconds)

@@ -1,0 +1,63 @@
+"""Warnings that the graph of a run with random access differs from what its radios hear."""
+
+from collections.abc import Iterator
+
+import numpy as np
+
+from coordinator.network.changing import MAX_ROUNDS
+from coordinator.schedule.pricing.grid import SlotGrid
+from protocol.arrays import Bools
+from protocol.experiment.participation import SERVER
+from protocol.link.access.round_slots import CHOSEN_KINDS
+
+_NUM_ROUNDS = 4
+"""Rounds that are checked if devices move or links change, evenly spread over the run."""
+
+
+def hearing_warnings(grid: SlotGrid) -> Iterator[str]:
+    """Yield a warning if the graph hides devices in range, or links devices that are out of range."""
+    experiment, radio = grid.experiment, grid.experiment.radio
+    if not radio.contends or not grid.network.max_degree:
+        return
+    all_hear = experiment.aggregation.kind == "server" or experiment.graph.kind in CHOSEN_KINDS
+    # A given SNR and a trace say nothing about devices without a link.
+    if not radio.senses_power and (all_hear or radio.snr in ("given", "trace")):
+        return
+    sensitivity = grid.received_power.sensitivity
+    for round_, linked in _links(grid):
+        snrs = grid.received_power.mean_snrs(round_, range(experiment.devices))
+        if grid.of_gossip.has_ideal_downlink:
+            linked[SERVER] = False
+        active, when = linked.any(axis=0), f" in round {round_}" if round_ else ""
+        if radio.senses_power and (weak := linked & (snrs < sensitivity.receivable)).any():
+            yield (
+                f"radio.sensing = power: {_pairs(weak)} are linked{when}, but their mean SNR is below the "
+                f"{10 * np.log10(sensitivity.receivable):.3g} dB that a receiver needs to detect a packet; "
+                "strengthen these links, or lower radio.contention.detection_snr_db and capture_db"
+            )
+            return
+        hidden = ~linked & np.outer(active, active) & (snrs >= sensitivity.audible)
+        if not radio.senses_power and hidden.any():
+            yield (
+                f"radio.sensing = graph: {_pairs(hidden)} would hear each other{when}, but the graph hides "
+                "them, so they neither sense nor disturb each other; set radio.sensing = power"
+            )
+            return
+
+
+def _links(grid: SlotGrid) -> Iterator[tuple[int, Bools]]:
+    """Yield some rounds, each with its symmetric adjacency matrix."""
+    experiment, rounds = grid.experiment, grid.network.rounds
+    number = 1 if experiment.mobility.kind == "none" else min(experiment.rounds, MAX_ROUNDS)
+    number = len(rounds.of_run) if rounds else number
+    for round_ in range(0, number, -(-number // _NUM_ROUNDS)):
+        a, b = (rounds.of_run[round_].pairs if rounds else np.array(grid.network.graph.edges)).T
+        linked = np.zeros((experiment.devices,) * 2, np.bool_)
+        linked[a, b] = linked[b, a] = True
+        yield round_, linked
+
+
+def _pairs(chosen: Bools) -> str:
+    pairs = np.argwhere(np.triu(chosen | chosen.T))
+    first = f"devices {pairs[0, 0]} and {pairs[0, 1]}"
+    return first if len(pairs) == 1 else f"{len(pairs):,} pairs, such as {first},"
