@@ -240,7 +240,7 @@ BESIDE = {
     "radio.contention.max_backoffs": POWER | {"radio.phy.kind": "oqpsk"},
     "radio.contention.sensing_snr_db": POWER
     | {"radio.contention.detection_snr_db": 90.0, "radio.contention.sensing_snr_db": 90.0},
-    "radio.phy.decoder": {"radio.snr": "given", "radio.snr_db": 7.0, "radio.fading": "none"},
+    "radio.phy.decoder": {"radio.snr": "given", "radio.snr_db": 8.0, "radio.fading": "none"},
     "aggregation.outer_adam": {"aggregation.kind": "server"},
     "aggregation.participation": {"devices": 4},
     "policy.inversion_snr_db": {"policy.power": "channel_inversion"},
