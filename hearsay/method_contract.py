@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping
 from copy import deepcopy
 from itertools import combinations
+from math import inf
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import TypeAlias
@@ -16,30 +17,39 @@ from node.host.checkpoint import read_checkpoint, write_checkpoint
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import Aggregation
+from protocol.experiment.sized import with_shapes
+from protocol.policy.limits import Limits
 from protocol.wire.codecs.codec import Layout
 
 Links: TypeAlias = Iterable[tuple[int, int]]
 
 NUM_DEVICES, NUM_VALUES = 4, 50
+SHAPES = {"weight": (5, 9), "bias": (5,)}
 
 
 def check_contract(
-    name: str, options: Mapping[str, object], *, server: bool, links: Links | None, seed: int
+    name: str,
+    options: Mapping[str, object],
+    *,
+    server: bool,
+    links: Links | None,
+    values: Mapping[str, float],
+    seed: int,
 ) -> None:
     """Raise AssertionError or BadInput if a method breaks the contract."""
     aggregation = Aggregation(kind="server" if server else "gossip", method=name)
-    experiment = Experiment(devices=NUM_DEVICES, aggregation=aggregation)
+    experiment = with_shapes(Experiment(devices=NUM_DEVICES, aggregation=aggregation), SHAPES)
     pairs = list(combinations(range(NUM_DEVICES), 2) if links is None else links)
     if wrong := [pair for pair in pairs if len(set(pair) & set(range(NUM_DEVICES))) != 2]:
         raise BadInput(f"links: has {wrong[0]}; expected pairs of two of the devices 0 to {NUM_DEVICES - 1}")
     apart = torch.randn(NUM_DEVICES, NUM_VALUES, generator=torch.Generator().manual_seed(seed))
     equal = apart[0].repeat(NUM_DEVICES, 1)
-    agreed = _Trial(experiment, options, pairs, equal).run(equal, range(3))
+    agreed = _Trial(experiment, options, pairs, equal, values).run(equal, range(3))
     assert torch.allclose(agreed, apart[0], atol=1e-5), (
         "parameters change although they are equal on all devices; if messages are not parameters, use only "
         "the values that arrived (`received`)"
     )
-    trial, resumed = (_Trial(experiment, options, pairs, apart) for _ in range(2))
+    trial, resumed = (_Trial(experiment, options, pairs, apart, values) for _ in range(2))
     # A method that sends less than its parameters may rely on the common initial model of a run.
     start = apart if trial.sends_all and not server else torch.zeros_like(apart)
     before = trial.run(start, range(10))
@@ -60,10 +70,18 @@ class _Trial:
     """The methods of all devices. In each round another packet is lost on all links."""
 
     def __init__(
-        self, experiment: Experiment, options: Mapping[str, object], links: Links, trained: torch.Tensor
+        self,
+        experiment: Experiment,
+        options: Mapping[str, object],
+        links: Links,
+        trained: torch.Tensor,
+        values: Mapping[str, float],
     ) -> None:
         """trained: the parameters after the local steps, of the first round or with a server of all."""
         self.methods = [OwnMethod(experiment, options) for _ in range(NUM_DEVICES)]
+        decided = {**Limits.of(experiment, inf).default(0)._asdict(), **values}
+        for method in self.methods:
+            method.loss, method.decisions = 1.0, dict.fromkeys(range(NUM_DEVICES), decided)
         self._has_server, self._trained = experiment.aggregation.kind == "server", trained
         declared, *others = (method.declare(NUM_VALUES) for method in self.methods)
         assert all(one == declared for one in others), "message_spec differs between devices"

@@ -17,11 +17,12 @@ from node.host.checkpoint import read_checkpoint, write_checkpoint
 from protocol.arrays import Bools, Floats
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import SERVER
+from protocol.experiment.participation import SERVER, learners
 from protocol.link.channel import frame_layout
 from protocol.policy.channels import Channels
 from protocol.policy.decider import Decider
 from protocol.policy.decision import Decisions
+from protocol.policy.frames import Frames
 from protocol.policy.limits import Limits
 from protocol.policy.state import Private, RoundState
 from protocol.radio.hardware import fleet
@@ -87,11 +88,12 @@ class PolicyTrial:
     def __init__(self, experiment: Experiment) -> None:
         self._experiment, self._has_server = experiment, experiment.aggregation.kind == "server"
         network = lay_out(experiment)
-        access = SlotGrid(experiment, frame_layout(experiment, NUM_VALUES), network).of_gossip
+        layout = frame_layout(experiment, NUM_VALUES)
+        access = SlotGrid(experiment, layout, network).of_gossip
         edges = network.graph.edges(data=True)
         snrs_db = [(a, b, link["mean_sinr_db"][b], link["mean_sinr_db"][a]) for a, b, link in edges]
         places = Places(experiment, network.measured.replay if network.measured else None)
-        self._channels = _FadedChannels(experiment, access, snrs_db, places)
+        self._channels = _FadedChannels(experiment, Frames(access, layout), snrs_db, places)
         self._limits = Limits.of(experiment, access.bandwidth_hz)
         graph = experiment.graph
         changes = graph.has_edges_by_round or graph.sleep_share > 0 or experiment.devices_leave
@@ -163,7 +165,9 @@ class PolicyTrial:
         for device, hardware in enumerate(fleet(self._experiment)):
             share = 0.0 if device in empty else (1 - round_ / self._num_rounds) ** (1 + device % 3)
             left_j = share * hardware.budget_j if isfinite(hardware.budget_j) else inf
-            found[device] = devices.trained.get(device, Private())._replace(energy_left_j=left_j)
+            spent_j = hardware.budget_j - left_j if isfinite(left_j) else round_ * hardware.local_step_j
+            trained = devices.trained.get(device, Private())
+            found[device] = trained._replace(energy_left_j=left_j, energy_spent_j=spent_j)
         return found
 
     def _state(self, now: Situation, round_: int, private: dict[int, Private]) -> RoundState:
@@ -171,13 +175,14 @@ class PolicyTrial:
         absent = [device for device in self._devices(now.absent) if device != SERVER]
         if self._has_server:
             private = {device: own for device, own in private.items() if device not in absent}
+        training = learners(self._experiment)
         return RoundState(
             self._experiment,
             self._limits,
             self._channels,
             round_,
             private=private,
-            num_samples=[100 + 10 * (device % 4) for device in range(self._experiment.devices)],
+            num_samples=[(100 + 10 * (d % 4)) * (d in training) for d in range(training.stop)],
             absent=absent,
         )
 

@@ -4,6 +4,7 @@ Each function raises `AssertionError` or `BadInput` if Hearsay could not use the
 function, a class, an instance, or `"FILE:NAME"` as in an experiment file.
 
 ```python
+from collections.abc import Mapping
 from hearsay.testing import check_mixing_rule
 from my_rules import median
 
@@ -188,7 +189,12 @@ def check_mixing_rule(part: Part, options: Options = None) -> None:
 
 
 def check_method(
-    part: Part, options: Options = None, *, server: bool = False, links: Links | None = None
+    part: Part,
+    options: Options = None,
+    *,
+    server: bool = False,
+    links: Links | None = None,
+    values: Mapping[str, float] | None = None,
 ) -> None:
     """Check that a method preserves consensus, approaches it despite packet loss, and resumes exactly.
 
@@ -201,8 +207,16 @@ def check_method(
             mean of the clients' models.
         links: The pairs of devices that gossip, such as `[(0, 1), (1, 2), (2, 3)]` for a method that needs a
             tree. By default, all pairs.
+        values: What a policy passes to it in `step.decisions`, the same for all devices.
     """
-    check_contract(_name(part, "aggregation.method"), options or {}, server=server, links=links, seed=SEED)
+    check_contract(
+        _name(part, "aggregation.method"),
+        options or {},
+        server=server,
+        links=links,
+        values=values or {},
+        seed=SEED,
+    )
 
 
 def check_policy(part: Part, options: Options = None, *, experiment: Source | None = None) -> None:

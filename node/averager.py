@@ -17,6 +17,7 @@ from node.aggregation.correction import Corrector, create_corrector
 from node.aggregation.create import OnConnected, create_aggregator
 from node.aggregation.exchanged_part import ExchangedPart
 from node.aggregation.gossip.gossip import Gossip
+from node.aggregation.methods.custom import OwnMethod
 from node.aggregation.server.scaffold import create_scaffold
 from node.control.heartbeats import Heartbeats
 from node.control.supervisor import NewsFeed, Supervisor
@@ -134,6 +135,7 @@ class Averager:
         before, self._before = self._before, None  # frees the copy before the next training
         assert before is not None
         self._tell_policy(learned)
+        self._tell_method(learned)
         self.collective.reducer.move_to(Position(round_ + 1))
         self.watch.set_aside("wait", pass_turn())
         trained = self.corrector.copy(model.parameters)
@@ -169,6 +171,14 @@ class Averager:
     @property
     def _measures_update(self) -> bool:
         return self.radio.policy is not None and not self.sits_out
+
+    def _tell_method(self, learned: LocalUpdate) -> None:
+        """Give a custom method the loss and the decisions of this round."""
+        method, radio, trained = self.aggregator.method, self.radio, learned.trained
+        if isinstance(method, OwnMethod):
+            method.loss = nan if trained is None or trained.loss is None else trained.loss
+            if radio.policy and radio.choice:
+                method.decisions = radio.policy.known(radio.choice, radio.row.partners)
 
     def _tell_policy(self, learned: LocalUpdate) -> None:
         """Keep loss and update norm of this round's local steps, if there were any."""

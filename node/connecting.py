@@ -87,6 +87,8 @@ def open_transport(session: Session[Supervisor], ready: Ready) -> Iterator[Trans
     control, welcome, place = session.supervisor, session.welcome, session.place
     experiment, frame_bytes = welcome.experiment, ready.payload_bytes
     model_bytes = PARAMETER_BYTES * ready.num_parameters
+    if experiment.aggregation.has_ideal_downlink:  # it has float32, whatever the codec
+        frame_bytes = max(frame_bytes, model_bytes)
     if has_calls := experiment.has_script or experiment.aggregation.final_average:
         model_bytes += MAX_NOTICE_BYTES
     if experiment.transport.in_step:

@@ -181,7 +181,7 @@ def take_part(
     control, welcome, experiment = session.supervisor, session.welcome, session.welcome.experiment
     apart = welcome.statistics_apart and needs_statistics_apart(experiment)
     part = exchanged_part(model, experiment.codec, experiment.seed, statistics_apart=apart)
-    experiment = with_declared_method(experiment, len(part.values), part.num_statistics)
+    experiment = with_declared_method(experiment, model, part.num_statistics)
     ready = Ready(
         address="",
         schema_hash=model_hash + once(code_hash, device_parts(experiment)),

@@ -39,6 +39,8 @@ class Planner:
         self._has_server = experiment.aggregation.kind == "server"
         self._loss: float | None = None
         self._began = (0.0, 0.0)
+        self._spare = radio.hardware.budget
+        """What the budgets leave for the local steps of this round."""
         self._num, self._mean = cost_estimate.local_steps, cost_estimate.mean_local_steps
         self.leave_reason = ""
         """Why the current round is this device's last one before the end of the run; empty if it is not."""
@@ -91,11 +93,16 @@ class Planner:
             self._num = min(self._wanted, MAX_LOCAL_STEPS)
             return True
         self.leave_reason = self._why_short(1, exchange_max_energy_j)
+        needed = self._rule.reserve(1, exchange_max_energy_j)
+        self._spare = self._left().minus(needed.energy_j, needed.air_s)
         self._num = self._rule.covered_steps(round_, self._left(), exchange_max_energy_j, self._wanted)
         return not self.leave_reason
 
     def cpu_hz(self, round_: int) -> float | None:
         """Return the processor frequency for this round's local steps; None: full speed."""
+        choice = self._radio.choice
+        if choice and choice.cpu_hz and choice.cpu_hz < self._radio.hardware.cpu_hz:
+            return max(choice.cpu_hz, self._rule.lowest_hz(self._spare, self.num_local_steps))
         if self._experiment.device.frequency == "fixed":
             return None
         return self._rule.cpu_hz(round_, self._left(), self.num_local_steps)

@@ -216,16 +216,16 @@ def policy_warnings(inputs: CostInputs, access: Access) -> Iterator[str]:
     )
     if network.rounds is None:
         most_j, most_s = ServerReplay(inputs).worst_round()
-        unless = ", unless measured steps take longer" if experiment.device.compute == "measured" else ""
+        unless = ", or more if measured steps take longer" if experiment.device.compute == "measured" else ""
         yield (
             f"{setting}: this plan assumes sampled clients, the configured values and fixed slots, so a run "
-            f"may take more or less; whatever the policy decides, a round takes at most {most_s:.3g} s and "
-            f"{most_j:.3g} J{unless}"
+            f"may take more or less; unless the policy lowers cpu_hz, a round takes at most "
+            f"{most_s:.3g} s and {most_j:.3g} J{unless}"
         )
         return
     text = (
         f"{setting}: the time and energy of a round in this plan are upper bounds, for which every device "
-        f"trains and sends with the configured values"
+        f"trains and sends with the configured values, unless the policy lowers cpu_hz"
     )
     is_analog = radio.kind == "analog"
     if is_analog or (radio.kind == "digital" and (radio.attempts > 1 or radio.rate == "adaptive")):

@@ -317,6 +317,7 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
             f"of this plan are rough, since the channel decides which updates fill the buffer"
         )
     samples, batch = [sum(row) for row in described.samples_per_class], experiment.training.batch_size
+    samples = samples[experiment.aggregation.num_base_stations :]
     if min(samples) < batch and not experiment.training.local_epochs:
         yield (
             f"training.batch_size = {batch}: devices with fewer samples (at least {min(samples)}) compute "

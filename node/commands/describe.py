@@ -43,7 +43,7 @@ def describe(experiment: Experiment) -> Description:
     model = build_model(experiment, schema)
     introduce(task, model.module, share)
     exchanged = exchanged_part(model, experiment.codec, experiment.seed)
-    experiment = with_declared_method(experiment, len(exchanged.values), exchanged.num_statistics)
+    experiment = with_declared_method(experiment, model, exchanged.num_statistics)
     frame_layout(
         experiment, len(exchanged.values), exchanged.num_statistics
     )  # raises BadInput where a run would

@@ -79,7 +79,7 @@ def survey(experiment: Experiment) -> Survey:
         torch=str(torch.__version__),
         torch_cuda=torch.version.cuda or "",
         num_gpus=num_gpus,
-        method=method_of(with_declared_method(experiment, samples.model.x.numel(), 0)),
+        method=method_of(with_declared_method(experiment, samples.model, 0)),
     )
 
 

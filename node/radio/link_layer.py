@@ -212,7 +212,7 @@ class LinkLayer:
             start_air_s, reached = self._transmit(transmission, ready_air_s)
             starts.append(start_air_s)
             outbound.reached += reached
-        for device in outbound.reached:
+        for device in () if self._phy.is_free(self.peers.device) else outbound.reached:
             self.radio.counters(device).packets_sent += frame_format.layout.num_packets
         if acknowledged:
             self.peers.inbox.await_(outbound.reached, Kind.ACK, part=frame_format.part)

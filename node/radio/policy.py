@@ -1,6 +1,6 @@
 """The policy on one device: what it knows at the start of a round, and what it decides."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -11,9 +11,11 @@ from protocol.host.own_code import short
 from protocol.link.access.medium_access import Access
 from protocol.link.access.rhythm import training_s
 from protocol.link.access.round_slots import Decided
+from protocol.link.access.server_turns import uplink_layout
 from protocol.policy.channels import Channels
 from protocol.policy.decider import Decider
 from protocol.policy.decision import Decisions
+from protocol.policy.frames import Frames
 from protocol.policy.limits import Limits
 from protocol.policy.state import Private, RoundState
 from protocol.radio.hardware import fleet
@@ -21,19 +23,44 @@ from protocol.topology.links import Links
 from protocol.topology.places import Places
 from protocol.topology.topology import Topology
 from protocol.wire.choice import FULL_BITS, Choice
+from protocol.wire.codecs.codec import Layout
 from protocol.wire.messages.from_coordinator import Start
 
 
 class DevicePolicy:
     """Gives the policy the state of each round."""
 
-    def __init__(self, experiment: Experiment, start: Start, access: Access, device: int) -> None:
+    def __init__(
+        self, experiment: Experiment, start: Start, access: Access, layout: Layout, device: int
+    ) -> None:
         self._experiment, self._device, self._num_samples = experiment, device, start.num_samples
-        self._channels = Channels(experiment, access, start.mean_snrs_db, Places(experiment, start.replay))
+        sent = uplink_layout(experiment, layout) if experiment.aggregation.num_servers else layout
+        frames = Frames(access, sent, start.packet_errors)
+        self._channels = Channels(experiment, frames, start.mean_snrs_db, Places(experiment, start.replay))
         self.limits = Limits.of(experiment, access.bandwidth_hz)
         self.decider = Decider(experiment, self.limits)
         self.trained = Private()
         """Loss and update norm of this device's latest local steps."""
+        self.decided: Decisions | None = None
+        """The decision of this round, if this device knows that of all devices."""
+        self.received: dict[str, float] = {}
+        """On a client: the values that the policy has added for it in this round."""
+
+    def values_of(self, device: int) -> dict[str, float]:
+        """Return the values that the policy has added for a device in this round."""
+        return self.received or {name: float(each[device]) for name, each in self.decider.values.items()}
+
+    @property
+    def logged(self) -> dict[int, dict[str, float]]:
+        """The values that this device reports: a server's policy also has some for silent clients."""
+        experiment = self._experiment
+        devices = range(experiment.devices) if experiment.aggregation.num_servers else [self._device]
+        return {device: self.values_of(device) for device in devices} if self.decider.values else {}
+
+    def known(self, own: Choice, neighbours: Iterable[int]) -> dict[int, dict[str, float]]:
+        """Return `GossipStep.decisions`."""
+        others = {device: self.decided.of(device) for device in neighbours} if self.decided else {}
+        return {d: one._asdict() | self.values_of(d) for d, one in (others | {self._device: own}).items()}
 
     def state_dict(self) -> dict[str, Any]:
         """Return the memory of the policy, and this device's private values."""
@@ -108,6 +135,7 @@ class GossipPolicy:
         while decider.next_round < round_ and not decider.is_private:
             self._call(decider.next_round, own)
         links, found = self._call(round_, own)
+        self._policy.decided = None if decider.is_private else found
         if not (self._repeated and self._repeated[0] is found and self._repeated[1].links is links):
             self._repeated = found, self._for_device(round_, links, found)
         return self._repeated[1]
@@ -132,7 +160,8 @@ class GossipPolicy:
     def _decided(self, links: Links, found: Decisions) -> Decided:
         """Return what a common decision means for the slots; the same object while it does not change."""
         key = b"".join(
-            one.tobytes() for one in (found.sends, found.band_share, found.bits, found.local_steps)
+            one.tobytes()
+            for one in (found.sends, found.band_share, found.bits, found.local_steps, found.cpu_hz)
         )
         if self._newest and self._newest[0] is links and self._newest[1] == key:
             return self._newest[2]
@@ -142,7 +171,8 @@ class GossipPolicy:
         limits, senders = self._policy.limits, np.unique(used.senders)
         bands = found.band_share[senders] / limits.min_band_share
         bits = np.where(found.bits < limits.max_bits, found.bits, FULL_BITS)[senders]
-        longest_s = float(np.minimum(found.local_steps * self._step_s, self._training_s).max())
+        fastest_s = np.minimum(found.local_steps * self._step_s, self._training_s)
+        longest_s = float((fastest_s * (limits.max_cpu_hz / found.cpu_hz)).max())
         formats = frozenset(zip(bands.tolist(), bits.tolist(), strict=True))
         self._newest = links, key, Decided(used, longest_s, formats)
         return self._newest[2]

@@ -134,7 +134,9 @@ class RadioState:
             )
             for n in start.neighbours
         }
-        self.policy = DevicePolicy(experiment, start, access, device) if experiment.policy.is_active else None
+        self.policy = (
+            DevicePolicy(experiment, start, access, layout, device) if experiment.policy.is_active else None
+        )
         self.choice: Choice | None = None
         """What the policy has decided for this device in this round; None without a policy."""
         self._gossip_policy = None
@@ -190,7 +192,8 @@ class RadioState:
     def private(self) -> Private:
         """What a policy may learn of this device alone."""
         assert self.policy is not None
-        return self.policy.trained._replace(energy_left_j=self.hardware.budget_j - self.spent_j)
+        left_j = self.hardware.budget_j - self.spent_j
+        return self.policy.trained._replace(energy_left_j=left_j, energy_spent_j=self.spent_j)
 
     @property
     def tuning(self) -> Tuning:
@@ -283,6 +286,8 @@ class RadioState:
         own, measured = self.hardware, self._experiment.device.compute == "measured"
         modelled = own.cycles_per_sample * trained.samples if trained.cycles is None else trained.cycles
         cycles = own.cpu_hz * trained.processor_s if measured else modelled
+        if self.choice and cpu_hz:  # a budget may have changed it
+            self.choice = self.choice._replace(cpu_hz=cpu_hz)
         before_s = self.ledger.compute_air_s
         self.ledger.compute(cycles, cpu_hz)
         self.advance_clock(self.air_s + self.ledger.compute_air_s - before_s)

@@ -86,7 +86,7 @@ class Reporter:
         finite = learned.finite and (not is_last or self._model.is_finite)
         bytes_sent, traffic, dropped = peers.bytes_sent(), peers.traffic(), peers.dropped()
         tally, stages = self._radio.tally(), self._watch.stages()
-        choice = self._radio.choice
+        choice, policy_values = self._radio.choice, self._radio.policy.logged if self._radio.policy else {}
         sources, has_effect = self._radio.sources.take(), self._radio.sources.has_effect
         absent = {  # they have no address until they join, and no frame is expected of them
             n
@@ -126,6 +126,7 @@ class Reporter:
                 stages_wall_s=Stages(**stages),
                 faults=faults,
                 choice=choice,
+                policy_values=policy_values,
             )
 
         return PendingReport(

@@ -3,7 +3,7 @@
 The length of a local epoch depends on the first, and frames and slots depend on the second.
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from pydantic import Field
 
@@ -14,6 +14,7 @@ from protocol.experiment.experiment import Experiment
 class _Sized(Experiment):
     num_samples: tuple[int, ...] = Field(default=(), exclude=True)
     declared_method: DeclaredMethod | None = Field(default=None, exclude=True)
+    tensor_shapes: tuple[tuple[str, tuple[int, ...]], ...] = Field(default=(), exclude=True)
 
 
 def with_sizes(experiment: Experiment, num_samples: Sequence[int]) -> Experiment:
@@ -31,6 +32,16 @@ def sizes_of(experiment: Experiment) -> tuple[int, ...]:
 def with_method(experiment: Experiment, declared: DeclaredMethod | None) -> Experiment:
     """Return the experiment with the declaration of its custom method; itself if it has none."""
     return experiment if declared is None else _Sized(**dict(experiment) | {"declared_method": declared})
+
+
+def with_shapes(experiment: Experiment, shapes: Mapping[str, Sequence[int]]) -> Experiment:
+    """Return the experiment with the shapes of the shared tensors, which a custom method may read."""
+    return _Sized(**dict(experiment) | {"tensor_shapes": tuple(shapes.items())})
+
+
+def shapes_of(experiment: Experiment) -> dict[str, tuple[int, ...]]:
+    """Return the shapes of `with_shapes`; empty if they are not known."""
+    return dict(experiment.tensor_shapes) if isinstance(experiment, _Sized) else {}
 
 
 def method_of(experiment: Experiment) -> DeclaredMethod | None:

@@ -8,8 +8,8 @@ import numpy as np
 
 from protocol.arrays import Bools, Floats
 from protocol.experiment.experiment import Experiment
-from protocol.link.access.medium_access import Access
 from protocol.link.channel import LinkChannel
+from protocol.policy.frames import Frames
 from protocol.topology.places import Places
 
 
@@ -19,12 +19,12 @@ class Channels:
     def __init__(
         self,
         experiment: Experiment,
-        access: Access,
+        frames: Frames,
         mean_snrs_db: Iterable[tuple[int, int, float, float]],
         places: Places,
     ) -> None:
         """mean_snrs_db: for each possible link, its ends a and b, and the mean SNR of the signal of each."""
-        self._experiment, self._access, self.places = experiment, access, places
+        self._experiment, self.frames, self.places = experiment, frames, places
         self._mean_snrs_db = {(a, b): (of_a, of_b) for a, b, of_a, of_b in mean_snrs_db}
         self._links: dict[tuple[int, int], LinkChannel] = {}
 
@@ -60,7 +60,7 @@ class Channels:
         if pair not in self._links:
             self._links[pair] = LinkChannel(
                 self._experiment,
-                self._access,
+                self.frames.access,
                 pair=pair,
                 mean_snrs_db=self._mean_snrs_db[pair],
                 places_m=((0.0, 0.0), (0.0, 0.0)),  # not read, since there are places

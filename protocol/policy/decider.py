@@ -8,13 +8,22 @@ from typing import Any
 
 import numpy as np
 
+from protocol.arrays import Floats
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, chosen
 from protocol.host.own_code import bind, load, locate_error, short
 from protocol.policy.baselines import BASELINES, invert_channel
-from protocol.policy.decision import TOLERANCE, Decision, Decisions, InvalidDecision, complete, fingerprint
+from protocol.policy.decision import (
+    TOLERANCE,
+    Decision,
+    Decisions,
+    InvalidDecision,
+    complete,
+    fingerprint,
+    own_values,
+)
 from protocol.policy.limits import Limits
 from protocol.policy.state import RoundState
 
@@ -45,6 +54,8 @@ class Decider:
         self.is_private = False
         """Whether the policy has ever read a private value; its memory may then contain one."""
         self.next_round = 0
+        self.values: dict[str, Floats] = {}
+        """The values that the policy has added to its latest decision."""
         self._before_call: dict[str, Any] | None = None
         """With a script, which saves its state amid a round and begins that round again."""
         self._newest: tuple[object, Decisions] | None = None
@@ -99,7 +110,7 @@ class Decider:
 
     def _check_independent(self, found: Decisions, others: list[RoundState], device: int) -> None:
         """Raise InvalidDecision if a choice rests on the NaNs of other devices, as a mean or a rank does."""
-        own = found.of(device)
+        own, values = found.of(device), self.values
         for other in others:
             try:
                 choice = self._call(other, other.memory, device).of(device)
@@ -111,6 +122,7 @@ class Decider:
                         f"device {device}: {name} = {value} depends on the private values of other devices, "
                         "which are NaN in gossip; compare with a fixed threshold, or use a server"
                     )
+        self.values = values
 
     def _call(self, state: RoundState, memory: dict[Any, Any], device: int | None) -> Decisions:
         state.memory = memory
@@ -124,6 +136,7 @@ class Decider:
             raise InvalidDecision(f"returns {type(decision).__name__}; return a hearsay.Decision")
         if self._experiment.radio.kind == "ideal":  # so that any policy can be compared with this baseline
             decision = replace(decision, tx_power_dbm=None, band_share=None)
+        self.values = own_values(decision, state.num_devices)
         self.is_private |= state.reads_private
         only = device if self.is_private else None
         if state.server is None:

@@ -1,5 +1,6 @@
 """What a policy returns, and how that is checked and completed."""
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
@@ -8,7 +9,7 @@ import numpy.typing as npt
 
 from protocol.arrays import Bools, Floats, Int64s
 from protocol.policy.limits import MIN_TX_POWER_DBM, Limits
-from protocol.wire.choice import Choice
+from protocol.wire.choice import MAX_NAME_BYTES, MAX_VALUES, Choice
 
 _Limit: TypeAlias = float | Floats | Int64s | Bools
 TOLERANCE = 1e-9
@@ -34,6 +35,11 @@ class Decision:
     """Bits per parameter, from 1 to `state.max_bits`."""
     local_steps: npt.ArrayLike | None = None
     """Number of local steps, from 0 to `state.max_local_steps`."""
+    cpu_hz: npt.ArrayLike | None = None
+    """Processor frequency of the local steps in Hz, at most `state.max_cpu_hz`."""
+    values: Mapping[str, npt.ArrayLike] | None = None
+    """Up to 16 named values of the policy's own. Each becomes a column of `Run.rounds`, and a custom
+    method finds it in `GossipStep.decisions`."""
 
 
 class Decisions(NamedTuple):
@@ -45,6 +51,7 @@ class Decisions(NamedTuple):
     band_share: Floats
     bits: Int64s
     local_steps: Int64s
+    cpu_hz: Floats
 
     def of(self, device: int) -> Choice:
         """Return the choice of one device."""
@@ -91,20 +98,38 @@ def complete(decision: Decision, limits: Limits, *, has_server: bool, only: int 
         "trains", counted, sends if has_server and "trains" not in limits.fixed else 1, 0, 1
     ).astype(np.bool_)
     sending, power_dbm, steps = sends & counted, limits.max_tx_power_dbm, limits.max_local_steps
+    num_steps = read("local_steps", trains & counted, steps, 0, steps).astype(np.int64) * trains
     return Decisions(
         trains,
         sends,
         read("tx_power_dbm", sending, power_dbm, MIN_TX_POWER_DBM, power_dbm),
         read("band_share", sending, limits.min_band_share, limits.min_band_share, 1),
         read("bits", sending, limits.max_bits, 1, limits.max_bits).astype(np.int64),
-        read("local_steps", trains & counted, steps, 0, steps).astype(np.int64) * trains,
+        num_steps,
+        read("cpu_hz", (num_steps > 0) & counted, limits.max_cpu_hz, 1, limits.max_cpu_hz),
     )
+
+
+def own_values(decision: Decision, num_devices: int) -> dict[str, Floats]:
+    """Return the values that a policy has added, with one number for each device; raises InvalidDecision."""
+    given, found = {} if decision.values is None else decision.values, {}
+    if not isinstance(given, Mapping) or len(given) > MAX_VALUES:
+        raise InvalidDecision(f"values: expected a dict of at most {MAX_VALUES} names with their numbers")
+    for name, numbers in given.items():
+        if not (isinstance(name, str) and 0 < len(name.encode()) <= MAX_NAME_BYTES) or name in Choice._fields:
+            raise InvalidDecision(
+                f"values has the name {name!r}; expected 1 to {MAX_NAME_BYTES} characters, and no field of a "
+                "decision"
+            )
+        found[name] = np.full(num_devices, _as_numbers(f"values[{name!r}]", numbers, num_devices))
+    return found
 
 
 _MASKS = ("trains", "sends")
 _REMEDIES = {
     "tx_power_dbm": "radio.tx_power_dbm is the maximum",
     "band_share": "policy.min_band_share is the minimum",
+    "cpu_hz": "device.cpu_hz is the maximum",
     "local_steps": "the configured local steps are the maximum",
 }
 
@@ -112,6 +137,7 @@ _REMEDIES = {
 def _as_numbers(name: str, given: npt.ArrayLike, num_devices: int) -> Floats:
     """Return one number for each device. Masks must be booleans, since 0 and 1 could be device numbers."""
     kinds, what = ("b", "True or False") if name in _MASKS else ("iuf", "a number")
+    kinds += "b" * (name not in Choice._fields)
     try:
         values = np.asarray(given)
     except (TypeError, ValueError, RuntimeError):
@@ -130,7 +156,8 @@ def _as_numbers(name: str, given: npt.ArrayLike, num_devices: int) -> Floats:
 
 def _check(name: str, values: Floats, low: _Limit, high: _Limit, reason: str) -> None:
     is_whole = name in ("bits", "local_steps")
-    is_valid = (values + TOLERANCE >= low) & (values - TOLERANCE <= high)  # False for NaN
+    slack = TOLERANCE * (high if name == "cpu_hz" else 1)
+    is_valid = (values + TOLERANCE >= low) & (values - slack <= high)  # False for NaN
     if is_whole:
         is_valid &= values == np.rint(values)
     if is_valid.all():

@@ -24,6 +24,7 @@ class Limits:
 
     max_tx_power_dbm: Floats
     max_local_steps: Int64s
+    max_cpu_hz: Floats
     min_band_share: float
     max_bits: int
     is_band_shared: bool
@@ -37,11 +38,13 @@ class Limits:
         devices, radio, codec = fleet(experiment), experiment.radio, experiment.codec
         powers_dbm = np.array([one.tx_power_dbm for one in devices])
         steps = np.array([one.local_steps for one in devices])
-        powers_dbm.flags.writeable = steps.flags.writeable = False
+        cpu_hz = np.array([one.cpu_hz for one in devices], dtype=np.float64)
+        powers_dbm.flags.writeable = cpu_hz.flags.writeable = steps.flags.writeable = False
         bits = 8 * BODY_DTYPE[codec.kind].itemsize if codec.kind in BODY_DTYPE else FULL_BITS
         return cls(
             max_tx_power_dbm=powers_dbm,
             max_local_steps=steps,
+            max_cpu_hz=cpu_hz,
             min_band_share=bandwidth_hz / radio.bandwidth_hz if isfinite(bandwidth_hz) else 1.0,
             max_bits=codec.bits if codec.kind == "rotated" else 8 if is_own(codec.kind) else bits,
             is_band_shared=radio.kind == "digital" and shares_band(radio),
@@ -51,7 +54,8 @@ class Limits:
     def default(self, device: int) -> Choice:
         """Return the choice of a device that trains and sends with the configured values."""
         power_dbm, steps = float(self.max_tx_power_dbm[device]), int(self.max_local_steps[device])
-        return Choice(True, True, power_dbm, self.min_band_share, self.max_bits, steps)
+        cpu_hz = float(self.max_cpu_hz[device])
+        return Choice(True, True, power_dbm, self.min_band_share, self.max_bits, steps, cpu_hz)
 
     def tuning(self, device: int, choice: Choice) -> Tuning:
         """Return how the frames of a device differ from the configured ones."""

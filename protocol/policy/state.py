@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from copy import copy
+from dataclasses import replace
 from functools import cached_property
 from math import inf, nan
 from typing import Any, NamedTuple, Self, TypeVar
@@ -12,10 +13,13 @@ import numpy.typing as npt
 from protocol.arrays import Bools, Floats, Int64s
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, num_chosen
+from protocol.link.access.star import REPORT_BITS
 from protocol.policy.channels import Channels
 from protocol.policy.limits import Limits
+from protocol.radio.hardware import fleet
 from protocol.random_streams import Purpose, stream
 from protocol.topology.links import Links
+from protocol.wire.choice import FULL_BITS
 
 ArrayT = TypeVar("ArrayT", bound=npt.NDArray[Any])
 
@@ -26,14 +30,15 @@ class Private(NamedTuple):
     energy_left_j: float = nan
     loss: float = nan
     update_norm: float = nan
+    energy_spent_j: float = nan
 
 
 class RoundState:
     """The state of the network at the start of a round, which a policy gets as its first argument.
 
     Arrays have one entry per device, or for links one row per sender and one column per receiver. They are
-    read-only. `energy_left_j`, `loss` and `update_norm` are private: in gossip a device knows only its own
-    entry, and the others are NaN. All devices know everything else.
+    read-only. `energy_spent_j`, `energy_left_j`, `loss` and `update_norm` are private: in gossip a device
+    knows only its own entry, and the others are NaN. All devices know everything else.
     """
 
     def __init__(
@@ -68,6 +73,11 @@ class RoundState:
         self.reads_private = False
         """Whether the policy has read a private value in this round."""
 
+    @property
+    def experiment(self) -> Experiment:
+        """All settings of the run, such as `experiment.aggregation.round_deadline_air_s`."""
+        return self._experiment
+
     @cached_property
     def rng(self) -> np.random.Generator:
         """A generator that depends only on the seed and the round, so all devices draw the same numbers."""
@@ -92,7 +102,7 @@ class RoundState:
     @cached_property
     def available(self) -> Bools:
         """Which devices can be chosen: those with a link in this round, and a server only if it trains."""
-        found: Bools = (self.links | self.links.T).any(axis=1)
+        found: Bools = np.count_nonzero(self.links | self.links.T, axis=1) > 0
         if self.server is not None:
             found[self.server] = self._experiment.aggregation.server_trains
         return _read_only(found)
@@ -139,6 +149,11 @@ class RoundState:
         return _read_only(np.full(self.num_devices, self._num_samples or nan, dtype=np.float64))
 
     @property
+    def energy_spent_j(self) -> Floats:
+        """Joules that each device has spent in all earlier rounds, idling included."""
+        return self._read_private("energy_spent_j")
+
+    @property
     def energy_left_j(self) -> Floats:
         """What is left of each device's energy budget in joules; infinite without a budget."""
         return self._read_private("energy_left_j")
@@ -172,6 +187,71 @@ class RoundState:
     def max_bits(self) -> int:
         """Bits per parameter of the codec."""
         return self._limits.max_bits
+
+    @property
+    def max_cpu_hz(self) -> Floats:
+        """`device.cpu_hz` of each device."""
+        return self._limits.max_cpu_hz
+
+    @cached_property
+    def local_step_s(self) -> Floats:
+        """Simulated seconds of one local step at `max_cpu_hz`; half the frequency doubles them."""
+        return self._of_step([own.local_step_air_s for own in fleet(self._experiment)])
+
+    @cached_property
+    def local_step_j(self) -> Floats:
+        """Joules of one local step at `max_cpu_hz`, without idling; half the frequency needs a quarter."""
+        return self._of_step([own.local_step_j for own in fleet(self._experiment)])
+
+    @property
+    def frame_bits(self) -> int:
+        """Bits in all packets of a device's frame at `max_bits`, with checksums but without the header."""
+        return self._channels.frames.layout.num_bits
+
+    @property
+    def report_s(self) -> float:
+        """Airtime of a client's report, which it sends once the policy has read a private value."""
+        return 0.0 if self.server is None else self._channels.frames.access.side_airtime_s(REPORT_BITS)
+
+    def airtime_s(
+        self,
+        *,
+        tx_power_dbm: npt.ArrayLike | None = None,
+        band_share: npt.ArrayLike | None = None,
+        bits: npt.ArrayLike | None = None,
+    ) -> Floats:
+        """Return the airtime of each device's frame at `snr_db`, without retransmissions; 0 for a server.
+
+        Args:
+            tx_power_dbm: As in a `Decision`. It matters if the rate adapts to the channel.
+            band_share: As in a `Decision`.
+            bits: As in a `Decision`.
+        """
+        band = self._of_each(band_share, self.min_band_share) / self.min_band_share
+        snr_db = self.snr_db + self._of_each(tx_power_dbm, self.max_tx_power_dbm) - self.max_tx_power_dbm
+        numbers = self._of_each(bits, self.max_bits)
+        rounded = np.where(numbers < self.max_bits, numbers, FULL_BITS).astype(np.int64)
+        found = self._channels.frames.airtime_s(10 ** (snr_db.clip(-300, 300) / 10) / band, rounded) / band
+        return np.where(np.arange(self.num_devices) == self.server, 0.0, found)
+
+    def tx_power_w(self, tx_power_dbm: npt.ArrayLike | None = None) -> Floats:
+        """Return the watts that each device draws while it transmits, with its circuits and amplifier.
+
+        Args:
+            tx_power_dbm: As in a `Decision`.
+        """
+        each = zip(fleet(self._experiment), self._of_each(tx_power_dbm, self.max_tx_power_dbm), strict=True)
+        return np.array([replace(own, tx_power_dbm=dbm).tx_power_w for own, dbm in each])
+
+    def _of_each(self, given: npt.ArrayLike | None, default: float | Floats) -> Floats:
+        """Return a number for each device; formulas of the SNR are not finite for unavailable ones."""
+        found = np.full(self.num_devices, nan if given is None else given, dtype=np.float64)
+        return np.where(self.available & np.isfinite(found), found, default)
+
+    def _of_step(self, of_full_batch: list[float]) -> Floats:
+        training = self._experiment.training
+        filled = 1.0 if training.local_epochs else np.fmin(self.num_samples / training.batch_size, 1.0)
+        return _read_only(np.array(of_full_batch) * filled)
 
     def _with_others(self, device: int, factor: float) -> Self:
         """Return a copy in which all other devices have a multiple of one device's private values."""

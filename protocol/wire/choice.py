@@ -1,8 +1,14 @@
 """What a policy has decided for one device, and what a frame's header tells its receivers of that."""
 
+from collections.abc import Mapping
 from math import log10
+from struct import Struct
 from typing import NamedTuple
 
+MAX_VALUES, MAX_NAME_BYTES = 16, 32
+"""Limits of the values that a policy adds to its decision."""
+_ENTRY = Struct(f"<{MAX_NAME_BYTES}sd")
+VALUES_BYTES = MAX_VALUES * _ENTRY.size
 FULL_BITS = 32
 MIN_POWER_DB = -300.0
 """Lower than any power of a policy, relative to any maximum."""
@@ -20,6 +26,20 @@ class Choice(NamedTuple):
     """Bits per parameter."""
     local_steps: int
     """0 if the device does not train."""
+    cpu_hz: float | None = None
+    """Processor frequency of the local steps; None in logs before format 5."""
+
+
+def pack_values(values: Mapping[str, float]) -> bytes:
+    """Return the values of a policy for one device, in `VALUES_BYTES` bytes."""
+    entries = (_ENTRY.pack(name.encode(), value) for name, value in values.items())
+    return b"".join(entries).ljust(VALUES_BYTES, b"\0")
+
+
+def unpack_values(packed: bytes) -> dict[str, float]:
+    """Invert `pack_values`."""
+    entries = _ENTRY.iter_unpack(packed)
+    return {name.rstrip(b"\0").decode(errors="replace"): value for name, value in entries if name[0]}
 
 
 class Tuning(NamedTuple):

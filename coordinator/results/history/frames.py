@@ -52,6 +52,7 @@ def rounds(run: History) -> pd.DataFrame:
     joules, wall_s = [0.0] * run.num_devices, [0.0] * run.num_devices
     names, distances, rows = sorted(run.metrics), dict[int, float](), list[tuple[float, ...]]()
     choices: dict[int, Choice] = {}
+    logged: dict[tuple[int, int], dict[str, float]] = {}
     of_mean: dict[int, dict[str, float]] = {}
     for event in run.events:
         if isinstance(event, MeanEvaluated):
@@ -64,6 +65,7 @@ def rounds(run: History) -> pd.DataFrame:
         if isinstance(event, Report):
             joules[event.device] += joules_of(event)
             wall_s[event.device] += event.wall_s
+            logged |= {(device, event.round): one for device, one in event.policy_values.items()}
             if event.choice:
                 choices[len(rows)] = event.choice
             rows.append(
@@ -90,6 +92,9 @@ def rounds(run: History) -> pd.DataFrame:
     table["consensus_distance"] = table["round"].map(distances)
     for name in sorted(run.mean_model_curves):
         table[MEAN_MODEL + name] = table["round"].map({k: one.get(name, nan) for k, one in of_mean.items()})
+    if logged:
+        own = pd.DataFrame([logged.get(row, {}) for row in zip(table["device"], table["round"], strict=True)])
+        table = table.join(own.rename(columns=lambda name: f"policy_{name}" if name in table else name))
     return _simulated(run, table, ("air_s", "joules"))
 
 
@@ -97,7 +102,8 @@ def _decisions(choices: dict[int, Choice]) -> pd.DataFrame:
     """Return the choices by row of `rounds`, which has their local steps; a silent device has no power."""
     table = pd.DataFrame(choices.values(), index=list(choices))
     masks = table[["trains", "sends"]].astype("boolean")  # which stays so beside runs without a policy
-    return masks.join(table[["tx_power_dbm", "band_share", "bits"]].astype(float).where(table["sends"]))
+    sent = table[["tx_power_dbm", "band_share", "bits"]].astype(float).where(table["sends"])
+    return masks.join(sent).join(table["cpu_hz"].astype(float).where(table["trains"]))
 
 
 def _policy_totals(totals: ChoiceTotals) -> dict[str, float]:

@@ -7,6 +7,7 @@ import torch
 
 from node.aggregation.methods.custom import OwnMethod
 from node.aggregation.methods.method import Method, MethodInputs
+from node.aggregation.robust.custom import CustomAttacker
 from node.aggregation.robust.methods import Attacker
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.attacks import attackers
@@ -22,7 +23,7 @@ def create_method(
     x: its parameters, followed by num_statistics running statistics, shape (num_values,).
     """
     if (attack := attackers(experiment).get(device)) and attack.lies:
-        return Attacker(experiment, device)
+        return (CustomAttacker if is_own(experiment.aggregation.method) else Attacker)(experiment, device)
     aggregation = experiment.aggregation
     if is_own(aggregation.method):
         return OwnMethod(experiment)

@@ -2,19 +2,20 @@
 
 from collections.abc import Mapping
 from dataclasses import replace
-from math import prod
+from math import nan, prod
 from numbers import Integral
 from typing import Any
 
 import torch
 
 from node.aggregation.methods.method import Answers, GossipStep, Message, MessageSpec, Method
+from node.learning.model.flat_model import FlatModel
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_own, thaw
 from protocol.experiment.base.method_specs import DeclaredMethod
 from protocol.experiment.checks.traits import find_unmet_declarations
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.sized import with_method
+from protocol.experiment.sized import shapes_of, with_method, with_shapes
 from protocol.host.own_code import call, short
 from protocol.link.channel import distorts_values
 
@@ -22,16 +23,17 @@ MAX_MESSAGE_VALUES = 2**30 - 2**20
 """A frame header counts the bytes of a payload in 32 bits."""
 
 
-def with_declared_method(experiment: Experiment, num_values: int, num_statistics: int) -> Experiment:
+def with_declared_method(experiment: Experiment, model: FlatModel, num_statistics: int) -> Experiment:
     """Return the experiment with the declaration of its custom method, if it has one.
 
-    num_values: parameters, including num_statistics running statistics. Raises BadInput if other settings
+    num_statistics: running statistics that frames treat apart. Raises BadInput if other settings
     rule out what the method declares.
     """
     name = experiment.aggregation.method
     if not is_own(name):
         return experiment
-    declared = OwnMethod(experiment).declare(num_values)
+    experiment = with_shapes(experiment, {key: one.shape for key, one in model.named_parts(model.x).items()})
+    declared = OwnMethod(experiment).declare(len(model.x))
     if refusal := next(find_unmet_declarations(experiment, declared), None):
         raise BadInput(refusal.replace(name, short(name)))
     if declared.num_values and num_statistics and distorts_values(experiment):
@@ -54,6 +56,10 @@ class OwnMethod(Method):
         if not isinstance(own, Method):
             raise BadInput(f"{self._where}: returns {type(own).__name__}; return a hearsay.Method")
         self._own, self.reads_each = own, own.reads_each
+        if not hasattr(own, "tensor_shapes"):  # a method may have its own use for the name
+            vars(own)["tensor_shapes"] = shapes_of(experiment)
+        self.loss = nan
+        self.decisions: Mapping[int, Mapping[str, float]] = {}
         self._declared: tuple[MessageSpec, tuple[int, ...]] | None = None
 
     def declare(self, num_values: int) -> DeclaredMethod:
@@ -89,7 +95,7 @@ class OwnMethod(Method):
     def message(self, x: torch.Tensor, step: GossipStep) -> Message:
         """Return its message as one vector, as one for each receiver, or None."""
         spec, shape = self._spec(len(x))
-        message = self._own.message(x, replace(step, experiment=self._experiment))
+        message = self._own.message(x, self._informed(step))
         if message is None and spec.optional:
             return None
         if not spec.per_neighbour:
@@ -116,11 +122,14 @@ class OwnMethod(Method):
         """Let it change x."""
         _, shape = self._spec(len(x))
         answers.own = answers.own.clone().view(shape)  # it may be x, or a memory that the neighbours share
-        returned = self._own.update_(x, answers, replace(step, experiment=self._experiment))
+        returned = self._own.update_(x, answers, self._informed(step))
         if returned is not None and returned is not x:
             raise BadInput(
                 f"{self._where}: update_ returns a value; change x in place, for example with x.copy_(new)"
             )
+
+    def _informed(self, step: GossipStep) -> GossipStep:
+        return replace(step, experiment=self._experiment, loss=self.loss, decisions=self.decisions)
 
     def _spec(self, num_values: int) -> tuple[MessageSpec, tuple[int, ...]]:
         """Return its declaration and the shape of a message; it is asked once."""

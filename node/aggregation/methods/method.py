@@ -6,6 +6,7 @@ The exchange between these two calls encodes the message, sends it, and applies 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from math import nan
 from typing import Any, NamedTuple, TypeAlias
 
 import torch
@@ -54,6 +55,12 @@ class GossipStep:
     """The weight of this device at each receiver. It differs from `weights` only on directed links."""
     experiment: Experiment = field(default=_DEFAULT_EXPERIMENT, repr=False)
     """For a custom method: all settings of the run, such as `experiment.training.learning_rate`."""
+    loss: float = nan
+    """For a custom method: the mean training loss of this device in this round; NaN without local steps."""
+    decisions: Mapping[int, Mapping[str, float]] = field(default_factory=dict)
+    """For a custom method: by device, the fields and `values` of the policy's `Decision`, as in
+    `decisions[step.device]["bits"]`. A server has those of all devices, and a client its own. In gossip a
+    device also has those of its neighbours, unless the policy reads private values."""
 
 
 class MethodInputs(NamedTuple):
@@ -128,6 +135,9 @@ class Method(ABC):
     bias: torch.Tensor | None = None
     """A vector that is added to every gradient of the local steps, or `None`. It is read after
     `begin_round`."""
+    tensor_shapes: Mapping[str, tuple[int, ...]]
+    """The name and shape of each tensor in the parameter vector, in its order. It is set after `__init__`,
+    and before any other call."""
 
     def message_spec(self, num_values: int) -> MessageSpec:
         """Declare what `message` returns; by default one tensor in the shape of the parameters.

@@ -76,16 +76,24 @@ class Attacker(Method):
 
     def update_(self, x: torch.Tensor, answers: Answers, step: GossipStep) -> None:
         """Make the next lie of what honest neighbours said, and mix that into x by their weights."""
-        if not self.reads_each:  # other attackers have the weight 0 in this sum
-            self._lie = lie(self._attack, answers.mean()[None]) if self._attack.listens else None
+        honest = self.listen(answers)
+        if not self.reads_each:
             answers.own = x
             answers.mix_(x, step.size)
             return
-        honest = [one for one in answers.neighbours() if one.device not in self._attackers]
         vectors = _stack(honest, x)
-        self._lie = lie(self._attack, vectors[1:]) if honest and self._attack.listens else None
         for one, vector in zip(honest, vectors[1:], strict=True):
             x.add_((vector - vectors[0]).nan_to_num_(0, 0, 0), alpha=step.size * one.weight)
+
+    def listen(self, answers: Answers) -> list[Heard]:
+        """Make the next lie; return the honest messages, as far as they can be told apart."""
+        if not self.reads_each:  # other attackers have the weight 0 in this sum
+            self._lie = lie(self._attack, answers.mean()[None]) if self._attack.listens else None
+            return []
+        honest = [one for one in answers.neighbours() if one.device not in self._attackers]
+        listens = honest and self._attack.listens
+        self._lie = lie(self._attack, _stack(honest, answers.own)[1:]) if listens else None
+        return honest
 
 
 def _stack(heard: Sequence[Heard], own: torch.Tensor) -> torch.Tensor:

@@ -4,7 +4,7 @@ A client sends w_i m_i in place of its weighted update, so that a sum over the a
 method sees the messages m_i, and the shares w_i / (sum of w_j over the chosen devices) as their weights.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import numpy as np
 import torch
@@ -27,11 +27,21 @@ class CustomMessage(RoundPhase):
 
     sends = True
 
-    def __init__(self, route: Route, experiment: Experiment, x: torch.Tensor, weight: float) -> None:
-        """x: the global model as this device has it. weight: by which the trainer scales its update."""
+    def __init__(
+        self,
+        route: Route,
+        experiment: Experiment,
+        x: torch.Tensor,
+        weight: float,
+        update: Callable[[Round], torch.Tensor | None],
+    ) -> None:
+        """x: the global model as this device has it. weight: by which the trainer scales its update.
+
+        update: returns the update of a round, which an attacker has replaced.
+        """
         super().__init__(route)
         self.method = OwnMethod(experiment)
-        self._experiment, self._x, self._weight = experiment, x, weight
+        self._experiment, self._x, self._weight, self._update = experiment, x, weight, update
 
     @property
     def max_energy_j(self) -> float:
@@ -53,10 +63,10 @@ class CustomMessage(RoundPhase):
 
     def begin(self, round_: Round) -> Program:
         """Call the method with the trained parameters, unless this device has no update."""
-        if round_.update is not None:
+        if (update := self._update(round_)) is not None:
             size = mixing_step(self._experiment.aggregation, round_.number)
             step = GossipStep(self._peers.device, round_.number, 0, size, {})
-            message = self.method.message(self._x + round_.update / self._weight, step)
+            message = self.method.message(self._x + update / self._weight, step)
             assert not isinstance(message, Mapping)  # refused with a server
             round_.update = None if message is None else self._weight * message
         return iter(())

@@ -48,6 +48,8 @@ class Round:
     """On a server: the time until which it has no use for a straggler, and sends it nothing [s]."""
     chosen: Sequence[int] | None = None
     """On a server: the devices that its policy lets send; None: those drawn from the seed."""
+    uplinks: list[Inbound] = field(default_factory=list)
+    """On a server: the digital frames for which its phases listen."""
 
 
 @dataclass(frozen=True)
@@ -228,9 +230,9 @@ class Gather(RoundPhase):
     def begin(self, round_: Round) -> Program:
         """Listen to all clients."""
         senders = self.senders(round_.number).items()
-        return self._combine(
-            round_, [self._listen(round_, d, t, self._method.fallback(d)) for d, t in senders]
-        )
+        inbounds = [self._listen(round_, d, t, self._method.fallback(d)) for d, t in senders]
+        round_.uplinks += inbounds
+        return self._combine(round_, inbounds)
 
     def _combine(self, round_: Round, inbounds: Sequence[Inbound]) -> Program:
         self._method.begin(round_)

@@ -15,6 +15,7 @@ Source: McMahan et al., "Communication-efficient learning of deep networks from 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
+from operator import attrgetter
 
 import torch
 
@@ -147,9 +148,9 @@ def _custom(learner: Learner, model: Route, *, is_server: bool) -> list[RoundPha
     experiment, x, is_analog = learner.experiment, learner.x, learner.experiment.radio.kind == "analog"
     layout = uplink_layout(experiment, model.frame_format.layout)
     uplink = replace(model, frame_format=FrameFormat(MODEL, layout))
-    message = CustomMessage(uplink, experiment, x, learner.weight)
+    message = CustomMessage(uplink, experiment, x, learner.weight, partial(_update, learner))
     if not is_server:
-        vector = partial(_update, learner)
+        vector = attrgetter("update")
         return [
             message,
             AnalogUpload(uplink, vector, x) if is_analog else Upload(uplink, vector),

@@ -4,7 +4,8 @@
 
 There is no fixed grid of slots. With `tdma` the server polls: each client has the channel for as long as its
 frames, retransmissions and ACKs take, in the order in which the clients become ready. All transmissions have
-the server at one end, so its ledger has these durations.
+the server at one end, so its ledger has these durations. A deadline ends the round for all: a client whose
+turn ends later has paid in vain, and can be chosen again at once.
 
 Every client passes its state to the server at the start of a round. That frame is no radio transmission: a
 client pays for a report when it has trained, and has only idled since, which the server can account for.
@@ -15,6 +16,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from itertools import chain
+from math import inf
 
 import numpy as np
 import torch
@@ -29,19 +31,22 @@ from node.aggregation.server.scaffold import Scaffold
 from node.peers.frame_filter import Frame, PartFormat
 from node.peers.neighbours import Stamp
 from node.transport.payloads import SendBuffer
+from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.participation import SERVER
 from protocol.link.access.medium_access import Access
 from protocol.link.access.star import Signalling, Star, Turn
+from protocol.policy.decision import TOLERANCE
 from protocol.policy.state import Private
-from protocol.wire.choice import Choice
+from protocol.radio.hardware import hardware
+from protocol.wire.choice import VALUES_BYTES, Choice, pack_values, unpack_values
 from protocol.wire.frame import Kind
 
 SCHEDULE, TRAINING, END = 2, 3, 4
 """Further parts of a round. The frames of the last two are void, and carry a simulated time: when local steps
 begin (from the server) and end (from a client), and when the round ends."""
-_PAYLOAD_BYTES = {Kind.STATE: 8 * len(Private._fields), Kind.SCHEDULE: 8 * (len(Choice._fields) + 2)}
-"""Numbers are float64. A client's choice is followed by the number of clients that train, and by whether they
-have to report."""
+_STATE_BYTES, _SCHEDULE_BYTES = 8 * len(Private._fields[1:]), 8 * (len(Choice._fields[1:]) + 2)
+"""Numbers are float64, and leave out the first field, which the receiver can infer. A client's choice is
+followed by the number of clients that train, by whether they have to report, and by values for its method."""
 
 
 class ScheduledRole(Role, ABC):
@@ -103,9 +108,14 @@ class ScheduledRole(Role, ABC):
     def _last_part(self) -> int:
         return END
 
+    @property
+    def _values_bytes(self) -> int:
+        return VALUES_BYTES if self.method and is_own(self._experiment.policy.kind) else 0
+
     def _part_formats(self) -> dict[int, PartFormat]:
         formats = super()._part_formats()
-        signalling = PartFormat(_PAYLOAD_BYTES | {Kind.PARAMETERS: 0}, formats[MODEL].layout)
+        sizes = {Kind.STATE: _STATE_BYTES, Kind.SCHEDULE: _SCHEDULE_BYTES + self._values_bytes}
+        signalling = PartFormat(sizes | {Kind.PARAMETERS: 0}, formats[MODEL].layout)
         return formats | dict.fromkeys((SCHEDULE, TRAINING, END), signalling)
 
     def _await(self, devices: Sequence[int], kind: Kind, part: int) -> Iterator[Wait]:
@@ -118,8 +128,10 @@ class ScheduledRole(Role, ABC):
         found = {device: self._peers.inbox.get(device, kind, part=part) for device in devices}
         return {device: frame for device, frame in found.items() if frame is not None}
 
-    def _send_numbers(self, devices: Sequence[int], kind: Kind, numbers: Sequence[float]) -> None:
-        outgoing = SendBuffer(np.array(numbers, dtype="<f8").view(np.uint8))
+    def _send_numbers(
+        self, devices: Sequence[int], kind: Kind, numbers: Sequence[float | None], more: bytes = b""
+    ) -> None:
+        outgoing = SendBuffer(np.frombuffer(np.array(numbers, dtype="<f8").tobytes() + more, np.uint8).copy())
         self._peers.send(devices, kind, outgoing, Stamp(self._radio.air_s, SCHEDULE))
 
     def _send_time(self, devices: Sequence[int], part: int, air_s: float) -> None:
@@ -132,9 +144,11 @@ class SchedulingServer(ScheduledRole):
     _training: tuple[int, ...] = ()
     _sending: tuple[int, ...] = ()
     """The devices whose updates are averaged; unlike `_training`, they may include the server's own."""
+    _deadline_air_s = inf
 
     def _opening(self, round_: int) -> Program:
         clients, radio = tuple(self._peers.neighbours), self._radio
+        self._deadline_air_s = radio.air_s + self._experiment.aggregation.round_deadline_air_s
         yield from self._await(clients, Kind.STATE, SCHEDULE)
         self._announce(round_, self._frames(clients, Kind.STATE, SCHEDULE))
         # All devices begin with the same model. A codec begins the memories of all clients in each round.
@@ -156,21 +170,23 @@ class SchedulingServer(ScheduledRole):
     def _announce(self, round_: int, states: Mapping[int, Frame]) -> None:
         """Decide for the devices that are present, and send the schedule."""
         radio, policy = self._radio, self._policy
-        private = {device: Private(*_numbers(frame)) for device, frame in states.items()}
+        private = {device: self._private(device, *_numbers(frame)) for device, frame in states.items()}
         absent = sorted(self._peers.neighbours.keys() - states.keys())
-        decided = policy.decider.decide(
+        decided = policy.decided = policy.decider.decide(
             policy.state(round_, {SERVER: radio.private, **private}, absent=absent)
         )
         self._training = tuple(device for device in states if decided.trains[device])
         self._sending = tuple(np.flatnonzero(decided.sends).tolist())
         self._signalling = Signalling.of(radio.grid.access, len(self._training))
         self._has_reports = policy.decider.is_private
-        receivers: dict[Choice, list[int]] = {}
+        receivers: dict[tuple[Choice, bytes], list[int]] = {}
         for device in self._training:
             radio.counters(device)
-            receivers.setdefault(decided.of(device), []).append(device)
-        for choice, devices in receivers.items():
-            self._send_numbers(devices, Kind.SCHEDULE, [*choice, len(self._training), self._has_reports])
+            values = pack_values(policy.values_of(device)) if self._values_bytes else b""
+            receivers.setdefault((decided.of(device), values), []).append(device)
+        for (choice, values), devices in receivers.items():
+            numbers = [*choice[1:], len(self._training), self._has_reports]
+            self._send_numbers(devices, Kind.SCHEDULE, numbers, values)
         radio.ledger.transmit(self._training, self._signalling.schedule_s)
         silent = [device for device in self._peers.neighbours if device not in self._training]
         self._peers.send_void(silent, Kind.SCHEDULE, Stamp(radio.air_s, SCHEDULE))
@@ -178,8 +194,11 @@ class SchedulingServer(ScheduledRole):
             self._links.link_layer.record_missing(device)
         own = decided.of(SERVER)  # the downlink keeps the configured power, band and bits
         radio.choice = policy.limits.default(SERVER)._replace(
-            trains=own.trains, sends=own.sends, local_steps=own.local_steps
+            trains=own.trains, sends=own.sends, local_steps=own.local_steps, cpu_hz=own.cpu_hz
         )
+
+    def _private(self, device: int, loss: float, update_norm: float, spent_j: float) -> Private:
+        return Private(hardware(self._experiment, device).budget_j - spent_j, loss, update_norm, spent_j)
 
     def _program(self, round_: Round) -> Program:
         radio, before_s = self._radio, self._airtimes_s()
@@ -187,7 +206,31 @@ class SchedulingServer(ScheduledRole):
             round_.update = None
         uplinks = _turns(device for device in self._sending if device != SERVER)
         self._star, round_.chosen = Star(SERVER, (*uplinks,), uplinks, {}), self._sending
-        yield from chain(self._await(self._training, Kind.PARAMETERS, TRAINING), _run(self._uplinks, round_))
+        waits, combining = self._await(self._training, Kind.PARAMETERS, TRAINING), _run(self._uplinks, round_)
+        yield from waits
+        if self._deadline_air_s == inf:
+            yield from combining
+            ends_s = self._end_turns(before_s)
+        else:  # whether a client is late depends on all turns before its own
+            yield from (partial(self._links.is_pending, inbound) for inbound in round_.uplinks)
+            ends_s = self._end_turns(before_s)
+            self._drop_late(round_, ends_s)
+            yield from combining
+        end_air_s = max(radio.air_s, min(max(ends_s.values(), default=0.0), self._deadline_air_s))
+        self._send_time((*self._peers.neighbours,), END, end_air_s)
+        self._links.link_layer.end_air_s = end_air_s
+
+    def _drop_late(self, round_: Round, ends_s: Mapping[int, float]) -> None:
+        """Discard updates whose turns end after the deadline, at which a policy may aim exactly."""
+        latest_s = max(self._deadline_air_s, self._radio.air_s) + TOLERANCE
+        for inbound in round_.uplinks:
+            if inbound.has_arrived and ends_s.get(inbound.device, 0.0) > latest_s:
+                inbound.receiving.intact = np.zeros_like(inbound.receiving.intact)
+                self._links.link_layer.record_missing(inbound.device, is_late=True)
+
+    def _end_turns(self, before_s: Mapping[int, float]) -> dict[int, float]:
+        """Charge the reports, and return when each client's turn ends; before_s: earlier airtimes."""
+        radio = self._radio
         trained = self._frames(self._training, Kind.PARAMETERS, TRAINING)
         for device in trained if self._has_reports else ():
             radio.ledger.receive(device, self._signalling.report_s)
@@ -197,19 +240,13 @@ class SchedulingServer(ScheduledRole):
             d: max(frame.header.air_s, sent.get(d, frame).header.air_s) for d, frame in trained.items()
         }
         busy_s = {device: total_s - before_s[device] for device, total_s in self._airtimes_s().items()}
-        end_air_s = max(radio.air_s, self._uplinks_end_s(ready_s, busy_s))
-        self._send_time((*self._peers.neighbours,), END, end_air_s)
-        self._links.link_layer.end_air_s = end_air_s
-
-    def _uplinks_end_s(self, ready_s: Mapping[int, float], busy_s: Mapping[int, float]) -> float:
-        """Return when the last uplink ends; for each client, when it is ready and how long it takes [s]."""
-        config, end_s = self._radio.config, 0.0
+        config, end_s, ends_s = radio.config, 0.0, {}
         if config.kind == "analog" and config.analog.superposition == "over_the_air":
-            return max(ready_s.values(), default=0.0) + sum(busy_s.values())
+            return dict.fromkeys(busy_s, max(ready_s.values(), default=0.0) + sum(busy_s.values()))
         for device in sorted(ready_s, key=ready_s.__getitem__):
             start_s = max(end_s, ready_s[device]) if config.access == "tdma" else ready_s[device]
-            end_s = max(end_s, start_s + busy_s[device])
-        return end_s
+            end_s = ends_s[device] = start_s + busy_s[device]
+        return ends_s
 
     def _airtimes_s(self) -> dict[int, float]:
         """Return the airtime that the link to each client that trains has taken in this round [s]."""
@@ -226,7 +263,7 @@ class ScheduledClient(ScheduledRole):
     def _opening(self, round_: int) -> Program:
         radio, silent = self._radio, self._policy.limits.default(self._peers.device)
         radio.choice = silent._replace(trains=False, sends=False, local_steps=0)
-        self._send_numbers((SERVER,), Kind.STATE, radio.private)
+        self._send_numbers((SERVER,), Kind.STATE, radio.private[1:])
         yield from self._await((SERVER,), Kind.SCHEDULE, SCHEDULE)
         schedule = self._peers.inbox.get(SERVER, Kind.SCHEDULE, part=SCHEDULE)
         self._is_answered = schedule is not None
@@ -234,8 +271,9 @@ class ScheduledClient(ScheduledRole):
             self._links.link_layer.record_missing(SERVER)
         if schedule is None or schedule.is_void:
             return
-        _, sends, power_dbm, share, bits, steps, num_clients, has_reports = _numbers(schedule)
-        radio.choice = Choice(True, bool(sends), power_dbm, share, int(bits), int(steps))
+        sends, power_dbm, share, bits, steps, cpu_hz, num_clients, has_reports = _numbers(schedule)
+        radio.choice = Choice(True, bool(sends), power_dbm, share, int(bits), int(steps), cpu_hz)
+        self._policy.received = unpack_values(schedule.payload[_SCHEDULE_BYTES:].tobytes())
         self._signalling = Signalling.of(radio.grid.access, int(num_clients))
         self._has_reports = bool(has_reports)
         radio.counters(SERVER)
@@ -261,7 +299,8 @@ class ScheduledClient(ScheduledRole):
     def _follow_clock(self, part: int) -> None:
         """End the exchange at the time that the server has sent."""
         if frame := self._peers.inbox.get(SERVER, Kind.PARAMETERS, part=part):
-            self._links.link_layer.end_air_s = max(self._radio.air_s, frame.header.air_s)
+            is_cut = part == END and self._experiment.aggregation.server_skips_stragglers
+            self._links.link_layer.end_air_s = max(0.0 if is_cut else self._radio.air_s, frame.header.air_s)
 
 
 def _without_slots(access: Access) -> Access:
@@ -280,4 +319,4 @@ def _run(phases: Iterable[RoundPhase], round_: Round) -> Program:
 
 
 def _numbers(frame: Frame) -> list[float]:
-    return [*frame.payload.view("<f8").tolist()]
+    return [*frame.payload[:_SCHEDULE_BYTES].view("<f8").tolist()]

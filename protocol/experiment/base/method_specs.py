@@ -51,7 +51,7 @@ METHOD_SPECS: Mapping[str, MethodSpec] = {
         num_vectors=2,
         state_vectors=(5, 0),
         needs=(*_DIGITAL_GOSSIP, *_BALANCED_BIASES, T.PLAIN_SGD),
-        breaks=(T.MIXING,),
+        breaks=(T.MIXING, T.ATTACKABLE),
         because=_ONLY_DIGITAL_GOSSIP | _BY_DEFINITION,
     ),
     "push_sum": MethodSpec(
@@ -60,7 +60,7 @@ METHOD_SPECS: Mapping[str, MethodSpec] = {
         sends_shares=True,
         state_vectors=(8, 1),
         needs=(*_DIGITAL_GOSSIP, T.SAME_ROUND, T.ACKS, T.INTACT),  # or mass is lost
-        breaks=(T.MIXING, T.MEMORIES),
+        breaks=(T.MIXING, T.ATTACKABLE, T.MEMORIES),
         because=_ONLY_DIGITAL_GOSSIP,
     ),
     OWN: MethodSpec(  # `DeclaredMethod` has the rest

@@ -47,11 +47,13 @@ class Trait(Enum):
     OWN_FRAMES = "a separate frame for each receiver", Reason.MATHEMATICS
     ALL_AWAKE = "devices that never sleep", Reason.NOT_IMPLEMENTED
     NO_POLICY = "the planner alone to set the local steps", Reason.NOT_IMPLEMENTED
+    ATTACKABLE = "plain mixing or a custom method", Reason.NOT_IMPLEMENTED
+    FREE_FREQUENCY = "a processor frequency that no other rule sets", Reason.MATHEMATICS
     ALL_SEND = "a frame from every device in every round", Reason.NOT_IMPLEMENTED
     OWN_MESSAGES = "devices that send their own parameters", Reason.NOT_IMPLEMENTED
     PLAIN_UPLINKS = "digital uplinks without contention or error feedback", Reason.NOT_IMPLEMENTED
     FRESH_UPDATES = "a server that averages the updates of one round", Reason.NOT_IMPLEMENTED
-    POLLING = "a server that gives each client the channel in turn, and waits for it", Reason.NOT_IMPLEMENTED
+    POLLING = "a server that gives each client the channel in turn", Reason.NOT_IMPLEMENTED
     OVERHEARD = "the separate messages of honest devices", Reason.PHYSICS
     REGULAR = "a regular graph", Reason.MATHEMATICS
     ALL_LINKS = "a link to every device, which trace.links may lack", Reason.NOT_IMPLEMENTED

@@ -99,7 +99,7 @@ PARTS: tuple[Part, ...] = (
     Part("aggregation.kind = ring|auto", "tree", breaks=(T.MEMORIES,)),
     Part("aggregation.staleness_rounds", "0", needs=(T.GOSSIP,), breaks=(T.SAME_ROUND,), only=_NO_SERVER),
     Part("aggregation.gossip_steps", "1", needs=(T.SAME_ROUND,)),
-    Part(_DEADLINE, needs=(T.SAME_ROUND, T.ONE_SERVER, T.AIR_TIME), breaks=(T.POLLING,)),
+    Part(_DEADLINE, needs=(T.SAME_ROUND, T.ONE_SERVER, T.AIR_TIME)),
     # Without ACKs, only one end drops a late frame.
     Part(f"{_DEADLINE} and radio.kind = ideal", breaks=(T.KEEPS_MEAN,)),
     EXACT_AVERAGE,
@@ -204,7 +204,7 @@ PARTS: tuple[Part, ...] = (
     # Attacks; false labels are only other data
     Part(
         f"attack.kind = {'|'.join(STRENGTHS)}",
-        needs=(T.OWN_MESSAGES, T.MIXING),
+        needs=(T.OWN_MESSAGES, T.ATTACKABLE),
         breaks=(T.KEEPS_MEAN, T.PLAIN_MEAN),
         remedy="leave out attack",
     ),
@@ -393,7 +393,7 @@ PARTS: tuple[Part, ...] = (
     Part("device.cycles_per_sample = auto and training.loop = script", "a number", breaks=(T.KNOWN_CYCLES,)),
     Part("radio.grid = fitted", "continuous", needs=(T.KNOWN_CYCLES,)),
     Part("radio.doppler_hz and radio.doppler_hz != 0", needs=(T.KNOWN_CYCLES,)),
-    Part("device.frequency = deadline", needs=(T.TRAINER, T.KNOWN_COST)),
+    Part("device.frequency = deadline", needs=(T.TRAINER, T.KNOWN_COST), breaks=(T.FREE_FREQUENCY,)),
     Part("device.compute = measured", "modelled", needs=(T.ONE_THREAD,), breaks=(T.KNOWN_COST,)),
     Part("runtime.torch_threads", "1", breaks=(T.ONE_THREAD,)),
     # Hosts. Only one end of a link misses a late frame.
@@ -432,6 +432,7 @@ INVITED_PEERS = (*WITHOUT_COORDINATOR, T.JOINT_RESTART)
 DECISIONS = {
     "trains": (T.TRAINER,),
     "local_steps": (T.TRAINER,),
+    "cpu_hz": (T.TRAINER, T.FREE_FREQUENCY),
     "tx_power_dbm": (T.SNRS,),
     "band_share": (T.DIVISIBLE_BAND, T.SNRS),
     "bits": (T.PACKETS, T.SNRS, T.ANY_LENGTH, T.FULL_PRECISION, T.INTACT),

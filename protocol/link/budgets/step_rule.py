@@ -122,6 +122,13 @@ class StepRule:
         air_s = left.air_s / (self.experiment.rounds - round_) - self.exchange_air_s.reserve(1)
         return self.hardware.training_hz(self.experiment.device, num_local_steps=num_local_steps, air_s=air_s)
 
+    def lowest_hz(self, spare: Budget, num_local_steps: int) -> float:
+        """Return a frequency from which on local steps fit a budget; slower ones take time, and so idle."""
+        own, air_s = self.hardware, spare.air_s
+        if own.idle_power_w:
+            air_s = min(air_s, (spare.energy_j - num_local_steps * own.local_step_j) / own.idle_power_w)
+        return min(num_local_steps * own.local_step_cycles / air_s, own.cpu_hz) if air_s > 0 else own.cpu_hz
+
     def _worst_j(self, max_energy_j: float) -> float:
         """Return the worst-case energy of an exchange, idling included."""
         return max_energy_j + waiting_power_w(self.experiment.radio, self.hardware) * self._reserved_air_s(1)

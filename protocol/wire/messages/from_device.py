@@ -249,6 +249,8 @@ class Report(Message):
     """Planned faults that this device carried out in this round, by their index in the experiment."""
     choice: Choice | None = None
     """What the policy decided for this device; None without a policy."""
+    policy_values: dict[int, dict[str, float]] = Field(default_factory=dict)
+    """The values that the policy added to its decision, by device; a server reports those of all."""
     warnings: Warnings = ()
     steps_hash: str = ""
     """Of a script, in the first round whose steps changed its parameters: a hash of the result."""

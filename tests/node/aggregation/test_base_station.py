@@ -78,6 +78,7 @@ def test_clients_get_the_exact_model_over_any_channel(codec):
     run = rehearse(station(radio=radio, codec=codec))
     assert len({model.tobytes() for model in run.parameters.values()}) == 1
     lost = [sum(link.packets_lost for one in run.reports[d] for link in one.links.values()) for d in range(4)]
+    assert not any(link.packets_sent for one in run.reports[0] for link in one.links.values())
     assert lost[0] > 0 == sum(lost[1:])
 
 

@@ -239,7 +239,6 @@ def test_clients_leave_within_their_budgets_and_others_take_their_places():
 @pytest.mark.parametrize(
     ("section", "key", "value"),
     [
-        ("aggregation", "round_deadline_air_s", 1.0),
         ("aggregation", "staleness_rounds", 2),
         ("aggregation", "clusters", 2),
         ("radio", "access", "csma"),

@@ -31,7 +31,7 @@ def on_device(policy=None, device=2, power="max", **sections):
     with pytest.MonkeyPatch.context() as patch:
         if policy:
             patch.setattr("protocol.policy.decider.load_policy", lambda _: policy)
-        own = DevicePolicy(experiment, start, access, device)
+        own = DevicePolicy(experiment, start, access, LAYOUT, device)
     return GossipPolicy(experiment, own, Topology(experiment, RING), device)
 
 

@@ -12,6 +12,7 @@ from protocol.link.channel import frame_layout
 from protocol.policy.channels import Channels
 from protocol.policy.decider import Decider
 from protocol.policy.decision import Decision
+from protocol.policy.frames import Frames
 from protocol.policy.limits import Limits
 from protocol.policy.state import RoundState
 from protocol.topology.places import Places
@@ -29,7 +30,9 @@ def decisions(kind, num_rounds, *, edges=STAR, step_db=0.0, absent=(), own=None,
     )
     access = plan_access(experiment, frame_layout(experiment, 8), num_colours=1, max_degree=5)
     snrs_db = [(a, b, 20 + k * step_db, 20 + k * step_db) for k, (a, b) in enumerate(edges)]
-    channels = Channels(experiment, access, snrs_db, Places(experiment, None))
+    channels = Channels(
+        experiment, Frames(access, frame_layout(experiment, 8)), snrs_db, Places(experiment, None)
+    )
     limits = Limits.of(experiment, access.bandwidth_hz)
     decider = Decider(experiment, limits)
     if own:
