@@ -112,6 +112,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - run-folder.md
       - glossary.md
       - speed.md
+      - large-models.md
       - learning.md
       - Claims of the papers:
           - papers/adaptive-dfl.md
