@@ -22,7 +22,7 @@ class LinkCounts(Documented):
     packets_lost: int
     """Incoming packets that were not mixed: they stayed corrupted (at either end, if losses are symmetric),
     their sender was silent in a deep fade (analog), or they were late in simulated time. The packets of a
-    frame that is missing as `wall` or `dead` are not counted."""
+    frame that is missing as `wall` or `dead` are not counted, unless some of its buckets have arrived."""
     packets_not_finite: int = 0
     """Received packets that were not mixed, since they hold NaN or infinity, as from a diverged model."""
     bit_errors: int

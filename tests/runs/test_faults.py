@@ -67,6 +67,41 @@ def test_planned_faults_happen(hearsay, small):
     assert run.events("ended")[0]["rounds"] == [died["rounds"], 23, 23, 23]
 
 
+DIES_BETWEEN_BUCKETS = """
+import os, signal, torch
+from node.aggregation.gossip.bucketed import BucketExchange
+
+def send(exchange, number, send=BucketExchange._send):
+    if (exchange._peers.device, exchange._peers.inbox.round, number) == (0, 2, 6):
+        os.kill(os.getpid(), signal.SIGKILL)
+    return send(exchange, number)
+
+def model():
+    BucketExchange._send = send
+    return torch.nn.Sequential(torch.nn.Linear(16, 10_000), torch.nn.Tanh(), torch.nn.Linear(10_000, 10))
+"""
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_a_device_that_is_killed_between_two_buckets_stops_no_other(hearsay, small):
+    """On a ring of four, with buckets in shared memory."""
+    small.with_name("dies.py").write_text(DIES_BETWEEN_BUCKETS)
+    text = small.read_text().replace('"mlp"\nhidden = [16]', '"dies:model"')
+    small.write_text(text.replace("tx_power_dbm = 0", 'kind = "ideal"'))
+    settings = ("graph.kind=ring", "runtime.restarts=0", "training.learning_rate=0.001")
+    run = hearsay(small, *settings, "transport.bucket_bytes=131072", "resources.devices_per_process=1")
+    code, _, stderr = run.finish()
+    assert code == 0, stderr
+    assert run.events("ended")[0]["rounds"][1:] == [6, 6, 6]
+    assert {
+        (report["round"], report["device"], sender)
+        for report in run.events("report")
+        for sender, link in report["links"].items()
+        if link["packets_lost"]
+    } == {(2, 1, "0"), (2, 3, "0")}
+
+
 @pytest.mark.processes
 def test_random_plan(commands, tmp_path):
     """A small plan as in `make chaos`: partitions, damaged frames, and a SIGKILL of everything."""

@@ -57,6 +57,12 @@ def draw_coordinated(seed, mode, methods=METHODS):
     return Plan(mode, tuple(faults), settings | ({"runtime": runtime} if runtime else {}), step_s, seed)
 
 
+def with_buckets(plan):
+    """Exchange the model in eight buckets, unless its codec needs whole frames."""
+    tiny = {"codec": {"packet_bytes": 64}, "transport": {"bucket_bytes": 64}}
+    return replace(plan, settings=merged(plan.settings, tiny)) if plan.is_traced else plan
+
+
 def with_calls(plan):
     """End the run with an exact average, and let scripts make collective calls."""
     return replace(

@@ -59,7 +59,7 @@ class Plan:
     @property
     def is_traced(self):
         """Whether tracers show exactly what was mixed; a lossy codec adds noise to them."""
-        return "codec" not in self.settings
+        return "kind" not in self.settings.get("codec", {})
 
     def experiment(self):
         return parse(merged(SMALL, self.settings), source="the plan")

@@ -5,7 +5,7 @@ from functools import partial
 
 from tests.simulation.calls import calls_agree
 from tests.simulation.coordinated import Local, Sites
-from tests.simulation.drawing import draw_coordinated
+from tests.simulation.drawing import draw_coordinated, with_buckets
 from tests.simulation.scripts import Scripts, draw_sites
 from tests.simulation.standalone import Standalone, draw_standalone
 
@@ -15,7 +15,8 @@ DRAW = (partial(draw_coordinated, mode="local"), draw_sites, draw_standalone)
 
 
 def draw(seed):
-    return DRAW[seed % len(DRAW)](seed)
+    plan = DRAW[seed % len(DRAW)](seed)
+    return with_buckets(plan) if seed % 4 == 3 else plan
 
 
 @contextmanager

@@ -165,7 +165,8 @@ class BucketExchange:
                 radio.values_out_of_range += num_out_of_range
             if self._is_rounded:  # statistics in float32 would be a view of a buffer that is reused
                 decoded = unpack_values(outgoing, bucket.layout, like=values).clone()
-            reached = peers.send(receivers, Kind.PARAMETERS, outgoing, stamp)
+            readers = (one for one in receivers if number < WINDOW or not peers.inbox.has_ended(one))
+            reached = peers.send(readers, Kind.PARAMETERS, outgoing, stamp)
             for device in () if number else reached:
                 radio.counters(device).packets_sent += self._num_packets
             without.difference_update(receivers)

@@ -1,8 +1,14 @@
 """Gossip in buckets, against whole frames."""
 
+import json
+from copy import deepcopy
+
 import numpy as np
 import pytest
+import torch
+from torch import nn
 
+import hearsay
 from protocol.errors import BadInput
 from protocol.experiment.sections.radio import Radio
 from protocol.experiment.sections.runtime import Transport
@@ -11,7 +17,7 @@ from tests.support import ROOT, devices
 from tests.support.devices import LIVENESS_WALL_S, Device, complete, learned, live_together, path
 from tests.support.ether import Ether, Faulty, Gone, Port
 from tests.support.rank_rehearsal import assert_same, rehearse_over
-from tests.support.rehearsal import experiment_of, rehearse
+from tests.support.rehearsal import experiment_of, rehearse, scripted
 
 PARTS = ROOT / "tests/support/custom_methods.py"
 PAIRS, IDEAL = {"kind": "random_pairs"}, {"kind": "ideal"}
@@ -52,12 +58,48 @@ def test_runs_have_the_bits_and_reports_of_whole_frames(aggregation, sections):
     assert without_bytes(found) == without_bytes(whole)
 
 
+def normalised():
+    return nn.Sequential(nn.Linear(8, 16), nn.BatchNorm1d(16), nn.Linear(16, 3))
+
+
+def test_a_bfloat16_script_with_running_statistics_keeps_its_bits():
+    experiment, first = scripted(local_steps=1, radio=IDEAL, codec={"kind": "int8"}), normalised().bfloat16()
+
+    def script(device):
+        model, generator = deepcopy(first), torch.Generator().manual_seed(device)
+        optimiser = torch.optim.SGD(model.parameters(), lr=0.1)
+        with hearsay.join(model, optimiser) as peer:
+            for _ in range(2):
+                model(torch.randn(4, 8, generator=generator).bfloat16()).square().mean().backward()
+                optimiser.step()
+                peer.step()
+
+    whole, found = rehearse(experiment, script=script), rehearse(in_buckets(experiment), script=script)
+    assert max(header.bucket for _, header, _ in found.said[0]) > 2
+    assert len(found.parameters) == 3
+    np.testing.assert_equal(found.parameters, whole.parameters)
+
+
 def test_ranks_have_the_bits_of_other_transports():
     sections = {"model": {"hidden": [200]}, "aggregation": {"kind": "gossip"}}
     experiment = in_buckets(experiment_of(devices=3, rounds=2, radio=IDEAL, **sections), 2048)
     expected = rehearse(experiment)
     for kind, shares in (("gloo", True), ("gloo", False), ("nccl", True)):
         assert_same(rehearse_over(kind, in_buckets(experiment, 2048, shares=shares)), expected)
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_over_nccl_the_model_stays_on_the_gpu(commands):
+    """Each rank also checks its mean."""
+    program = commands.python(
+        "import json; from benchmarks import large_ranks as it; it.NUM_ROUNDS = 3\n"
+        "print(json.dumps(it.run_ranks(it.Case('dpsgd', 'nccl', has_gradients=False), 512)))"
+    )
+    stdout, stderr = program.communicate(300)
+    figures, model_bytes = json.loads(stdout), 4 * 16 * 512**2
+    assert figures, stderr
+    assert figures["to_host"] + figures["to_gpu"] < model_bytes / 100
 
 
 def live_with_fault(weights, lets_through):
