@@ -45,6 +45,7 @@ class Case(NamedTuple):
     dtype: torch.dtype = torch.float32
     num_layers: int = NUM_LAYERS
     has_gradients: bool = True
+    has_exact_average: bool = False
 
 
 GPU_RING = (4, "ring") if USES_MOCK or NUM_GPUS >= 4 else (2, "complete")
@@ -58,6 +59,9 @@ CASES = {
     "gloo": Case("dpsgd", "gloo"),
     "diloco": Case("diloco", "gloo"),
     "diloco_nccl": Case("diloco", "nccl", *GPU_RING),
+    "fedavg": Case("fedavg"),
+    "fedavg_four": Case("fedavg", devices=4),
+    "exact_nccl": Case("fedavg", "nccl", has_gradients=False, has_exact_average=True),
     "plain_gossip": Case("dpsgd", ""),
     "plain_diloco": Case("diloco", ""),
 }
@@ -122,13 +126,19 @@ def exchange_of(
 ) -> Iterator[Callable[[], object]]:
     """Write the experiment of a case, join it, and yield `Peer.step`."""
     file.write_text(
-        f'method = "{case.method}"\nradio.kind = "ideal"\ngraph.kind = "{case.graph}"\n'
+        f'method = "{case.method}"\nradio.kind = "ideal"\n'
         f'training = {{loop = "script", local_steps = 1}}\nruntime.liveness_wall_s = {WALL_S}\n'
         f'name = "large"\ntransport.kind = "{case.transport}"\n'
+        + ("" if case.method == "fedavg" else f'graph.kind = "{case.graph}"\n')
         + ("transport.shared_memory = false\n" if case.transport == "gloo" else "")
     )
     with join(model, optimiser, file) as peer:
-        yield peer.step
+
+        def step_and_average() -> None:
+            peer.step()
+            peer.average(exact=True)
+
+        yield step_and_average if case.has_exact_average else peer.step
 
 
 def run_rank(case: Case, rank: int, width: int, folder: Path, barrier: Barrier) -> None:

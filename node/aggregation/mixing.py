@@ -130,14 +130,6 @@ class WeightedSum:
         self.m[packets] += weight
         self._empty = False
 
-    def add_range_(self, xj: torch.Tensor, weight: float, span: slice, packets: slice) -> None:
-        """Add adjacent packets of a neighbour: xj holds their span of the values."""
-        if self._empty:
-            self.s.fill_(-0.0)  # adding to it keeps even the sign of a zero
-        self.s[span].add_(xj, alpha=weight)
-        self.m[packets] += weight
-        self._empty = False
-
     def add_bucket_(
         self, xj: torch.Tensor, weight: float, bucket: Chunk, first_packet: int, intact: Mask | None
     ) -> None:

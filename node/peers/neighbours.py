@@ -68,6 +68,7 @@ class Stamp(NamedTuple):
     unread: bool = False
     adaptation: Adaptation = UNADAPTED
     bucket: int = 0
+    num_devices: int = 0
 
 
 @dataclass(frozen=True)
@@ -237,6 +238,7 @@ class Peers(Generic[InboxT_co]):
             air_s=stamp.air_s,
             adaptation=stamp.adaptation,
             bucket=stamp.bucket,
+            num_devices=stamp.num_devices,
         )
 
     def _send(self, devices: Iterable[int], header: Header, outgoing: SendBuffer) -> list[int]:

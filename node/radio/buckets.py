@@ -27,13 +27,12 @@ class BucketFrames:
         values: torch.Tensor,
         layout: Layout,
         rounding: np.random.Generator | None = None,
-        side_bytes: int = 0,
     ) -> tuple[SendBuffer, int]:
-        """Copy values behind room for side information; also return how many are out of the codec's range."""
+        """Encode values into a buffer; also return how many are out of the codec's range."""
         if self._peers.sends_from_gpu and not values.is_cpu:
-            return SendBuffer(np.zeros(side_bytes, dtype=np.uint8), values=values.clone()), 0
-        outgoing = self._take(side_bytes + layout.payload_bytes)
-        return outgoing, encode_packets(values, layout, outgoing.payload[side_bytes:], rounding)
+            return SendBuffer(np.zeros(0, dtype=np.uint8), values=values.clone()), 0
+        outgoing = self._take(layout.payload_bytes)
+        return outgoing, encode_packets(values, layout, outgoing.payload, rounding)
 
     def in_place(self, values: torch.Tensor, layout: Layout) -> SendBuffer | None:
         """Return values as a payload without a copy, if `Peers.complete` can wait for it."""
@@ -59,10 +58,8 @@ class BucketFrames:
         return outgoing
 
 
-def unpack_values(
-    bucket: Frame | SendBuffer, layout: Layout, *, like: torch.Tensor, side_bytes: int = 0
-) -> torch.Tensor:
+def unpack_values(bucket: Frame | SendBuffer, layout: Layout, *, like: torch.Tensor) -> torch.Tensor:
     """Return the values of a bucket where `like` is; they must not be written."""
     if bucket.values is not None:
         return bucket.values.to(like.device)
-    return decode_packets(bucket.payload[side_bytes:], layout, like=like)
+    return decode_packets(bucket.payload, layout, like=like)

@@ -9,6 +9,7 @@ import hashlib
 import struct
 import zlib
 from enum import IntEnum
+from itertools import product
 from math import inf
 from typing import NamedTuple
 
@@ -26,10 +27,14 @@ _CRC = struct.Struct("<I")
 HEADER_BYTES = _FIELDS.size + _CRC.size
 _ADAPTATION = struct.Struct("<dddB")
 _BUCKET = struct.Struct("<I")
-_EXTENSIONS = {a * _ADAPTATION.size + b * _BUCKET.size: (a, b) for a in (False, True) for b in (False, True)}
-"""Whether a header has an `Adaptation` and a bucket number, by its further bytes."""
+_COUNT = struct.Struct("<H")
+_EXTENSIONS = {
+    a * _ADAPTATION.size + c * _COUNT.size + b * _BUCKET.size: (a, c, b)
+    for a, c, b in product((False, True), repeat=3)
+}
+"""Whether a header has an `Adaptation`, a number of devices and a bucket number, by its further bytes."""
 MAX_HEADER_BYTES = 96
-"""Room that transports keep for a header with both."""
+"""Room that transports keep for a header with all three."""
 
 CODEC_NUMBER = {"float32": 1, "float16": 2, "int8": 3, "fp8": 5, "rotated": 6, "top_k": 7, "random_k": 8}
 OWN_CODEC = 4
@@ -113,8 +118,8 @@ class Header(NamedTuple):
 
     `correction_epoch`: how often corrections have begun anew. `part`: number of the frame within the round,
     since a round may need several; an ACK has the part of its frame. `modulation`: a MODULATION_NUMBER for
-    parameters, otherwise 0. `bucket`: number of the payload among the buckets of a large frame; it extends
-    the header unless it is 0.
+    parameters, otherwise 0. `bucket`: number of the payload among the buckets of a large frame.
+    `num_devices`: those of which a bucket is the mean. These two extend the header unless they are 0.
     """
 
     kind: Kind
@@ -134,6 +139,7 @@ class Header(NamedTuple):
     air_s: float
     adaptation: Adaptation = UNADAPTED
     bucket: int = 0
+    num_devices: int = 0
 
     def pack(self) -> bytes:
         """Return the header as bytes, its own CRC-32 last."""
@@ -158,6 +164,8 @@ class Header(NamedTuple):
         )
         if self.adaptation != UNADAPTED:
             fields += _ADAPTATION.pack(self.adaptation.airtime_s, *self.adaptation.tuning)
+        if self.num_devices:
+            fields += _COUNT.pack(self.num_devices)
         if self.bucket:
             fields += _BUCKET.pack(self.bucket)
         return fields + _CRC.pack(zlib.crc32(fields))
@@ -182,7 +190,7 @@ def unpack(data: bytes | memoryview) -> Header:
         raise FrameError(f"unknown modulation {modulation}")
     if not 0 <= air_s < inf:
         raise FrameError("air_s is not a time")
-    is_adapted, has_bucket = extensions
+    is_adapted, has_count, has_bucket = extensions
     adaptation = _unpack_adaptation(data) if is_adapted else UNADAPTED
     return Header(
         _KIND_OF[kind],
@@ -202,6 +210,7 @@ def unpack(data: bytes | memoryview) -> Header:
         air_s,
         adaptation,
         _BUCKET.unpack_from(data, -_CRC.size - _BUCKET.size)[0] if has_bucket else 0,
+        _COUNT.unpack_from(data, _FIELDS.size + is_adapted * _ADAPTATION.size)[0] if has_count else 0,
     )
 
 

@@ -47,7 +47,7 @@ def stall(monkeypatch):
 
 @pytest.fixture
 def trained(monkeypatch):
-    """The model of each device before its first exchange."""
+    """Record the model of each device before its first exchange."""
     models = {}
     for kind in (Role, Scheduled):
 
@@ -71,7 +71,8 @@ def assert_close(x, expected):
 def test_a_broken_tree_keeps_its_means_and_gossips_the_rest(victim, stall, trained):
     stall(victim)
     with simulate(plan(Fault(target=victim, **KILL), aggregation={"kind": "tree", "chunks": 1})) as fleet:
-        assert len(lives := finishers(fleet)) == 3
+        lives = finishers(fleet)
+        assert len(lives) == 3
         for device, life in lives.items():
             assert_close(life.model[BEFORE], mean(trained, range(4))[BEFORE])
             assert_close(life.model[AFTER], mean(trained, [*lives, device])[AFTER])
@@ -80,7 +81,8 @@ def test_a_broken_tree_keeps_its_means_and_gossips_the_rest(victim, stall, train
 def test_a_client_that_dies_counts_in_the_buckets_that_it_has_sent(stall, trained):
     stall(2)
     with simulate(plan(Fault(target=2, **KILL), aggregation={"kind": "server"})) as fleet:
-        assert len(lives := finishers(fleet)) == 3
+        lives = finishers(fleet)
+        assert len(lives) == 3
         for life in lives.values():
             assert_close(life.model[BEFORE], mean(trained, range(4))[BEFORE])
             assert_close(life.model[AFTER], mean(trained, lives)[AFTER])
@@ -91,7 +93,8 @@ def test_the_survivors_of_a_final_average_have_the_same_model(victim, stall):
     stall(victim, Kind.NOTICE)
     settings = {"aggregation": {"final_average": True}, "graph": {"kind": "ring"}}
     with simulate(plan(Fault(target=victim, **KILL), **settings)) as fleet:
-        assert len(lives := finishers(fleet)) == 3
+        lives = finishers(fleet)
+        assert len(lives) == 3
         assert len({life.model.tobytes() for life in lives.values()}) == 1
 
 
@@ -107,5 +110,6 @@ def test_the_survivors_of_a_final_average_have_the_same_model(victim, stall):
 def test_later_rounds_end_with_one_model(aggregation, fault, stall):
     stall(fault.target, bucket=2)
     with simulate(plan(fault, rounds=10, aggregation=aggregation, runtime={"restarts": 1})) as fleet:
-        assert len(lives := finishers(fleet)) == 4
+        lives = finishers(fleet)
+        assert len(lives) == 4
         assert len({life.model.tobytes() for life in lives.values()}) == 1

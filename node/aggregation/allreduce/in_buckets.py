@@ -33,8 +33,6 @@ from protocol.wire.messages.from_coordinator import RingPosition, TreePosition
 from protocol.wire.messages.from_device import Averaged
 from protocol.wire.sources import EXCHANGE
 
-COUNT_BYTES = 8
-"""The number of devices in a mean precedes its packets."""
 ONE_CHUNK_BYTES = 2**20
 """Up to this size, further frames cost a tree more than their overlap saves."""
 
@@ -85,7 +83,7 @@ class BucketAllreduce(ProgramRunner):
             self._chunks = [_cut(chunk, size // min(n, MAX_DIVISOR)) for chunk in layout.cut(n)]
             received = [self._chunks[(place.position - 1 - step) % n] for step in range(2 * n - 2)]
         self._modulations = self._radio.grid.access.modulations
-        sizes = (tuple(COUNT_BYTES + one.layout.payload_bytes for one in buckets) for buckets in received)
+        sizes = (tuple(one.layout.payload_bytes for one in buckets) for buckets in received)
         self.part_formats = {
             part: PartFormat({Kind.PARAMETERS: 0}, layout, self._modulations, bucket_bytes)
             for part, bucket_bytes in enumerate(sizes, self._first_part)
@@ -174,20 +172,22 @@ class BucketAllreduce(ProgramRunner):
                 total += count
         if total != 1:
             mean = mean.div_(float(total)) if total else self._room_like(own).zero_()
-        outgoing, out_of_range = self._frames.pack(mean, layout, self._rounding(part=to.part), COUNT_BYTES)
-        self._radio.values_out_of_range += out_of_range
-        outgoing.payload[:COUNT_BYTES].view("<u8")[0] = total
-        self._send(bucket, outgoing, to)
+        # These values of x change only when their mean comes back, which shows that they have been sent.
+        outgoing = self._frames.in_place(own, layout) if mean is own and self._step == 1 else None
+        if outgoing is None:
+            outgoing, out_of_range = self._frames.pack(mean, layout, self._rounding(part=to.part))
+            self._radio.values_out_of_range += out_of_range
+        self._send(bucket, outgoing, total, to)
         if completes:
             if layout.kind != "float32":  # all devices must end with the same values
-                mean = unpack_values(outgoing, layout, like=own, side_bytes=COUNT_BYTES)
+                mean = unpack_values(outgoing, layout, like=own)
             self._apply_(bucket, own, mean, total)
 
     def _relay(self, bucket: _Bucket, source: _Hop, to: _Hop) -> Program:
         """Take a complete mean, and pass it on unchanged."""
         [(frame, mean, count)] = yield from self._receive(bucket, source)
         if to.devices:
-            self._send(bucket, self._frames.forward(frame), to)
+            self._send(bucket, self._frames.forward(frame), count, to)
         self._apply_(bucket, self._x[bucket.values], mean, count)
 
     def _receive(
@@ -202,8 +202,8 @@ class BucketAllreduce(ProgramRunner):
                 yield lambda: True
             counters.attempts += bucket.num_chunks
             self.link_layer.end_air_s = max(self.link_layer.end_air_s, frame.header.air_s)
-            mean = unpack_values(frame, bucket.layout, like=self._x, side_bytes=COUNT_BYTES)
-            count = int(frame.payload[:COUNT_BYTES].view("<u8")[0])
+            mean = unpack_values(frame, bucket.layout, like=self._x)
+            count = frame.header.num_devices
             if not (is_finite(mean) or finite(mean, bucket.layout).all()):
                 counters.packets_not_finite, count = counters.packets_not_finite + bucket.num_packets, 0
             for step in source.steps if count else ():
@@ -211,8 +211,8 @@ class BucketAllreduce(ProgramRunner):
             received.append((frame, mean, count if count <= self._place.members else 0))
         return received
 
-    def _send(self, bucket: _Bucket, outgoing: SendBuffer, to: _Hop) -> None:
-        stamp = Stamp(self.end(), to.part, 0, self._modulations[0], bucket=bucket.number)
+    def _send(self, bucket: _Bucket, outgoing: SendBuffer, count: int, to: _Hop) -> None:
+        stamp = Stamp(self.end(), to.part, 0, self._modulations[0], bucket=bucket.number, num_devices=count)
         reached = self._peers.send(to.devices, Kind.PARAMETERS, outgoing, stamp)
         for device in to.devices:
             if device in reached:

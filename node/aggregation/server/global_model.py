@@ -22,7 +22,7 @@ from protocol.arrays import Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, chosen
 from protocol.link.bit_errors import Mask
-from protocol.wire.codecs.codec import Layout
+from protocol.wire.codecs.codec import Chunk, Layout
 
 
 class GlobalModel(Combiner):
@@ -93,10 +93,10 @@ class GlobalModel(Combiner):
             accumulate_(self._arrived.of(inbound.device), inbound, 1.0, inbound.usable)
             self._mass[inbound.usable] += self._weights[inbound.device]
 
-    def add_range_(self, device: int, values: torch.Tensor, span: slice, packets: slice) -> None:
-        """Add adjacent packets of a client's update."""
-        self._arrived.of(device).add_range_(values, 1.0, span, packets)
-        self._mass[packets] += self._weights[device]
+    def add_bucket_(self, device: int, values: torch.Tensor, bucket: Chunk, first_packet: int) -> None:
+        """Add a bucket of a client's update."""
+        self._arrived.of(device).add_bucket_(values, 1.0, bucket, first_packet, None)
+        self._mass[first_packet : first_packet + bucket.layout.num_packets] += self._weights[device]
 
     def add_sum_(self, updates: torch.Tensor, mass: Float32s) -> None:
         """Add a sum of updates, shape (num_values,), with the sum of their weights for each packet."""

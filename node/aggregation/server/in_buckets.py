@@ -6,6 +6,7 @@ lost packets, and a device that has fallen silent is left out for the rest of th
 # See docs/decisions/0060-the-server-lies-with-device-0.md
 
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from functools import cached_property, partial
 from itertools import accumulate
 from typing import TypeAlias
@@ -25,8 +26,8 @@ CREDIT = 2
 """Credits are void frames, whose part is this much above that of their vector."""
 MIN_UPLINK_BYTES = 2**16
 
-Use: TypeAlias = Callable[[int, torch.Tensor, slice, slice], object]
-"""Takes a sender, some of its values, and their ranges of values and of packets."""
+Use: TypeAlias = Callable[[int, torch.Tensor, Chunk, int], object]
+"""Takes the arguments of `Combiner.add_bucket_`."""
 
 
 class _InBuckets(RoundPhase):
@@ -122,17 +123,15 @@ class _InBuckets(RoundPhase):
     ) -> bool:
         """Use the packets of a bucket that have only finite values; return whether there are any."""
         device, layout, first = frame.header.sender, bucket.layout, bucket.values.start
-        values, runs, size = (
-            unpack_values(frame, layout, like=like),
-            [slice(0, layout.num_values)],
-            layout.values_per_packet,
-        )
-        if not is_finite(values):
-            runs = spans(usable := finite(values, layout), layout)
-            self._radio.counters(device).packets_not_finite += int((~usable).sum())
+        if is_finite(values := unpack_values(frame, layout, like=like)):
+            use(device, values, bucket, first_packet)
+            return True
+        runs = spans(usable := finite(values, layout), layout)
+        self._radio.counters(device).packets_not_finite += int((~usable).sum())
         for run in runs:
-            packets = slice(first_packet + run.start // size, first_packet - -run.stop // size)
-            use(device, values[run], slice(first + run.start, first + run.stop), packets)
+            shorter = replace(layout, num_values=run.stop - run.start)
+            part = Chunk(slice(first + run.start, first + run.stop), shorter)
+            use(device, values[run], part, first_packet + run.start // layout.values_per_packet)
         return bool(runs)
 
 
@@ -155,7 +154,7 @@ class BucketGather(_InBuckets, Gather):
         method = self._method
         method.begin(round_)
         like = method.fallback(self._peers.device)
-        yield from self._collect(round_, like, method.add_range_, self._radio.sources.add_uplink)
+        yield from self._collect(round_, like, method.add_bucket_, self._radio.sources.add_uplink)
         method.step_(round_.number)
 
 
@@ -172,7 +171,7 @@ class BucketOverwrite(_InBuckets, Overwrite):
     def begin(self, round_: Round) -> Program:
         """Copy each bucket into the vector."""
         vector, note = self._vector, self._radio.sources.add_downlink
-        return self._collect(round_, vector, lambda _, values, span, __: vector[span].copy_(values), note)
+        return self._collect(round_, vector, lambda _, values, to, __: vector[to.values].copy_(values), note)
 
 
 def phase_types(bucket_bytes: int) -> tuple[type[Upload], type[Gather], type[Broadcast], type[Overwrite]]:

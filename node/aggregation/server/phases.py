@@ -29,7 +29,7 @@ from protocol.link.access.star import Star, Turn
 from protocol.link.budgets.max_energy import digital_step_j
 from protocol.random_streams import Purpose, stream
 from protocol.wire.choice import FULL_BITS
-from protocol.wire.codecs.codec import Layout
+from protocol.wire.codecs.codec import Chunk, Layout
 from protocol.wire.frame import Kind
 
 
@@ -100,8 +100,8 @@ class Combiner(ABC):
         """Add the usable packets of a client's frame, if any; clients come in ascending order."""
 
     @abstractmethod
-    def add_range_(self, device: int, values: torch.Tensor, span: slice, packets: slice) -> None:
-        """Add adjacent packets of a client, which carry a span of its vector."""
+    def add_bucket_(self, device: int, values: torch.Tensor, bucket: Chunk, first_packet: int) -> None:
+        """Add the values of a client's bucket."""
 
     @abstractmethod
     def step_(self, round_: int) -> None:

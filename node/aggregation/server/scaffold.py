@@ -23,7 +23,7 @@ from node.aggregation.server.phases import Combiner, Round, overwrite_
 from node.radio.link_layer import Inbound
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
-from protocol.wire.codecs.codec import Layout
+from protocol.wire.codecs.codec import Chunk, Layout
 
 
 class Scaffold(Correction):
@@ -87,9 +87,9 @@ class ControlMean(Combiner):
         """Renew the copy of a client's control variate."""
         overwrite_(self._scaffold.copies[inbound.device], inbound, self._scratch)
 
-    def add_range_(self, device: int, values: torch.Tensor, span: slice, packets: slice) -> None:
-        """Renew a span of that copy."""
-        self._scaffold.copies[device, span] = values
+    def add_bucket_(self, device: int, values: torch.Tensor, bucket: Chunk, first_packet: int) -> None:
+        """Renew a bucket of that copy."""
+        self._scaffold.copies[device, bucket.values] = values
 
     def step_(self, round_: int) -> None:
         """Compute the mean."""

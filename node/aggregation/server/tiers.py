@@ -24,6 +24,7 @@ from node.radio.link_layer import Inbound, accumulate_
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, clusters_of
 from protocol.link.access.star import backhaul_of
+from protocol.wire.codecs.codec import Chunk
 
 BACKHAUL = 1
 """Part of a round in which edge servers exchange their models."""
@@ -49,9 +50,9 @@ class ClusterMix(Combiner):
         """Add the packets of a model that have arrived."""
         accumulate_(self._arrived, inbound, self._weights[inbound.device], inbound.usable)
 
-    def add_range_(self, device: int, values: torch.Tensor, span: slice, packets: slice) -> None:
-        """Add adjacent packets of a model."""
-        self._arrived.add_range_(values, self._weights[device], span, packets)
+    def add_bucket_(self, device: int, values: torch.Tensor, bucket: Chunk, first_packet: int) -> None:
+        """Add a bucket of a model."""
+        self._arrived.add_bucket_(values, self._weights[device], bucket, first_packet, None)
 
     def step_(self, round_: int) -> None:
         """Mix; the weight of a lost packet stays with x."""

@@ -325,6 +325,11 @@ def test_slightly_late_device_in_ring():
         assert averaged.contributors_mean == pytest.approx(5 - 1 / 5, abs=0.05)
 
 
+@pytest.fixture(params=[False, True], ids=["link layer", "buckets"])
+def either_tree(request, monkeypatch):
+    monkeypatch.setattr("node.aggregation.allreduce.scheduled.reduces_in_buckets", lambda _: request.param)
+
+
 class FalseCounts(Port):
     """A port that replaces the contributor counts in its partial means."""
 
@@ -335,12 +340,15 @@ class FalseCounts(Port):
     def send(self, device, header, outgoing):
         payload = outgoing.payload.copy()
         for frame in frames_in(Delivery("", header, payload)):
-            if unpack(frame.header).part == self._part:
+            if (fields := unpack(frame.header)).part == self._part and fields.num_devices:
+                header = fields._replace(num_devices=self._counts).pack()
+            elif fields.part == self._part:
                 frame.payload[:14].view("<u2")[:] = self._counts
         return super().send(device, header, SendBuffer(payload))
 
 
 @pytest.mark.parametrize("counts", [0, 5, 65535])
+@pytest.mark.usefixtures("either_tree")
 def test_impossible_contributor_counts(counts):
     """Five devices exist, but a partial mean of all five would include its receiver."""
     experiment, ether = (
@@ -358,6 +366,7 @@ def test_impossible_contributor_counts(counts):
         assert np.array_equal(past.x[0], pasts[0].x[0])
 
 
+@pytest.mark.usefixtures("either_tree")
 def test_mean_of_too_many_devices():
     experiment, ether = (
         experiment_of(IDEAL, devices=5, kind="tree", chunks=3, epoch_rounds=NEW_SCHEDULE),

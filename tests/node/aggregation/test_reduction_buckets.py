@@ -49,6 +49,17 @@ def test_buckets_change_no_model_and_no_report(name):
     assert results(run) == results(in_whole_frames(ideal(**WIDE | CASES[name])))
 
 
+def test_a_server_leaves_out_only_the_packets_that_are_not_finite(monkeypatch):
+    def spoil(learner, round_):
+        round_.update[20 * learner.device] = np.nan
+        return round_.update
+
+    monkeypatch.setattr("node.aggregation.server.roles._update", spoil)
+    run, whole = (rehearse(ideal(size, devices=3, rounds=1, aggregation=SERVER)) for size in (192, 2**23))
+    assert [link.packets_not_finite for link in run.reports[0][0].links.values()] == [1, 1]
+    assert results(run) == results(whole)
+
+
 def test_a_small_model_crosses_a_tree_in_one_frame():
     run = rehearse(experiment := ideal(aggregation={"kind": "tree"}))
     frames = Counter((to, header.round) for to, header, _ in run.said[1] if header.kind is Kind.PARAMETERS)

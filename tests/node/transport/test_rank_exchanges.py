@@ -14,6 +14,11 @@ SERVER = {"kind": "server", "participation": 0.5}
 CASES = {
     "diloco": {"aggregation": TREE | {"correction": "outer"}, "radio": {"kind": "ideal"}},
     "scaffold": {"aggregation": SERVER | {"correction": "scaffold"}, "radio": ARQ},
+    "server in buckets": {
+        "aggregation": SERVER | {"correction": "scaffold", "final_average": True},
+        "radio": {"kind": "ideal"},
+        "transport": {"bucket_bytes": 1280},
+    },
     "pairs": {"radio": ARQ, "graph": {"kind": "random_pairs"}},
     "new tree": {  # the second report shows that the fades last
         "aggregation": TREE | {"epoch_rounds": 1, "chunks": 2},

@@ -70,6 +70,7 @@ headers = st.builds(
     packet_bytes=uint32,
     payload_bytes=uint32,
     bucket=st.integers(0, 2**32 - 1),
+    num_devices=st.integers(0, 2**16 - 1),
     air_s=st.floats(0, allow_infinity=False),
     adaptation=st.just(UNADAPTED),
 )
@@ -100,7 +101,7 @@ def with_crc(fields):
 @given(headers)
 def test_header_round_trip(header):
     packed = header.pack()
-    assert len(packed) == HEADER_BYTES + 4 * bool(header.bucket)
+    assert len(packed) == HEADER_BYTES + 4 * bool(header.bucket) + 2 * bool(header.num_devices)
     assert unpack(packed) == header
     assert unpack(memoryview(bytearray(packed))) == header
 
