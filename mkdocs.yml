@@ -90,6 +90,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
           - operations.md
           - networks.md
           - metered.md
+          - slow-links.md
           - monitoring.md
           - no-coordinator.md
           - docker.md

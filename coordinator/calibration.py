@@ -120,7 +120,7 @@ def _calibration_experiment(experiment: Experiment, num_rounds: int) -> Experime
         "evaluate_every": 0,
     }
     table["aggregation"] = {"kind": "tree", "epoch_rounds": num_rounds}
-    if experiment.codec.has_memory:  # calibration needs exact means
+    if experiment.codec.compresses:  # calibration needs exact means
         table["codec"] = {}
     table["attack"] = ()
     table["policy"] = {}

@@ -13,6 +13,7 @@ import torch
 from node.aggregation.aggregator import Aggregator, Outcome
 from node.aggregation.collective.calls import Collective
 from node.aggregation.collective.reduction import Reducer
+from node.aggregation.collective.resync import RESYNC_CALL, Resync, create_resync
 from node.aggregation.correction import Corrector, create_corrector
 from node.aggregation.create import OnConnected, create_aggregator
 from node.aggregation.exchanged_part import ExchangedPart
@@ -62,6 +63,7 @@ class Averager:
     signs: Heartbeats
     outages: OutageWatch | None = None
     """Only a site has one."""
+    resync: Resync | None = None
     faults_met: tuple[int, ...] = ()
     """Planned faults of the current round, by their index in the experiment."""
     _before: torch.Tensor | None = None
@@ -136,7 +138,7 @@ class Averager:
         assert before is not None
         self._tell_policy(learned)
         self._tell_method(learned)
-        self.collective.reducer.move_to(Position(round_ + 1))
+        self.collective.reducer.move_to(Position(round_ + 1, RESYNC_CALL if self.resync else 0))
         self.watch.set_aside("wait", pass_turn())
         trained = self.corrector.copy(model.parameters)
         stats = planner.plan_next_round(round_, learned.trained, aggregator.max_energy_j)
@@ -149,6 +151,9 @@ class Averager:
         exchanged = self.part.read_(model.x, round_)
         outcome = aggregator.average(exchanged, round_, stats, contributes=contributes, is_last=is_last)
         self.part.write_(model.x)
+        if self.resync:
+            self.resync.end_round(round_)
+            self.watch.lap("wait")
         model.keep_variances_positive_()
         mixed = sources.checksum(model.x)
         if self.radio.row.is_awake:
@@ -273,6 +278,7 @@ def create_averager(
     if num_servers := experiment.aggregation.num_servers:  # other weights have scaled the updates already
         share = weight_in_mean(experiment, device, start.num_samples) if device < num_servers else 0
     outage = Outage(experiment, device) if is_site else None
+    collective = Collective(experiment, device, reducer, radio, model.x, share, outage)
     return Averager(
         control=control,
         model=model,
@@ -280,7 +286,8 @@ def create_averager(
         part=part,
         aggregator=aggregator,
         corrector=corrector,
-        collective=Collective(experiment, device, reducer, radio, model.x, share, outage),
+        collective=collective,
+        resync=create_resync(aggregator.method, peers, collective),
         radio=radio,
         peers=peers,
         membership=membership,

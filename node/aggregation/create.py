@@ -20,8 +20,10 @@ from node.aggregation.gossip.digital import DigitalExchange
 from node.aggregation.gossip.gossip import Gossip, GossipExchange
 from node.aggregation.gossip.ideal import IdealExchange
 from node.aggregation.gossip.link_memories import LinkMemoryExchange
+from node.aggregation.gossip.sparse import SparseBuckets, SparseExchange
 from node.aggregation.methods.choice import create_method
 from node.aggregation.methods.method import Method, create_accumulator
+from node.aggregation.methods.sparse_loco import SparseLoCo
 from node.aggregation.methods.weighted_mean import WeightedMean
 from node.aggregation.mixing import WeightedSum
 from node.aggregation.piecewise import PiecewiseSum, mixes_in_pieces
@@ -154,7 +156,11 @@ def create_aggregator(
         peers = sync_peers = _meet(welcome, start, transport, layout, frames)
         membership, loop, method, arrived = begin(peers)
         link_layer = LinkLayer(sync_peers, Phy(peers, radio))
-        if isinstance(layout.coded, DifferenceLayout):
+        if isinstance(method, SparseLoCo) and buckets:
+            exchange = SparseBuckets(link_layer, loop, buckets, x, method, experiment)
+        elif isinstance(method, SparseLoCo):
+            exchange = SparseExchange(link_layer, layout, arrived, method, experiment)
+        elif isinstance(layout.coded, DifferenceLayout):
             parameters = x[: len(x) - layout.num_exact]
             initial = pad(parameters, (0, layout.coded.num_values - len(parameters)))
             with_memory = LinkMemoryExchange if has_link_memories(experiment) else CompressedExchange

@@ -10,6 +10,8 @@ from protocol.wire.codecs.codec import BODY_DTYPE, Chunk, Layout
 
 MAX_DIVISOR = 16
 """With more neighbours, buckets shrink no further, since each has a fixed cost."""
+SPARSE_FACTOR = 8
+"""Buckets of sparse signs cover more values; with tiny payloads, the latency would limit a link."""
 
 
 def needs_link_layer(experiment: Experiment) -> bool:
@@ -30,7 +32,7 @@ def gossips_in_buckets(experiment: Experiment) -> bool:
     return not (
         needs_link_layer(experiment)
         or experiment.aggregation.staleness_rounds
-        or not (experiment.codec.kind in BODY_DTYPE or has_compressed_tree(experiment))
+        or not (experiment.codec.kind in (*BODY_DTYPE, "sparse_signs") or has_compressed_tree(experiment))
         # Buckets advance at the pace of the slowest neighbour, so a straggler would make all devices late.
         or not isinf(experiment.runtime.round_deadline_wall_s)
     )
@@ -67,6 +69,8 @@ def gossip_buckets(experiment: Experiment, layout: Layout, max_degree: int) -> t
     bucket_bytes = experiment.transport.bucket_bytes
     if not gossips_in_buckets(experiment):
         return ()
+    if experiment.codec.kind == "sparse_signs":
+        bucket_bytes *= SPARSE_FACTOR
     if len(buckets := layout.buckets(bucket_bytes)) == 1:
         return buckets if stays_on_gpu(experiment) else ()
     return layout.buckets(bucket_bytes // min(max(max_degree, 1), MAX_DIVISOR))

@@ -34,6 +34,7 @@ from protocol.random_streams import Purpose, link_stream, stream
 from protocol.topology.places import Places, lag_rounds
 from protocol.wire.codecs.codec import MAX_PAYLOAD_BYTES, Chunk, Layout
 from protocol.wire.codecs.rotated import RotatedLayout, least_packet_bytes
+from protocol.wire.codecs.signs import SignLayout
 from protocol.wire.codecs.sparse import SparseLayout
 from protocol.wire.codecs.split import SplitLayout
 
@@ -94,6 +95,8 @@ def _coded_layout(experiment: Experiment, kind: str, num_values: int) -> Layout:
         if radio.is_real and packet_bytes >= radio.phy.max_payload_bytes:  # it sends a block in fragments
             packet_bytes = max(packet_bytes, least_packet_bytes(codec.bits, checked=checked))
         return RotatedLayout(kind, num_values, packet_bytes, checked, bits=codec.bits)
+    if kind == "sparse_signs":
+        return SignLayout(kind, num_values, codec.packet_bytes, checked, share=codec.share)
     if kind in ("top_k", "random_k"):
         return SparseLayout(kind, num_values, codec.packet_bytes, checked, share=codec.share)
     layout = Layout(kind, num_values, codec.packet_bytes, checked=checked, options=codec.options)

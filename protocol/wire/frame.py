@@ -36,7 +36,16 @@ _EXTENSIONS = {
 MAX_HEADER_BYTES = 96
 """Room that transports keep for a header with all three."""
 
-CODEC_NUMBER = {"float32": 1, "float16": 2, "int8": 3, "fp8": 5, "rotated": 6, "top_k": 7, "random_k": 8}
+CODEC_NUMBER = {
+    "float32": 1,
+    "float16": 2,
+    "int8": 3,
+    "fp8": 5,
+    "rotated": 6,
+    "top_k": 7,
+    "random_k": 8,
+    "sparse_signs": 9,
+}
 OWN_CODEC = 4
 """Number of all own formats; devices compare the files of these when they join."""
 MODULATION_NUMBER: dict[Modulation, int] = {

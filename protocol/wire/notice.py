@@ -14,7 +14,7 @@ SPARE_EDGES = 4096
 MAX_NOTICE_BYTES = 4096
 """Size of a notice without a model, for any number of devices."""
 NO_VALUES = np.empty(0, dtype=np.uint8)
-_FIELDS = struct.Struct("<IBBB?Q")
+_FIELDS = struct.Struct("<iBBB?Q")
 
 
 class Position(NamedTuple):

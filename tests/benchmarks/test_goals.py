@@ -43,10 +43,16 @@ def test_all_misses_are_listed(tmp_path, monkeypatch, capsys):
 
 
 def test_no_program_is_left_out():
-    """`fine_tuning` measures what is learned, not speed."""
+    """The last three measure what is learned, not speed."""
     files = (file for file in (ROOT / "benchmarks").glob("*.py") if "\nif __name__" in file.read_text())
     helpers = {"__main__", "flower_peer", "hand_written", "large_ranks", "own_loop", "peer_ranks"}
-    assert {file.stem for file in files} == {*PROGRAMS, *helpers, "fine_tuning"}
+    assert {file.stem for file in files} == {
+        *PROGRAMS,
+        *helpers,
+        "fine_tuning",
+        "slow_links",
+        "sparse_updates",
+    }
 
 
 def test_goals_of_rounds():

@@ -234,7 +234,7 @@ def _bench(base: Experiment, radio: Table, numbers: Mapping[str, Number], *, kee
             include={"tx_circuit_power_w", "amplifier_efficiency", "rx_power_w", "idle_power_w"}
         ),
         # A memory belongs to gossip; the link sees only packets of a size.
-        "codec": base.codec.model_dump() | ({"kind": "float32"} if base.codec.has_memory else {}),
+        "codec": base.codec.model_dump() | ({"kind": "float32"} if base.codec.compresses else {}),
         # The link is alone: it has no slots, and the whole bandwidth.
         "radio": base.radio.model_dump()
         | {"snr": "given", "snr_file": "", "shadowing_std_db": 0.0, "bad_packets": "erase"}

@@ -198,7 +198,7 @@ class AggregationSimulation:
 
     def _coding_s(self) -> Floats | float:
         """Return how long each device compresses in a gossip step."""
-        if not self.experiment.codec.has_memory:
+        if not self.experiment.codec.compresses:
             return 0.0
         devices, grid = fleet(self.experiment), self.whole.grid
         degrees = grid.network.graph.degree

@@ -43,6 +43,7 @@ _BALANCED_BIASES = (T.EXCHANGES, T.GOSSIP, T.SAME_ROUND, T.KEEPS_MEAN, T.EVEN_TU
 _BY_DEFINITION = dict.fromkeys((T.GOSSIP, T.SAME_ROUND, T.ALL_STAY), Reason.MATHEMATICS)
 # Momentum amplifies delays, also those of parameters that are mixed only now and then.
 _NO_DELAYS = dict.fromkeys((T.SAME_ROUND, T.WHOLE_MODEL), Reason.DIVERGENCE)
+_SAME_UPDATES = (T.COMPLETE, T.FIXED_LINKS, T.SAME_ROUND, T.ALL_PACKETS, T.INTACT)
 
 METHOD_SPECS: Mapping[str, MethodSpec] = {
     "mixing": MethodSpec("node.aggregation.mixing_rule:create_mixing", has_bounds=True),
@@ -62,6 +63,13 @@ METHOD_SPECS: Mapping[str, MethodSpec] = {
         needs=(*_DIGITAL_GOSSIP, T.SAME_ROUND, T.ACKS, T.INTACT),  # or mass is lost
         breaks=(T.MIXING, T.ATTACKABLE, T.MEMORIES),
         because=_ONLY_DIGITAL_GOSSIP,
+    ),
+    "sparseloco": MethodSpec(
+        "node.aggregation.methods.sparse_loco:SparseLoCo",
+        state_vectors=(2, 0),
+        needs=(*_DIGITAL_GOSSIP, *_SAME_UPDATES, T.ONE_EXCHANGE, T.SIGNS),
+        breaks=(T.MIXING,),
+        because=_ONLY_DIGITAL_GOSSIP | dict.fromkeys(_SAME_UPDATES, Reason.MATHEMATICS),
     ),
     OWN: MethodSpec(  # `DeclaredMethod` has the rest
         state_vectors=(8, 1),

@@ -55,6 +55,11 @@ class Trait(Enum):
     FRESH_UPDATES = "a server that averages the updates of one round", Reason.NOT_IMPLEMENTED
     POLLING = "a server that gives each client the channel in turn", Reason.NOT_IMPLEMENTED
     OVERHEARD = "the separate messages of honest devices", Reason.PHYSICS
+    COMPLETE = "a complete graph, since every device must apply every update", Reason.MATHEMATICS
+    ALL_PACKETS = "every packet that has arrived", Reason.MATHEMATICS
+    ONE_EXCHANGE = "one exchange per round", Reason.DEFINITION
+    SIGNS = "updates that are coded as sparse signs", Reason.DEFINITION
+    COMMON_MODEL = "updates to a common model", Reason.MATHEMATICS
     REGULAR = "a regular graph", Reason.MATHEMATICS
     ALL_LINKS = "a link to every device, which trace.links may lack", Reason.NOT_IMPLEMENTED
     POSITIONS = "the positions of the devices", Reason.PHYSICS

@@ -98,7 +98,7 @@ PARTS: tuple[Part, ...] = (
     ),
     Part("aggregation.kind = ring|auto", "tree", breaks=(T.MEMORIES,)),
     Part("aggregation.staleness_rounds", "0", needs=(T.GOSSIP,), breaks=(T.SAME_ROUND,), only=_NO_SERVER),
-    Part("aggregation.gossip_steps", "1", needs=(T.SAME_ROUND,)),
+    Part("aggregation.gossip_steps", "1", needs=(T.SAME_ROUND,), breaks=(T.ONE_EXCHANGE,)),
     Part(_DEADLINE, needs=(T.SAME_ROUND, T.ONE_SERVER, T.AIR_TIME)),
     # Without ACKs, only one end drops a late frame.
     Part(f"{_DEADLINE} and radio.kind = ideal", breaks=(T.KEEPS_MEAN,)),
@@ -172,6 +172,8 @@ PARTS: tuple[Part, ...] = (
         only=_CHANGING,
     ),
     Part("graph.kind = star and devices != 1|2", "ring", breaks=(T.REGULAR,)),
+    Part("graph.kind != complete|ring", "complete", breaks=(T.COMPLETE,)),
+    Part("graph.kind = ring and devices != 1|2|3", "complete", breaks=(T.COMPLETE,)),
     # Traces and mobility
     Part("graph.kind = contacts|in_range", "a static graph", breaks=(T.LASTING_LINKS,), only=_CHANGING),
     Part("graph.kind = trace", "star", needs=(T.ONE_SERVER,)),
@@ -240,6 +242,9 @@ PARTS: tuple[Part, ...] = (
     Part(f"{_FEEDBACK} and {_GOSSIP}", "float32", needs=(T.ACKS,)),
     Part(f"codec.kind = top_k|random_k and {_GOSSIP}", "float32", breaks=(T.NO_LAG,)),
     Part(f"codec.kind = rotated and codec.bits != 4 and {_GOSSIP}", "float32", breaks=(T.NO_LAG,)),
+    Part("codec.kind = sparse_signs", "float32", needs=(T.COMMON_MODEL,)),
+    Part("codec.kind != sparse_signs", "sparse_signs", breaks=(T.SIGNS,)),
+    Part("aggregation.method != sparseloco", "sparseloco", breaks=(T.COMMON_MODEL,)),
     Part("codec.parameters = all"),
     Part("codec.parameters = turns|custom", "all", needs=(T.SAME_ROUND,), breaks=(T.WHOLE_MODEL,)),
     Part("codec.parameters = custom", "all", breaks=(T.EVEN_TURNS,)),
@@ -270,7 +275,7 @@ PARTS: tuple[Part, ...] = (
         because={T.GOSSIP: Reason.MATHEMATICS},
     ),
     Part("radio.cast = broadcast", "unicast", breaks=(T.OWN_FRAMES,), only=_DIGITAL),
-    Part("radio.symmetric = true", "false", needs=(T.SAME_ROUND,), only=_DIGITAL),
+    Part("radio.symmetric = true", "false", needs=(T.SAME_ROUND,), breaks=(T.ALL_PACKETS,), only=_DIGITAL),
     Part("radio.symmetric = false", "true", breaks=(T.KEEPS_MEAN,), only=_DIGITAL),
     Part(
         "radio.symmetric = false and radio.kind = digital",

@@ -33,6 +33,8 @@ class Preset(NamedTuple):
     """What makes it this method; other keys of PLAIN have their plain values."""
     tunable: Mapping[str, Value] = {}
     """Values that hold unless the file has its own."""
+    network: Mapping[str, Value] = {}
+    """The same for the network: they need no effect, and the file keeps its own for other methods."""
 
 
 _STALENESS = "aggregation.staleness_rounds"
@@ -70,6 +72,11 @@ METHODS: Mapping[str, Preset] = {
     "adpsgd": Preset(
         {"graph.kind": "random_pairs", "radio.symmetric": False}, {"aggregation.staleness_rounds": 2}
     ),
+    "sparseloco": Preset(
+        {"aggregation.method": "sparseloco", "codec.kind": "sparse_signs"},
+        {"aggregation.outer_rate": 1.0, "codec.share": 1 / 32},
+        {"graph.kind": "complete", "radio.symmetric": False, "radio.arq": "selective_repeat"},
+    ),
 }
 BEST = "two_bits"
 """The method that reaches an accuracy with the least energy; `hearsay init` writes it."""
@@ -81,6 +88,8 @@ class Named(NamedTuple):
     keys: Sequence[str] = ()
     """Keys that count for more than those of the file."""
     note: str = ""
+    offered: Sequence[str] = ()
+    """Keys that need no effect."""
 
 
 def split_method(overrides: Sequence[str]) -> tuple[str | None, list[str]]:
@@ -106,7 +115,8 @@ def apply_method_(table: Table, chosen: str | None, source: str, overridden: Seq
     if not isinstance(name, str) or name not in METHODS:
         raise BadInput(f"{source}: {KEY} = {name}: unknown method; {nearest(str(name), METHODS)}")
     method, usual, shown, keys = METHODS[name], flat(Experiment()), [], []
-    settings = {**PLAIN, **method.defining, **method.tunable}
+    adjustable = {**method.tunable, **method.network}
+    settings = {**PLAIN, **method.defining, **adjustable}
     if chosen is not None and _is_sparse(table, in_file):  # its short step would slow down other methods
         settings.setdefault("aggregation.step", 1.0)
     dropped = _leftovers(dict(settings_in(table)), in_file, name) if chosen not in (None, in_file) else []
@@ -120,17 +130,19 @@ def apply_method_(table: Table, chosen: str | None, source: str, overridden: Seq
         section = table.setdefault(title, {})
         if not isinstance(section, dict):  # refused later
             continue
-        if value is False and inner not in section:  # written, it would imply the settings that it needs
+        # Written, it would imply the settings that it needs.
+        if value is False and inner not in section and key not in method.network:
             continue
         before = section.setdefault(inner, value)
         # The file of a run folder spells out all defaults, which tune nothing.
-        if chosen is not None and (key not in method.tunable or before in (value, usual[key])):
+        if chosen is not None and (key not in adjustable or before in (value, usual[key])):
             section[inner] = value
             keys.append(key)
         if key in method.defining or section[inner] != usual[key] or before != value:
             shown.append(f"{key} (overridden)" if key in overridden else f"{key} = {section[inner]}".lower())
     without = f"; it drops {', '.join(dropped)} of the file's method" if dropped else ""
-    return Named(keys, f"{KEY} = {name} stands for {', '.join(shown)}{without}")
+    offered = [key for key in method.network if key not in overridden]
+    return Named(keys, f"{KEY} = {name} stands for {', '.join(shown)}{without}", offered)
 
 
 def _leftovers(written: Mapping[str, object], in_file: object, chosen: str) -> list[str]:

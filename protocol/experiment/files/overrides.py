@@ -105,6 +105,7 @@ def with_overrides(
         )
         put_name_(table, profile)  # `hearsay init` writes this table
     origins = layered.origins(keys, axes, named.keys)
+    origins = origins._replace(offered=(*origins.offered, *named.offered))
     if renamed:
         experiment, ignored = resolve_leniently(layered.table, origins, source=source)
     else:

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 else:
     MethodName = Literal[*(name for name in METHOD_SPECS if name != OWN)]
     CorrectionName = Literal["auto", *(name for name in CORRECTION_SPECS if name != OWN)]
-CodecKind = Literal["float32", "float16", "int8", "fp8", "rotated", "top_k", "random_k"]
+CodecKind = Literal["float32", "float16", "int8", "fp8", "rotated", "top_k", "random_k", "sparse_signs"]
 MEMORY_KINDS = ("rotated", "top_k", "random_k")
 
 
@@ -40,10 +40,10 @@ class Codec(Section):
     """Number format of the packets. `float32` and `float16` are floating-point formats. `int8` and `fp8`
     (E4M3) quantise with unbiased stochastic rounding, with one scale per packet or per 128 values,
     respectively. `rotated` (quantisation after a random rotation), `top_k` and `random_k` (sparsification)
-    use difference compression with error feedback."""
+    use difference compression with error feedback. `sparse_signs` is the format of SparseLoCo."""
     bits: Annotated[Literal[1, 2, 4], When("kind = rotated")] = 2
     """Bits per parameter."""
-    share: Annotated[float, Field(ge=0.001, le=1), When("kind = top_k|random_k")] = 0.1
+    share: Annotated[float, Field(ge=0.001, le=1), When("kind = top_k|random_k|sparse_signs")] = 0.1
     """Fraction of the parameters that a frame carries."""
     packet_bytes: Annotated[int, Field(ge=16, le=65_536)] = 512
     """Size of a radio packet in bytes, including its checksum and scale."""
@@ -61,6 +61,11 @@ class Codec(Section):
     def has_memory(self) -> bool:
         """Whether frames carry differences to a memory."""
         return self.kind in MEMORY_KINDS
+
+    @property
+    def compresses(self) -> bool:
+        """Whether frames carry compressed differences or updates, and not the parameters themselves."""
+        return self.has_memory or self.kind == "sparse_signs"
 
 
 class Aggregation(Section):
@@ -101,7 +106,8 @@ class Aggregation(Section):
     long. A server counts it from the start of the round, so it includes the clients' local steps."""
     method: OrOwn[MethodName] = "mixing"
     """Gossip algorithm. `mixing` sends the parameters, and combines them by `rule`. `gradient_tracking` also
-    sends their change in the local steps. `push_sum` sends shares of the parameters and of a mass."""
+    sends their change in the local steps. `push_sum` sends shares of the parameters and of a mass.
+    `sparseloco` sends sparse updates, which all devices apply to a common model."""
     rule: Annotated[
         OrOwn[Literal["weighted_mean", RobustRule]],
         When("kind = gossip|server", "radio.kind = digital|ideal"),
@@ -130,13 +136,20 @@ class Aggregation(Section):
     """Momentum beta, which makes steps 1 / (1 - beta) times as long."""
     outer_momentum: Annotated[float, Field(ge=0, lt=1), When("correction = outer")] = 0.5
     """Momentum mu of the outer optimiser."""
-    outer_rate: Annotated[float, Field(gt=0, allow_inf_nan=False), When("correction = outer")] = 0.7
+    outer_rate: Annotated[
+        float, Field(gt=0, allow_inf_nan=False), When("correction = outer or method = sparseloco")
+    ] = 0.7
     """Learning rate of the outer optimiser, which multiplies the update of a round."""
     outer_nesterov: Annotated[bool, When("correction = outer", "outer_adam != true")] = False
     """Whether to use Nesterov momentum, as in DiLoCo."""
     outer_adam: Annotated[bool, When("correction = outer")] = False
     """Whether a server's outer optimiser is Adam instead of SGD, as in FedAdam. `outer_momentum` is then beta
     1, and `outer_rate` about the largest change of a parameter."""
+    error_decay: Annotated[float, Field(ge=0, le=1), When("method = sparseloco")] = 0.95
+    """Factor by which the unsent part of earlier updates (error feedback) decays in each round."""
+    resync: Annotated[bool, When("method = sparseloco")] = True
+    """Whether an exact float32 average restores the common model after devices have missed updates. On a
+    digital radio, it follows only the death or return of a device."""
     options: Options = ()
     """Options of a custom method, rule or correction; a file has them beside its name."""
     step: Annotated[float, Field(gt=0, le=1)] = 1.0

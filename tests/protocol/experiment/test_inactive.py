@@ -87,6 +87,7 @@ OTHER = {
     "aggregation.quasi_global_momentum": 0.5,
     "aggregation.outer_momentum": 0.2,
     "aggregation.outer_rate": 0.5,
+    "aggregation.error_decay": 0.5,
     "aggregation.outer_nesterov": True,
     "aggregation.outer_adam": True,
     "aggregation.gossip_steps": 2,
@@ -191,7 +192,15 @@ LANGUAGE = {
     "model.size": "pocket",
     "task.kind": "solutions",
 }
+SPARSE = {
+    "aggregation.method": "sparseloco",
+    "codec.kind": "sparse_signs",
+    "graph.kind": "complete",
+    "radio.symmetric": False,
+}
 WITH = {
+    ("aggregation.method", "sparseloco"): SPARSE,
+    ("codec.kind", "sparse_signs"): SPARSE,
     ("graph.kind", "geometric"): {"graph.radius_m": 90.0},
     ("graph.kind", "erdos_renyi"): {"graph.probability": 0.8},
     ("graph.kind", "expander"): {"graph.degree": 3},
@@ -258,7 +267,7 @@ NEEDS_MORE = {
     r"|radio.(coherence_|burst_share|cast|contention.(window_max|max_repeats)|analog.gain_threshold)",
     "rounds": r"graph.sleep|mobility.kind|training.(averaging|reset_momentum|decay_)"
     r"|radio.(coherence_rounds|burst_share|contention.(window_max|max_repeats))"
-    r"|aggregation.(tolerated|epoch_rounds|correction_|step_exponent|.*momentum)",
+    r"|aggregation.(tolerated|epoch_rounds|error_decay|correction_|step_exponent|.*momentum)",
 }
 """Patterns of the keys that have no effect with the smallest number of devices, or of rounds."""
 ANY_BUT = {
@@ -454,6 +463,7 @@ def test_needs_are_covered():
         r"|task.(max_tokens|chat_template|completions|mean_over|kl_penalty)$|model.(balance_loss|query_latent)$"
         r"|data.(categories|missing|match_case|header|columns|sheet|decimal|date_format|image_.*|test_by)$"
         r"|data.(separator|decoding_version|standardise_integers)$"  # in tests/node/learning
+        r"|aggregation.resync"  # it needs a fault, as in test_sparse_loco.py
         r"|trace"  # tests/coordinator/network/traces has their files
         r"|data.(text|quoting|classes|schema_from)$|model.(name|revision|train|image_size|max_tokens|lora_.*)$"
         r"|.*(file|folder|compute|context|balance_step|teacher|reward|prompts|frequency|packet_errors|options|rule|turns|min_band_share)$"

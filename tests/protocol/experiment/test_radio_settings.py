@@ -157,8 +157,8 @@ BAD_VALUES = {
         ),
         "method": (
             "'vote'",
-            "expected 'mixing', 'gradient_tracking' or 'push_sum'; named methods are set by `method`, "
-            "outside of any section",
+            "expected 'mixing', 'gradient_tracking', 'push_sum' or 'sparseloco'; named methods are set by "
+            "`method`, outside of any section",
         ),
         "tolerated": ("-1", "must be >= 0 and < 16384"),
         "correction": (
@@ -170,6 +170,8 @@ BAD_VALUES = {
         "quasi_global_momentum": ("1", "must be > 0 and < 1"),
         "outer_momentum": ("1", "must be >= 0 and < 1"),
         "outer_rate": ("0", "must be finite and > 0"),
+        "error_decay": ("2", "must be >= 0 and <= 1"),
+        "resync": ("2", "input should be a valid boolean, unable to interpret input"),
         "outer_adam": ("2", "input should be a valid boolean, unable to interpret input"),
         "outer_nesterov": ("2", "input should be a valid boolean, unable to interpret input"),
         "final_average": ("2", "input should be a valid boolean, unable to interpret input"),
@@ -695,7 +697,7 @@ OTHERS = Experiment(
     runtime=Runtime(torch_threads=2, checkpoint_every=7),
 )
 TRACKING = Experiment(
-    aggregation=Aggregation(method="gradient_tracking", final_average=True),
+    aggregation=Aggregation(method="gradient_tracking", final_average=True, error_decay=0.5, resync=False),
     radio=Radio(
         grid="fitted",
         contention=Contention(max_repeats=3),

@@ -1,0 +1,71 @@
+"""Restores the common model of SparseLoCo, which has no mixing that would remove a difference."""
+
+from typing import cast
+
+from node.aggregation.collective.calls import Call, Collective
+from node.aggregation.methods.method import Method
+from node.aggregation.methods.sparse_loco import SparseLoCo
+from node.peers.inbox import Inbox, SyncInbox
+from node.peers.neighbours import Peers
+from protocol.experiment.checks.traits import EXACT_AVERAGE, is_possible
+from protocol.host.notes import warn
+from protocol.wire.frame import Kind
+from protocol.wire.notice import Position
+
+RESYNC_CALL = -1
+"""It precedes the calls of a script, whose numbers then match even if only some devices resynchronise."""
+MAX_INTERVAL_ROUNDS = 64
+
+
+class Resync:
+    """Takes an exact average once all living devices can see that their models differ, or else warns.
+
+    On a simulated radio only deaths and returns cause an average, since it costs as much as a hundred rounds.
+    """
+
+    def __init__(self, method: SparseLoCo, peers: Peers[SyncInbox], collective: Collective) -> None:
+        experiment = collective.experiment
+        self._method, self._peers, self._collective = method, peers, collective
+        self._is_allowed = experiment.aggregation.resync and is_possible(EXACT_AVERAGE, experiment)
+        self._is_ideal = experiment.radio.kind == "ideal"
+        self._common_epoch = peers.epoch.number
+        """The last correction epoch with a common model; each death and return begins another."""
+        self._interval_rounds = 1
+        """It doubles while averages do not help, as when two other devices cannot reach each other."""
+        self._warnings: set[str] = set()
+
+    def end_round(self, round_: int) -> None:
+        """Check the exchange of a round; raises Leave."""
+        peers, differs = self._peers, self._method.models_differed
+        links = self._collective.radio.tally().counters
+        frames = [peers.inbox.get(n, Kind.PARAMETERS) for n, link in links.items() if link.missing != "dead"]
+        is_complete = all(one and one.header.correction_epoch == peers.epoch.number for one in frames)
+        is_complete &= not any(link.missing == "wall" for link in links.values())  # of a later bucket
+        may_average = self._is_allowed and (self._is_ideal or peers.epoch.number != self._common_epoch)
+        if is_complete and differs and may_average and round_ % self._interval_rounds == 0:
+            self._warn("devices had different models, so they took an exact average (aggregation.resync)")
+            self._collective.call(Call.EXACT)
+            self._common_epoch = peers.epoch.number
+            if self._is_ideal:
+                self._interval_rounds = min(2 * self._interval_rounds, MAX_INTERVAL_ROUNDS)
+        elif differs or any(link.packets_lost or link.missing in ("air", "wall") for link in links.values()):
+            remedy = "" if self._is_ideal else "raise radio.max_attempts of radio.arq, or "
+            self._warn(
+                "devices missed sparse updates, so their models differ unless they are resynchronised; "
+                f"{remedy}set aggregation.final_average = true"
+            )
+        elif is_complete:
+            self._common_epoch, self._interval_rounds = peers.epoch.number, 1
+        self._collective.reducer.move_to(Position(round_ + 1))
+
+    def _warn(self, line: str) -> None:
+        if line not in self._warnings:
+            self._warnings.add(line)
+            warn(line)
+
+
+def create_resync(method: Method | None, peers: Peers[Inbox], collective: Collective) -> Resync | None:
+    """Return the resynchronisation of a device, if its method needs one."""
+    if not isinstance(method, SparseLoCo):
+        return None
+    return Resync(method, cast("Peers[SyncInbox]", peers), collective)
