@@ -216,11 +216,26 @@ def read_keywords(name: str, folder: Path) -> set[str]:
     if header := _header(name, folder):
         return set(header.keywords)
     found = set[str]()
+    if _is_plain_method(name.rpartition(":")[2], next(_sources(name, folder), ast.Module([], []))):
+        return found  # or settings that its file spells out would become its options
     for node in (node for source in _sources(name, folder) for node in ast.walk(source)):
         match node:
             case ast.arg(arg=word) | ast.AnnAssign(target=ast.Name(id=word)) | ast.Constant(value=str(word)):
                 found.add(word)
     return found
+
+
+def _is_plain_method(name: str, source: ast.Module) -> bool:
+    """Say whether a class derives directly from `hearsay.Method`, and has no constructor."""
+    imports = [one for one in source.body if isinstance(one, ast.ImportFrom) and one.module == "hearsay"]
+    bases = {alias.asname or alias.name for one in imports for alias in one.names if alias.name == "Method"}
+    return any(
+        isinstance(one, ast.ClassDef)
+        and one.name == name
+        and {*map(ast.unparse, one.bases + one.decorator_list)} <= {"hearsay.Method", *bases}
+        and not any(getattr(member, "name", "") in ("__init__", "__new__") for member in one.body)
+        for one in source.body
+    )
 
 
 def _header(name: str, folder: Path) -> Header | None:
