@@ -59,9 +59,7 @@ CASES = {
     "gloo": Case("dpsgd", "gloo"),
     "diloco": Case("diloco", "gloo"),
     "diloco_nccl": Case("diloco", "nccl", *GPU_RING),
-    "fedavg": Case("fedavg"),
-    "fedavg_four": Case("fedavg", devices=4),
-    "exact_nccl": Case("fedavg", "nccl", has_gradients=False, has_exact_average=True),
+    "exact_nccl": Case("dpsgd", "nccl", has_gradients=False, has_exact_average=True),
     "plain_gossip": Case("dpsgd", ""),
     "plain_diloco": Case("diloco", ""),
 }
@@ -126,10 +124,9 @@ def exchange_of(
 ) -> Iterator[Callable[[], object]]:
     """Write the experiment of a case, join it, and yield `Peer.step`."""
     file.write_text(
-        f'method = "{case.method}"\nradio.kind = "ideal"\n'
+        f'method = "{case.method}"\nradio.kind = "ideal"\ngraph.kind = "{case.graph}"\n'
         f'training = {{loop = "script", local_steps = 1}}\nruntime.liveness_wall_s = {WALL_S}\n'
         f'name = "large"\ntransport.kind = "{case.transport}"\n'
-        + ("" if case.method == "fedavg" else f'graph.kind = "{case.graph}"\n')
         + ("transport.shared_memory = false\n" if case.transport == "gloo" else "")
     )
     with join(model, optimiser, file) as peer:

@@ -39,6 +39,8 @@ CASES = {
     "codec.kind=rotated aggregation.epoch_rounds=1",
     "tree over nccl": f"{VECTORS} method=diloco aggregation.epoch_rounds=1 transport.kind=nccl",
     "buckets over nccl": f"{VECTORS} radio.kind=ideal transport.kind=nccl transport.bucket_bytes=4096",
+    "server in buckets": f"{VECTORS} method=fedavgm radio.kind=ideal transport.kind=nccl "
+    "transport.bucket_bytes=1024 aggregation.final_average=true",
     "ring": "devices=3 data.kind=parts:several_labels task.kind=multilabel model.kind=mlp "
     "aggregation.kind=ring aggregation.epoch_rounds=1 codec.kind=float16",
     "server": "devices=3 data.kind=parts:items model.kind=parts:model aggregation.kind=server "
