@@ -11,6 +11,8 @@ Window: TypeAlias = Annotated[int, Field(ge=1, le=1_000_000)]
 Seconds: TypeAlias = Annotated[float, Field(ge=0, le=1000)]
 Threshold: TypeAlias = OrAuto[Annotated[float, Field(ge=-40, le=100)]]
 
+_ASSESSES = When("radio.sensing = power", "radio.access = csma", "radio.phy.kind = oqpsk")
+
 
 class Contention(Section):
     """Random access. The defaults are those of IEEE 802.11a."""
@@ -30,23 +32,20 @@ class Contention(Section):
         Window,
         When(
             "radio.access = csma",
-            "radio.cast = unicast or aggregation.kind = server or radio.sensing = power",
-            "radio.cast = unicast or aggregation.kind = server or radio.phy.kind = oqpsk",
+            "radio.cast = unicast or aggregation.kind = server",
+            "unless radio.sensing = power or unless radio.phy.kind = oqpsk",
         ),
     ] = 1024
-    """Each collision, or in IEEE 802.15.4 each busy channel, doubles the contention window up to this size.
-    A larger `window_min` is kept."""
+    """Each collision doubles the contention window up to this size. A larger `window_min` is kept."""
     ack_s: Annotated[Seconds, When("radio.cast = unicast or aggregation.kind = server")] = 60e-6
     """Seconds that a receiver needs to acknowledge a packet, including the turnaround."""
     max_repeats: Annotated[
         int, Field(ge=0, le=1000), When("radio.cast = unicast or aggregation.kind = server")
     ] = 7
     """Maximum number of retries after collisions, after which a packet is lost."""
-    max_backoffs: Annotated[
-        int,
-        Field(ge=0, le=1000),
-        When("radio.sensing = power", "radio.access = csma", "radio.phy.kind = oqpsk"),
-    ] = 4
+    busy_window_max: Annotated[Window, _ASSESSES] = 32
+    """In IEEE 802.15.4, each busy channel doubles the contention window up to this size, 2^macMaxBE."""
+    max_backoffs: Annotated[int, Field(ge=0, le=1000), _ASSESSES] = 4
     """Maximum number of further backoffs on a busy channel, after which IEEE 802.15.4 drops the packet."""
     sensing_snr_db: Annotated[Threshold, When("radio.sensing = power", "radio.access = csma")] = "auto"
     """Carrier-sense threshold: the total received power, in dB above the noise, from which the channel is

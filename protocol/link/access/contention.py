@@ -149,8 +149,9 @@ def rules_of(radio: Radio, packet_s: float) -> Rules:
         slot_ns = max(round(packet_s * _NS), 2) + ack_ns
         return Rules(slot_ns, slot_ns, max_repeats=max_repeats)
     windows = [keys.window_min]
-    while (is_unicast or radio.assesses_channel) and windows[-1] < keys.window_max:
-        windows.append(min(2 * windows[-1], keys.window_max))
+    most = keys.busy_window_max if radio.assesses_channel else keys.window_max if is_unicast else 0
+    while windows[-1] < most:
+        windows.append(min(2 * windows[-1], most))
     gap_s = radio.phy.gap_s if radio.is_real else 0.0  # `idle_s` takes its place
     packet_ns = max(round((packet_s - gap_s) * _NS), 2)
     slot_ns, idle_ns = round(keys.slot_s * _NS), round(keys.idle_s * _NS)

@@ -148,6 +148,7 @@ OTHER = {
     "radio.contention.ack_s": 1e-3,
     "radio.contention.max_repeats": 0,
     "radio.contention.max_backoffs": 0,
+    "radio.contention.busy_window_max": 16,
     "radio.contention.sensing_snr_db": -30.0,
     "radio.contention.detection_snr_db": 90.0,
     "radio.contention.capture_db": 90.0,
@@ -246,6 +247,7 @@ BESIDE = {
     },
     **{f"radio.contention.{key}": CONTENDED for key in ("window_max", "ack_s", "max_repeats")},
     "radio.sensing": {"radio.access": "aloha"},
+    "radio.contention.busy_window_max": POWER | {"radio.phy.kind": "oqpsk"},
     "radio.contention.max_backoffs": POWER | {"radio.phy.kind": "oqpsk"},
     "radio.contention.sensing_snr_db": POWER
     | {"radio.contention.detection_snr_db": 90.0, "radio.contention.sensing_snr_db": 90.0},
