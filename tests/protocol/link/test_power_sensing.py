@@ -17,6 +17,7 @@ from protocol.link.access.power_medium import medium_of
 from protocol.link.access.receivers import Receivers, Sensitivity, Signal
 from protocol.link.channel import frame_layout
 from protocol.policy.channels import Channels
+from protocol.policy.frames import Frames
 from protocol.radio.link_budget import packet_loss_probability
 from protocol.topology.places import Places
 from tests.support import ns3
@@ -120,7 +121,9 @@ def test_powers_are_those_of_the_links(radio, sections):
     inputs = inputs_of(radio, graph={"kind": "complete"}, **sections)
     grid, means_db, links = inputs.whole.grid, inputs.mean_matrix(), ~np.eye(4, dtype=bool)
     ends = [(a, b, means_db[a, b], means_db[b, a]) for a, b in combinations(range(4), 2)]
-    channels = Channels(inputs.experiment, grid.of_gossip, ends, Places(inputs.experiment))
+    channels = Channels(
+        inputs.experiment, Frames(grid.of_gossip, grid.layout), ends, Places(inputs.experiment)
+    )
     expected = np.nan_to_num(10 ** (channels.mean_snr_db(5, links) / 10) * channels.fading_gain(5, links))
     assert grid.sensed_power.snrs(5, (1, 2, 3)) == pytest.approx(expected[1:, 1:])
 
