@@ -33,12 +33,13 @@ def check_contract(
     *,
     server: bool,
     links: Links | None,
-    values: Mapping[str, float],
     seed: int,
+    values: Mapping[str, float] | None = None,
 ) -> None:
     """Raise AssertionError or BadInput if a method breaks the contract."""
     aggregation = Aggregation(kind="server" if server else "gossip", method=name)
     experiment = with_shapes(Experiment(devices=NUM_DEVICES, aggregation=aggregation), SHAPES)
+    values = values or {}
     pairs = list(combinations(range(NUM_DEVICES), 2) if links is None else links)
     if wrong := [pair for pair in pairs if len(set(pair) & set(range(NUM_DEVICES))) != 2]:
         raise BadInput(f"links: has {wrong[0]}; expected pairs of two of the devices 0 to {NUM_DEVICES - 1}")

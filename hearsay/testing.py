@@ -214,7 +214,7 @@ def check_method(
         options or {},
         server=server,
         links=links,
-        values=values or {},
+        values=values,
         seed=SEED,
     )
 

@@ -47,6 +47,7 @@ CASES = {
     "codec.kind=int8 aggregation.correction=scaffold "
     "aggregation.participation=0.7 training.device_weights=samples",
     "buffering server": f"{VECTORS} devices=3 method=fedbuff budget.joules=1000",
+    "base station": f"{VECTORS} devices=3 aggregation.server_trains=false aggregation.downlink=ideal",
     "two tiers": f"{VECTORS} devices=3 method=hierfavg aggregation.cluster_rounds=1",
     "compressed server": "devices=3 data.kind=parts:items model.kind=parts:model aggregation.kind=server "
     "codec.kind=top_k",
