@@ -22,8 +22,8 @@ NUM_CLIENTS, SNR_DB, PEAK_DB = 8, 10.0, 20.0  # the SNR at the mean power; the p
 
 def truncated_inversion(state: hearsay.RoundState, threshold: float) -> hearsay.Decision:
     """Invert the fades above the threshold, with a power whose mean over all fades is P."""
-    sends = (state.fading_gain >= threshold) & (np.arange(state.num_devices) != state.server)
-    above_mean_db = -10 * np.log10(state.fading_gain * exp1(threshold))
+    sends = state.fading_gain >= threshold
+    above_mean_db = -10 * np.log10(state.fading_gain.clip(threshold) * exp1(threshold))
     return hearsay.Decision(sends=sends, tx_power_dbm=state.max_tx_power_dbm - PEAK_DB + above_mean_db)
 
 
@@ -58,7 +58,7 @@ if __name__ == "__main__":
         "model.kind": zeros,
         "task.kind": Slope,
         "training": {"local_steps": 1, "learning_rate": 1.0, "batch_size": 1, "evaluate_every": 0},
-        "aggregation.kind": "server",
+        "aggregation": {"kind": "server", "server_trains": False},
         "radio": {"kind": "analog", "snr": "given", "snr_db": SNR_DB + PEAK_DB, "analog.gain_threshold": 0},
         "policy.kind": truncated_inversion,
     }
