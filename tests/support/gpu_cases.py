@@ -74,6 +74,8 @@ CASES = {
     "policy": f"{VECTORS} policy.kind=parts:policy training.schedule=step training.decay_rounds=1",
     "policy of a server": f"{VECTORS} policy.kind=parts:policy aggregation.kind=server "
     "training.schedule=inverse_time",
+    "sparseloco": "devices=3 data.kind=parts:items model.kind=parts:model method=sparseloco "
+    "aggregation.resync=false",
     "push-sum": f"{VECTORS} aggregation.method=push_sum codec.kind=int8 training.schedule=parts:schedule",
     "orthogonal": f"{VECTORS} radio.kind=analog radio.analog.superposition=orthogonal "
     'attack=[{kind="ipm",devices=[1]}]',
