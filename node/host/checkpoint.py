@@ -6,7 +6,7 @@ JSON in the file's metadata, so nothing is ever unpickled.
 """
 
 import json
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -64,9 +64,11 @@ def write_checkpoint(file: Path, state: State) -> None:
     metadata = {"hearsay_format": str(FORMAT), "state": rest, **UNSEALED}
     if not all(tensor.is_cpu for tensor in tensors.values()):
         metadata[ON_HOST] = json.dumps([name for name, tensor in tensors.items() if tensor.is_cpu])
-    copies = {name: one.cpu().clone(memory_format=torch.contiguous_format) for name, one in tensors.items()}
+    dense = {name: one.cpu().resolve_conj().resolve_neg().contiguous() for name, one in tensors.items()}
+    uses = Counter(one.untyped_storage().data_ptr() for one in dense.values())  # safetensors refuses aliases
+    dense |= {name: one.clone() for name, one in dense.items() if uses[one.untyped_storage().data_ptr()] > 1}
     try:
-        save_file(copies, file, metadata=metadata)
+        save_file(dense, file, metadata=metadata)
     except SafetensorError as error:
         raise OSError(str(error)) from error
     seal(file)
@@ -121,7 +123,8 @@ def _without_tensors(value: object, tensors: dict[str, torch.Tensor]) -> object:
     pack = partial(_without_tensors, tensors=tensors)
     match value:
         case np.ndarray():
-            return pack(torch.from_numpy(value.copy())) | {"array": True}  # type: ignore[operator]
+            is_usable = value.flags.carray and all(stride > 0 for stride in value.strides)
+            return pack(torch.from_numpy(value if is_usable else value.copy())) | {"array": True}  # type: ignore[operator]
         case torch.Tensor() if not value.is_sparse:
             name = str(len(tensors))
             tensors[name] = value.detach()
