@@ -51,6 +51,8 @@ def _totals_table(plan: PlanFields) -> Table:
         "drift correction": plan.correction,
         "device weights": _device_weights(plan),
     }
+    if plan.device_memory_bytes:
+        training["peak memory of a device (MiB)"] = f"{plan.device_memory_bytes / 2**20:,.0f}"
     degrees = " to ".join(map(str, sorted({plan.degree_min, plan.degree_max})))
     network = {
         "graph": f"{plan.graph_kind}, {len(plan.links)} links, degree {degrees}",

@@ -7,6 +7,7 @@ from statistics import fmean
 import numpy as np
 
 from coordinator.launch.describe import describe, packet_error_tables
+from coordinator.launch.resources.footprint import degrees_for_memory, device_peak_bytes
 from coordinator.launch.resources.memory import require_memory_for_graph
 from coordinator.network.colouring import distance_two_colouring
 from coordinator.network.mixing_matrix import spectral_gap
@@ -132,6 +133,11 @@ def make_plan(
         devices=experiment.devices,
         rounds=experiment.rounds,
         num_parameters=described.num_parameters,
+        device_memory_bytes=device_peak_bytes(
+            experiment, described.sizes, degrees_for_memory(experiment, network.graph, network.rounds)
+        )
+        if described.sizes
+        else None,
         bytes_per_frame=layout.payload_bytes,
         packets_per_frame=layout.num_packets,
         airtime_per_frame_s=access.data_turn_s if has_links else 0.0,

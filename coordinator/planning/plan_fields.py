@@ -48,6 +48,8 @@ class PlanFields(Frozen):
     devices: int
     rounds: int
     num_parameters: int
+    device_memory_bytes: int | None = None
+    """Peak memory of the largest device, on the CPU in a process of its own; None for a script."""
     bytes_per_frame: int
     packets_per_frame: int
     airtime_per_frame_s: float

@@ -1,5 +1,6 @@
 """`node --describe`: summarises model and data for the coordinator, which loads neither torch nor data."""
 
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
@@ -8,6 +9,7 @@ import torch
 from node.aggregation.exchanged_part import exchanged_part
 from node.aggregation.methods.custom import with_declared_method
 from node.assembly import prepare_custom_components
+from node.commands.survey import samples_of
 from node.learning.data.datasets import DeviceData, forget_data, is_local, open_all, open_data
 from node.learning.privacy.accountant import Accountant, sampling_rate
 from node.learning.tasks import create_task, introduce, score_of
@@ -28,7 +30,7 @@ from protocol.stored.privacy_spent import PrivacySpent
 from protocol.wire.node_calls import Description
 
 
-def describe(experiment: Experiment) -> Description:
+def describe(experiment: Experiment, *, with_sizes: bool = True) -> Description:
     """Build the model and split the data once, and summarise both; raises BadInput where a run would."""
     prepare_custom_components(experiment)
     torch.set_num_threads(experiment.runtime.torch_threads)  # on a busy host, more make sampling crawl
@@ -53,11 +55,14 @@ def describe(experiment: Experiment) -> Description:
         for device, row in enumerate(samples_per_class)
         if experiment.privacy.is_on
     ]
+    norm_sq, sizes = float(model.parameters.double().square().sum()), None
+    with suppress(Exception):  # a custom task may call its model in another way
+        sizes = samples_of(experiment, model, opened, schema).sizes() if with_sizes else None
     return Description(
         num_parameters=model.x.numel(),
         num_exchanged=len(exchanged.values),
         num_statistics=exchanged.num_statistics,
-        parameters_norm_sq=float(model.parameters.double().square().sum()),
+        parameters_norm_sq=norm_sq,
         num_train=schema.num_train,
         num_test=sum(one.summary.num_test for one in opened),
         num_common_test=0 if has_own_tests else opened[0].summary.num_test,
@@ -71,6 +76,7 @@ def describe(experiment: Experiment) -> Description:
         epsilon=max((one.epsilon for one in private), default=None),
         epsilon_caveats=epsilon_caveats(experiment, schema, [sum(row) for row in samples_per_class]),
         method=method_of(experiment),
+        sizes=sizes,
     )
 
 
@@ -78,7 +84,7 @@ def check(experiment: Experiment) -> bool:
     """Try what can be tried before a run without opening a device's own data; return whether it has such."""
     prepare_custom_components(experiment)
     if not (has_own := is_local(experiment)):
-        describe(experiment)
+        describe(experiment, with_sizes=False)
     return has_own
 
 

@@ -1,5 +1,6 @@
 """`node --survey`: checks data, model and torch on this machine, and counts what devices hold in memory."""
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from math import prod
 
@@ -9,7 +10,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from node.aggregation.methods.custom import with_declared_method
 from node.assembly import prepare_custom_components
-from node.learning.data.datasets import is_local, open_all
+from node.learning.data.datasets import DeviceData, is_local, open_all
 from node.learning.images.catalogue import IMAGE_SETS, NUM_CLASSES, ImageSet, Part
 from node.learning.images.fetch import wanted
 from node.learning.images.files import data_folder, find, missing, read
@@ -21,10 +22,11 @@ from node.learning.model.modes import lone_sample
 from node.learning.pretrained.build import build_pretrained, nominal_sample
 from node.learning.tasks import create_task
 from node.learning.trained import build_untrained
+from protocol.data.schema import Schema
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sized import method_of
-from protocol.wire.node_calls import Survey
+from protocol.wire.node_calls import Sizes, Survey
 
 FLOAT32_BYTES = 4
 
@@ -53,6 +55,18 @@ class _Samples:
     is_lazy: bool = False
     """Whether samples are read on demand, and so take no memory."""
 
+    def sizes(self) -> Sizes:
+        """Measure the model with one forward pass."""
+        return Sizes(
+            num_parameters=self.model.x.numel(),
+            local_bytes=self.model.num_bytes(self.model.roles.local),
+            frozen_bytes=self.model.num_bytes(self.model.roles.frozen),
+            sample_bytes=0 if self.is_lazy else FLOAT32_BYTES * prod(self.shape),
+            activation_bytes=activation_bytes(self.model, self.example),
+            num_samples=self.of_each,
+            num_test=self.num_test,
+        )
+
 
 def survey(experiment: Experiment) -> Survey:
     """Check data, model and torch; write nothing. Raises BadInput for an experiment that cannot run."""
@@ -62,15 +76,9 @@ def survey(experiment: Experiment) -> Survey:
     samples = _samples(experiment) if files.unpacked else _expected_samples(experiment)
     num_gpus = torch.cuda.device_count() if torch.cuda.is_available() else 0
     return Survey(
-        num_parameters=samples.model.x.numel(),
-        local_bytes=samples.model.num_bytes(samples.model.roles.local),
-        frozen_bytes=samples.model.num_bytes(samples.model.roles.frozen),
+        **dict(samples.sizes()),
         saves_frozen=samples.model.saves_frozen,
-        sample_bytes=0 if samples.is_lazy else FLOAT32_BYTES * prod(samples.shape),
-        activation_bytes=activation_bytes(samples.model, samples.example),
         gpu_activation_bytes=_gpu_activation_bytes(samples) if num_gpus else 0,
-        num_samples=samples.of_each,
-        num_test=samples.num_test,
         data_folder=files.folder,
         data_found=files.found,
         data_missing=files.missing,
@@ -109,7 +117,14 @@ def _samples(experiment: Experiment) -> _Samples:
     if experiment.model.is_pretrained and is_local(experiment):  # which only their devices open
         return _nominal_samples(experiment, (), experiment.training.batch_size, 0)
     opened, schema = open_all(experiment, create_task(experiment.task).label_kind)
-    model, first = build_untrained(experiment, schema), opened[0]
+    return samples_of(experiment, build_untrained(experiment, schema), opened, schema)
+
+
+def samples_of(
+    experiment: Experiment, model: FlatModel, opened: Sequence[DeviceData], schema: Schema
+) -> _Samples:
+    """Return a model with an example of data that are open."""
+    first = opened[0]
     example = first.example(schema, num_samples=1)
     if schema.form.is_problem:
         example = example_tokens(model.module, example, experiment.task)

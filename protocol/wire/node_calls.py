@@ -7,6 +7,21 @@ from protocol.wire.messages.base import Flops, Message
 from protocol.wire.messages.from_device import Score
 
 
+class Sizes(Message):
+    """What the memory of a device depends on."""
+
+    num_parameters: int
+    local_bytes: int = 0
+    frozen_bytes: int = 0
+    sample_bytes: int
+    """Bytes of a training sample as input of the model."""
+    activation_bytes: int
+    """Bytes per sample that are kept from the forward to the backward pass."""
+    num_samples: tuple[int, ...]
+    """Training samples of each device; an even split if files have yet to be downloaded or unpacked."""
+    num_test: int
+
+
 class Description(Message):
     """Output of `python -m node --describe`: model and data of an experiment, as one JSON object."""
 
@@ -37,28 +52,20 @@ class Description(Message):
     epsilon_caveats: tuple[str, ...] = ()
     method: DeclaredMethod | None = None
     """None unless the method is a custom one."""
+    sizes: Sizes | None = None
+    """None if the activations cannot be measured."""
 
 
-class Survey(Message):
+class Survey(Sizes):
     """Output of `python -m node --survey FILE`: needs of a device of FILE, and what this machine provides.
 
     Nothing is downloaded, unpacked or written.
     """
 
-    num_parameters: int
-    local_bytes: int = 0
-    frozen_bytes: int = 0
     saves_frozen: bool = False
     """Whether each device writes the frozen tensors at the end, as for an own model."""
-    sample_bytes: int
-    """Bytes of a training sample as input of the model."""
-    activation_bytes: int
-    """Bytes per sample that are kept from the forward to the backward pass."""
     gpu_activation_bytes: int = 0
-    """The same on a GPU, where attention is not fused; 0 if torch sees none."""
-    num_samples: tuple[int, ...]
-    """Training samples of each device; an even split if files have yet to be downloaded or unpacked."""
-    num_test: int
+    """The activations on a GPU, where attention is not fused; 0 if torch sees none."""
     data_folder: str = ""
     """Folder of the data files; empty for a generated data set."""
     data_found: str = ""

@@ -40,7 +40,8 @@ def memory(machine: Machine, run: Footprint) -> Finding:
     fits = max(0, int((there - run.shared_bytes) / run.mean_device_bytes))
     found = (
         f"{run.devices} devices need about {size(need)}, {size(run.shared_bytes)} of it shared; "
-        f"{machine.memory_by} has {size(there)} left, enough for {fits}"
+        f"{machine.memory_by} has {size(there)} left, enough for {fits}; "
+        f"a device in a process of its own peaks at about {size(run.peak_bytes)}"
     )
     more = "give the container more memory" if machine.memory_by != "the machine" else "close other programs"
     fewer = f", or use at most {fits} devices" if fits else ""

@@ -1,9 +1,10 @@
 """Estimates what a run needs of its machine: memory, file descriptors, threads and disk space.
 
 Parameter vectors, frames, samples and activations are counted. A process without any of them is measured.
-`tests/coordinator/launch/test_footprint.py` compares the estimate with real runs.
+`benchmarks/memory.py` compares the estimate with real runs.
 """
 
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -13,7 +14,9 @@ from coordinator.launch.resources.workers import (
     on_this_host,
     worker_descriptors,
 )
+from coordinator.network.changing import Rounds
 from coordinator.network.custom_components import custom_components_of
+from coordinator.network.graphs import DeviceGraph
 from coordinator.network.network import links_of
 from coordinator.network.traces.measured import replay_of
 from protocol.experiment.checks.changing import has_link_memories
@@ -23,8 +26,9 @@ from protocol.experiment.horizon import keeps_last_checkpoint
 from protocol.experiment.sized import method_spec_of, with_method
 from protocol.experiment.workers import num_workers, worker_size
 from protocol.link.access.server_turns import uplink_layout
+from protocol.link.buckets import needs_buckets, uses_buckets
 from protocol.link.channel import frame_layout
-from protocol.wire.node_calls import Survey
+from protocol.wire.node_calls import Sizes, Survey
 
 MIB = 2**20
 # Measured as the sum of proportional set sizes of all processes, in eight runs on x86-64 with Python 3.11 and
@@ -51,6 +55,10 @@ HEADROOM = 2
 MEMORY_STEP = 64 * MIB
 ACTIVATIONS = 2
 """Factor on the activations kept for the backward pass: their gradients and work space add as much."""
+CPU_ACTIVATIONS = 2.2
+"""The same on the CPU, where freed tensors leave holes in the heap: measured 1.4 to 2.9."""
+BUCKETS = 10
+"""Buffers of a device in units of `transport.bucket_bytes`, those mapped from neighbours included."""
 
 # Counted in the same runs. A process that sends frames without copying them has two ZeroMQ contexts.
 COORDINATOR_DESCRIPTORS, DESCRIPTORS_PER_DEVICE = 24, 4
@@ -99,6 +107,8 @@ class Footprint:
     """Memory that the devices of a worker share: common data, and the activations of one batch."""
     cuda_bytes: int = 0
     """Host memory that CUDA adds to a container or a task with a GPU."""
+    peak_bytes: int = 0
+    """The result of `device_peak_bytes`; 0 if it is unknown."""
 
     @property
     def mean_device_bytes(self) -> float:
@@ -147,9 +157,16 @@ def footprint(experiment: Experiment, survey: Survey | None) -> Footprint:
         frozen_bytes=frozen_bytes,
         forked_bytes=FORKED_BYTES,
         cuda_bytes=0 if experiment.resources.gpus in ("auto", "none") else CUDA_BUILD_BYTES + CUDA_HOST_BYTES,
-        device_bytes=_device_bytes(experiment, survey, degrees) if survey else None,
+        device_bytes=_device_bytes(experiment, survey, degrees, size) if survey else None,
+        peak_bytes=device_peak_bytes(experiment, survey, degrees) if survey else 0,
         disk_bytes=_disk_bytes(experiment, survey, links) if survey else None,
     )
+
+
+def device_peak_bytes(experiment: Experiment, sizes: Sizes, degrees: Sequence[int]) -> int:
+    """Return the peak resident memory of the largest device, on the CPU in a process of its own."""
+    common = STANDALONE_BYTES + sizes.frozen_bytes + TRANSFORMERS_BYTES * experiment.model.is_pretrained
+    return common + _mapped_bytes(experiment, sizes) + max(_device_bytes(experiment, sizes, degrees, 1))
 
 
 def trace_bytes(experiment: Experiment) -> int:
@@ -176,30 +193,37 @@ def most_neighbours(experiment: Experiment) -> int:
 
 
 def _degrees(experiment: Experiment, *, all_possible: bool = False) -> list[int]:
-    """Return the neighbours for which each device needs memory: if links change, those of its fullest round.
-
-    Memories of codecs are kept for all possible ones.
-    """
     with custom_components_of(experiment, "graph"):
         graph, rounds = links_of(experiment)
-    if rounds is None or all_possible or experiment.codec.has_memory:
+    return degrees_for_memory(experiment, graph, None if all_possible else rounds)
+
+
+def degrees_for_memory(experiment: Experiment, graph: DeviceGraph, rounds: Rounds | None) -> list[int]:
+    """Return the neighbours of each device in its fullest round, or for memories of codecs all of them."""
+    if rounds is None or experiment.codec.has_memory:
         return [graph.degree[device] for device in range(experiment.devices)]
     return [int(most) for most in rounds.degrees.max(axis=0)]
 
 
-def _device_bytes(experiment: Experiment, survey: Survey, degrees: Sequence[int]) -> tuple[int, ...]:
-    """Return the memory of the data of each device, without its process."""
+def _device_bytes(
+    experiment: Experiment, survey: Sizes, degrees: Sequence[int], size: int
+) -> tuple[int, ...]:
+    """Return the memory of the data of each device, without its process, which has size devices."""
     layout = frame_layout(experiment, survey.num_parameters)
     frame = max(layout.payload_bytes, uplink_layout(experiment, layout).payload_bytes)
-    trace, is_alone = trace_bytes(experiment), worker_size(experiment) == 1
+    trace, is_alone = trace_bytes(experiment), size == 1
+    in_buckets = uses_buckets(experiment) and needs_buckets(experiment, layout)
+    most_bytes = BUCKETS * experiment.transport.bucket_bytes if in_buckets else sys.maxsize
     return tuple(
-        FLOAT32_BYTES * survey.num_parameters * _num_vectors(experiment, degree)
+        FLOAT32_BYTES
+        * survey.num_parameters
+        * _num_vectors(experiment, device, degree, in_buckets=in_buckets)
         + survey.local_bytes * num_kept_vectors(experiment, 0)
-        + frame * _num_frames(experiment, degree)
+        + min(frame * _num_frames(experiment, degree, size), most_bytes)
         + survey.sample_bytes * num_samples
         + (_process_bytes(experiment, survey, num_samples) if is_alone else TURN_BYTES)
         + trace
-        for degree, num_samples in zip(degrees, survey.num_samples, strict=True)
+        for device, (degree, num_samples) in enumerate(zip(degrees, survey.num_samples, strict=True))
     )
 
 
@@ -230,24 +254,36 @@ def num_kept_vectors(experiment: Experiment, degree: int) -> int:
     return 2 + state + declared + rows + (1 + degree if differs else 0)
 
 
-def _num_vectors(experiment: Experiment, degree: int) -> int:
+def _num_vectors(experiment: Experiment, device: int, degree: int, *, in_buckets: bool) -> int:
     """Return how many parameter vectors a device holds: kept ones, and the sum of received ones.
 
     Each neighbour adds a decoded vector, which waits until the frames before it have arrived. With float32
-    the frame itself is that vector.
+    the frame itself is that vector, and with a memory its proposal. Buckets need neither these nor the sum.
     """
-    decoded = 0 if experiment.codec.kind == "float32" else degree
-    updates = 2 if experiment.aggregation.kind == "server" else 0  # and the model before it
+    aggregation, codec = experiment.aggregation, experiment.codec
+    decoded = 0 if codec.kind in ("float32", "sparse_signs") or codec.has_memory or in_buckets else degree
+    is_plain = aggregation.method in ("mixing", "sparseloco") and aggregation.rule == "weighted_mean"
+    is_lossless = experiment.radio.kind == "ideal" and aggregation.kind == "gossip"
+    in_pieces = is_plain and codec.has_memory and is_lossless and not experiment.links_change
+    sums = int(device < aggregation.num_servers or not (in_pieces or (is_plain and in_buckets)))
+    # Corrections declare a copy of the trained model, which these do not take.
+    spared = experiment.correction == "outer" or (in_pieces and experiment.correction == "exact_diffusion")
+    updates = int(aggregation.kind == "server")  # the model before the update
     if updates and experiment.aggregation.staleness_rounds:  # a server queues an update of each device
         updates += degree + 2
     if updates and experiment.radio.kind == "analog":  # the sum as received, before it is added
         updates += 1
     updates += experiment.aggregation.num_servers > 1  # the sum of other edge servers' models
     updates += 2 * experiment.policy.is_active  # the model before its update, and the rounded one
-    return num_kept_vectors(experiment, degree) + 1 + decoded + updates
+    if aggregation.kind == "server" and experiment.correction == "outer":  # only a server has its state
+        updates += aggregation.outer_adam - 1 if device < aggregation.num_servers else -2
+    updates += aggregation.final_average
+    if aggregation.is_scheduled and not (in_buckets or codec.has_memory):
+        updates += 2  # the send buffers of the second direction
+    return num_kept_vectors(experiment, degree) - spared + sums + decoded + updates
 
 
-def _num_frames(experiment: Experiment, degree: int) -> int:
+def _num_frames(experiment: Experiment, degree: int, size: int) -> int:
     """Return how many frames a device holds at most: two that it sends, and early ones of each neighbour.
 
     Refreshes add two. If all devices share a process, received frames are those that were sent.
@@ -256,21 +292,21 @@ def _num_frames(experiment: Experiment, degree: int) -> int:
     if experiment.aggregation.kind == "server":  # its stale updates are vectors
         staleness_rounds = 0
     differs = radio.kind == "analog" and radio.analog.payload == "differences"
-    received = 0 if worker_size(experiment) == experiment.devices > 1 else degree * (2 + 2 * staleness_rounds)
+    received = 0 if size == experiment.devices > 1 else degree * (2 + 2 * staleness_rounds)
     if staleness_rounds:  # retransmissions wait with their frame
         received *= radio.attempts
     sent = 2 * degree if differs else 2
     return sent + (2 if radio.refresh else 0) + received
 
 
-def _process_bytes(experiment: Experiment, survey: Survey, num_samples: int) -> int:
+def _process_bytes(experiment: Experiment, survey: Sizes, num_samples: int) -> int:
     """Return the memory of a batch and of the common data, which a process needs once; files are mapped."""
     whole = 0 if experiment.data.is_files else sum(survey.num_samples) + survey.num_test
     batch = min(experiment.training.batch_size, num_samples)
-    return survey.sample_bytes * whole + ACTIVATIONS * survey.activation_bytes * batch
+    return survey.sample_bytes * whole + round(CPU_ACTIVATIONS * survey.activation_bytes * batch)
 
 
-def _mapped_bytes(experiment: Experiment, survey: Survey | None) -> int:
+def _mapped_bytes(experiment: Experiment, survey: Sizes | None) -> int:
     """Return the memory of shared data: for data from files the pixels, a byte each, and the test set."""
     if survey is None or not experiment.data.is_files:
         return 0

@@ -15,6 +15,8 @@ from coordinator.launch.resources.footprint import (
     TURN_BYTES,
     footprint,
 )
+from coordinator.planning.plan import make_plan
+from node.commands.describe import describe
 from node.commands.survey import survey
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
@@ -45,7 +47,7 @@ def of(**settings):
 def test_device_memory():
     """On a ring: two own frames and two of each neighbour. A batch has 32 samples, or all of the device's."""
     same = 3 * VECTOR + 6 * FRAME + ALL
-    assert of().device_bytes == tuple(same + n * 100 + 2 * min(n, 32) * 1000 for n in (50, 10, 20, 20))
+    assert of().device_bytes == tuple(same + n * 100 + min(n, 32) * 2200 for n in (50, 10, 20, 20))
     run = of()
     assert run.container_bytes == tuple(STANDALONE_BYTES + own for own in run.device_bytes)
     assert run.memory_bytes == (
@@ -67,11 +69,35 @@ def test_device_memory():
         ({"aggregation": {"rule": "own:median"}}, 2 * 3 * VECTOR),
         ({"aggregation": {"staleness_rounds": 3}, "radio": {"symmetric": False}}, 12 * FRAME),
         ({"data": {"kind": "fashion_mnist"}}, -ALL),
-        ({"transport": {"kind": "memory"}}, TURN_BYTES - ALL - 2 * 32 * 1000 - 4 * FRAME),
+        ({"transport": {"kind": "memory"}}, TURN_BYTES - ALL - 32 * 2200 - 4 * FRAME),
     ],
 )
 def test_device_memory_by_setting(settings, more):
     assert of(**settings).device_bytes[0] == of().device_bytes[0] + more
+
+
+@pytest.mark.parametrize(
+    ("aggregation", "first", "last"),
+    [
+        ({"correction": "none"}, 2, 2),
+        ({"correction": "exact_diffusion"}, 4, 4),
+        ({"kind": "tree", "correction": "outer"}, 4, 4),
+        ({"kind": "server"}, 4, 3),
+        ({"kind": "server", "correction": "outer", "outer_adam": True}, 6, 3),
+    ],
+)
+def test_vectors_with_buckets(aggregation, first, last):
+    experiment = Experiment(devices=4, radio={"kind": "ideal"}, aggregation=aggregation)
+    run = footprint(experiment, SURVEY.model_copy(update={"num_parameters": 2 * 10**9}))
+    assert [run.device_bytes[device] / 8e9 for device in (0, 3)] == pytest.approx([first, last], abs=0.02)
+    assert run.peak_bytes == max(run.container_bytes)
+
+
+def test_plan_and_doctor_predict_the_same(small):
+    experiment = load(small)
+    plan = make_plan(experiment, describer=describe, costs_only=True)
+    assert plan.device_memory_bytes == footprint(experiment, survey(experiment)).peak_bytes > STANDALONE_BYTES
+    assert "peak memory" in str(plan)
 
 
 def test_device_memory_for_analog_differences():
@@ -94,7 +120,7 @@ def test_device_memory_of_an_analog_server():
 def test_memory_transport_uses_one_process():
     hosted, forked = of(transport={"kind": "memory"}), of()
     assert (forked.num_processes, hosted.num_processes) == (4, 1)
-    once = FORKED_BYTES + ALL + 2 * 32 * 1000
+    once = FORKED_BYTES + ALL + 32 * 2200
     assert hosted.memory_bytes == forked.shared_bytes + once + sum(hosted.device_bytes)
     assert hosted.threads_per_process == forked.threads_per_process
 
@@ -108,7 +134,7 @@ def test_footprint_without_survey():
     blind = footprint(Experiment(devices=4), None)
     assert (blind.device_bytes, blind.disk_bytes) == (None, None)
     assert (blind.mean_device_bytes, blind.container_bytes) == (0, ())
-    known = replace(of(), device_bytes=None, disk_bytes=None)
+    known = replace(of(), device_bytes=None, disk_bytes=None, peak_bytes=0)
     assert blind == known
 
 

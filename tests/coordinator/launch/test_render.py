@@ -83,7 +83,7 @@ def test_container_memory():
     vectors, frames = 5 * FLOAT32 * 1_000_000, 2 + 2 * 2
     frame = FLOAT32 * 1_000_000 + FLOAT32 * 7875  # packets of 127 numbers and a CRC
     common = (500 + 100) * 1000
-    held = [vectors + frames * frame + common + n * 1000 + 2 * 32 * 10_000 for n in SURVEY.num_samples]
+    held = [vectors + frames * frame + common + n * 1000 + 32 * 22_000 for n in SURVEY.num_samples]
     of_each = footprint(experiment(**ALIKE), SURVEY).container_bytes
     assert of_each == tuple(STANDALONE_BYTES + own for own in held)
     groups = device_groups(experiment(**UNLIKE), of_each, cores=1.0)
