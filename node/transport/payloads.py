@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from node.transport.shared_memory import SharedBuffer
 
 MAX_BUCKETS_IN_FLIGHT = 4
-"""Buckets that may be under way on a link without faults."""
+"""Buckets that may be under way on a link without faults, except in a ring."""
 _FOR_ALL_GPUS = 1
 """cudaHostRegisterPortable."""
 
@@ -47,6 +47,8 @@ class SendBuffer:
         self.values = values
         self.is_bucket = values is not None
         """Whether the buffer is needed again within the exchange, so that links must not keep it."""
+        self.max_in_flight = MAX_BUCKETS_IN_FLIGHT
+        """Buckets up to this one that the receiver may still lack; links keep them for a new connection."""
         self.expires = expires
         self.payload = payload
         self.shared = shared

@@ -213,6 +213,8 @@ class BucketAllreduce(ProgramRunner):
 
     def _send(self, bucket: _Bucket, outgoing: SendBuffer, count: int, to: _Hop) -> None:
         stamp = Stamp(self.end(), to.part, 0, self._modulations[0], bucket=bucket.number, num_devices=count)
+        if isinstance(self._place, RingPosition):  # a stall reaches the sender only by way of all others
+            outgoing.max_in_flight = self._place.members + 1
         reached = self._peers.send(to.devices, Kind.PARAMETERS, outgoing, stamp)
         for device in to.devices:
             if device in reached:

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from node.transport.payloads import MAX_BUCKETS_IN_FLIGHT, SendBuffer
+from node.transport.payloads import SendBuffer
 
 
 @dataclass(slots=True)
@@ -48,7 +48,7 @@ class Backlog:
             self._sent.append(self.unsent.popleft())
             if kept.outgoing.is_bucket:
                 buckets = [one for one in self._sent if one.outgoing and one.outgoing.is_bucket]
-                for old in buckets[:-MAX_BUCKETS_IN_FLIGHT]:
+                for old in buckets[: -kept.outgoing.max_in_flight]:
                     old.outgoing = None
                     self._sent.remove(old)
 
