@@ -97,19 +97,32 @@ class Selection:
         if self.contiguous or (is_labelled and self.position.sharding.data.partition != "iid"):
             raise BadInput("hearsay.shard: an iterable data set has only IID parts; pass list(dataset)")
         device, sharding, rank, num_ranks = self.position
-        is_own = partial(_is_own, device * num_ranks + rank, sharding.devices * num_ranks, sharding.seed)
+        is_own = partial(_is_own, device, sharding.devices, sharding.seed)
         if _is_hugging_face(dataset, "IterableDataset"):
-            return dataset.filter(is_own, with_indices=True)
-        stream = _Stream(dataset, is_own)
+            own = dataset.filter(is_own, with_indices=True)
+            if num_ranks == 1:
+                return own
+            of_rank = partial(_mask_of_rank, rank, num_ranks)
+            return own.filter(of_rank, with_indices=True, batched=True, batch_size=num_ranks)
+        stream = _Stream(dataset, is_own, self.position)
         return iter(stream) if isinstance(dataset, Iterator) and not isinstance(dataset, Dataset) else stream
 
 
 class _Stream(IterableDataset[object]):
-    def __init__(self, dataset: Iterable[object], is_own: Callable[[object, int], bool]) -> None:
+    def __init__(
+        self, dataset: Iterable[object], is_own: Callable[[object, int], bool], position: Position
+    ) -> None:
         self.dataset, self._is_own = dataset, is_own
+        self._rank, self._num_ranks = position.rank, position.num_ranks
 
     def __iter__(self) -> Iterator[object]:
-        return (sample for index, sample in enumerate(self.dataset) if self._is_own(sample, index))
+        own = (sample for index, sample in enumerate(self.dataset) if self._is_own(sample, index))
+        return (block[self._rank] for block in zip(*[own] * self._num_ranks, strict=False))
+
+
+def _mask_of_rank(rank: int, num_ranks: int, _samples: object, indices: list[int]) -> list[bool]:
+    """Select a rank's sample of a complete block; with one more step than the others, a rank would hang."""
+    return [len(indices) == num_ranks and number == rank for number in range(len(indices))]
 
 
 def _is_own(device: int, devices: int, seed: int, _sample: object, index: int) -> bool:

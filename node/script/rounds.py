@@ -71,7 +71,7 @@ class ScriptRounds:
         """weight: the factor of the device's updates, as in `Trainer.local_sgd`."""
         self._costs, self._weight, self.group = costs, weight, group
         self._mixed = 0
-        """In a group, a hash of the neighbours that each round so far has mixed."""
+        """In a group, a hash of what each round so far has mixed."""
         self._experiment, self._averager, self._model, self._reporter = experiment, averager, model, reporter
         self._num_steps = experiment.training.nominal_local_steps
         self._has_bias = experiment.correction != "none" or experiment.aggregation.method != "mixing"
@@ -148,8 +148,8 @@ class ScriptRounds:
         """Raise RunError if a fault has left the ranks of this device with parts of different averages."""
         if len(set(self.group.gather(self._mixed))) > 1:
             raise RunError(
-                f"the ranks of device {self._averager.peers.device} have mixed different neighbours; "
-                "make the same calls on all ranks, and raise runtime.liveness_wall_s if one was stalled"
+                f"the ranks of device {self._averager.peers.device} have mixed different neighbours or "
+                "buckets; make the same calls on all ranks, and raise runtime.liveness_wall_s after a stall"
             )
 
     def log(self, metrics: Mapping[str, object]) -> None:
@@ -434,11 +434,19 @@ class ScriptRounds:
         )
         self.rounds_done += 1
         if self.group.size > 1:
-            senders = frozenset(sender for _, sender, _ in self._pending.build({}).sources or ())
-            self._mixed = hash((self._mixed, self.rounds_done, senders)) % 2**52
+            self._mixed = hash((self._mixed, self.rounds_done, self._what_was_mixed(self._pending))) % 2**52
         if steps_hash := self._checks.after_exchange(self._pending.build):
             self._findings["steps_hash"] = steps_hash
         self._begin_round()
+
+    def _what_was_mixed(self, pending: PendingReport) -> object:
+        """Return what the ranks must agree on; DDP never repairs replicas that lack different buckets."""
+        report = pending.build({})
+        senders = frozenset(sender for _, sender, _ in report.sources or ())
+        if self.group.is_sharded:
+            return senders
+        lost = frozenset((n, link.packets_lost) for n, link in report.links.items() if link.packets_lost)
+        return senders, lost, report.averaged.blocks_kept if report.averaged else 0
 
     def _mean_loss(self, given: Sequence[torch.Tensor | float]) -> float | None:
         """Return the mean without steps that a GradScaler skips; a divergence shows in the parameters."""

@@ -13,7 +13,10 @@ from torch.testing._internal.distributed.fake_pg import FakeStore
 
 import hearsay
 from node.script.group import Group, find_group, require_separable
+from node.script.shard_record import Position
 from protocol.errors import BadInput, RunError
+from protocol.experiment.sharding import Sharding
+from protocol.wire.frame import Kind
 from tests.support.rehearsal import rehearse, scripted
 
 
@@ -66,6 +69,49 @@ def test_ranks_that_have_mixed_differently_fail(monkeypatch):
     monkeypatch.setattr(Group, "gather", lambda _, value: [value, value + 1])
     with pytest.raises(RunError, match="mixed different neighbours"):
         rehearse(scripted(devices=1, local_steps=1), script=lambda _: hearsay.join(nn.Linear(2, 2)).step())
+
+
+@pytest.mark.parametrize("kind", ["gossip", "tree"])
+def test_replicas_that_have_missed_different_buckets_fail(kind):
+    """Each run stands for one rank of both devices."""
+
+    def compared_without(bucket):
+        def script(device):
+            with hearsay.join(nn.Linear(30, 3)) as peer:
+                peer._rounds.group = Group(ranks=(0, 1))
+                peer.step()
+                compared[device] = peer._rounds._mixed
+
+        def lets_through(sender, _, header):
+            return (sender, header.kind, header.bucket) != (1, Kind.PARAMETERS, bucket)
+
+        compared = {}
+        rehearse(experiment, script=script, lets_through=lets_through)
+        return compared[0]
+
+    aggregation = {"kind": kind} | ({"chunks": 1} if kind == "tree" else {})
+    sections = {"radio": {"kind": "ideal"}, "codec": {"packet_bytes": 64}, "transport": {"bucket_bytes": 64}}
+    experiment = scripted(devices=2, local_steps=1, aggregation=aggregation, **sections)
+    assert compared_without(None) == compared_without(None) != compared_without(2)
+
+
+@pytest.mark.parametrize("is_hugging_face", [False, pytest.param(True, marks=pytest.mark.long)])
+def test_the_ranks_of_a_device_get_equally_many_samples_of_a_stream(is_hugging_face, monkeypatch):
+    def stream():
+        rows = [{"n": n} for n in range(14)]
+        if is_hugging_face:
+            return pytest.importorskip("datasets").Dataset.from_list(rows).to_iterable_dataset()
+        return iter(rows)
+
+    def part(device, *rank):
+        position = Position(device, Sharding(devices=2), *rank)
+        monkeypatch.setattr("hearsay.shards.calls.find_position", lambda *_: position)
+        return [row["n"] for row in Context().run(hearsay.shard, stream())]
+
+    for device in range(2):
+        whole, first, second = part(device), part(device, 0, 2), part(device, 1, 2)
+        assert len(first) == len(second) == len(whole) // 2
+        assert sorted(first + second) == whole[: 2 * len(first)]
 
 
 def test_the_state_of_another_shard_is_refused():
