@@ -15,15 +15,14 @@ from scipy.stats import norm
 
 import hearsay
 
-PACKET_BYTES = 2048
-
 
 def by_packet_error(state: hearsay.RoundState, target_error: float = 0.01) -> hearsay.Decision:
     """Choose clients and powers for QPSK, whose bit error rate is Q(sqrt(SNR))."""
-    arrives = norm.cdf(10 ** (state.snr_db / 20)) ** (8 * PACKET_BYTES)
+    packet_bits = 8 * state.experiment.codec.packet_bytes
+    arrives = norm.cdf(10 ** (state.snr_db / 20)) ** packet_bits
     arrives[state.server] = 0  # like a base station, it has no data of its own
     chosen = np.argsort(-state.num_samples * arrives)[: state.num_chosen]
-    needed_db = 20 * np.log10(norm.ppf((1 - target_error) ** (1 / (8 * PACKET_BYTES))))
+    needed_db = 20 * np.log10(norm.ppf((1 - target_error) ** (1 / packet_bits)))
     return hearsay.Decision(
         sends=np.isin(range(state.num_devices), chosen) & (arrives > 0),
         tx_power_dbm=state.max_tx_power_dbm + np.clip(needed_db - state.snr_db, -60, 0),
@@ -40,7 +39,7 @@ if __name__ == "__main__":
         "training": {"local_steps": 5, "device_weights": "samples", "evaluate_every": 1},
         "aggregation": {"kind": "server", "participation": 0.25},
         "radio.tx_power_dbm": -14.0,
-        "codec.packet_bytes": PACKET_BYTES,
+        "codec.packet_bytes": 2048,
         "resources.devices_per_process": "auto",
         "device.cycles_per_sample": "auto",
     }
