@@ -190,12 +190,14 @@ def run_rank(case: Case, rank: int, width: int, folder: Path, barrier: Barrier) 
 
 def run_ranks(case: Case, width: int) -> dict[str, float]:
     """Return the largest figures of all ranks; none if a rank fails."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        os.environ.update(MASTER_ADDR="127.0.0.1", MASTER_PORT=str(free.getsockname()[1]))
     os.environ.update(WORLD_SIZE=str(case.devices), LOCAL_WORLD_SIZE=str(case.devices))
     os.environ.update(GLOO_SOCKET_IFNAME="lo", NCCL_SOCKET_IFNAME="lo")
     context = multiprocessing.get_context("fork")
-    with TemporaryDirectory() as folder:
+    with TemporaryDirectory() as folder, socket.socket() as reserved:
+        # Rank 0 can still listen at this port, but no other program gets it while the models are built.
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        os.environ.update(MASTER_ADDR="127.0.0.1", MASTER_PORT=str(reserved.getsockname()[1]))
         common = width, Path(folder), context.Barrier(case.devices)
         ranks = [context.Process(target=run_rank, args=(case, k, *common)) for k in range(case.devices)]
         for rank in ranks:
