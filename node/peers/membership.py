@@ -48,6 +48,8 @@ class Membership:
         self._has_late_devices = welcome.experiment.has_late_devices
         self._in_need: list[int] = []
         """Neighbours that have returned and need parameters."""
+        self._have_model: list[int] = []
+        """Neighbours that have offered the first model; they may be training, and answer no offer."""
         peers.on_model = self._answer
 
     def handle_news(self, round_: int = 0) -> bool:
@@ -100,6 +102,8 @@ class Membership:
             upload = Upload(self._peers, whole(), round_, air_s)
             reached = upload.offer(dict.fromkeys(self._in_need))
             self._in_need = [d for d in self._in_need if d not in reached and not self._inbox.is_dead(d)]
+            while self._have_model:
+                upload.requests.pop(self._have_model.pop(), None)
             with suppress(Leave):  # the next wait finds the reason again; a final model must still be saved
                 self._serve(upload)
 
@@ -184,6 +188,7 @@ class Membership:
                 f"device {header.sender} began without this one, since the first model stalled; start again, "
                 "or raise runtime.liveness_wall_s"
             )
+        self._have_model = [device for device in download.donors if device != header.sender]
         return header.sender
 
     def _advance(

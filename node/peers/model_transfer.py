@@ -97,6 +97,11 @@ class Download:
     _asked_s: float = 0.0
     _chosen_s: float = 0.0
 
+    @property
+    def donors(self) -> list[int]:
+        """The neighbours that have offered their model."""
+        return list(self._offers)
+
     def feed(self, frame: Frame, now_s: float) -> bool:
         """Take a frame of kind MODEL, and say whether the model is complete; raises RunError."""
         header, model, chosen = frame.header, self.model, self._chosen
