@@ -8,6 +8,7 @@ from node.aggregation.methods.sparse_loco import SparseLoCo
 from node.peers.inbox import Inbox, SyncInbox
 from node.peers.neighbours import Peers
 from protocol.experiment.checks.traits import EXACT_AVERAGE, is_possible
+from protocol.experiment.sections.radio import Radio
 from protocol.host.notes import warn
 from protocol.wire.frame import Kind
 from protocol.wire.notice import Position
@@ -20,7 +21,7 @@ MAX_INTERVAL_ROUNDS = 64
 class Resync:
     """Takes an exact average once all living devices can see that their models differ, or else warns.
 
-    On a simulated radio only deaths and returns cause an average, since it costs as much as a hundred rounds.
+    On a simulated radio lost packets cause no average, since it costs as much as a hundred rounds.
     """
 
     def __init__(self, method: SparseLoCo, peers: Peers[SyncInbox], collective: Collective) -> None:
@@ -41,7 +42,8 @@ class Resync:
         frames = [peers.inbox.get(n, Kind.PARAMETERS) for n, link in links.items() if link.missing != "dead"]
         is_complete = all(one and one.header.correction_epoch == peers.epoch.number for one in frames)
         is_complete &= not any(link.missing == "wall" for link in links.values())  # of a later bucket
-        may_average = self._is_allowed and (self._is_ideal or peers.epoch.number != self._common_epoch)
+        is_new = round_ == 0 or peers.epoch.number != self._common_epoch  # `model.start_from` may differ
+        may_average = self._is_allowed and (self._is_ideal or is_new)
         if is_complete and differs and may_average and round_ % self._interval_rounds == 0:
             self._warn("devices had different models, so they took an exact average (aggregation.resync)")
             self._collective.call(Call.EXACT)
@@ -49,10 +51,9 @@ class Resync:
             if self._is_ideal:
                 self._interval_rounds = min(2 * self._interval_rounds, MAX_INTERVAL_ROUNDS)
         elif differs or any(link.packets_lost or link.missing in ("air", "wall") for link in links.values()):
-            remedy = "" if self._is_ideal else "raise radio.max_attempts of radio.arq, or "
             self._warn(
                 "devices missed sparse updates, so their models differ unless they are resynchronised; "
-                f"{remedy}set aggregation.final_average = true"
+                f"{_remedy(self._collective.experiment.radio)}set aggregation.final_average = true"
             )
         elif is_complete:
             self._common_epoch, self._interval_rounds = peers.epoch.number, 1
@@ -62,6 +63,14 @@ class Resync:
         if line not in self._warnings:
             self._warnings.add(line)
             warn(line)
+
+
+def _remedy(radio: Radio) -> str:
+    if radio.kind == "ideal":
+        return ""
+    if radio.fading != "none" and radio.snr != "trace" and not radio.coherence_packets:
+        return "retransmissions meet the same fade, so strengthen the links, set radio.coherence_packets, or "
+    return "raise radio.max_attempts of radio.arq, or "
 
 
 def create_resync(method: Method | None, peers: Peers[Inbox], collective: Collective) -> Resync | None:

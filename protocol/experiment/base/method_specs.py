@@ -68,7 +68,7 @@ METHOD_SPECS: Mapping[str, MethodSpec] = {
         "node.aggregation.methods.sparse_loco:SparseLoCo",
         state_vectors=(2, 0),
         needs=(*_DIGITAL_GOSSIP, *_SAME_UPDATES, T.ONE_EXCHANGE, T.SIGNS),
-        breaks=(T.MIXING,),
+        breaks=(T.MIXING, T.ATTACKABLE),
         because=_ONLY_DIGITAL_GOSSIP | dict.fromkeys(_SAME_UPDATES, Reason.MATHEMATICS),
     ),
     OWN: MethodSpec(  # `DeclaredMethod` has the rest

@@ -149,7 +149,7 @@ class Aggregation(Section):
     """Factor by which the unsent part of earlier updates (error feedback) decays in each round."""
     resync: Annotated[bool, When("method = sparseloco")] = True
     """Whether an exact float32 average restores the common model after devices have missed updates. On a
-    digital radio, it follows only the death or return of a device."""
+    digital radio, it follows only different initial models, and the death or return of a device."""
     options: Options = ()
     """Options of a custom method, rule or correction; a file has them beside its name."""
     step: Annotated[float, Field(gt=0, le=1)] = 1.0

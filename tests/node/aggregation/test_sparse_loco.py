@@ -5,6 +5,7 @@ from itertools import chain
 import numpy as np
 import pytest
 import torch
+from safetensors.torch import save_file
 from torch import nn
 
 from coordinator.planning.plan import make_plan
@@ -99,6 +100,21 @@ def test_a_packet_that_stays_lost_counts_as_zeros_with_a_warning():
     assert "radio.max_attempts" in warning
 
 
+def test_more_attempts_are_not_advised_against_fades_that_last_a_round():
+    [warning] = warnings_of(rehearse(quadratic("rounds=1", "radio.kind=digital", "radio.snr_db=10")))
+    assert "radio.coherence_packets" in warning
+
+
+def test_different_initial_models_are_averaged_over_a_digital_radio(tmp_path):
+    for device in range(4):
+        save_file({"0.value": torch.full((3000,), float(device))}, tmp_path / f"device-{device}.safetensors")
+    radio = "radio.kind=digital", "radio.snr_db=40", "radio.fading=none"
+    run = rehearse(quadratic("rounds=2", *radio, f"model.start_from={tmp_path}"))
+    assert len({one.tobytes() for one in run.parameters.values()}) == 1
+    [warning] = warnings_of(run)
+    assert "took an exact average" in warning
+
+
 def test_an_update_that_is_not_finite_harms_no_model():
     experiment = scripted(local_steps=1, training={"allow_divergence": True}, **SECTIONS)
     run, x, _ = run_scripts(experiment, diverges=(1, 2))
@@ -157,6 +173,7 @@ def test_the_plan_has_the_traffic_and_energy_of_the_run(cast):
         ("aggregation.gossip_steps=2", "one exchange per round"),
         ("aggregation.method=mixing", "updates to a common model"),
         ("codec.kind=int8", "sparse signs"),
+        ('attack=[{kind="sign_flip",devices=[1]}]', "leave out attack"),
     ],
 )
 def test_refusals(setting, reason):
