@@ -12,6 +12,8 @@ from protocol.link.access.round_slots import CHOSEN_KINDS
 
 _NUM_ROUNDS = 4
 """Rounds that are checked if devices move or links change, evenly spread over the run."""
+_MAX_DEVICES = 128
+"""Devices that are checked with sensing by the graph; all pairs of thousands would take minutes."""
 
 
 def hearing_warnings(grid: SlotGrid) -> Iterator[str]:
@@ -24,11 +26,13 @@ def hearing_warnings(grid: SlotGrid) -> Iterator[str]:
     if not radio.senses_power and (all_hear or radio.snr in ("given", "trace")):
         return
     sensitivity = grid.received_power.sensitivity
-    for round_, linked in _links(grid):
-        snrs = grid.received_power.mean_snrs(round_, range(experiment.devices))
+    number = experiment.devices if radio.senses_power else min(experiment.devices, _MAX_DEVICES)
+    among = f"among the first {number} devices, " * (number < experiment.devices)
+    for round_, linked, active in _links(grid, number):
+        snrs = grid.received_power.mean_snrs(round_, range(number))
         if grid.of_gossip.has_ideal_downlink:
             linked[SERVER] = False
-        active, when = linked.any(axis=0), f" in round {round_}" if round_ else ""
+        when = f" in round {round_}" if round_ else ""
         if radio.senses_power and (weak := linked & (snrs < sensitivity.receivable)).any():
             yield (
                 f"radio.sensing = power: {_pairs(weak)} are linked{when}, but their mean SNR is below the "
@@ -39,22 +43,23 @@ def hearing_warnings(grid: SlotGrid) -> Iterator[str]:
         hidden = ~linked & np.outer(active, active) & (snrs >= sensitivity.audible)
         if not radio.senses_power and hidden.any():
             yield (
-                f"radio.sensing = graph: {_pairs(hidden)} would hear each other{when}, but the graph hides "
-                "them, so they neither sense nor disturb each other; set radio.sensing = power"
+                f"radio.sensing = graph: {among}{_pairs(hidden)} would hear each other{when}, but the graph "
+                "hides them, so they neither sense nor disturb each other; set radio.sensing = power"
             )
             return
 
 
-def _links(grid: SlotGrid) -> Iterator[tuple[int, Bools]]:
-    """Yield some rounds, each with its symmetric adjacency matrix."""
+def _links(grid: SlotGrid, size: int) -> Iterator[tuple[int, Bools, Bools]]:
+    """Yield some rounds, with the adjacency matrix of the first devices, and which of them have any link."""
     experiment, rounds = grid.experiment, grid.network.rounds
     number = 1 if experiment.mobility.kind == "none" else min(experiment.rounds, MAX_ROUNDS)
     number = len(rounds.of_run) if rounds else number
     for round_ in range(0, number, -(-number // _NUM_ROUNDS)):
-        a, b = (rounds.of_run[round_].pairs if rounds else np.array(grid.network.graph.edges)).T
-        linked = np.zeros((experiment.devices,) * 2, np.bool_)
+        pairs = rounds.of_run[round_].pairs if rounds else np.array(grid.network.graph.edges)
+        a, b = pairs[(pairs < size).all(axis=1)].T
+        linked = np.zeros((size, size), np.bool_)
         linked[a, b] = linked[b, a] = True
-        yield round_, linked
+        yield round_, linked, np.isin(range(size), pairs)
 
 
 def _pairs(chosen: Bools) -> str:

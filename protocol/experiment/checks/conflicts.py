@@ -93,7 +93,9 @@ def _check_pairs(experiment: UncheckedExperiment) -> Iterator[str]:
         yield f"policy.kind = {experiment.policy.kind}: {most}; leave it out"
     elif experiment.links_change:
         yield f"graph.sleep_share = {experiment.graph.sleep_share:g}: {most}; leave it out"
-    if radio.kind == "analog":
+    if radio.senses_power:
+        yield f"radio.sensing = power: {most}; use graph"
+    elif radio.kind == "analog":
         yield f"radio.kind = analog: {most}; use digital"
     elif radio.kind == "digital" and radio.snr == "geometry" and radio.interference != "none":
         yield f"radio.interference = {radio.interference}: {most}; use none"

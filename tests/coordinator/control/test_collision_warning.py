@@ -27,6 +27,7 @@ def test_many_collisions_get_a_warning(radio, remedy):
     [
         ({}, {}, "would hear each other"),
         ({"access": "aloha"}, {"mobility": {"kind": "random_waypoint"}}, "would hear each other"),
+        ({}, {"devices": 130}, "among the first 128 devices, 8,001 pairs"),
         ({}, {"kind": "complete"}, None),
         ({}, {"kind": "random_pairs"}, None),
         ({}, {"aggregation": {"kind": "server"}}, None),

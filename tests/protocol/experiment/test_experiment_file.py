@@ -213,6 +213,10 @@ def test_long_value_is_truncated(write):
         ),
         ({"graph": {"kind": "edges"}}, "graph.kind = edges: needs graph.file"),
         ({"graph": {"kind": "star", "weights": "uniform"}}, "graph.weights = uniform: needs a regular graph"),
+        (
+            {"devices": 4097, "radio": {"access": "csma", "sensing": "power"}},
+            "radio.sensing = power: supports",
+        ),
         ({"devices": 4097}, "radio.interference = avoid: supports at most 4,096"),
         ({"devices": 4097, "radio": {"kind": "analog"}}, "radio.kind = analog: supports at most 4,096"),
         (
