@@ -86,7 +86,7 @@ def _texts() -> list[str]:
 
 def _losses(folder: Path, settings: Settings) -> list[float]:
     """Return the bits per byte of each distinct model on the held-out text of each site."""
-    losses = []
+    losses: list[float] = []
     for site in ("0", "1", "2") if "devices" in settings else ("{device}",):  # isolated sites take turns
         files = {"data.file": str(folder / f"site-{site}.txt"), "runtime.site_files": "coordinator"}
         run = hearsay.run(
@@ -111,7 +111,8 @@ def _losses(folder: Path, settings: Settings) -> list[float]:
 
 def _exchanges_wall_s(folder: Path, settings: Settings) -> list[float]:
     """Return for three rounds the mean time that a site spends outside its local steps."""
-    short = {**settings, "rounds": 3, "training.local_steps": 1}
+    short = {**settings, "rounds": 3, "transport.shared_memory": "false"}  # which would bypass the links
+    short["training.local_steps"] = int(settings["method"] == "sparseloco")  # only its time depends on values
     short["training.optimiser"] = "sgd"  # it saves memory, since all sites share this host
     changes = [f"--set={name}={value}" for name, value in short.items()]
     with ExitStack() as stack:
