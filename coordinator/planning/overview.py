@@ -63,6 +63,11 @@ def _totals_table(plan: PlanFields) -> Table:
     of_all = ", all possible links" if plan.links_change else ""
     radio = {
         "bytes per frame": f"{plan.bytes_per_frame:,}",
+        **(
+            {"bytes sent per device and round": f"{plan.update_bytes_sent:,}"}
+            if plan.update_bytes_sent
+            else {}
+        ),
         "packets per frame": f"{plan.packets_per_frame:,}",
         "airtime per frame (s)": f"{plan.airtime_per_frame_s:.4g}",
         f"slots per superframe{of_all}": _slots(plan),

@@ -139,6 +139,7 @@ def make_plan(
         if described.sizes
         else None,
         bytes_per_frame=layout.payload_bytes,
+        update_bytes_sent=_num_updates_sent(experiment) * layout.payload_bytes,
         packets_per_frame=layout.num_packets,
         airtime_per_frame_s=access.data_turn_s if has_links else 0.0,
         num_slots=access.num_slots if has_links else 0,
@@ -205,6 +206,13 @@ def make_plan(
             ),
         ),
     )
+
+
+def _num_updates_sent(experiment: Experiment) -> int:
+    """Return how often a device of SparseLoCo sends its frame; real networks have no broadcast."""
+    num_others = (experiment.devices - 1) * (experiment.aggregation.method == "sparseloco")
+    broadcasts = experiment.radio.kind == "digital" and experiment.radio.cast == "broadcast"
+    return min(num_others, 1) if broadcasts else num_others
 
 
 def _custom_gap(experiment: Experiment, network: Network) -> float | None:

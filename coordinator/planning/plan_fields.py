@@ -51,6 +51,8 @@ class PlanFields(Frozen):
     device_memory_bytes: int | None = None
     """Peak memory of the largest device, on the CPU in a process of its own; None for a script."""
     bytes_per_frame: int
+    update_bytes_sent: int = 0
+    """With SparseLoCo: what each device sends in a round, without headers and retransmissions."""
     packets_per_frame: int
     airtime_per_frame_s: float
     num_slots: int
