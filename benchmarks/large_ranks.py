@@ -1,6 +1,6 @@
 """The ranks of `benchmarks.large_models`: `python -P large_ranks.py MILLIONS CASE...` prints their figures.
 
-It must also run with the packages of other checkouts, so it uses only `hearsay.join` and the mock GPU.
+It must also run with the packages of other checkouts, so it uses only the public API and the mock GPU.
 """
 
 import json
@@ -26,7 +26,7 @@ import torch
 import torch.distributed as dist
 from torch.overrides import TorchFunctionMode
 
-from hearsay import join
+from hearsay import Experiment, join
 
 NUM_LAYERS, SMALL_WIDTH = 16, 64
 NUM_ROUNDS, WARM_UP_ROUNDS = 7, 2
@@ -92,7 +92,11 @@ class GpuMeter(TorchFunctionMode):
                 self.copied_bytes["to_gpu" if result.is_cuda else "to_host"] += result.nbytes
         if result.is_cuda:
             self._storages.add(result.untyped_storage())
-            self.peak_bytes = max(self.peak_bytes, sum(one.nbytes() for one in self._storages))
+            total = end = 0
+            for start, size in sorted((one.data_ptr(), one.nbytes()) for one in self._storages):
+                total += max(0, start + size - max(start, end))  # storages of a flattened model overlap
+                end = max(end, start + size)
+            self.peak_bytes = max(self.peak_bytes, total)
         return result
 
 
@@ -128,6 +132,7 @@ def exchange_of(
         f'training = {{loop = "script", local_steps = 1}}\nruntime.liveness_wall_s = {WALL_S}\n'
         f'name = "large"\ntransport.kind = "{case.transport}"\n'
         + ("transport.shared_memory = false\n" if case.transport == "gloo" else "")
+        + ("runtime.flatten_gpu_model = true\n" if hasattr(Experiment().runtime, "flatten_gpu_model") else "")
     )
     with join(model, optimiser, file) as peer:
 

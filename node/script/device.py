@@ -21,7 +21,7 @@ from node.script.checks.checks import Checks
 from node.script.costs import StepCosts
 from node.script.group import Group, find_group
 from node.script.local_shards import is_sharded
-from node.script.model import ScriptModel, adopt
+from node.script.model import FlattenedGpuModel, ScriptModel, adopt
 from node.script.optimiser_state import OptimiserState
 from node.script.optimisers import describe, unwrap, with_wrappers
 from node.script.rounds import ScriptRounds, plain_torch
@@ -89,7 +89,7 @@ def _run_script(
     try_averaging_parts(experiment)
     state = OptimiserState(with_wrappers(optimiser), state_keys)
     group = find_group(module, is_among_ranks=place.has_read_experiment and place.torchrun is not None)
-    kind = ScriptModel
+    kind = FlattenedGpuModel if experiment.runtime.flatten_gpu_model else ScriptModel
     if group.is_sharded:  # importing FSDP takes a second
         from node.script.sharded_model import ShardedModel
 

@@ -29,8 +29,6 @@ class ScriptModel(FlatModel):
     after it. So are averaged entries of the optimiser's state, which count as running statistics.
     """
 
-    moves_tensors = True
-
     def __init__(self, module: nn.Module, roles: Roles, optimiser_state: OptimiserState) -> None:
         self.joined = module
         """The module that the script calls."""
@@ -79,15 +77,9 @@ class ScriptModel(FlatModel):
                     f"{name}: its shape has changed to {list(tensor.shape)}; resize it before hearsay.join"
                 )
             view.copy_(tensor.detach())
-            if (
-                self.moves_tensors
-                and tensor.dtype == view.dtype
-                and tensor.is_cpu
-                and view.is_cpu
-                and _has_strides(tensor, view)
-            ):
+            if self._may_move_to(view) and _is_alike(tensor, view):
                 # A storage of its own: safetensors refuses parts of one, and torch.save writes all of it.
-                tensor.data = torch.from_numpy(view.numpy())
+                tensor.data = torch.from_numpy(view.numpy()) if view.is_cpu else torch.from_dlpack(view)
                 if (freed_bytes := freed_bytes + view.nbytes) > BUCKET_BYTES:
                     freed_bytes = 0
                     return_free_memory()
@@ -100,6 +92,9 @@ class ScriptModel(FlatModel):
             elif key in WEIGHTS and (trained or not view.any()):  # any other keeps the last average
                 view.copy_(parameter.detach())
         self._note_variances(trained=trained)
+
+    def _may_move_to(self, view: torch.Tensor) -> bool:
+        return view.is_cpu
 
     def scatter_(self) -> None:
         """End an exchange: the shared tensors get the values of x."""
@@ -145,6 +140,13 @@ class ScriptModel(FlatModel):
             for name, tensor in self.frozen.tensors().items()
             if name in saved and (self.saves_frozen or (name not in self._fixed and tensor.dtype in FLOATS))
         ]
+
+
+class FlattenedGpuModel(ScriptModel):
+    """Its float32 tensors lie in x on a GPU too, as `runtime.flatten_gpu_model` asks."""
+
+    def _may_move_to(self, view: torch.Tensor) -> bool:
+        return view.is_cpu or view.data_ptr() % 16 == 0  # compiled kernels assume this alignment
 
 
 def _as_module(module: object, name: str = "the model") -> nn.Module:
@@ -197,5 +199,6 @@ def adopt(
     return kind(module, roles, optimiser_state or OptimiserState())
 
 
-def _has_strides(tensor: torch.Tensor, view: torch.Tensor) -> bool:
-    return tensor.layout == torch.strided and tensor.stride() == view.stride()
+def _is_alike(tensor: torch.Tensor, view: torch.Tensor) -> bool:
+    kind = view.dtype, view.device, torch.strided
+    return (tensor.dtype, tensor.device, tensor.layout) == kind and tensor.stride() == view.stride()

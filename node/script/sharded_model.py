@@ -1,6 +1,6 @@
 """The flat model of one rank's shards of a module in FSDP2."""
 
-from torch import nn
+from torch import Tensor, nn
 from torch.distributed.fsdp import FSDPModule
 
 from node.learning.model.roles import Roles
@@ -19,8 +19,6 @@ def reshard(module: nn.Module) -> None:
 class ShardedModel(ScriptModel):
     """Its `module` mirrors that of the script, with the local shards as plain parameters."""
 
-    moves_tensors = False  # FSDP2 keeps its own pointer to each shard
-
     def __init__(self, module: nn.Module, roles: Roles, optimiser_state: OptimiserState) -> None:
         self._mirrors = mirrors = {layer: nn.Module() for layer in module.modules()}
         for layer, mirror in mirrors.items():
@@ -30,6 +28,9 @@ class ShardedModel(ScriptModel):
             mirror._non_persistent_buffers_set = layer._non_persistent_buffers_set
         super().__init__(mirrors[module], roles, optimiser_state)
         self.joined = module
+
+    def _may_move_to(self, view: Tensor) -> bool:
+        return False  # FSDP2 keeps its own pointer to each shard
 
     def gather_(self, *, trained: bool = True) -> None:
         """End local steps; the script may have replaced parameters, or be amid an evaluation."""

@@ -229,6 +229,13 @@ def _seed_all(seed):
         _generator(torch.device("cuda", number)).manual_seed(seed)
 
 
+def from_dlpack(tensor):
+    """DLPack keeps the device, but passes no TorchFunctionMode."""
+    with torch._C.DisableTorchFunction():
+        alias = torch.utils.dlpack.from_dlpack(tensor)
+    return _marked(alias, _where(tensor))
+
+
 def install(patch):
     """Let torch find GPUs in this process and its forks; `torch.cuda.set_device` starts the stand-in."""
     replaced = {
@@ -245,6 +252,7 @@ def install(patch):
     }
     for name, function in replaced.items():
         patch.setattr(torch.cuda, name, function)
+    patch.setattr(torch, "from_dlpack", from_dlpack)
     patch.setattr(dist, "ProcessGroupNCCL", Nccl, raising=False)
 
 

@@ -77,6 +77,9 @@ class Runtime(Section):
     uploads them. `local`: only in that folder, and no parameters reach the coordinator."""
     torch_threads: Annotated[int, Field(ge=1, le=1024)] = 1
     """Number of PyTorch threads in each device."""
+    flatten_gpu_model: bool = False
+    """Whether `hearsay.join` moves a script's float32 tensors on a GPU into the exchanged vector, which saves
+    one copy of the model. Their addresses change, so capture CUDA graphs only after `join`."""
     clock: Literal["virtual", "paced", "wall"] = "virtual"
     """`virtual`: simulated time passes without waiting. `paced`: devices wait for it in wall-clock time.
     `wall`: no simulated time, for benchmarks."""

@@ -18,7 +18,7 @@ from node.script.model import adopt
 from node.script.optimisers import BiasHook
 from node.script.rounds import plain_torch
 from protocol.errors import BadInput, HearsayError
-from tests.support.gpu import CPU, GPU, StandIn
+from tests.support.gpu import CPU, GPU, StandIn, from_dlpack
 from tests.support.rehearsal import experiment_of, rehearse, scripted
 
 
@@ -301,19 +301,27 @@ def test_scripts_that_continue_from_their_checkpoints_end_with_the_same_bits(sec
         rehearse(scripted(**sections, radio={"kind": "ideal"}), script=again)
 
 
-@pytest.mark.parametrize("kind", ["gossip", "tree"])
-def test_script_on_the_stand_in_for_a_gpu_has_the_bits_of_the_cpu(kind):
+@pytest.mark.parametrize(("kind", "flattens"), [("gossip", False), ("tree", False), ("gossip", True)])
+def test_script_on_the_stand_in_for_a_gpu_has_the_bits_of_the_cpu(kind, flattens, monkeypatch):
+    monkeypatch.setattr(torch, "from_dlpack", from_dlpack)
+
     def run(processor):
         def script(device):
             with StandIn():
                 model = seeded_mlp(device).to(processor)
+                before = [p.detach() for p in model.parameters()]
                 with join(model, optimiser := sgd(model)) as peer:
                     train(peer, model, optimiser, device, range(3))
                     peer.load_state_dict(peer.state_dict())
                     train(peer, model, optimiser, device, range(3, 6))
                 assert {p.device for p in model.parameters()} == {processor}
+                moved = [
+                    p.data_ptr() != q.data_ptr() for p, q in zip(model.parameters(), before, strict=True)
+                ]
+                assert processor == CPU or moved[:3] == [flattens, flattens, False]  # at 0, 96 and 120 bytes
 
-        return rehearse(scripted(aggregation={"kind": kind}), script=script).parameters
+        experiment = scripted(aggregation={"kind": kind}, runtime={"flatten_gpu_model": flattens})
+        return rehearse(experiment, script=script).parameters
 
     here, there = run(CPU), run(GPU)
     assert {name: x.tobytes() for name, x in there.items()} == {name: x.tobytes() for name, x in here.items()}

@@ -180,6 +180,7 @@ BAD_VALUES = {
     },
     "runtime": {
         "liveness_wall_s": ("0", "must be > 0 and <= 86400 seconds"),
+        "flatten_gpu_model": ("3", "input should be a valid boolean, unable to interpret input"),
         "keepalive_wall_s": ("-1", "must be >= 0 and <= 3600 seconds"),
         "outage_wall_s": ("-1", "must be >= 0 seconds"),
         "coordinator_grace_s": ("-1", "must be >= 0 seconds"),
@@ -661,6 +662,7 @@ SETTINGS = Experiment(
         coordinator_grace_s=7,
         outage_wall_s=8,
         keepalive_wall_s=5,
+        flatten_gpu_model=True,
         site_files="local",
         restarts=5,
         join_wall_s=60,
