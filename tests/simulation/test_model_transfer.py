@@ -6,6 +6,7 @@ import pytest
 import torch
 
 from node.host.tensor_bytes import TensorBytes
+from node.peers.membership import Membership
 from node.peers.model_transfer import WINDOW, Download, Signal, Upload
 from node.peers.neighbours import Peers
 from node.script.snapshot import snapshot
@@ -99,3 +100,16 @@ def test_buckets_cross_tensors_of_any_type_and_layout(transfers):
     kept = snapshot(received)
     received[-1].zero_()
     assert all(map(torch.equal, sent, kept))
+
+
+def test_a_slow_receiver_does_not_await_a_neighbour_that_may_be_training(transfers, monkeypatch):
+    instead_of_a_bucket(monkeypatch, tuple)  # so the other receiver is done first, and offers its model
+    serve, awaited = Membership._serve, []
+
+    def serving(membership, upload):
+        awaited.append(len(upload.requests))
+        serve(membership, upload)
+
+    monkeypatch.setattr(Membership, "_serve", serving)
+    with simulate(Plan("scripts", (), {"rounds": 2})):
+        assert awaited == [2, 1, 0]
