@@ -161,6 +161,7 @@ def test_the_plan_has_the_traffic_and_energy_of_the_run(cast):
     )
     plan, run = make_plan(experiment), rehearse(experiment)
     assert plan.bytes_per_frame == len(run.said[0][0][2]) < 0.3 * 3000 / 8
+    assert plan.update_bytes_sent == plan.bytes_per_frame * (1 if cast == "broadcast" else 3)
     assert plan.run.joules == pytest.approx(sum(map(run.joules, range(4))), rel=0.01)
 
 
