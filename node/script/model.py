@@ -6,6 +6,7 @@ import torch
 from torch import nn
 from torch.nn.parallel import DistributedDataParallel
 from torch.nn.parameter import is_lazy
+from torch.utils import dlpack
 
 from node.host.tensor_bytes import BUCKET_BYTES, TensorBytes
 from node.learning.model.flat_model import FlatModel
@@ -79,7 +80,7 @@ class ScriptModel(FlatModel):
             view.copy_(tensor.detach())
             if self._may_move_to(view) and _is_alike(tensor, view):
                 # A storage of its own: safetensors refuses parts of one, and torch.save writes all of it.
-                tensor.data = torch.from_numpy(view.numpy()) if view.is_cpu else torch.from_dlpack(view)
+                tensor.data = torch.from_numpy(view.numpy()) if view.is_cpu else dlpack.from_dlpack(view)
                 if (freed_bytes := freed_bytes + view.nbytes) > BUCKET_BYTES:
                     freed_bytes = 0
                     return_free_memory()

@@ -232,7 +232,7 @@ def _seed_all(seed):
 def from_dlpack(tensor):
     """DLPack keeps the device, but passes no TorchFunctionMode."""
     with torch._C.DisableTorchFunction():
-        alias = torch.utils.dlpack.from_dlpack(tensor)
+        alias = torch.from_dlpack(tensor)
     return _marked(alias, _where(tensor))
 
 
@@ -252,7 +252,7 @@ def install(patch):
     }
     for name, function in replaced.items():
         patch.setattr(torch.cuda, name, function)
-    patch.setattr(torch, "from_dlpack", from_dlpack)
+    patch.setattr(torch.utils.dlpack, "from_dlpack", from_dlpack)
     patch.setattr(dist, "ProcessGroupNCCL", Nccl, raising=False)
 
 

@@ -303,7 +303,7 @@ def test_scripts_that_continue_from_their_checkpoints_end_with_the_same_bits(sec
 
 @pytest.mark.parametrize(("kind", "flattens"), [("gossip", False), ("tree", False), ("gossip", True)])
 def test_script_on_the_stand_in_for_a_gpu_has_the_bits_of_the_cpu(kind, flattens, monkeypatch):
-    monkeypatch.setattr(torch, "from_dlpack", from_dlpack)
+    monkeypatch.setattr(torch.utils.dlpack, "from_dlpack", from_dlpack)
 
     def run(processor):
         def script(device):
