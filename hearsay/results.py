@@ -29,6 +29,7 @@ from protocol.host.extras import needing_node
 from protocol.host.out_of_memory import explaining_out_of_memory
 from protocol.host.own_objects import SUFFIX, snapshots_in
 from protocol.host.storage.run_files import EXPERIMENT
+from protocol.stored.rank import require_whole_model
 from protocol.stored.reading import stored_experiment
 from protocol.stored.site_models import model_in_use
 from protocol.stored.version import check_format
@@ -185,6 +186,7 @@ class Run:
         return pd.DataFrame(each, index=index, columns=list(found.output_names))
 
     def _find_model(self, device: int | str) -> tuple[Experiment, Path, int | dict[int, int]]:
+        require_whole_model(self.folder)
         folder = model_in_use(self.folder)
         experiment = self.experiment if folder == self.folder else stored_experiment(folder)
         return experiment, folder, choose_devices(folder, device)

@@ -38,7 +38,8 @@ def _totals_table(plan: PlanFields) -> Table:
         "energy, all devices (J)": f"{plan.run.joules:.4g}",
         "simulated time (s)": f"{plan.run.air_s:,.2f}",
         "simulated time per round (s)": f"{plan.run.air_s / max(plan.run.rounds_taken(plan.rounds)):.4g}",
-        f"packet loss, mean over {lossy}": or_dash(plan.packet_loss_mean, ".2%"),
+        f"packet loss, mean over {lossy}": or_dash(plan.packet_loss_mean, ".2%")
+        + ("" if plan.collided is None else ", without collisions"),
     }
     if plan.collided is not None:
         totals["packets lost to collisions"] = f"{plan.collided:.2%}"

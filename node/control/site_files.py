@@ -30,6 +30,7 @@ from protocol.host.storage.run_files import (
     privacy_file,
 )
 from protocol.stored.privacy_spent import read_privacy_spent
+from protocol.stored.rank import has_shard
 from protocol.stored.site_models import add_snapshot
 from protocol.wire.file_transfer import PLACEHOLDER
 from protocol.wire.messages.from_coordinator import Welcome
@@ -108,7 +109,8 @@ class LocalFiles(RunFiles):
                 add_snapshot(self.path, self.path, self._folder.site, self.finished)
                 prune(self.path, self._experiment.log.max_site_bytes)
             self.lacks_model = False
-            say(f"the model of device {self._device} is in {self.path}")
+            what = "a shard of the model" if has_shard(self.path) else "the model"
+            say(f"{what} of device {self._device} is in {self.path}")
 
     @contextmanager
     def reading(self, name: str) -> Iterator[Path]:

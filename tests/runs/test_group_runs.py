@@ -8,6 +8,7 @@ import torch
 from safetensors.torch import load_file
 
 import hearsay
+from coordinator.commands.results.trained import choose_model
 from coordinator.results.sites.reader import find_sites, read_sites
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load_for_script
@@ -64,6 +65,14 @@ def test_groups_equal_plain_devices(folder, name):
         ):
             assert found.loss == pytest.approx(wanted.loss, abs=1e-5)
             assert found.cost.compute_j == pytest.approx(wanted.cost.compute_j)
+
+
+def test_a_shard_is_not_exported_as_a_model(folder):
+    run = next(folder.glob("runs/fsdp-*"))
+    with pytest.raises(BadInput, match="only a shard"):
+        choose_model(run / "device-0-rank-0", "")
+    with pytest.raises(BadInput, match="run hearsay report on it"):
+        choose_model(run, "")
 
 
 def test_shards_resume_bit_for_bit(folder):

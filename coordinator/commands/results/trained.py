@@ -26,9 +26,12 @@ SiteRun: TypeAlias = Annotated[
 def choose_model(folder: Path, run_id: str) -> Path:
     """Return the folder with the model to use, and name the run of a site's model; raises BadInput."""
     from protocol.experiment.files.stages import last_stage
-    from protocol.host.storage.run_files import parameters_file
+    from protocol.host.storage.run_files import EXPERIMENT, parameters_file
+    from protocol.stored.rank import require_whole_model
+    from protocol.stored.site import SITE_LOG
     from protocol.stored.site_models import FINISHED, hold_model, site_models
 
+    require_whole_model(folder)
     models = site_models(folder)
     for place, site in models.items():
         if run_id in ("", site.run_id):
@@ -49,6 +52,10 @@ def choose_model(folder: Path, run_id: str) -> Path:
             else "name a site folder with a model, or leave it out"
         )
         raise BadInput(f"--run {run_id}: {folder} has no such model; {remedy}")
+    if not (folder / EXPERIMENT).exists() and any(folder.glob(f"*/{SITE_LOG}")):
+        raise BadInput(
+            f"{folder}: has folders of devices; run hearsay report on it, and name {folder}/merged"
+        )
     return last_stage(folder)
 
 
