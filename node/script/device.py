@@ -130,6 +130,7 @@ def _run_script(
             checks = Checks(
                 experiment, model, with_wrappers(optimiser), welcome.device, is_group=bool(group.ranks)
             )
+        stack.callback(checks.remove)
         costs = StepCosts(welcome.experiment, model.joined)
         stack.callback(costs.stop)
         rounds = ScriptRounds(

@@ -298,9 +298,10 @@ FAULTS = {
 
 @pytest.mark.parametrize("script", FAULTS)
 def test_fault_gets_one_warning(script):
+    hooks = set(_global_optimizer_pre_hooks)  # scripts that earlier tests have killed leave theirs
     (warning,) = warnings_of(script.run())
     assert FAULTS[script] in warning
-    assert not _global_optimizer_pre_hooks
+    assert set(_global_optimizer_pre_hooks) <= hooks
 
 
 @pytest.mark.parametrize("script", [Script, Codebook, Lookahead, RestoresHead, BestWithinRound])
