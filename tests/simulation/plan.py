@@ -58,8 +58,8 @@ class Plan:
 
     @property
     def is_traced(self):
-        """Whether tracers show exactly what was mixed; a lossy codec adds noise to them."""
-        return "kind" not in self.settings.get("codec", {})
+        """Whether tracers show exactly what was mixed; a lossy codec or a policy's bits add noise to them."""
+        return "kind" not in self.settings.get("codec", {}) and "policy" not in self.settings
 
     def experiment(self):
         return parse(merged(SMALL, self.settings), source="the plan")
