@@ -66,11 +66,13 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - scripts.md
       - fleet.md
       - site-models.md
+      - upgrading.md
       - faq.md
   - How-to guides:
       - Data and models:
           - data.md
           - tables.md
+          - sensors.md
           - sites.md
           - models.md
           - language.md
@@ -87,7 +89,9 @@ nav:  # docs/site_files.py adds the pages of decisions/
           - robustness.md
           - privacy.md
       - Deployment:
-          - operations.md
+          - failures.md
+          - hosts.md
+          - workers.md
           - networks.md
           - metered.md
           - slow-links.md
@@ -96,6 +100,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
           - docker.md
           - clusters.md
           - bench.md
+          - troubleshooting.md
   - Concepts:
       - concepts.md
       - radio.md
@@ -111,6 +116,10 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - commands.md
       - api.md
       - run-folder.md
+      - Detailed rules:
+          - rules/radio.md
+          - rules/training.md
+          - rules/deployment.md
       - glossary.md
       - speed.md
       - large-models.md
@@ -123,6 +132,9 @@ nav:  # docs/site_files.py adds the pages of decisions/
   - Developers:
       - developers/architecture.md
       - developers/wire.md
+      - developers/radio.md
+      - developers/training.md
+      - developers/deployment.md
       - developers/simulation.md
       - developers/ns3.md
       - developers/inputs.md
