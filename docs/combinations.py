@@ -77,7 +77,7 @@ FEATURES: Mapping[str, Settings] = {
     "[Differential privacy](privacy.md)": {"privacy.noise_multiplier": 1},
     "[Evaluating the mean model](studies.md)": {"training.evaluate": "mean"},
     "[Scripts](scripts.md)": MODES["Script"],
-    "[Workers](operations.md)": {"resources.devices_per_process": 2},
+    "[Workers](workers.md)": {"resources.devices_per_process": 2},
     "[Late devices](fleet.md)": {"runtime.start_devices": 2},
     f"[{_STANDALONE}](no-coordinator.md)": {},
 }

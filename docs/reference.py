@@ -40,7 +40,7 @@ COMMANDS_INTRODUCTION = """\
 # Commands
 
 This page lists every command with its options, as `hearsay COMMAND --help` prints them. `hearsay --version`
-prints the installed version. [Operations](operations.md) explains the exit codes.
+prints the installed version. [Troubleshooting](troubleshooting.md#exit-codes) explains the exit codes.
 """
 _SIGNS = {"minimum": "≥", "exclusiveMinimum": ">", "maximum": "≤", "exclusiveMaximum": "<"}
 

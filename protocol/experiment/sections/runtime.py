@@ -41,7 +41,7 @@ class Transport(Section):
 
 
 class Runtime(Section):
-    """Timeouts, restarts, checkpoints, threads and the clock; see docs/operations.md."""
+    """Timeouts, restarts, checkpoints, threads and the clock; see docs/failures.md."""
 
     liveness_wall_s: Annotated[float, Field(gt=0, le=86_400)] = 30.0
     """Wall-clock seconds of silence after which a device stops waiting for a neighbour. After twice this
