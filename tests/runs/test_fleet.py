@@ -1,4 +1,4 @@
-"""The fleet of docs/fleet.md: four sites with label-skewed tables, on a network with NAT and faults."""
+"""Four sites with label-skewed tables, behind NAT and with faults; see docs/developers/deployment.md."""
 
 import json
 
