@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeAlias
 
@@ -26,6 +26,11 @@ class Arm:
     settings: Settings = field(default_factory=dict)
     candidates: tuple[Settings, ...] = ()
     """Further settings, of which the pilot of the comparison chooses the best."""
+    earlier: Mapping[str, str] = field(default_factory=dict)
+    """The names of earlier arms, by the setting that gets the folder of their run with the same seed.
+
+    With `model.start_from` and `task.teacher`, arms are the stages of a chain, and can share earlier stages.
+    """
 
     @classmethod
     def tuned(cls, name: str, settings: Settings, candidates: Sequence[Settings]) -> "Arm":
@@ -33,6 +38,10 @@ class Arm:
         if len(candidates) == 1:
             return cls(name, {**settings, **candidates[0]})
         return cls(name, settings, tuple(candidates))
+
+    def after(self, arm: str, setting: str = "model.start_from") -> "Arm":
+        """Return this arm as a stage that starts from an earlier arm, or has it as `task.teacher`."""
+        return replace(self, earlier={**self.earlier, setting: arm})
 
 
 class Run(hearsay.Run):
@@ -152,13 +161,20 @@ class Comparison:
     show: Callable[[Measured], Shown]
     pilot: Pilot | None = None
 
-    def experiments(self) -> dict[str, tuple[Path, Settings]]:
-        """Return file and settings of each run by name; seed by seed, so that a part of them is paired."""
-        return {
-            self.run_name(arm, seed): (self.file, {**arm.settings, "seed": seed})
-            for seed in self.seeds
-            for arm in self.arms
-        }
+    def experiments(self, folder: Path = Path()) -> dict[str, tuple[Path, Settings]]:
+        """Return file and settings of each run by name; seed by seed, so that a part of them is paired.
+
+        folder: where the runs are written.
+        """
+        found: dict[str, tuple[Path, Settings]] = {}
+        for seed in self.seeds:
+            folders: dict[str, Path] = {}
+            for arm in self.arms:
+                name = self.run_name(arm, seed)
+                earlier = {setting: folders[one] for setting, one in arm.earlier.items()}
+                found[name] = self.file, {**arm.settings, **earlier, "seed": seed}
+                folders[arm.name] = folder / name
+        return found
 
     def run_name(self, arm: Arm, seed: int) -> str:
         """Return the name of a run, which is that of its folder, too."""

@@ -9,11 +9,24 @@ from hearsay.settings import Settings, overrides
 
 
 def pilot_of(comparison: Comparison) -> Comparison:
-    """Return the pilot runs of a comparison, with one arm for each candidate; it may have none."""
+    """Return the pilot runs of a comparison, with one arm for each candidate; it may have none.
+
+    It also has the earlier arms that these need. If one of them is tuned, its middle candidate stands for it.
+    """
+    middle = {
+        arm.name: _with(arm, arm.candidates[len(arm.candidates) // 2]).name
+        for arm in comparison.arms
+        if arm.candidates
+    }
+    arms: list[Arm] = []
+    for arm in reversed(comparison.arms):
+        is_needed = any(arm.name in later.earlier.values() for later in arms)
+        linked = replace(arm, earlier={key: middle.get(one, one) for key, one in arm.earlier.items()})
+        arms[:0] = [_with(linked, candidate) for candidate in arm.candidates] or [linked] * is_needed
     return replace(
         comparison,
         name=f"{comparison.name}-pilot",
-        arms=tuple(_with(arm, candidate) for arm in comparison.arms for candidate in arm.candidates),
+        arms=tuple(arms),
         seeds=comparison.pilot.seeds if comparison.pilot else (),
         pilot=None,
     )
@@ -23,7 +36,7 @@ def tuned(comparison: Comparison, measured: Measured) -> Comparison:
     """Return the comparison with the best candidate of each arm, given the finished runs of its pilot."""
     if (pilot := comparison.pilot) is None:
         return comparison
-    arms = (Arm(arm.name, {**arm.settings, **_best(arm, pilot, measured)}) for arm in comparison.arms)
+    arms = (replace(_with(arm, _best(arm, pilot, measured)), name=arm.name) for arm in comparison.arms)
     return replace(comparison, arms=tuple(arms))
 
 
@@ -62,7 +75,7 @@ def _best(arm: Arm, pilot: Pilot, measured: Measured) -> Settings:
 
 
 def _with(arm: Arm, candidate: Settings) -> Arm:
-    return Arm(f"{arm.name}, {_text(candidate)}", {**arm.settings, **candidate})
+    return Arm(f"{arm.name}, {_text(candidate)}", {**arm.settings, **candidate}, earlier=arm.earlier)
 
 
 def _text(candidate: Settings) -> str:

@@ -84,7 +84,7 @@ def reproduce(
 
 
 def _run(comparisons: Iterable[Comparison], folder: Path, *, jobs: int, began_s: float) -> hearsay.Runs:
-    experiments = {name: experiment for one in comparisons for name, experiment in one.experiments().items()}
+    experiments = {name: each for one in comparisons for name, each in one.experiments(folder).items()}
     if not experiments:
         return hearsay.Runs({}, {})
     with catch_warnings(action="ignore"):  # the page names failed and invalid runs

@@ -1,5 +1,6 @@
 """Pilots: the choice among candidates, and what follows if their runs fail or are interrupted."""
 
+from dataclasses import replace
 from math import nan
 from pathlib import Path
 
@@ -64,3 +65,26 @@ def test_comparison_starts_when_its_pilot_has_ended(tmp_path, monkeypatch, num_f
     assert calls == started
     assert (page.num_finished, page.num_runs) == (0, 8)
     assert sum("pilot" in name for name in page.failures) == num_failed
+
+
+def test_arms_as_stages_of_a_chain(tmp_path):
+    rates = [{"training.learning_rate": rate} for rate in (0.1, 0.2, 0.3)]
+    arms = (
+        Arm("base"),
+        Arm("control").after("base"),
+        Arm.tuned("next", {}, rates).after("base"),
+        Arm.tuned("last", {}, rates).after("next"),
+    )
+    comparison = replace(comparison_of(), arms=arms)
+
+    def starts(one):
+        found = {name: settings for name, (_, settings) in one.experiments(tmp_path).items()}
+        assert {settings.get("model.start_from") for settings in found.values()} < {
+            None,
+            *(tmp_path / name for name in found),
+        }
+        return [Path(settings.get("model.start_from", "")).name for settings in found.values()]
+
+    assert starts(tuned(comparison, Measured(()))) == ["", *["one,base,seed=1"] * 2, "one,next,seed=1"]
+    middle = "one-pilot,next-learning-rate=0.2,seed=12"
+    assert starts(pilot_of(comparison))[7:] == ["", *["one-pilot,base,seed=12"] * 3, *[middle] * 3]

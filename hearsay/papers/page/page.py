@@ -175,6 +175,7 @@ def _section(section: Section, folder: Path) -> Iterator[Block]:
     )
     settings = [
         f"{arm.name}: {' '.join(f'--set {one}' for one in overrides(arm.settings))}"
+        + "".join(f" --set {key}=<run of {earlier}>" for key, earlier in arm.earlier.items())
         for arm in comparison.arms
     ]
     yield Details("Settings of each arm", "\n".join(settings))
