@@ -8,6 +8,7 @@ from typing import Annotated
 import typer
 
 from coordinator.commands.bench.command import bench
+from coordinator.commands.docs import docs
 from coordinator.commands.doctor.command import doctor
 from coordinator.commands.fleet.invite import invite
 from coordinator.commands.fleet.join import join
@@ -25,14 +26,17 @@ from coordinator.commands.results.plot import plot
 from coordinator.commands.results.predict import predict
 from coordinator.commands.results.report import report
 from coordinator.commands.results.serve import serve
+from coordinator.commands.root_group import RootGroup
 from coordinator.commands.run import resume, run, stop
 from coordinator.commands.schema import schema
 from coordinator.commands.script_command import WithScript
 from coordinator.commands.sweep import sweep
 
 app = typer.Typer(
+    cls=RootGroup,
     help="Decentralized federated learning over a simulated radio, with one process per device.\n\n"
-    "To get started, run `hearsay init`, then `hearsay run experiment.toml`.",
+    "To get started, run `hearsay init`, then `hearsay run experiment.toml`. "
+    "The command `hearsay docs` prints the manual.",
     rich_markup_mode="markdown",  # reflows paragraphs, and keeps words in square brackets
     no_args_is_help=True,
     add_completion=False,
@@ -60,6 +64,7 @@ app.command(rich_help_panel=_DEPLOY)(join)
 app.command(rich_help_panel=_DEPLOY)(relay)
 app.command(rich_help_panel=_DEPLOY)(status)
 app.add_typer(render, name="render", rich_help_panel=_DEPLOY)
+app.command(rich_help_panel=_TOOLS)(docs)
 app.command(rich_help_panel=_TOOLS)(doctor)
 app.command(rich_help_panel=_TOOLS)(link)
 app.command(rich_help_panel=_TOOLS)(reproduce)

@@ -47,7 +47,7 @@ def launch(
     The script calls `hearsay.join`, and its loop decides when the run ends. FILE describes the network:
     devices, graph, radio, codec and method. Settings of the built-in trainer, such as `rounds`, `[data]` and
     `[privacy]`, are rejected. The output of each copy goes to logs/device-N.log in the run folder, and that
-    of device 0 is also shown. See docs/scripts.md.
+    of device 0 is also shown. See `hearsay docs scripts`.
 
     Example: hearsay launch net.toml -- python train.py --epochs 3
     """

@@ -48,7 +48,7 @@ def compose(
     Each container is limited to its share of the CPU, and to twice the memory that `hearsay doctor`
     estimates. The folder of FILE is mounted as /experiments and must contain the files that the experiment
     refers to; ./data and ./runs are mounted as /data and /runs. For your own training script, append `--
-    python train.py`. See docs/docker.md.
+    python train.py`. See `hearsay docs docker`.
 
     Example: hearsay render compose experiment.toml --out compose.yaml
     """
@@ -76,7 +76,7 @@ def compose(
 def slurm(file: File, overrides: Overrides = None, out: Out = None, force: Force = False) -> None:
     """Write a Slurm job script for sbatch, with one task per device or worker.
 
-    See docs/clusters.md.
+    See `hearsay docs clusters`.
 
     Example: hearsay render slurm experiment.toml --out job.sh
     """
@@ -119,7 +119,7 @@ def kubernetes(
 ) -> None:
     """Write Kubernetes objects for kubectl apply, with one pod per device or worker.
 
-    See docs/clusters.md.
+    See `hearsay docs clusters`.
 
     Example: hearsay render kubernetes experiment.toml --out run.yaml
     """

@@ -13,10 +13,10 @@ def reproduce(
     paper: Annotated[
         str,
         typer.Argument(
-            metavar="p1|p2|v3|r1",
-            help="`p1`: adaptive local steps and energy-saving aggregation (arXiv 2403.20075). `p2`: digital "
-            "and analog transmission (arXiv 2308.06496). `v3`: the architecture of DeepSeek-V3. `r1`: "
-            "DeepSeek-R1-Zero on a pretrained base model.",
+            metavar="PAPER",
+            help="The paper. `p1`: Yan and Li on adaptive decentralized learning (arXiv 2403.20075). `p2`: "
+            "Yan and Li on digital and analog transmission (arXiv 2308.06496). `v3`: DeepSeek-V3. `r1`: "
+            "DeepSeek-R1.",
         ),
     ],
     quick: Annotated[
@@ -47,9 +47,9 @@ def reproduce(
 ) -> None:
     """Run the comparisons of a paper and report which claims hold.
 
-    Writes index.html, which is self-contained, and page.md with separate figures. A claim shows if its 95 %
-    confidence interval over seeds lies inside the claimed range, does not show if it lies outside, and is
-    otherwise not decided. The exit code depends only on failed runs, not on these verdicts.
+    Writes index.html, which is self-contained, and page.md with separate figures. A claim is supported if
+    its 95 % confidence interval over seeds lies inside the claimed range, contradicted if it lies outside,
+    and otherwise inconclusive. The exit code depends only on failed runs.
 
     Example: hearsay reproduce p1 --quick
     """

@@ -22,7 +22,7 @@ MAX_PADDED_COLUMNS = 7
 NO_FORECAST = "use the bounds to rank settings; they do not predict the loss"
 LOOSE = (
     "minimises a loose bound, and many more local steps are often better; find the best number with a sweep "
-    "at equal energy (docs/budgets.md)"
+    "at equal energy (`hearsay docs budgets`)"
 )
 _CONSTANTS = (
     "smoothness, L",

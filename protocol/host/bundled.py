@@ -1,4 +1,4 @@
-"""Locates the experiment files and examples that come with Hearsay, in a checkout or in a wheel."""
+"""Locates the experiment files, examples and manual that come with Hearsay, in a checkout or in a wheel."""
 
 from pathlib import Path
 
@@ -8,3 +8,4 @@ _IN_WHEEL = PACKAGES / "hearsay" / "bundled"
 IS_CHECKOUT = not _IN_WHEEL.is_dir()
 EXPERIMENTS = (PACKAGES if IS_CHECKOUT else _IN_WHEEL) / "experiments"
 EXAMPLES = EXPERIMENTS.with_name("examples")
+DOCS = EXPERIMENTS.with_name("docs")

@@ -18,7 +18,7 @@ def latency(
     file: Annotated[
         Path | None,
         typer.Argument(
-            metavar="[FILE]",
+            metavar="FILE",
             help="Experiment file (TOML) to measure instead of the built-in cases.",
             show_default=False,
         ),
@@ -94,7 +94,7 @@ def latency(
     """Measure the wall-clock time of rounds against a minimal baseline.
 
     Runs every combination of the given cases, breaks a round down into its phases, and writes bench.json and
-    a figure. The defaults take several minutes. See docs/bench.md.
+    a figure. The defaults take several minutes. See `hearsay docs bench`.
 
     Example: hearsay bench latency --devices 8,16,32 --params quickstart --transport zmq --radio ideal
     """

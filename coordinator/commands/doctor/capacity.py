@@ -27,7 +27,7 @@ def system(machine: Machine) -> Finding:
     if not machine.has_tcp_statistics:
         lacks.append("no TCP statistics: a peer can fill the memory with an endless message")
     if lacks:
-        remedy = "runs work without them; Linux with /proc has both features (docs/install.md)"
+        remedy = "runs work without them; Linux with /proc has both features (`hearsay docs install`)"
         return Finding(check="system", status="yellow", found="; ".join(lacks), remedy=remedy)
     return Finding(check="system", status="green", found="shared memory, TCP statistics")
 

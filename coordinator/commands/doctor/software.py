@@ -89,7 +89,7 @@ def data(experiment: Experiment, survey: Survey | None, folder: Folder | None) -
             remedy=f"set HEARSAY_DATA to a folder with the files, or with {size(need)} of free space",
             stops=INSTALLED,
         )
-    remedy = "python -P -m node --fetch FILE downloads it now; or copy the files there (docs/data.md)"
+    remedy = "python -P -m node --fetch FILE downloads it now; or copy the files there (`hearsay docs data`)"
     return Finding(check="data", status="yellow", found=found, remedy=remedy)
 
 

@@ -83,7 +83,7 @@ def invite(
     """Create or revoke the invitations with which sites join a run.
 
     Writes an invitation for each device that has none. Copy each to its site, and run `hearsay join` there.
-    See docs/fleet.md.
+    See `hearsay docs fleet`.
 
     Example: hearsay invite experiment.toml --address coordinator.example.org:7470
     """
@@ -146,7 +146,7 @@ def _explain_growth(folder: Path, new: list[Path]) -> None:
     which = "the run in progress" if is_running else "a run that has already started"
     typer.echo(
         f"{', '.join(file.stem.replace('-', ' ') for file in new)} can only join the next run, since {which} "
-        "keeps its number of devices; runtime.start_devices reserves places (docs/fleet.md)"
+        "keeps its number of devices; runtime.start_devices reserves places (`hearsay docs fleet`)"
     )
 
 

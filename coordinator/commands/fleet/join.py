@@ -49,7 +49,7 @@ Keepalive: TypeAlias = Annotated[
         min=0,
         max=3600,
         help="For metered links: the value of runtime.keepalive_wall_s, for a site that waits for its "
-        "coordinator, or for a relay. See docs/metered.md.",
+        "coordinator, or for a relay. See `hearsay docs metered`.",
     ),
 ]
 
@@ -74,7 +74,7 @@ def join(
 ) -> None:
     """Join a run as one site, with the data in the current folder.
 
-    Waits for the coordinator, then runs the invited device in the foreground. See docs/fleet.md.
+    Waits for the coordinator, then runs the invited device in the foreground. See `hearsay docs fleet`.
 
     Example: hearsay join device-0.invitation --folder site
     """

@@ -33,7 +33,7 @@ def relay(
     """Relay encrypted traffic between sites that cannot connect directly.
 
     Runs until Ctrl-C, independently of the coordinator. Use it for sites behind NAT or a firewall. See
-    docs/networks.md.
+    `hearsay docs networks`.
 
     Example: hearsay relay relay.key
     """

@@ -17,7 +17,8 @@ def status(
 ) -> None:
     """Show the state of a site or coordinator, its neighbours, its model and its last error.
 
-    The exit code is 0 if it is healthy, 1 if it is not, and 2 for any other folder. See docs/monitoring.md.
+    The exit code is 0 if it is healthy, 1 if it is not, and 2 for any other folder. See
+    `hearsay docs monitoring`.
 
     Example: hearsay status site --json
     """

@@ -10,7 +10,16 @@ from typing import Annotated
 import typer
 
 from coordinator.commands.exits import report_errors
-from coordinator.commands.init.examples import DEFAULT, SCRIPT, SCRIPT_FILE, SITES, examples, read_example
+from coordinator.commands.init.examples import (
+    DEFAULT,
+    NOTEBOOK,
+    NOTEBOOK_FILE,
+    SCRIPT,
+    SCRIPT_FILE,
+    SITES,
+    examples,
+    read_example,
+)
 from protocol.errors import BadInput
 
 FILE = "experiment.toml"
@@ -23,7 +32,7 @@ def init(
         typer.Option(
             metavar="NAME",
             help=f"Bundled example to copy, with its data and custom components: {', '.join(examples())} "
-            f"(default: {DEFAULT}).",
+            f"(default: {DEFAULT}). `{NOTEBOOK}` writes only {NOTEBOOK_FILE.name}, a whole study in Python.",
         ),
     ] = "",
     data: Annotated[
@@ -60,6 +69,10 @@ def init(
             raise BadInput("--example: cannot be combined with --data; leave out one of them")
         if (label or overrides) and not data:
             raise BadInput(f"{'--label' if label else '--set'}: needs a table; add --data FILE")
+        if example == NOTEBOOK:
+            _write_new(folder, {NOTEBOOK_FILE.name: NOTEBOOK_FILE.read_bytes()})
+            typer.echo(f"wrote {folder / NOTEBOOK_FILE.name}\nnext: open it in Jupyter or in your editor")
+            return
         _refuse_existing(folder / FILE)  # before a table is read, which takes seconds
         if data:
             from coordinator.commands.init.table import table_experiment

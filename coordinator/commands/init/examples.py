@@ -9,6 +9,8 @@ DEFAULT = "quickstart"
 SITES = "sites"
 SCRIPT = "script"
 SCRIPT_FILE = "train.py"
+NOTEBOOK = "notebook"
+NOTEBOOK_FILE = EXAMPLES / "study.ipynb"
 
 
 def examples() -> dict[str, Path]:
@@ -28,7 +30,7 @@ def read_example(name: str) -> tuple[str, dict[str, bytes]]:
 
     file = examples().get(name.removesuffix(".toml").replace("_", "-"))
     if file is None:
-        raise BadInput(f"--example {name}: no such example; {nearest(name, examples())}")
+        raise BadInput(f"--example {name}: no such example; {nearest(name, [*examples(), NOTEBOOK])}")
     experiments = load_stages(file).values() or [load(file)]
     if file == examples()[SCRIPT]:
         return file.read_text(encoding="utf-8"), {SCRIPT_FILE: file.with_name(SCRIPT_FILE).read_bytes()}

@@ -19,7 +19,7 @@ def generate(
             metavar="RUN", help="Run folder of a language model. With several stages, the last is used."
         ),
     ],
-    prompt: Annotated[str, typer.Argument(help="Text that the model continues.")] = "",
+    prompt: Annotated[str, typer.Argument(metavar="PROMPT", help="Text that the model continues.")] = "",
     device: Annotated[int, typer.Option(metavar="N", help="Device whose model is used.")] = 0,
     temperature: Annotated[
         float | None,

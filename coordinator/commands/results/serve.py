@@ -58,7 +58,7 @@ def serve(
 
     Prints the address to open in a browser, and serves until Ctrl-C. New runs appear automatically, and the
     server only reads their folders. Connections are not encrypted, so use an SSH tunnel across networks. See
-    docs/dashboard.md.
+    `hearsay docs dashboard`.
 
     Example: hearsay serve runs
     """

@@ -53,7 +53,7 @@ def download(image_set: ImageSet, folder: Path, *, base_url: str) -> None:
     except requests.RequestException as error:
         raise RunError(
             f"data.kind = {image_set.name}: not in {folder}, and {base_url} did not serve it "
-            f"({type(error).__name__}); docs/data.md lists the files to put there"
+            f"({type(error).__name__}); `hearsay docs data` lists the files to put there"
         ) from error
     except OSError as error:
         raise BadInput(f"{own}: cannot be written ({error.strerror or error}); set HEARSAY_DATA") from error

@@ -54,7 +54,7 @@ def find_all(image_set: ImageSet) -> dict[str, Path]:
     if absent := missing(image_set, files):
         raise BadInput(
             f"data.kind = {image_set.name}: no {', '.join(absent)} in {folder}; "
-            f"`python -P -m node --fetch FILE` downloads it, docs/data.md lists the files to put there"
+            f"`python -P -m node --fetch FILE` downloads it, `hearsay docs data` lists the files to put there"
         )
     return files
 

@@ -10,7 +10,7 @@ from protocol.experiment.files.own_options import Table, Value
 from protocol.experiment.files.resolve import settings_in
 
 KEY = "method"
-HELP = "A named method of docs/methods.md, which is a preset of several settings; `hearsay plan` shows them."
+HELP = "A named method (see `hearsay docs methods`): a preset of settings, which `hearsay plan` shows."
 
 PLAIN: Mapping[str, Value] = {
     "aggregation.kind": "gossip",

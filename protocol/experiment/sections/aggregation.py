@@ -34,7 +34,7 @@ MEMORY_KINDS = ("rotated", "top_k", "random_k")
 
 
 class Codec(Section):
-    """Encoding and compression of the parameters as radio packets; see docs/compression.md."""
+    """Encoding and compression of the parameters as radio packets; see `hearsay docs compression`."""
 
     kind: OrOwn[CodecKind] = "float32"
     """Number format of the packets. `float32` and `float16` are floating-point formats. `int8` and `fp8`
@@ -69,7 +69,7 @@ class Codec(Section):
 
 
 class Aggregation(Section):
-    """How the devices average their parameters; see docs/aggregation.md."""
+    """How the devices average their parameters; see `hearsay docs aggregation`."""
 
     kind: Literal["gossip", "tree", "ring", "auto", "server", "none"] = "gossip"
     """Aggregation scheme. `gossip`: each device mixes with its neighbours. `tree`, `ring`: all-reduce of the
@@ -114,7 +114,7 @@ class Aggregation(Section):
     ] = "weighted_mean"
     """Rule that combines a device's parameters with those of its neighbours, or the updates at the server.
     `weighted_mean` uses the mixing matrix. The other built-in rules are Byzantine-robust; see
-    docs/robustness.md."""
+    `hearsay docs robustness`."""
     tolerated: Annotated[int, Field(ge=0, lt=MAX_DEVICES), When(IS_ROBUST)] = 1
     """Number f of Byzantine neighbours or clients that a robust rule tolerates."""
     correction: OrOwn[CorrectionName] = "auto"

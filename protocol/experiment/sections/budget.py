@@ -10,7 +10,7 @@ from protocol.experiment.base.section import Section
 
 
 class Budget(Section):
-    """Budgets of simulated energy and time, where `inf` means no limit; see docs/budgets.md."""
+    """Budgets of simulated energy and time, where `inf` means no limit; see `hearsay docs budgets`."""
 
     joules: Annotated[PerDevice, Each(gt=0)] = inf
     """Energy budget of one device for the whole run in joules, for computing, transmitting, receiving and

@@ -49,7 +49,7 @@ class Contention(Section):
     """Maximum number of further backoffs on a busy channel, after which IEEE 802.15.4 drops the packet."""
     sensing_snr_db: Annotated[Threshold, When("radio.sensing = power", "radio.access = csma")] = "auto"
     """Carrier-sense threshold: the total received power, in dB above the noise, from which the channel is
-    busy. It is also busy while a packet is received. `auto` follows the radio (see docs/access.md)."""
+    busy. It is also busy while a packet is received. `auto` follows the radio (see `hearsay docs access`)."""
     detection_snr_db: Annotated[Threshold, When("radio.sensing = power")] = "auto"
     """Lowest SNR in dB at which a receiver detects a packet. `auto` follows the radio."""
     capture_db: Annotated[Threshold, When("radio.sensing = power")] = "auto"

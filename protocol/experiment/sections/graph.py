@@ -30,7 +30,7 @@ GraphKind = Literal[
 
 
 class Graph(Section):
-    """The communication graph (topology), and the positions of the devices; see docs/topology.md."""
+    """The communication graph (topology), and the positions of the devices; see `hearsay docs topology`."""
 
     kind: Annotated[
         OrOwn[Literal[GraphKind, ChangingKind]],

@@ -29,7 +29,7 @@ Names: TypeAlias = Annotated[
 
 
 class Data(Section):
-    """The data set, and its partition over the devices; see docs/data.md and docs/tables.md."""
+    """The data set, and its partition over the devices; see `hearsay docs data` and `hearsay docs tables`."""
 
     kind: OrOwn[
         Literal[
@@ -212,7 +212,7 @@ class Data(Section):
 
 
 class Model(Section):
-    """The neural network that every device trains; see docs/models.md."""
+    """The neural network that every device trains; see `hearsay docs models`."""
 
     kind: OrOwn[Literal["cnn", "mlp", "resnet20", "vit", "vector", "deepseek", "pretrained"]] = "cnn"
     """Architecture: `cnn` (convolutional network), `mlp` (multilayer perceptron), `resnet20`, `vit` (vision
@@ -298,7 +298,7 @@ class Model(Section):
 
 
 class TaskSection(Section):
-    """The loss that devices minimise, and the metrics; for language models, see docs/language.md."""
+    """The loss that devices minimise, and the metrics; for language models, see `hearsay docs language`."""
 
     kind: OrOwn[
         Literal[

@@ -13,7 +13,7 @@ CODE_RATE_TOLERANCE = 0.005
 
 
 class PhySection(Section):
-    """The physical layer of a real radio, which `radio.profile` sets; see docs/profiles.md."""
+    """The physical layer of a real radio, which `radio.profile` sets; see `hearsay docs profiles`."""
 
     kind: Annotated[
         Literal["textbook", "oqpsk", "gfsk", "ofdm", "chirp"],

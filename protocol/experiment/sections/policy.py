@@ -10,7 +10,7 @@ from protocol.experiment.base.section import Section
 
 
 class PolicySection(Section):
-    """Who trains and who sends in each round, and with what power, band and bits; see docs/policies.md."""
+    """Who trains and sends in each round, with what power, band and bits; see `hearsay docs policies`."""
 
     kind: OrOwn[Literal["none", "random", "round_robin", "best_channel", "proportional_fair"]] = "none"
     """The policy, which turns a `hearsay.RoundState` into a `hearsay.Decision`. With `none`, devices use the

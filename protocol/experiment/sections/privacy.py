@@ -13,7 +13,7 @@ LEAST_NOISE = 0.1
 
 
 class Privacy(Section):
-    """Differential privacy of each device's training samples, by DP-SGD; see docs/privacy.md."""
+    """Differential privacy of each device's training samples, by DP-SGD; see `hearsay docs privacy`."""
 
     noise_multiplier: Annotated[float, Field(ge=0, le=10_000)] = 0.0
     """Standard deviation of the noise on a batch's sum of gradients, divided by `clip_norm`. It is at least

@@ -59,7 +59,7 @@ class Analog(Section):
 
 
 class Radio(Section):
-    """The channel and the packets (see docs/radio.md), and medium access (see docs/access.md)."""
+    """The channel, the packets and medium access; see `hearsay docs radio` and `hearsay docs access`."""
 
     kind: Annotated[Literal["ideal", "digital", "analog"], When("aggregation.kind != none")] = "digital"
     """`ideal`: no losses, no airtime and no radio energy. `digital`: modulated packets with bit errors.

@@ -41,14 +41,15 @@ class Transport(Section):
 
 
 class Runtime(Section):
-    """Timeouts, restarts, checkpoints, threads and the clock; see docs/failures.md."""
+    """Timeouts, restarts, checkpoints, threads and the clock; see `hearsay docs failures`."""
 
     liveness_wall_s: Annotated[float, Field(gt=0, le=86_400)] = 30.0
     """Wall-clock seconds of silence after which a device stops waiting for a neighbour. After twice this
     time, the neighbour counts as lost."""
     keepalive_wall_s: Annotated[int, Field(ge=0, le=3600)] = 0
     """For metered links: wall-clock seconds between TCP keepalives, between heartbeats, and at most between
-    attempts to reconnect. 0 means every few seconds. Failures are noticed later; see docs/metered.md."""
+    attempts to reconnect. 0 means every few seconds. Failures are noticed later; see
+    `hearsay docs metered`."""
     outage_wall_s: Annotated[float, Field(ge=0)] = 600.0
     """Wall-clock seconds for which a site that has lost all neighbours waits for them, once per outage,
     before it continues alone. Only devices with an invitation or `--folder` wait."""
@@ -103,7 +104,7 @@ class Runtime(Section):
 
 
 class Log(Section):
-    """The event log (see docs/run-folder.md), and experiment trackers."""
+    """The event log (see `hearsay docs run-folder`), and experiment trackers."""
 
     roll_bytes: Annotated[int, Field(ge=4096, le=2**40)] = 2**26
     """Size in bytes at which `events.jsonl` is rotated and compressed."""

@@ -9,7 +9,7 @@ from protocol.theory.constants import Constants
 
 
 class Theory(Section):
-    """Constants of the convergence bounds (see docs/theory.md), where an omitted value is unknown.
+    """Constants of the convergence bounds (see `hearsay docs theory`), where an omitted value is unknown.
 
     `hearsay plan` always uses them; the following condition is that of a run.
     """

@@ -20,7 +20,7 @@ TRACE_KINDS = {
 
 
 class Trace(Section):
-    """A measured network that the run replays; see docs/traces.md."""
+    """A measured network that the run replays; see `hearsay docs traces`."""
 
     links: Annotated[str, When("graph.kind = trace")] = ""
     """Link trace in the k7 format, with delivery ratios over time. It implies `graph.kind = "trace"` and

@@ -149,7 +149,7 @@ def test_wrong_checksum_is_refused(mirror, folder):
 
 def test_broken_transfer_leaves_no_file(mirror, folder):
     mirror.sends_half = True
-    with pytest.raises(RunError, match=r"cifar10: not in .* did not serve it .*docs/data\.md"):
+    with pytest.raises(RunError, match=r"cifar10: not in .* did not serve it .*hearsay docs data"):
         download(CIFAR, folder, base_url=mirror.url)
     assert left_in(folder) == []
     mirror.sends_half = False

@@ -489,7 +489,7 @@ def test_missing_files_are_not_downloaded(folder, monkeypatch):
         open_images(CIFAR10)
     assert str(error.value).startswith("data.kind = cifar10: no data_batch_1.bin, ")
     assert str(folder) in str(error.value)
-    assert "docs/data.md" in str(error.value)
+    assert "`hearsay docs data`" in str(error.value)
 
 
 # Real data sets

@@ -503,8 +503,8 @@ def test_conditions_are_declared_and_not_written_into_the_help():
 def test_help_ends_with_the_declared_conditions():
     found = dict(helps(Experiment()))
     assert found["aggregation.rule"].endswith(
-        "docs/robustness.md. Applies if `kind` is `gossip` or `server`, and if `radio.kind` is `digital` or "
-        "`ideal`."
+        "`hearsay docs robustness`. Applies if `kind` is `gossip` or `server`, and if `radio.kind` is "
+        "`digital` or `ideal`."
     )
     assert found["aggregation.participation"].endswith("`kind` is `server` or `policy.kind` is not `none`.")
     assert found["graph.directed"].endswith("`true` also applies if `kind` is `edges` or custom.")
