@@ -23,24 +23,7 @@ theme:
 
 plugins:
   - search
-  - mkdocstrings:
-      handlers:
-        python:  # docs/site_files.py sets its paths
-          options:
-            allow_inspection: false  # the sources are read, not imported, so torch is not needed
-            preload_modules: [coordinator, node, protocol]  # where public names are defined
-            filters: ["!^_"]
-            heading_level: 3
-            members_order: source
-            merge_init_into_class: true
-            separate_signature: true
-            show_bases: false
-            show_labels: false
-            show_root_heading: true
-            show_signature_annotations: true
-            show_source: false
-            docstring_section_style: list
-hooks: [docs/site_files.py]
+hooks: [docs/site_files.py, docs/formulas.py]
 exclude_docs: |
   *.py
   __pycache__/
@@ -52,13 +35,15 @@ validation:
   anchors: warn
 
 markdown_extensions:
-  - pymdownx.highlight
+  - pymdownx.arithmatex:  # finds the formulas that docs/formulas.py typesets
+      {generic: true, inline_syntax: [dollar], block_syntax: [dollar]}
+  - pymdownx.highlight: {pygments_lang_class: true}
   - pymdownx.superfences
   - toc:
       permalink: true
       slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}  # anchors as on GitHub
 
-nav:  # docs/site_files.py adds the pages of decisions/
+nav:  # docs/site_files.py adds the pages of decisions/, and makes study.md of examples/study.ipynb
   - Getting started:
       - Overview: README.md
       - install.md
@@ -80,6 +65,7 @@ nav:  # docs/site_files.py adds the pages of decisions/
       - Experiments:
           - studies.md
           - python.md
+          - "Example notebook": study.md
           - dashboard.md
           - profiles.md
           - topology.md

@@ -1,38 +1,14 @@
-"""Hook of mkdocs: selects the sources of the API reference, and adds decisions and linked files."""
+"""Hook of mkdocs: adds the decisions, the notebook, and the linked files outside docs/ to the site."""
 
 import re
-import shutil
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 from mkdocs.config.defaults import MkDocsConfig
-from mkdocs.plugins import event_priority
 from mkdocs.structure.files import File, Files, InclusionLevel
 
-import hearsay
+from docs import notebook
 
-_API_SOURCES = TemporaryDirectory()
-
-
-@event_priority(100)  # before mkdocstrings
-def on_config(config: MkDocsConfig) -> None:
-    """Give mkdocstrings copies of the modules that api.md shows; it takes seconds to read whole packages."""
-    docs, copies = Path(config.docs_dir), Path(_API_SOURCES.name)
-    others = re.findall(
-        r"^::: (?!hearsay)(\S+)\.", (docs / "api.md").read_text(encoding="utf-8"), re.MULTILINE
-    )
-    for module in ("hearsay.__init__", "hearsay.testing", *hearsay._MODULES.values(), *others):
-        file = Path(*module.split(".")).with_suffix(".py")
-        for package in reversed(file.parents[:-1]):
-            (copies / package).mkdir(exist_ok=True)
-            (copies / package / "__init__.py").touch()
-        shutil.copy(docs.parent / file, copies / file)
-    config.plugins["mkdocstrings"].config["handlers"]["python"]["paths"] = [str(copies)]
-
-
-def on_shutdown() -> None:
-    """Remove those copies."""
-    _API_SOURCES.cleanup()
+NOTEBOOK_PAGE = "study.md"
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
@@ -42,6 +18,7 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     decisions = sorted(page.src_uri for page in pages if page.src_uri.startswith("decisions/"))
     decisions.sort(key=lambda name: not name.endswith("README.md"))
     config.nav = [*(config.nav or ()), {"Decisions": decisions}]
+    files.append(File.generated(config, NOTEBOOK_PAGE, content=notebook.as_markdown()))
     links = {
         (docs / page.src_uri).parent.joinpath(link).resolve()
         for page in pages
@@ -53,6 +30,11 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
         file.dest_uri = f"{name}.txt"  # browsers show text, and save other files
         files.append(file)
     return files
+
+
+def on_page_markdown(markdown: str, **_: object) -> str:
+    """Let links to the notebook lead to its page."""
+    return markdown.replace(f"../examples/{notebook.FILE.name})", f"{NOTEBOOK_PAGE})")
 
 
 def _text(path: Path) -> str:

@@ -1,25 +1,25 @@
-"""The generated reference: settings, commands and the Python API."""
+"""The generated reference: settings, combinations, commands and the Python API."""
 
 import re
 import subprocess
 import sys
-from functools import cache
+from typing import get_args
 
-import griffe
 import pytest
-import yaml
+from typer.main import get_command
 
 import hearsay
-from docs import reference
+from coordinator.cli import app
+from docs import api, reference
+from protocol.experiment.base.section import Section
+from protocol.experiment.experiment import Experiment
 from tests.support import ROOT
 
-API = {
-    name: yaml.safe_load(block or "options: {}")["options"]
-    for name, block in re.findall(
-        r"^::: (\S+)\n((?: .+\n)*)", (ROOT / "docs/api.md").read_text(encoding="utf-8"), re.MULTILINE
-    )
-}
-"""The objects of api.md, each with its options for mkdocstrings."""
+API_NAMES = " ".join(api.SECTIONS.values()).split()
+
+
+def page(name):
+    return (ROOT / "docs" / name).read_text(encoding="utf-8")
 
 
 def test_generated_pages_are_current():
@@ -30,38 +30,57 @@ def test_generated_pages_are_current():
 
 def test_api_page_has_every_public_name():
     public = {*hearsay.__all__, *hearsay._MODULES, "testing"}
-    assert {name.removeprefix("hearsay.") for name in API if name.startswith("hearsay.")} == public
-
-
-@cache
-def source_of(module):
-    """Read a module without importing it: the callbacks would load their libraries."""
-    file = ROOT / f"{module.replace('.', '/')}.py"
-    return griffe.visit(module, file, file.read_text(encoding="utf-8"), docstring_parser="google")
-
-
-def shown_objects():
-    """Yield each object of api.md, and the parameters that its signature shows."""
-    for path, options in API.items():
-        module, _, name = path.rpartition(".")
-        if path == "hearsay.testing":
-            found, members = source_of(path), source_of(path).functions
-        else:
-            found = source_of(hearsay._MODULES[name] if module == "hearsay" else module)[name]
-            members = {} if found.is_function else found.members
-        shows_signature = not found.is_module and options.get("merge_init_into_class", True)
-        yield found, found.parameters if shows_signature else ()
-        for inner in options.get("members", members):
-            if not inner.startswith("_"):
-                yield members[inner], members[inner].parameters if members[inner].is_function else ()
+    assert set(re.findall(r"^### hearsay\.(\w+)$", page("api.md"), re.MULTILINE)) == public
 
 
 def test_public_names_are_documented_with_their_arguments():
-    for found, parameters in shown_objects():
-        assert found.docstring, f"{found.path} has no docstring"
-        sections = [one for one in found.docstring.parsed if one.kind.value == "parameters"]
-        documented = [parameter.name.lstrip("*") for section in sections for parameter in section.value]
-        assert documented == [one.name for one in parameters if one.name != "self"], found.path
+    for found in map(api.find, API_NAMES):
+        for one in (found, *api.members(found)):
+            assert one.docstring, f"{one.path} has no docstring"
+            sections = [section for section in one.docstring.parsed if section.kind.value == "parameters"]
+            documented = [parameter.name.lstrip("*") for section in sections for parameter in section.value]
+            if one.is_function or api.parameters(one):
+                assert documented == [parameter.name for parameter in api.parameters(one)], one.path
+
+
+def declared_conditions(model, prefix=""):
+    """Yield each setting with the settings that each of its conditions names."""
+    for name, field in model.model_fields.items():
+        kinds = (field.annotation, *get_args(field.annotation))
+        inner = [one for one in kinds if isinstance(one, type) and issubclass(one, Section)]
+        if inner and "low" not in inner[0].model_fields:  # a range per device is a value
+            yield from declared_conditions(inner[0], f"{prefix}{name}.")
+        elif name != "options":
+            conditions = when.conditions() if (when := model.when(name)) else ()
+            yield prefix + name, sorted(sorted(one) for one in conditions)
+
+
+def test_each_setting_stands_below_exactly_its_conditions():
+    """The page states a shared condition once, and nests the settings below it."""
+    shown, above = {}, []
+    for line in filter(None, page("settings.md").splitlines()):
+        marker = re.match(" *- |", line)[0]
+        above, text = above[: (len(marker) + 2) // 4], line.removeprefix(marker)
+        if text.startswith("If "):
+            above.append(text)
+        elif name := re.match(r"\*\*`([\w.]+)", text):
+            own = re.search(r" Needs (`.+?`)\.(?: .+ also applies if .+)?$", text)
+            conditions = [*above, *(own[1].split("; ") if own else ())]
+            shown[name[1]] = sorted(sorted(re.findall(r"`([\w.]+)[=≠]", one)) for one in conditions)
+    declared = dict(declared_conditions(Experiment))
+    assert {name: shown.get(name) for name in declared} == declared
+
+
+def test_each_option_stands_in_the_section_of_its_command():
+    """A shared option is described once, and only named in the other sections."""
+    sections = dict(re.findall(r"^## (.+)\n((?:(?!## ).*\n)*)", page("commands.md"), re.MULTILINE))
+    for name, group in get_command(app).commands.items():
+        for inner, command in getattr(group, "commands", {"": group}).items():
+            lines = re.findall(
+                r"^(?:\*\*.+?\*\*|As for .+)", sections[f"hearsay {name} {inner}".strip()], re.M
+            )
+            flags = {flag for one in command.params if not one.hidden for flag in one.opts if flag[0] == "-"}
+            assert flags <= set(re.findall(r"`(--[a-z-]+)", " ".join(lines))), (name, inner)
 
 
 @pytest.mark.long

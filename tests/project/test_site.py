@@ -4,10 +4,52 @@ import os
 import re
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
+from markdown import markdown
+from mkdocs.config import load_config
 
+from docs import formulas
 from tests.support import ROOT
+
+
+def typeset(text):
+    """Return Markdown as the site shows it."""
+    config = load_config(str(ROOT / "mkdocs.yml"))
+    html = markdown(text, extensions=config.markdown_extensions, extension_configs=config.mdx_configs)
+    return formulas.on_page_content(html, SimpleNamespace(file=SimpleNamespace(src_uri="page.md")))
+
+
+def test_formulas_become_mathml():
+    html = typeset("If $a_i < b_j$, then\n\n$$\n\\frac{x}{2} \\tag{7}\n$$\n\n| a |\n|---|\n| $c^2$ |")
+    assert html.count("<math") == 3
+    assert all(
+        part in html for part in ("<msub>", "&lt;", '<math display="block"', "<mfrac>", "(7)", "<msup>")
+    )
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "`cp $A/$B .`",
+        "```console\n$ echo $A$B $$\n```",
+        "Set $HOME and $PATH.",
+        "$5 or $6",
+        r"\[data\] \(x\)",
+    ],
+)
+def test_shell_text_is_no_formula(text):
+    html = typeset(text)
+    assert "<math" not in html
+    assert html.count("$") == text.count("$")
+
+
+def test_wrong_formula_causes_a_warning(monkeypatch):
+    warnings = []
+    monkeypatch.setattr(formulas, "get_plugin_logger", lambda _: SimpleNamespace(warning=warnings.append))
+    typeset(r"$\nosuchcommand x$")
+    assert [text.partition(": cannot typeset")[0] for text in warnings] == ["page.md"]
 
 
 @pytest.mark.processes
@@ -23,7 +65,12 @@ def test_site_has_no_broken_link_and_loads_nothing_from_other_hosts(tmp_path):
     assert build.returncode == 0, build.stderr
     pages = {path: path.read_text() for path in tmp_path.rglob("*.html")}
     assert tmp_path / "tutorial.html" in pages
+    assert all(part in pages[tmp_path / "study.html"] for part in ("<table>", 'src="data:image/png'))
     for path, page in pages.items():
+        text = re.sub(r"<(code|script)\b.*?</\1>", "", page, flags=re.DOTALL)
+        assert not re.search(r"\$[^$<]*[\\_^][^$<]*\$|\$\$", text), (
+            f"{path.name} has a formula that is not typeset"
+        )
         loaded = re.findall(
             r"<(?:script|link|img|iframe|source)\b[^>]*? (?:src|href)=[\"']?([^\"' >]+)", page
         )

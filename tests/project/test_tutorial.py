@@ -55,10 +55,9 @@ def test_tutorial(tmp_path, monkeypatch, commands):
 @pytest.mark.long
 @pytest.mark.processes
 def test_study_notebook(tmp_path):
-    """It is stored without outputs, and runs in an empty folder; here with one seed and few rounds."""
+    """It runs in an empty folder; here with one seed and few rounds."""
     book = nbformat.read(ROOT / "examples/study.ipynb", as_version=4)
-    first, *_, last = cells = [cell for cell in book.cells if cell.cell_type == "code"]
-    assert not any(cell.outputs for cell in cells)
+    first, *_, last = [cell for cell in book.cells if cell.cell_type == "code"]
     first.source += "\nSEEDS, TARGET = [1], 0.01\nexperiment |= {'devices': 3, 'rounds': 2}"
     NotebookClient(book, timeout=RUN_WALL_S, resources={"metadata": {"path": tmp_path}}).execute()
     conclusion = last.outputs[0]["data"]["text/markdown"]

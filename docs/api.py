@@ -1,0 +1,174 @@
+"""The contents of api.md, which follow from the signatures and docstrings of the public names."""
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
+from pathlib import Path
+
+import griffe
+
+import hearsay
+from docs.help_text import bullets
+
+INTRODUCTION = """\
+# Python API
+
+This page describes every public name of the package `hearsay`. [Python and notebooks](python.md),
+[your own training script](scripts.md) and [custom components](components.md) show them in use.
+
+An argument without a description has the last one given for its name."""
+SECTIONS = {
+    "Running experiments": "run run_all compare sweep plan load_experiment resume Experiment",
+    "Results": "load load_sweep Run Runs Comparison Sweep estimate Estimate paper_style",
+    "Training scripts": "join Peer shard device_seed TrainerCallback LightningCallback",
+    "Custom components": "Dataset Task Samples Method MessageSpec GossipStep Answers Heard RoundState "
+    "Decision Correction NumberFormat",
+    "Errors": "BadInput RunError",
+    "Testing custom components": "testing",
+}
+RECEIVED = {
+    "GossipStep": "node.aggregation.methods.method",
+    "Answers": "node.aggregation.methods.method",
+    "Heard": "node.aggregation.heard",
+}
+"""The modules of classes that custom components receive, and that `hearsay` does not export."""
+_NOT_CONSTRUCTED = {*RECEIVED, "RoundState", "Run", "Runs", "Comparison", "Sweep", "Estimate"}
+_EVIDENT = {"Any", "None", "Path", "ArrayLike", "Part", "Source", "Settings", "Options", "Links", "LabelKind"}
+"""Types that every description implies, and aliases whose names would tell a reader nothing."""
+_MEMBERS: Mapping[str, Sequence[str]] = {
+    "Experiment": (),
+    "TrainerCallback": ("peer",),
+    "LightningCallback": ("peer",),
+    "Heard": ("device", "weight", "values", "received", "delivered"),
+}
+"""The members of classes of which the page does not show all."""
+
+
+def blocks() -> Iterator[str]:
+    """Yield the paragraphs of the page."""
+    yield INTRODUCTION
+    for title, names in SECTIONS.items():
+        yield f"## {title}"
+        described: dict[str, str] = {}
+        for name in names.split():
+            yield f"### {name}" if name in RECEIVED else f"### hearsay.{name}"
+            yield from _entry(find(name), described)
+
+
+def find(name: str) -> griffe.Object:
+    """Return the object of a name of SECTIONS."""
+    if name == "testing":
+        return _module("hearsay.testing")
+    return _module((hearsay._MODULES | RECEIVED)[name])[name]
+
+
+def members(found: griffe.Object) -> list[griffe.Object]:
+    """Return the attributes and functions of a class or module that the page shows."""
+    names = () if found.is_function else found.functions if found.is_module else found.members
+    return [found.members[name] for name in _MEMBERS.get(found.name, names) if not name.startswith("_")]
+
+
+def parameters(found: griffe.Object) -> list[griffe.Parameter]:
+    """Return the parameters of a function or a constructor that the page shows."""
+    if found.is_module or found.is_attribute or found.name in _NOT_CONSTRUCTED:
+        return []
+    return [one for one in found.parameters if one.name != "self"]
+
+
+@cache
+def _module(name: str) -> griffe.Module:
+    """Read a module without importing it, which would need torch and the libraries of the callbacks."""
+    file = Path(__file__).parents[1] / f"{name.replace('.', '/')}.py"
+    return griffe.visit(name, file, file.read_text(encoding="utf-8"), docstring_parser="google")
+
+
+def _entry(found: griffe.Object, described: dict[str, str]) -> Iterator[str]:
+    """Yield the paragraphs of a public name. described: the last description of each argument."""
+    if found.is_function or parameters(found):
+        yield f"```py\n{_signature(found)}\n```"
+    for part in _docstring(found, described):
+        yield part if isinstance(part, str) else bullets(part)
+    if attributes := [one for one in members(found) if one.is_attribute]:
+        is_built_of_them = "dataclass" in found.labels and found.name not in _NOT_CONSTRUCTED
+        yield "Arguments and attributes:" if is_built_of_them else "Attributes:"
+        yield bullets(_attribute(one, with_default=found.name not in _NOT_CONSTRUCTED) for one in attributes)
+    for one in members(found):
+        if one.is_function:
+            parts = ([part] if isinstance(part, str) else part for part in _docstring(one, described))
+            text = "<br>\n".join(" ".join(line.split()) for part in parts for line in part)
+            yield f"**`{_signature(one)}`**: " + re.sub(r"\*\*(`\S+`)\*\*", r"\1", text)  # only one is bold
+
+
+def _docstring(found: griffe.Object, described: dict[str, str]) -> Iterator[str | list[str]]:
+    """Yield the sections of a docstring; that of the arguments is a list."""
+    for section in found.docstring.parsed:
+        match section.kind.value:
+            case "text":
+                yield section.value
+            case "parameters":
+                if items := parameters(found) and list(_arguments(section.value, described)):
+                    yield items
+            case "returns":
+                yield " ".join(f"Returns: {one.description}" for one in section.value)
+            case "raises":
+                yield " ".join(f"Raises `{one.annotation}`: {one.description}" for one in section.value)
+            case kind:
+                raise ValueError(f"{found.path}: docs/api.py cannot show a section of the kind {kind}")
+
+
+def _signature(found: griffe.Object) -> str:
+    words, kinds = [], griffe.ParameterKind
+    for one in parameters(found):
+        if one.kind is kinds.keyword_only and not any(word.startswith("*") for word in words):
+            words.append("*")
+        if stars := {kinds.var_positional: "*", kinds.var_keyword: "**"}.get(one.kind):
+            words.append(f"{stars}{one.name}")
+        else:
+            words.append(
+                one.name if one.default is None else f"{one.name}={_value(one.default, found.module)}"
+            )
+    returns = f" -> {found.returns}" if found.is_function and _type(found.returns) else ""
+    return f"{found.name}({', '.join(words)}){returns}"
+
+
+def _value(expression: object, module: griffe.Module) -> str:
+    """Return a default as code, with the value of a constant in place of its name."""
+    if not (name := str(expression)).isupper():
+        return name
+    constant = module.members[name]
+    if constant.is_alias:
+        return _value(name, _module(constant.target_path.rpartition(".")[0]))
+    return str(constant.value)
+
+
+def _type(annotation: object) -> str:
+    """Return a type if it names a class that the description need not reveal; otherwise nothing."""
+    name = str(annotation).removesuffix(" | None")
+    is_class = re.fullmatch(r"(?:(?:list|Iterable|Iterator)\[)?(?:\w+\.)*([A-Z]\w+)]?", name)
+    return name if is_class and is_class[1] not in _EVIDENT else ""
+
+
+def _arguments(documented: list[griffe.DocstringParameter], described: dict[str, str]) -> Iterator[str]:
+    """Yield an item for each argument with a new description, and one for all that refer to a function."""
+    referring: dict[str, list[str]] = {}
+    for one in documented:
+        if described.get(one.name) == one.description:
+            continue
+        described[one.name] = one.description
+        if other := re.fullmatch(r"[\w ]+; see (`\w+`)\.", one.description):
+            referring.setdefault(other[1], []).append(f"`{one.name}`")
+        else:
+            yield _item(one.name, one.annotation, one.description)
+    yield from (f"As for {other}: {', '.join(names)}." for other, names in referring.items())
+
+
+def _attribute(found: griffe.Attribute, *, with_default: bool) -> str:
+    has_default = with_default and "class-attribute" in found.labels and isinstance(found.value, str)
+    return _item(
+        f"{found.name}={found.value}" if has_default else found.name, found.annotation, found.docstring.value
+    )
+
+
+def _item(name: str, annotation: object, text: str) -> str:
+    kind = _type(annotation)
+    return f"**`{name}`**{f' (`{kind}`)' if kind and kind not in text else ''}: {' '.join(text.split())}"

@@ -1,0 +1,175 @@
+"""The contents of settings.md, which follow from the JSON Schema of the experiment file."""
+
+import json
+import re
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, NamedTuple, TypeAlias, get_args
+
+from docs.help_text import as_comparison, as_markdown, bullets
+from protocol.experiment.base.condition import When, comparison, quoted
+from protocol.experiment.base.custom_component import OWN
+from protocol.experiment.base.section import Section
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.toml_file import schema
+
+Schema: TypeAlias = dict[str, Any]
+
+INTRODUCTION = f"""\
+# Settings
+
+This page lists every setting of an [experiment file](experiment.md) as `name=default`. The setting
+`radio.snr_db` is written as `snr_db` in the section `[radio]`, or as `--set radio.snr_db=10`.
+
+- Parentheses give the accepted values, unless the default and the description show them. A range includes
+  both ends. A setting whose default is an integer takes only integers.
+- The name of a quantity ends in its unit. `_m` is metres, `_w` watts and `_s` seconds: `_air_s` of simulated
+  time, and `_wall_s` of wall-clock time.
+- "If" and "Needs" give the conditions under which a setting has an effect. All must hold, and their own
+  settings must have an effect, too. `|` means "or", and a name without a dot is in the same section.
+  Some settings also [exclude each other](combinations.md).
+- `{OWN}` names a [custom component](components.md), whose options are written in the same section.
+- *Per device* means one number for all devices, a list with a number for each, or a range
+  `{{low=1, high=2}}`, from which each device draws uniformly."""
+_UNITS = {"db": "dB", "dbm": "dBm", "dbi": "dBi", "hz": "Hz", "m": "metres", "s": "seconds", "w": "watts"}
+_SIGNS = {"minimum": "≥", "exclusiveMinimum": ">", "maximum": "≤", "exclusiveMaximum": "<"}
+
+
+class Entry(NamedTuple):
+    """The text of a setting, and the conditions that the text still lacks."""
+
+    text: str
+    conditions: list[str]
+
+
+def blocks() -> Iterator[str]:
+    """Yield the paragraphs of the page."""
+    found = json.loads(schema())
+    yield INTRODUCTION
+    yield "## Top level"
+    yield "These settings precede the first section of the file."
+    yield from _section("", Experiment, found, found["$defs"])
+
+
+def _section(prefix: str, model: type[Section], section: Schema, definitions: Schema) -> Iterator[str]:
+    """Yield the list of a section, followed by its subsections."""
+    entries, subsections = [], []
+    for name, setting in section["properties"].items():
+        reference = setting.get("$ref") or setting.get("items", {}).get("$ref", "")
+        if definition := definitions.get(reference.rpartition("/")[2]):
+            kind = model.model_fields[name].annotation
+            inner = next(one for one in (kind, *get_args(kind)) if one.__name__ == definition["title"])
+            subsections += [
+                f"## {prefix}{name}",
+                as_markdown(f"{definition['description']} {setting.get('description', '')}"),
+                *_section(f"{prefix}{name}.", inner, definition, definitions),
+            ]
+        elif name != "options":  # a file has them under their own names
+            head = _head(prefix + name, setting, required=name in section.get("required", ()))
+            when = model.when(name) if name in model.model_fields else None
+            text = as_markdown(setting["description"].removesuffix(when.help(name) if when else ""))
+            if unit := _UNITS.get(name.rpartition("_")[2]):  # which the name has
+                text = re.sub(rf" in {unit}(?=[.,])", "", text, count=1)
+            entries.append(_entry(f"{head}: {text}", when))
+    yield from (item.replace(":\n", ":\n\n", 1) for item in _grouped(entries))  # paragraphs, with lists
+    yield from subsections
+
+
+def _head(name: str, setting: Schema, *, required: bool) -> str:
+    """Return the name and the default of a setting, with the values that its description does not name."""
+    default, values = setting.get("default"), _values(setting)
+    notes = [] if default is not None else ["required" if required else "no default"]
+    if re.fullmatch(r"(`[^`]+`(, |$))+", values):
+        words = values.split(", ")
+        others = [word for word in words if word not in setting["description"].partition(" Applies if")[0]]
+        if len(others) < len(words) - 1 or not others:
+            values = f"also {', '.join(others)}" if others else ""
+    elif default is not None and values in ("boolean", "string", "strings"):
+        values = values if values == "strings" else ""
+    elif isinstance(default, int):
+        is_integer = values.startswith("integer")
+        default, values = default if is_integer else float(default), re.sub("^(integer|number) ?", "", values)
+    head = f"**`{name}`**" if default is None else f"**`{name}={_literal(default)}`**"
+    notes += [values] if values else []
+    return f"{head} ({'; '.join(notes)})" if notes else head
+
+
+def _entry(text: str, when: When | None) -> Entry:
+    conditions = [
+        " or ".join(map(as_comparison, one, one.values())) for one in (when.conditions() if when else ())
+    ]
+    if when and when.also:  # an exception to all conditions, which therefore stay with it
+        value, other = quoted(when.also[0]), as_comparison(*comparison(when.also[1]))
+        return Entry(f"{text} {_needs(conditions)} {value} also applies if {other}.", [])
+    return Entry(text, conditions)
+
+
+def _needs(conditions: list[str]) -> str:
+    return f"Needs {'; '.join(conditions)}."
+
+
+def _grouped(entries: list[Entry]) -> Iterator[str]:
+    """Yield the text of each setting. Those that share a condition form a list below it."""
+    while entries:
+        counts = Counter(one for entry in entries for one in entry.conditions)
+        text, conditions = entries[0]
+        shared = max(conditions, key=counts.__getitem__, default="")
+        if counts[shared] > 1:
+            inner = [
+                Entry(entry.text, [one for one in entry.conditions if one != shared])
+                for entry in entries
+                if shared in entry.conditions
+            ]
+            yield f"If {shared}:\n{bullets(_grouped(inner))}"
+            entries = [entry for entry in entries if shared not in entry.conditions]
+        else:
+            yield f"{text} {_needs(conditions)}" if conditions else text
+            entries = entries[1:]
+
+
+def _literal(value: object) -> str:
+    """Return a value as TOML."""
+    if isinstance(value, float):
+        return re.sub(r"^-?\d+$", r"\g<0>.0", _number(value))
+    return "inf" if value == "inf" else json.dumps(value)
+
+
+def _values(setting: Schema) -> str:
+    """Describe the values that a setting accepts."""
+    if options := setting.get("oneOf") or setting.get("anyOf"):
+        if any("$ref" in option for option in options):  # a number, a list or a range
+            return ", ".join([f"{_values(options[0])} *per device*", *map(_values, options[3:])])
+        return ", ".join(_values(option) for option in options if option.get("type") != "null")
+    if choices := [setting["const"]] if "const" in setting else setting.get("enum"):
+        return ", ".join(f"`{choice}`" for choice in choices)
+    match setting["type"]:
+        case "integer":
+            return f"integer {_range(setting)}".strip()
+        case "number":
+            return _range(setting) or "number"
+        case "boolean":
+            return "boolean"
+        case "array" if "prefixItems" in setting:
+            return f"list of {len(setting['prefixItems'])}: {_values(setting['prefixItems'][0])}"
+        case "array" if "$ref" in setting["items"]:
+            return "tables"
+        case "array":
+            kind, items = "non-empty list" if setting.get("minItems") else "list", _values(setting["items"])
+            return f"{kind}: {items}" if items != "string" or setting.get("minItems") else "strings"
+    pattern = setting.get("pattern", "")
+    return f"`{OWN}`" if ":" in pattern else "`FILE.toml`" if "toml" in pattern else "string"
+
+
+def _range(setting: Schema) -> str:
+    if {"minimum", "maximum"} <= setting.keys():
+        dash = " to " if setting["minimum"] < 0 else "\N{EN DASH}"
+        return f"{_number(setting['minimum'])}{dash}{_number(setting['maximum'])}"
+    return ", ".join(f"{sign}{_number(setting[key])}" for key, sign in _SIGNS.items() if key in setting)
+
+
+def _number(value: float) -> str:
+    """Format a number without rounding it, with an exponent if it is long."""
+    if isinstance(value, int):
+        return f"2^{value.bit_length() - 1}" if value > 10**9 and value.bit_count() == 1 else f"{value:,}"
+    short = re.sub(r"e\+?(-?)0*", r"e\1", f"{value:g}")
+    return short if float(short) == value else str(value)
