@@ -7,7 +7,7 @@ The local steps lead from x to y. Error feedback e also takes the place of DiLoC
 The mean is over the devices whose frames have arrived, and a lost packet counts as zeros. Running statistics
 are averaged as they are.
 
-Source: SparseLoCo, arXiv:2508.15706; docs/compression.md lists the differences.
+Source: SparseLoCo, arXiv:2508.15706; docs/developers/methods.md lists the differences.
 """
 
 from collections.abc import Mapping
