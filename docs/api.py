@@ -8,7 +8,6 @@ from pathlib import Path
 import griffe
 
 import hearsay
-from docs.help_text import bullets
 
 INTRODUCTION = """\
 # Python API
@@ -87,11 +86,11 @@ def _entry(found: griffe.Object, described: dict[str, str]) -> Iterator[str]:
     if found.is_function or parameters(found):
         yield f"```py\n{_signature(found)}\n```"
     for part in _docstring(found, described):
-        yield part if isinstance(part, str) else bullets(part)
+        yield from [part] if isinstance(part, str) else part
     if attributes := [one for one in members(found) if one.is_attribute]:
         is_built_of_them = "dataclass" in found.labels and found.name not in _NOT_CONSTRUCTED
         yield "Arguments and attributes:" if is_built_of_them else "Attributes:"
-        yield bullets(_attribute(one, with_default=found.name not in _NOT_CONSTRUCTED) for one in attributes)
+        yield from (_attribute(one, with_default=found.name not in _NOT_CONSTRUCTED) for one in attributes)
     for one in members(found):
         if one.is_function:
             parts = ([part] if isinstance(part, str) else part for part in _docstring(one, described))

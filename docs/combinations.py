@@ -33,7 +33,7 @@ Each feature was validated in each of these modes, with defaults for all other s
 REQUIREMENTS = """\
 ## All requirements
 
-Each entry names a requirement, the settings that need it, and after *not with* those that break it. Search
+Each entry names a requirement, the settings that need it, and after *excludes* those that break it. Search
 this page for a setting. One without a value stands for any value but its default, and `|` means "or".
 
 The headings give the reason, unless a setting has its own in parentheses; the first of two counts.
@@ -125,7 +125,7 @@ def _requirement(trait: Trait) -> str:
         )
     return (
         f"**{trait.text[0].upper()}{trait.text[1:]}**: {'; '.join(needing)}. "
-        f"***Not with*** {'; '.join(breaking) or 'a custom method that declares otherwise'}."
+        f"***Excludes*** {'; '.join(breaking) or 'a custom method that declares otherwise'}."
     )
 
 

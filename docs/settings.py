@@ -52,7 +52,7 @@ def blocks() -> Iterator[str]:
 
 
 def _section(prefix: str, model: type[Section], section: Schema, definitions: Schema) -> Iterator[str]:
-    """Yield the list of a section, followed by its subsections."""
+    """Yield the settings of a section, followed by its subsections."""
     entries, subsections = [], []
     for name, setting in section["properties"].items():
         reference = setting.get("$ref") or setting.get("items", {}).get("$ref", "")
@@ -84,9 +84,9 @@ def _head(name: str, setting: Schema, *, required: bool) -> str:
         others = [word for word in words if word not in setting["description"].partition(" Applies if")[0]]
         if len(others) < len(words) - 1 or not others:
             values = f"also {', '.join(others)}" if others else ""
-    elif default is not None and values in ("boolean", "string", "strings"):
-        values = values if values == "strings" else ""
-    elif isinstance(default, int):
+    elif default is not None and values in ("boolean", "string"):
+        values = ""
+    elif isinstance(default, int | float):  # its notation shows whether it is an integer
         is_integer = values.startswith("integer")
         default, values = default if is_integer else float(default), re.sub("^(integer|number) ?", "", values)
     head = f"**`{name}`**" if default is None else f"**`{name}={_literal(default)}`**"

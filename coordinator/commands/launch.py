@@ -23,10 +23,9 @@ def launch(
         str,
         typer.Option(
             metavar="NAMES",
-            help="Repeat the run under baseline conditions, separated by commas. `isolated`: no "
-            "communication. `ideal`: no packet loss, and also no airtime or radio energy. `faultless`: "
-            "no planned faults. The script runs again, so it should save its files in the folder that "
-            "HEARSAY_OUT names.",
+            help="Baselines to run as well, separated by commas. `isolated`: no communication. `ideal`: no "
+            "packet loss, airtime or radio energy. `faultless`: no planned faults. The script runs "
+            "again, so it should save its files in $HEARSAY_OUT.",
         ),
     ] = "",
     insecure: Annotated[
@@ -46,8 +45,8 @@ def launch(
 
     The script calls `hearsay.join`, and its loop decides when the run ends. FILE describes the network:
     devices, graph, radio, codec and method. Settings of the built-in trainer, such as `rounds`, `[data]` and
-    `[privacy]`, are rejected. The output of each copy goes to logs/device-N.log in the run folder, and that
-    of device 0 is also shown. See `hearsay docs scripts`.
+    `[privacy]`, are rejected. Each copy writes to logs/device-N.log in the run folder, and device 0 also to
+    the terminal. See `hearsay docs scripts`.
 
     Example: hearsay launch net.toml -- python train.py --epochs 3
     """

@@ -24,7 +24,6 @@ AsJson = Annotated[
     bool,
     typer.Option(
         "--json",
-        help="Print the result as one JSON object on stdout, and everything else on stderr. Stdout stays "
-        "empty if the command fails without a result.",
+        help="Print the result, if any, as one JSON object on stdout, and everything else on stderr.",
     ),
 ]

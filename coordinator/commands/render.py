@@ -27,8 +27,8 @@ Cores: TypeAlias = Annotated[
     str,
     typer.Option(
         metavar="NUMBER",
-        help="CPU cores of the fastest device. The others get fewer, in proportion to device.cpu_hz "
-        "(default: runtime.torch_threads).",
+        help="CPU cores of the fastest device; others get them in proportion to device.cpu_hz (default: "
+        "runtime.torch_threads).",
     ),
 ]
 Force: TypeAlias = Annotated[bool, typer.Option("--force", help="Overwrite an existing file.")]
@@ -102,8 +102,8 @@ def kubernetes(
         str,
         typer.Option(
             metavar="HOST/PATH",
-            help="Registry of the images hearsay-coordinator and hearsay-node (default: the images are "
-            "already on the nodes).",
+            help="Registry of the images hearsay-coordinator and hearsay-node (default: the nodes have "
+            "them).",
         ),
     ] = "",
     data: Annotated[
@@ -149,7 +149,7 @@ def systemd(
     folder: SiteFolder = None,
     relay: Annotated[bool, typer.Option("--relay", help="Run `hearsay relay` instead of a site.")] = False,
     user: Annotated[
-        bool, typer.Option("--user", help="Write a unit for `systemctl --user`, which does not need root.")
+        bool, typer.Option("--user", help="Write a unit for `systemctl --user`, without root.")
     ] = False,
     out: Out = None,
     force: Force = False,

@@ -23,8 +23,8 @@ def reproduce(
         bool,
         typer.Option(
             "--quick",
-            help="Use small data, short training and few seeds. This takes under five minutes on two cores, "
-            "rather than up to two hours.",
+            help="Use small data, short training and few seeds: under five minutes on two cores, not up to "
+            "two hours.",
         ),
     ] = False,
     out: Annotated[
@@ -40,8 +40,8 @@ def reproduce(
         list[str] | None,
         typer.Option(
             metavar="NAME",
-            help="Run only this comparison, and write only-index.html and only-page.md. It may be repeated. "
-            "The names differ with `--quick`; an unknown one lists them.",
+            help="Run only this comparison, and write only-index.html and only-page.md. Repeatable. The "
+            "names differ with `--quick`; an unknown one lists them.",
         ),
     ] = None,
 ) -> None:

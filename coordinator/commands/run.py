@@ -28,8 +28,7 @@ Live = Annotated[
     bool,
     typer.Option(
         "--live",
-        help="Serve the live dashboard during the run. It shows the runs in the output folder (default: "
-        "runs), and ends 2 s after the run.",
+        help="Serve the dashboard of the output folder (default: runs) until 2 s after the run.",
     ),
 ]
 
@@ -46,12 +45,12 @@ def run(
         str,
         typer.Option(
             metavar="NAMES",
-            help="Repeat the run under baseline conditions, separated by commas. `isolated`: no "
-            "communication. `ideal`: no packet loss, and also no airtime or radio energy. `faultless`: "
-            "no planned faults. `centralized`: one device trains on the pooled data, with the same "
-            "batch size, learning rate and test set, and takes the local steps of all devices (or of "
-            "those that a server samples). It has no radio, faults, attacks, proximal term or privacy, "
-            "and is not available with per-device data, budgets, adaptive local steps or GRPO.",
+            help="Baselines to run as well, separated by commas. `isolated`: no communication. `ideal`: no "
+            "packet loss, airtime or radio energy. `faultless`: no planned faults. `centralized`: one "
+            "device trains on the pooled data, with the same batch size, learning rate and test set, "
+            "and takes the local steps of all devices (or of those that a server samples). It has no "
+            "radio, faults, attacks, proximal term or privacy, and is not available with per-device "
+            "data, budgets, adaptive local steps or GRPO.",
         ),
     ] = "",
     launcher: Annotated[
@@ -64,8 +63,8 @@ def run(
         str,
         typer.Option(
             metavar="tcp://HOST:PORT",
-            help="Do not start devices; wait at this address for external ones, in containers or on other "
-            "hosts. Start each with `python -P -m node --coordinator tcp://HOST:PORT --key FILE`.",
+            help="Wait at this address for devices in containers or on other hosts. Start each with `python "
+            "-P -m node --coordinator tcp://HOST:PORT --key FILE`.",
             rich_help_panel=REMOTE,
         ),
     ] = "",
@@ -75,8 +74,8 @@ def run(
             metavar="N",
             min=1,
             max=MAX_PORT,
-            help="With --listen or invitations: port of the relay, which connects devices that cannot reach "
-            "each other directly (default: any free port).",
+            help="With --listen or invitations: port of the relay for devices that cannot connect directly "
+            "(default: any free port).",
             rich_help_panel=REMOTE,
         ),
     ] = None,
@@ -93,8 +92,8 @@ def run(
         Path | None,
         typer.Option(
             metavar="FILE",
-            help="With --listen: file to which the key for the devices is written (default: a temporary "
-            "file). It is removed when the run ends.",
+            help="With --listen: file that holds the devices' key until the run ends (default: a temporary "
+            "file).",
             rich_help_panel=SECURITY,
         ),
     ] = None,
@@ -137,8 +136,8 @@ def run(
         bool,
         typer.Option(
             "--resume",
-            help="Resume the run in --out if there is one, and otherwise start it, so that a job can be "
-            "requeued unchanged. Finished stages and comparisons are not repeated.",
+            help="Resume or start the run in --out, so that a job can be requeued unchanged. Finished "
+            "stages and comparisons are not repeated.",
         ),
     ] = False,
     figure: Figure = True,
@@ -149,8 +148,8 @@ def run(
 ) -> None:
     """Run an experiment, by default with one process per device.
 
-    Prints a summary, and writes the event log, the models, summary.json and report.png to the run folder.
-    Without a terminal, progress is one line every 2 s. Ctrl-C stops the run and keeps its results.
+    Prints a summary, and writes the event log, models, summary.json and report.png to the run folder. Without
+    a terminal, it prints progress every 2 s. Ctrl-C stops the run and keeps its results.
 
     Example: hearsay run experiment.toml --set graph.kind=ring --compare isolated
     """
@@ -258,8 +257,7 @@ def resume(
         int | None,
         typer.Option(
             metavar="N",
-            help="Continue to a total of N rounds, even if the run has finished. The baselines of --compare "
-            "are extended as well.",
+            help="Continue the run and its baselines to N rounds in total, even if it has finished.",
         ),
     ] = None,
     figure: Figure = True,
@@ -271,8 +269,7 @@ def resume(
     """Resume an interrupted run, or extend a finished one.
 
     If only the coordinator died, a new one reconnects to the running devices. Otherwise the run continues
-    from the latest round for which all devices have a checkpoint. It ends as if it had never been
-    interrupted.
+    from the latest checkpoint that all devices have. It ends as if never interrupted.
 
     Example: hearsay resume runs/first --rounds 60
     """

@@ -37,9 +37,8 @@ def sweep(
         Path | None,
         typer.Option(
             metavar="DIR",
-            help="Output folder (default: runs/sweep-NAME-TIME). Name that of an earlier sweep to resume it "
-            "or to add values: finished points are kept unless their experiment, its files or its data "
-            "have changed.",
+            help="Output folder (default: runs/sweep-NAME-TIME). That of an earlier sweep resumes or "
+            "extends it: finished points are kept unless their experiment, files or data have changed.",
         ),
     ] = None,
     as_json: AsJson = False,
@@ -57,9 +56,9 @@ def sweep(
     """Run a grid of settings, and average the results over seeds.
 
     Prints means with 95 % confidence intervals (Student's t), and writes sweep.json, sweep.png and a run
-    folder for each point. All points are validated before the first run; there may be up to 10,000. If a
-    point fails, the others continue and the exit code is 1. Ctrl-C stops the active runs and shows the
-    finished points. For your own training script, append `-- python train.py`.
+    folder for each point. All points, at most 10,000, are validated first. If a point fails, the others
+    continue and the exit code is 1. Ctrl-C stops the active runs and shows the finished points. For your own
+    training script, append `-- python train.py`.
 
     Example: hearsay sweep experiment.toml radio.tx_power_dbm=0:20:5 seed=1:5 --jobs 2
     """

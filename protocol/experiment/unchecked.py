@@ -29,19 +29,19 @@ class UncheckedExperiment(Section):
     """The base class of `Experiment`, on which its checks are defined."""
 
     name: Annotated[str, Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$")] = "experiment"
-    """Name of the run, which becomes part of its folder's name: up to 64 ASCII letters, digits, dots, hyphens
-    and underscores, beginning with a letter or digit."""
+    """Name of the run, used in its folder's name: up to 64 ASCII letters, digits, dots, hyphens and
+    underscores, beginning with a letter or digit."""
     seed: Annotated[int, Field(ge=0, lt=2**63)] = 1
     """Seed of all random numbers."""
     devices: Annotated[int, Field(ge=1, le=MAX_DEVICES)] = 8
     """Number of devices."""
     rounds: Annotated[int, Field(ge=0, le=MAX_ROUNDS)] = 30
-    """Number of rounds, each with local steps and one aggregation. It does not apply to training scripts,
-    whose loop ends the run. 0 only evaluates the model of `model.start_from` on each device's test set, and
-    ignores the settings of training and communication."""
+    """Number of rounds, each with local steps and one aggregation. A training script's loop replaces it. 0
+    only evaluates the model of `model.start_from` on each device's test set, and ignores the settings of
+    training and communication."""
     folder: str = ""
-    """With custom components: the folder in which their relative paths start. If empty, it is the folder of
-    the experiment file."""
+    """Base folder for the relative paths of custom components. If empty, it is that of the experiment
+    file."""
     data: Data = Data()
     model: Model = Model()
     task: TaskSection = TaskSection()

@@ -77,7 +77,7 @@ def latency(
         str,
         typer.Option(
             metavar="tcp://HOST:PORT",
-            help="Do not start devices; wait at this address for external ones, which rejoin for each run.",
+            help="Wait at this address for external devices, which rejoin for each run.",
             rich_help_panel="Containers and other hosts",
         ),
     ] = "",
@@ -94,7 +94,7 @@ def latency(
     """Measure the wall-clock time of rounds against a minimal baseline.
 
     Runs every combination of the given cases, breaks a round down into its phases, and writes bench.json and
-    a figure. The defaults take several minutes. See `hearsay docs bench`.
+    a figure. The defaults take about 15 minutes. See `hearsay docs bench`.
 
     Example: hearsay bench latency --devices 8,16,32 --params quickstart --transport zmq --radio ideal
     """

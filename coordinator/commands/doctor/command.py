@@ -27,8 +27,8 @@ def doctor(
     launcher: Annotated[
         Launcher,
         typer.Option(
-            help="Launcher to check. For slurm, ray and kubernetes, the cluster is checked instead of this "
-            "machine: whether it responds, and whether its nodes have the capacity for all devices."
+            help="Launcher to check. For slurm, ray and kubernetes, the check is instead whether the "
+            "cluster responds and can hold all devices."
         ),
     ] = "local",
     as_json: AsJson = False,
@@ -37,17 +37,17 @@ def doctor(
         typer.Option(
             "--gpus",
             help="Test the GPUs instead, without FILE: two devices train for six rounds on the CPU, on each "
-            "GPU, and over NCCL. The exit code is 1 if there is no GPU, or if a run fails, takes over "
-            "90 s, or ends with a parameter that differs from the CPU's by more than 0.0001.",
+            "GPU, and over NCCL. The exit code is 1 without a GPU, or if a run fails, takes over 90 "
+            "s, or differs from the CPU's parameters by over 0.0001.",
         ),
     ] = False,
 ) -> None:
     """Check whether this machine can run an experiment.
 
     Checks packages, data, memory, cores, limits, ports, disk, GPUs and Docker, and runs one trial round with
-    two devices. It downloads nothing and leaves no files. Each yellow or red check comes with a remedy.
-    Estimates of memory and disk space are accurate to a factor of two; in a container, its limits count. The
-    exit code is 1 if a red check would stop the chosen launcher.
+    two devices. It downloads nothing and leaves no files. Yellow and red checks name a remedy. Memory and
+    disk estimates hold within a factor of two, and respect a container's limits. The exit code is 1 if a red
+    check would stop the chosen launcher.
 
     Example: hearsay doctor experiment.toml --set devices=64
     """

@@ -66,7 +66,7 @@ def invite(
         bool,
         typer.Option(
             "--no-coordinator",
-            help="Let the sites run the experiment peer to peer, without a coordinator.",
+            help="Let the sites run the experiment peer to peer.",
             rich_help_panel="Without a coordinator",
         ),
     ] = False,

@@ -24,7 +24,7 @@ InvitationFile: TypeAlias = Annotated[
 ]
 Coordinator: TypeAlias = Annotated[
     str,
-    typer.Option(metavar="HOST:PORT", help="Connect to this address instead of the one in the invitation."),
+    typer.Option(metavar="HOST:PORT", help="Connect to this address instead of the invitation's."),
 ]
 DevicePort: TypeAlias = Annotated[
     int,
@@ -48,8 +48,8 @@ Keepalive: TypeAlias = Annotated[
         metavar="S",
         min=0,
         max=3600,
-        help="For metered links: the value of runtime.keepalive_wall_s, for a site that waits for its "
-        "coordinator, or for a relay. See `hearsay docs metered`.",
+        help="For metered links: runtime.keepalive_wall_s of a relay, or of a site that waits for its "
+        "coordinator. See `hearsay docs metered`.",
     ),
 ]
 

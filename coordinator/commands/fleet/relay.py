@@ -32,7 +32,7 @@ def relay(
 ) -> None:
     """Relay encrypted traffic between sites that cannot connect directly.
 
-    Runs until Ctrl-C, independently of the coordinator. Use it for sites behind NAT or a firewall. See
+    Serves sites behind NAT or a firewall until Ctrl-C, independently of the coordinator. See
     `hearsay docs networks`.
 
     Example: hearsay relay relay.key

@@ -39,9 +39,8 @@ def init(
         Path | None,
         typer.Option(
             metavar="FILE",
-            help="Train on this table, such as a CSV file, on up to four devices. The table is checked, but "
-            "not copied. The model is a multilayer perceptron if the labels can be classes, and "
-            "otherwise a linear regression.",
+            help="A table, such as a CSV file, to train on with up to four devices; it is checked, not "
+            "copied. Classes get a multilayer perceptron, and other labels a linear regression.",
         ),
     ] = None,
     label: Annotated[str, typer.Option(metavar="COLUMN", help="With --data: the column to predict.")] = "",

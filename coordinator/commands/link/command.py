@@ -25,7 +25,7 @@ def link(
         typer.Option(
             metavar="NAME",
             help="bpsk, qpsk, qam16, qam64, qam256 or shannon; with --sweep also several, as in qpsk,qam16 "
-            "(default: from FILE, or qpsk).",
+            "(default: qpsk).",
             rich_help_panel="Channel",
         ),
     ] = "",
@@ -33,8 +33,8 @@ def link(
         str,
         typer.Option(
             metavar="KIND",
-            help="none, rayleigh, rician:K (K is linear) or nakagami:M; with --sweep also several "
-            "(default: from FILE, or rayleigh).",
+            help="none, rayleigh, rician:K (K is linear) or nakagami:M; with --sweep also several (default: "
+            "rayleigh).",
             rich_help_panel="Channel",
         ),
     ] = "",
@@ -42,7 +42,7 @@ def link(
         str | None,
         typer.Option(
             metavar="DB",
-            help="Mean Es/N0 at the receiver in dB (default: from FILE, or 20).",
+            help="Mean Es/N0 at the receiver in dB (default: 20).",
             rich_help_panel="Channel",
         ),
     ] = None,
@@ -50,8 +50,7 @@ def link(
         str | None,
         typer.Option(
             metavar="METRES",
-            help="Distance in metres, instead of --snr-db: the mean Es/N0 then follows from transmit power, "
-            "path loss and noise (default: none).",
+            help="Distance in metres, instead of --snr-db; power, path loss and noise then give the SNR.",
             rich_help_panel="Channel",
         ),
     ] = None,
@@ -59,7 +58,7 @@ def link(
         str | None,
         typer.Option(
             metavar="BYTES",
-            help="Packet size in bytes, checksum included (default: from FILE, or 256).",
+            help="Packet size in bytes, checksum included (default: 256).",
             rich_help_panel="Packets",
         ),
     ] = None,
@@ -76,7 +75,7 @@ def link(
         typer.Option(
             metavar="NUMBER",
             help="Packets per fade. With 0, a fade lasts for a frame of 128 packets and its retransmissions "
-            "(default: from FILE if not 0, else 1).",
+            "(default: 1, also if FILE has 0).",
             rich_help_panel="Channel",
         ),
     ] = None,
@@ -84,8 +83,7 @@ def link(
         str,
         typer.Option(
             metavar="NAME",
-            help="none, or selective_repeat: packets that fail their CRC are retransmitted (default: from "
-            "FILE, or none).",
+            help="none, or selective_repeat: packets that fail their CRC are retransmitted (default: none).",
             rich_help_panel="Packets",
         ),
     ] = "",
@@ -93,7 +91,7 @@ def link(
         str | None,
         typer.Option(
             metavar="NUMBER",
-            help="Maximum attempts per packet with selective_repeat (default: from FILE, or 4).",
+            help="Maximum attempts per packet with selective_repeat (default: 4).",
             rich_help_panel="Packets",
         ),
     ] = None,
@@ -102,7 +100,7 @@ def link(
         typer.Option(
             metavar="DBM",
             help="Transmit power in dBm, for energy and --distance-m. Required if the devices in FILE have "
-            "different powers (default: from FILE, or 10).",
+            "different powers (default: 10).",
             rich_help_panel="Channel",
         ),
     ] = None,
@@ -110,7 +108,7 @@ def link(
         str | None,
         typer.Option(
             metavar="HZ",
-            help="Bandwidth in Hz, equal to the symbol rate (default: from FILE, or 1e6).",
+            help="Bandwidth in Hz, equal to the symbol rate (default: 1e6).",
             rich_help_panel="Channel",
         ),
     ] = None,
@@ -118,8 +116,7 @@ def link(
         str | None,
         typer.Option(
             metavar="NUMBER",
-            help="Seed of fades, bit errors and payload, incremented at each point of a sweep (default: from "
-            "FILE, or 1).",
+            help="Seed of fades, bit errors and payload, incremented at each point of a sweep (default: 1).",
         ),
     ] = None,
     overrides: Annotated[
@@ -143,8 +140,7 @@ def link(
         Path | None,
         typer.Option(
             metavar="PNG",
-            help="With --sweep: PNG file for curves of bit-error rate, packet loss, goodput and energy "
-            "(default: none).",
+            help="With --sweep: PNG file for curves of bit-error rate, packet loss, goodput and energy.",
             rich_help_panel="Sweep",
         ),
     ] = None,
@@ -154,7 +150,8 @@ def link(
 
     Sends packets with the codec, fading, bit errors, CRCs and retransmissions of a run, but without slots.
     Reports bit-error rate, packet loss, attempts, goodput, airtime and energy per delivered bit, next to
-    closed forms where they exist. A codec for difference compression is replaced by float32.
+    closed forms where they exist. float32 replaces difference compression. Values in FILE replace the
+    defaults below.
 
     Example: hearsay link --modulation qpsk,qam16 --sweep snr-db=-5:30:5 --plot waterfall.png
     """

@@ -29,7 +29,7 @@ def export(
         Path | None,
         typer.Option(
             metavar="DIR",
-            help="Write the trained model of one run to this new folder, instead of the tables.",
+            help="Instead write one run's trained model to this new folder.",
         ),
     ] = None,
     device: Annotated[

@@ -38,15 +38,11 @@ def generate(
     ] = 200,
     seed: Annotated[
         int,
-        typer.Option(
-            min=0, max=2**63 - 1, help="Random seed for sampling. It has no effect at temperature 0."
-        ),
+        typer.Option(min=0, max=2**63 - 1, help="Seed for sampling, unused at temperature 0."),
     ] = 1,
     interactive: Annotated[
         bool,
-        typer.Option(
-            "--interactive", help="Read prompts line by line from a terminal or a pipe, until Ctrl-D."
-        ),
+        typer.Option("--interactive", help="Read one prompt per line from stdin, until Ctrl-D."),
     ] = False,
     run_id: SiteRun = "",
 ) -> None:

@@ -19,9 +19,7 @@ def plot(
     ],
     out: Annotated[
         Path,
-        typer.Option(
-            metavar="FIG.pdf", help="Output file. Its extension selects the format: .pdf, .svg or .png."
-        ),
+        typer.Option(metavar="FIG.pdf", help="Output file: .pdf, .svg or .png."),
     ],
     x: Annotated[
         str,

@@ -22,9 +22,9 @@ def predict(
         Path,
         typer.Argument(
             metavar="FILE",
-            help="Input of the kind that the run was trained on: a table with the same features in any order "
-            "(other columns are ignored), an image or a folder of images, LEAF JSON, an npy file, or "
-            "an npz file with `x`.",
+            help="Input like the training data: a table with the same features in any order (other columns "
+            "are ignored), an image or a folder of images, LEAF JSON, an npy file, or an npz file with "
+            "`x`.",
         ),
     ],
     out: Annotated[Path | None, typer.Option(metavar="FILE", help="New CSV file (default: stdout).")] = None,
@@ -41,10 +41,9 @@ def predict(
 ) -> None:
     """Predict labels for new data with a trained model.
 
-    Writes one CSV line per input row, in the same order. The run folder holds the preprocessing and the class
-    names, so the training data are not needed, except that a run with a `collate` function calls its data
-    function again. A label that begins like a formula gets a leading apostrophe, so that spreadsheets show it
-    as text.
+    Writes one CSV line per input row, in the same order. The training data are not needed, except that a run
+    with a `collate` function calls its data function again. A label that begins like a formula gets a leading
+    apostrophe, for spreadsheets.
 
     Example: hearsay predict runs/iris iris.csv --probabilities --out labels.csv
     """

@@ -36,11 +36,11 @@ def report(
 ) -> None:
     """Summarise a run, merge site folders, or save the dashboard as a file.
 
-    Writes summary.json and report.png from whatever the run folder holds, also while the run is in progress
-    or after it has failed. Anything that is missing is reported on stderr.
+    Writes summary.json and report.png from whatever the run folder holds, even for a running or failed run,
+    and reports on stderr what is missing.
 
-    The site folders of a run without a coordinator are first merged into an ordinary run folder. Repeat the
-    command when more folders have arrived; it replaces only its own files, and runs no code from the folders.
+    Site folders are first merged into an ordinary run folder. Repeat the command when more arrive; it
+    replaces only its own files, and runs no code from the folders.
 
     Example: hearsay report runs/first --html first.html
     """

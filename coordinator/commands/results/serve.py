@@ -32,8 +32,8 @@ def serve(
         str,
         typer.Option(
             metavar="ADDRESS",
-            help="Address to listen on. On loopback, every user of this machine has access. Any other "
-            "address requires a random token, which is part of the printed URL.",
+            help="Address to listen on. On loopback, every user of this machine has access. Other addresses "
+            "require the random token in the printed URL.",
         ),
     ] = "127.0.0.1",
     attached: Annotated[
@@ -56,9 +56,8 @@ def serve(
 ) -> None:
     """Serve the dashboard for running and finished runs.
 
-    Prints the address to open in a browser, and serves until Ctrl-C. New runs appear automatically, and the
-    server only reads their folders. Connections are not encrypted, so use an SSH tunnel across networks. See
-    `hearsay docs dashboard`.
+    Prints its address, and serves until Ctrl-C. It only reads, and finds new runs automatically. Connections
+    are not encrypted, so use an SSH tunnel across networks. See `hearsay docs dashboard`.
 
     Example: hearsay serve runs
     """

@@ -46,11 +46,11 @@ class Codec(Section):
     share: Annotated[float, Field(ge=0.001, le=1), When("kind = top_k|random_k|sparse_signs")] = 0.1
     """Fraction of the parameters that a frame carries."""
     packet_bytes: Annotated[int, Field(ge=16, le=65_536)] = 512
-    """Size of a radio packet in bytes, including its checksum and scale."""
+    """Size of a radio packet, including its checksum and scale."""
     parameters: OrOwn[Literal["all", "turns"]] = "all"
-    """Parameters that are exchanged in a round: `all`, or with `turns` a different subset in each round."""
+    """Parameters exchanged per round: `all`, or with `turns` a changing subset."""
     turns: Annotated[int, Field(ge=2, le=1000), When("parameters = turns")] = 4
-    """Number of rounds in which each parameter is exchanged once."""
+    """Rounds in which each parameter is exchanged once."""
     in_turns: Annotated[tuple[str, ...], Field(min_length=1), When("parameters = turns")] = ("*",)
     """Name patterns of the parameters that take turns, such as `*.experts.*`. The others are in every
     frame."""
@@ -76,11 +76,11 @@ class Aggregation(Section):
     exact mean. `auto`: whichever of these three needs the least energy and ends in time. `server`: FedAvg,
     with the server on device 0. `none`: no exchange, as a baseline."""
     participation: Annotated[float, Field(gt=0, le=1), When("kind = server or policy.kind != none")] = 1.0
-    """Fraction of the devices that are chosen in each round, and at least one device. With `staleness_rounds`
-    all devices train, and this is the size of the server's buffer."""
+    """Fraction of the devices chosen per round, at least one. With `staleness_rounds` all train, and it sizes
+    the server's buffer."""
     server_trains: Annotated[bool, When("kind = server")] = True
-    """Whether the server's device also trains. If not, it is a base station without training data: the other
-    devices share all samples, and `participation` is a fraction of them. This also holds for edge servers."""
+    """Whether the server's device also trains. If not, it is a base station: the other devices share all
+    samples, and `participation` is a fraction of them. This also holds for edge servers."""
     downlink: Annotated[Literal["radio", "ideal"], When("kind = server")] = "radio"
     """How the server sends its model. `radio`: over the channel, in the format of `codec.kind`. `ideal`:
     exactly, and without time, energy or a share of the band."""
@@ -89,21 +89,21 @@ class Aggregation(Section):
     links. With `star` they average at a further server on device 0 (HierFAVG), and with any other graph by
     gossip."""
     cluster_rounds: Annotated[int, Field(ge=1, le=1000), When("clusters != 1")] = 5
-    """Number of rounds after which the edge servers average their models."""
+    """Rounds between two averages of the edge servers."""
     epoch_rounds: Annotated[int, Field(ge=1, le=1_000_000), When("kind = tree|ring|auto")] = 10
-    """Number of rounds after which a new schedule is planned."""
+    """Rounds after which a new schedule is planned."""
     chunks: Annotated[int, Field(ge=1, le=4096), When("kind = tree|auto")] = 8
-    """Number of chunks into which the parameters are split, to pipeline them up and down the tree."""
+    """Number of chunks in which the parameters are pipelined through the tree."""
     gossip_steps: Annotated[int, Field(ge=1, le=1000), When("kind != server")] = 1
-    """Number of gossip steps per round, each an exchange with the neighbours followed by mixing."""
+    """Gossip steps per round, each an exchange followed by mixing."""
     staleness_rounds: Annotated[int, Field(ge=0, le=1000)] = 0
     """Staleness bound in rounds; 0 is synchronous. In asynchronous gossip, a device does not wait for a
     straggler whose latest parameters are at most this old. A server buffers asynchronous updates (FedBuff),
     and discards older ones."""
     round_deadline_air_s: Annotated[float, Field(gt=0)] = inf
-    """Simulated time in seconds for which a device accepts the frames of a round, from the start of its own
-    transmission. In a tree or ring, a partial mean that waited for a chain of n others gets 1 + n times as
-    long. A server counts it from the start of the round, so it includes the clients' local steps."""
+    """Simulated time for which a device accepts a round's frames, from the start of its own transmission. In
+    a tree or ring, a partial mean that waited for a chain of n others gets 1 + n times as long. A server
+    counts from the round's start, including the clients' local steps."""
     method: OrOwn[MethodName] = "mixing"
     """Gossip algorithm. `mixing` sends the parameters, and combines them by `rule`. `gradient_tracking` also
     sends their change in the local steps. `push_sum` sends shares of the parameters and of a mass.
@@ -112,9 +112,8 @@ class Aggregation(Section):
         OrOwn[Literal["weighted_mean", RobustRule]],
         When("kind = gossip|server", "radio.kind = digital|ideal"),
     ] = "weighted_mean"
-    """Rule that combines a device's parameters with those of its neighbours, or the updates at the server.
-    `weighted_mean` uses the mixing matrix. The other built-in rules are Byzantine-robust; see
-    `hearsay docs robustness`."""
+    """Rule that combines a device's parameters with its neighbours', or a server's updates. `weighted_mean`
+    uses the mixing matrix. The other built-in rules are Byzantine-robust; see `hearsay docs robustness`."""
     tolerated: Annotated[int, Field(ge=0, lt=MAX_DEVICES), When(IS_ROBUST)] = 1
     """Number f of Byzantine neighbours or clients that a robust rule tolerates."""
     correction: OrOwn[CorrectionName] = "auto"
@@ -139,7 +138,7 @@ class Aggregation(Section):
     outer_rate: Annotated[
         float, Field(gt=0, allow_inf_nan=False), When("correction = outer or method = sparseloco")
     ] = 0.7
-    """Learning rate of the outer optimiser, which multiplies the update of a round."""
+    """Learning rate of the outer optimiser, which multiplies a round's update."""
     outer_nesterov: Annotated[bool, When("correction = outer", "outer_adam != true")] = False
     """Whether to use Nesterov momentum, as in DiLoCo."""
     outer_adam: Annotated[bool, When("correction = outer")] = False
@@ -161,8 +160,8 @@ class Aggregation(Section):
     """Exponent of the decay. Above 0.5, the effect of noise of constant power vanishes; up to 1, gossip still
     reaches consensus."""
     final_average: bool = False
-    """Whether the run ends with an exact average, which leaves all living devices with the same model. It is
-    sent as float32 along a spanning tree, and lost packets are retransmitted and charged."""
+    """Whether a final exact average gives all living devices the same model. It travels as float32 along a
+    spanning tree, and lost packets are retransmitted and charged."""
 
     @property
     def method_spec(self) -> MethodSpec:

@@ -27,8 +27,8 @@ class Attack(Section):
     deviation s. `label_flip`: the devices instead train on the class `classes - 1 - y` in place of y.
     With a server, the device's own update stands for the mean."""
     devices: Annotated[tuple[DeviceNumber, ...], Field(min_length=1)]
-    """Numbers of the Byzantine devices, counted from 0. A device may be in only one attack, and at least one
-    device must be honest."""
+    """Numbers of the Byzantine devices, counted from 0. A device has at most one attack, and one device must
+    be honest."""
     strength: Annotated[OrAuto[Annotated[float, Field(gt=0, le=1e30)]], When("kind != label_flip")] = "auto"
     """The factor s. `auto` is 4 for `sign_flip`, 0.5 for `ipm`, 1.5 for `alie` and 20 for `noise`."""
 

@@ -13,16 +13,13 @@ class Budget(Section):
     """Budgets of simulated energy and time, where `inf` means no limit; see `hearsay docs budgets`."""
 
     joules: Annotated[PerDevice, Each(gt=0)] = inf
-    """Energy budget of one device for the whole run in joules, for computing, transmitting, receiving and
-    idling."""
+    """One device's energy budget for the whole run, for computing, transmitting, receiving and idling."""
     seconds: Annotated[PerDevice, Each(gt=0)] = inf
-    """Simulated time in seconds by which one device must have finished."""
+    """Simulated time by which one device must have finished."""
     run_joules: Annotated[float, Field(gt=0)] = inf
-    """Energy budget of all devices together in joules. Each device gets an equal share, or its own `joules`
-    if that is less."""
+    """Energy budget of all devices together. Each gets an equal share, at most its own `joules`."""
     run_seconds: Annotated[float, Field(gt=0)] = inf
-    """Simulated time in seconds by which every device must have finished, even if its own `seconds` allows
-    more."""
+    """Simulated time by which every device must have finished, even if its own `seconds` allows more."""
 
     @property
     def limited(self) -> list[str]:

@@ -23,7 +23,7 @@ class Contention(Section):
     """Probability p that a device with packets sends in a slot. `auto` is 1 / (1 + d), where d is the largest
     degree among its receivers."""
     slot_s: Annotated[float, Field(ge=1e-9, le=1000), When("radio.access = csma")] = 9e-6
-    """Duration of a backoff slot in seconds, which is also the time to sense a transmission."""
+    """Seconds of a backoff slot, and of sensing a transmission."""
     idle_s: Annotated[Seconds, When("radio.access = csma")] = 34e-6
     """Seconds of silence after which the backoff continues (DIFS)."""
     window_min: Annotated[Window, When("radio.access = csma")] = 16
@@ -42,11 +42,11 @@ class Contention(Section):
     max_repeats: Annotated[
         int, Field(ge=0, le=1000), When("radio.cast = unicast or aggregation.kind = server")
     ] = 7
-    """Maximum number of retries after collisions, after which a packet is lost."""
+    """Number of retries after collisions before a packet is lost."""
     busy_window_max: Annotated[Window, _ASSESSES] = 32
     """In IEEE 802.15.4, each busy channel doubles the contention window up to this size, 2^macMaxBE."""
     max_backoffs: Annotated[int, Field(ge=0, le=1000), _ASSESSES] = 4
-    """Maximum number of further backoffs on a busy channel, after which IEEE 802.15.4 drops the packet."""
+    """Further backoffs on a busy channel before IEEE 802.15.4 drops the packet."""
     sensing_snr_db: Annotated[Threshold, When("radio.sensing = power", "radio.access = csma")] = "auto"
     """Carrier-sense threshold: the total received power, in dB above the noise, from which the channel is
     busy. It is also busy while a packet is received. `auto` follows the radio (see `hearsay docs access`)."""

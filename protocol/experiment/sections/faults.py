@@ -28,7 +28,7 @@ class Fault(Section):
     wall_s: Annotated[float, Field(gt=0, le=86_400), When("kind = pause|slow")] = 1.0
     """The delay in wall-clock seconds."""
     neighbours: Annotated[tuple[DeviceNumber, ...], When("kind = mute|corrupt")] = ()
-    """The affected receivers. If empty, all are affected."""
+    """The affected receivers; all if empty."""
 
     def _conflicts(self) -> Iterator[str]:
         return (f"{name}: has no effect with kind = {self.kind}" for name in self._without_effect())

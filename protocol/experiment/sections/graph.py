@@ -44,9 +44,9 @@ class Graph(Section):
         Field(gt=0, allow_inf_nan=False),
         When("kind = geometric|in_range|custom or radio.snr = geometry"),
     ] = 100.0
-    """Side in metres of the square in which the devices are placed at random."""
+    """Side of the square in which devices are placed at random."""
     radius_m: Annotated[float, Field(gt=0, allow_inf_nan=False), When("kind = geometric")] = 60.0
-    """Maximum distance between neighbours, in metres."""
+    """Maximum distance between neighbours."""
     probability: Annotated[float, Field(gt=0, le=1), When("kind = erdos_renyi|watts_strogatz")] = 0.3
     """Probability of each edge (`erdos_renyi`), or of rewiring each edge (`watts_strogatz`)."""
     degree: Annotated[int, Field(ge=2), When("kind = watts_strogatz|expander")] = 4
@@ -64,17 +64,17 @@ class Graph(Section):
     `max_degree`: 1 / (1 + the largest degree in the graph). `uniform`: 1 / (1 + degree), which needs a
     regular graph. `given`: the edge weights of a custom graph or a file, which may be negative."""
     range_m: Annotated[float, Field(gt=0, le=1e9), When("kind = in_range")] = 40.0
-    """Maximum distance between the neighbours of a round, in metres."""
+    """Maximum distance between the neighbours of a round."""
     fanout: Annotated[int, Field(ge=1), When("kind = random_neighbours")] = 2
-    """Number of devices to which each device sends in a round."""
+    """Number of receivers per device and round."""
     changes: Annotated[bool, When("kind = custom")] = False
     """Whether the function returns the edges of each round instead of a fixed graph."""
     directed: Annotated[bool, When("changes = true", also=(True, "kind = edges|custom"))] = False
     """Whether an edge (a, b) carries parameters only from a to b."""
     sleep_share: Annotated[float, Field(ge=0, lt=1), When("aggregation.kind != server")] = 0.0
-    """Probability that a device sleeps in a round. It then neither trains nor communicates."""
+    """Probability that a device sleeps in a round, neither training nor communicating."""
     sleep_rounds: Annotated[int, Field(ge=1, le=10_000_000), When("sleep_share != 0")] = 1
-    """Number of rounds after which the sleeping devices are drawn again."""
+    """Rounds between two draws of the sleeping devices."""
     options: Options = ()
     """Options of a custom graph; a file has them beside `kind`."""
 

@@ -26,12 +26,11 @@ class PhySection(Section):
     """Decisions of the Viterbi decoder. `hard` is the NIST model of ns-3. `soft` needs about 3 dB less, as do
     the default tables of ns-3. `auto` is `soft` with `radio.sensing = "power"`, and otherwise `hard`."""
     preamble_symbols: Annotated[float, Field(ge=0, le=1e5)] = 0.0
-    """Number P of symbols that precede each packet, for synchronisation and the length field."""
+    """Number P of symbols before each packet, for synchronisation and the length field."""
     header_bytes: Annotated[int, Field(ge=0, le=1000)] = 0
-    """Number H of bytes that the radio adds to each packet, for addresses and its own checksum."""
+    """Bytes H that the radio adds per packet, for addresses and its checksum."""
     max_payload_bytes: Annotated[int, Field(ge=1, le=65_536)] = 65_536
-    """Maximum payload L of a packet in bytes. A larger one is split into fragments, each of which is a packet
-    on the air."""
+    """Maximum payload L of a packet in bytes. A larger one is fragmented into several packets."""
     gap_s: Annotated[float, Field(ge=0, le=10)] = 0.0
     """Pause after each packet in seconds, during which both radios stay on."""
     spreading_factor: Annotated[int, Field(ge=7, le=12), When("kind = chirp")] = 7

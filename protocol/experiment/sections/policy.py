@@ -13,13 +13,13 @@ class PolicySection(Section):
     """Who trains and sends in each round, with what power, band and bits; see `hearsay docs policies`."""
 
     kind: OrOwn[Literal["none", "random", "round_robin", "best_channel", "proportional_fair"]] = "none"
-    """The policy, which turns a `hearsay.RoundState` into a `hearsay.Decision`. With `none`, devices use the
-    configured values in every round. The others choose `aggregation.participation` of the devices: at
-    `random`, in turn (`round_robin`), by the highest SNR (`best_channel`), or by the highest ratio of SNR to
-    mean SNR (`proportional_fair`)."""
+    """The policy, which turns a `hearsay.RoundState` into a `hearsay.Decision`. `none` keeps the configured
+    values. The others choose `aggregation.participation` of the devices: at `random`, in turn
+    (`round_robin`), by the highest SNR (`best_channel`), or by the highest ratio of SNR to mean SNR
+    (`proportional_fair`)."""
     power: Literal["max", "channel_inversion"] = "max"
     """Power control. `max`: `radio.tx_power_dbm`, or what a custom policy sets. `channel_inversion`: at most
-    that, and no more than a sender needs to reach `inversion_snr_db` in this round's fade."""
+    that, and only enough to reach `inversion_snr_db` in this round's fade."""
     inversion_snr_db: Annotated[
         float,
         Field(ge=-50, le=100),

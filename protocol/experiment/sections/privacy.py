@@ -23,8 +23,7 @@ class Privacy(Section):
     delta: Annotated[float, Field(gt=0, lt=1)] = 1e-5
     """The delta for which epsilon is reported. Keep it well below 1 / (samples of a device)."""
     max_epsilon: Annotated[float, Field(gt=0)] = inf
-    """Privacy budget of each device. A device takes no local step that would exceed it, and from then on only
-    mixes."""
+    """Privacy budget of each device. Once a local step would exceed it, the device only mixes."""
     secret: bool = False
     """Whether batches, noise and dropout use the operating system's randomness instead of the seed, and
     training losses stay on the device. The guarantee requires this; runs are then not reproducible."""

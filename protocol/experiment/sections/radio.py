@@ -55,7 +55,7 @@ class Analog(Section):
     """What is sent: the parameters (`models`), or their `differences` from the copy that the receiver
     holds."""
     refresh_rounds: Annotated[int, Field(ge=0), When("payload = differences")] = 10
-    """Number of rounds between digital refreshes of the copies. 0 disables them."""
+    """Rounds between digital refreshes of the copies; 0 disables them."""
 
 
 class Radio(Section):
@@ -99,7 +99,7 @@ class Radio(Section):
     carrier_hz: Annotated[float, Field(ge=1e6, le=1e12), When("path_loss = free_space|custom")] = 2.4e9
     """Carrier frequency in Hz."""
     shadowing_std_db: Annotated[float, Field(ge=0, le=30), When("snr = geometry")] = 0.0
-    """Standard deviation of log-normal shadowing in dB. Both directions of a link have the same shadowing."""
+    """Standard deviation of log-normal shadowing in dB. Both directions of a link share it."""
 
     fading: Annotated[OrOwn[FadingKind], When("snr != trace")] = "rayleigh"
     """Small-scale fading of each link, with a mean power gain of 1."""
@@ -107,7 +107,7 @@ class Radio(Section):
     """K-factor, the power of the direct path divided by that of the scattered paths. It is linear (6 is 7.8
     dB), and 0 is Rayleigh fading."""
     nakagami_m: Annotated[float, Field(ge=0.5, le=1e3), When("fading = nakagami")] = 2.0
-    """Shape parameter m. 1 is Rayleigh fading, and 0.5 is the most severe fading."""
+    """Shape parameter m. 1 is Rayleigh fading, and 0.5 the most severe."""
     coherence_packets: Annotated[
         int, Field(ge=0), When("fading != none or kind = analog", "doppler_hz != 0 or kind = analog")
     ] = 0
@@ -159,8 +159,7 @@ class Radio(Section):
     max_attempts: Annotated[int, Field(ge=1, le=MAX_ATTEMPTS), When("arq = selective_repeat")] = 4
     """Maximum number of transmissions of a packet."""
     bad_packets: Annotated[Literal["erase", "accept"], When(_PACKETS, "snr != trace")] = "erase"
-    """Handling of a packet that is still corrupted after its last attempt: `erase` it, or `accept` it with
-    its bit errors."""
+    """Whether to `erase` or `accept` a packet that has bit errors after its last attempt."""
     max_abs_value: Annotated[float, Field(gt=0, allow_inf_nan=False), When("bad_packets = accept")] = 1e3
     """Values with a larger magnitude, and non-finite values, are still erased."""
     symmetric: Annotated[bool, When("kind = digital", "aggregation.kind != server")] = True
@@ -186,8 +185,7 @@ class Radio(Section):
     """Timing of superframes. `continuous`: they follow each other without gaps, so a device waits for the
     next one after computing. `fitted`: they leave room for computing."""
     duty_cycle: Annotated[float, Field(ge=1e-6, le=1)] = 1.0
-    """Maximum fraction of the time in which a device may transmit. It must be 1 with `access =
-    "parallel"`."""
+    """Maximum fraction of time that a device transmits. It must be 1 with `access = "parallel"`."""
     shared_bandwidth: Annotated[bool, When("access = parallel")] = False
     """Whether simultaneous digital transmissions divide `bandwidth_hz`. Otherwise each link has all of it."""
     interference: Annotated[

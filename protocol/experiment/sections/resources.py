@@ -28,7 +28,7 @@ class Resources(Section):
     """GPUs that devices may use. `auto`: GPUs if all devices fit, otherwise the CPU. `all`: GPUs, with an
     error unless all devices fit. `none`: the CPU. A list selects GPUs by number."""
     devices_per_gpu: Annotated[int, Field(ge=0, le=4096), When("gpus != none")] = 0
-    """Maximum number of devices that share a GPU. 0 allows as many as fit into its memory."""
+    """Maximum devices per GPU. 0 allows as many as its memory holds."""
     devices_per_process: OrAuto[Annotated[int, Field(ge=1, le=MAX_DEVICES)]] = 1
     """Number of devices that take turns in one worker process, where they share data and frozen weights.
     Results do not change. `auto`: one worker per GPU, or else per core; on clusters, 32 devices in each."""

@@ -28,8 +28,8 @@ class Transport(Section):
     queue_bytes: Annotated[
         int, Field(ge=65_536, le=2**40), When("kind = zmq|memory", "aggregation.kind != none")
     ] = 32 * 2**20
-    """Size in bytes of the queue at each end of a link. It always holds at least four frames, and four for
-    each round of `aggregation.staleness_rounds`."""
+    """Size of the queue at each end of a link. It holds at least four frames, and four for each round of
+    `aggregation.staleness_rounds`."""
     bucket_bytes: Annotated[int, Field(ge=64, le=2**30), When("aggregation.kind != none")] = 8 * 2**20
     """Larger models are exchanged in buckets of this size, counted as float32, which bounds the buffers.
     Without faults, results do not change."""
@@ -44,15 +44,14 @@ class Runtime(Section):
     """Timeouts, restarts, checkpoints, threads and the clock; see `hearsay docs failures`."""
 
     liveness_wall_s: Annotated[float, Field(gt=0, le=86_400)] = 30.0
-    """Wall-clock seconds of silence after which a device stops waiting for a neighbour. After twice this
-    time, the neighbour counts as lost."""
+    """Seconds of silence after which a device stops waiting for a neighbour. After twice that, the neighbour
+    is lost."""
     keepalive_wall_s: Annotated[int, Field(ge=0, le=3600)] = 0
-    """For metered links: wall-clock seconds between TCP keepalives, between heartbeats, and at most between
-    attempts to reconnect. 0 means every few seconds. Failures are noticed later; see
-    `hearsay docs metered`."""
+    """For metered links: seconds between TCP keepalives, heartbeats and, at most, attempts to reconnect. 0
+    means every few seconds. Failures are noticed later; see `hearsay docs metered`."""
     outage_wall_s: Annotated[float, Field(ge=0)] = 600.0
-    """Wall-clock seconds for which a site that has lost all neighbours waits for them, once per outage,
-    before it continues alone. Only devices with an invitation or `--folder` wait."""
+    """Seconds that a site waits, once per outage, before it continues without any neighbour. Only devices
+    with an invitation or `--folder` wait."""
     round_deadline_wall_s: Annotated[
         float, Field(gt=0), When("transport.kind = zmq|memory", "aggregation.kind != none")
     ] = inf
@@ -62,22 +61,20 @@ class Runtime(Section):
     """Wall-clock seconds for which a device continues without the coordinator; `inf` means to the end of the
     run. Before the first round, the limit is at most 5 seconds."""
     join_wall_s: Annotated[float, Field(gt=0, le=86_400)] = 120.0
-    """Start-up timeout in wall-clock seconds. Within this time, each device must be ready or make progress in
-    loading."""
+    """Start-up timeout, within which each device must be ready or progress in loading."""
     start_devices: Annotated[int, Field(ge=0, le=MAX_DEVICES)] = 0
-    """Number of ready devices with which the run starts; 0 means all. The others join later, with the model
-    of a neighbour."""
+    """Number of ready devices that start the run; 0 means all. Others join later, with a neighbour's
+    model."""
     restarts: Annotated[int, Field(ge=0, le=1_000_000)] = 3
-    """Maximum number of times that a crashed device is restarted, with an increasing delay."""
+    """Maximum restarts of a crashed device, with increasing delays."""
     checkpoint_every: OrAuto[Annotated[int, Field(ge=0, le=10_000_000)]] = "auto"
-    """Number of rounds between checkpoints, from which `hearsay resume` continues. 0 writes none, not even
-    after the last round. `auto` writes none in the first 10 seconds, and then spends at most 2 % of the time
-    on them."""
+    """Rounds between checkpoints for `hearsay resume`. 0 writes none, even at the end. `auto` waits 10
+    seconds, and then spends at most 2 % of the time on them."""
     site_files: Literal["coordinator", "local"] = "coordinator"
     """Where a device with a site folder stores its checkpoints and final parameters. `coordinator`: it also
     uploads them. `local`: only in that folder, and no parameters reach the coordinator."""
     torch_threads: Annotated[int, Field(ge=1, le=1024)] = 1
-    """Number of PyTorch threads in each device."""
+    """PyTorch threads per device."""
     flatten_gpu_model: bool = False
     """Whether `hearsay.join` moves a script's float32 tensors on a GPU into the exchanged vector, which saves
     one copy of the model. Their addresses change, so capture CUDA graphs only after `join`."""
@@ -87,7 +84,7 @@ class Runtime(Section):
     time_scale: Annotated[float, Field(gt=0, le=1e6), When("clock = paced")] = 1.0
     """Wall-clock seconds per simulated second."""
     deadline_slack_wall_s: Annotated[float, Field(gt=0, le=60), When("clock = paced")] = 0.02
-    """Wall-clock seconds by which a deadline may be exceeded before it counts as missed."""
+    """Seconds of lateness after which a deadline counts as missed."""
 
     @property
     def heartbeat_wall_s(self) -> float:
@@ -113,11 +110,11 @@ class Log(Section):
     other rounds are dropped; their energy, time and packets remain as sums."""
     max_site_bytes: Annotated[int, Field(ge=0, le=2**50)] = 0
     """Size limit in bytes of the logs and earlier models in each site folder; the oldest are deleted. The
-    model in use and the files that a restart needs are always kept. 0 means no limit."""
+    model in use and the files for a restart stay. 0 means no limit."""
     former_fields: bool = False
     """Whether events also have the field names of the first release, such as `heard` beside `links`."""
     sinks: tuple[OrOwn[Literal["tensorboard", "wandb", "trackio"]], ...] = ()
-    """Destinations that receive the metrics during the run: `tensorboard`, `wandb` (Weights & Biases),
-    `trackio`, or custom functions."""
+    """Destinations of the metrics during the run: `tensorboard`, `wandb` (Weights & Biases), `trackio`, or
+    custom functions."""
     options: Options = ()
     """Options of custom sinks; a file has them beside `sinks`."""

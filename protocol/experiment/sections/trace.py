@@ -45,8 +45,7 @@ class Trace(Section):
     """Names in the trace of devices 0, 1 and so on; other names are ignored. If empty, all are used in
     ascending order."""
     channels: Annotated[tuple[Name, ...], When("graph.kind = trace")] = ()
-    """The channels over which packets hop, with equal probability. If empty, all channels of the trace are
-    used."""
+    """Channels over which packets hop uniformly. If empty, all are used."""
     missing_rows: Annotated[Literal["auto", "lost", "unchanged"], When("graph.kind = trace")] = "auto"
     """Meaning of a missing row while other devices receive the sender. `lost`: nothing arrived. `unchanged`:
     the link keeps its ratio. `auto`: `lost`, unless some row has a ratio of 0; a note reports the choice."""
