@@ -50,7 +50,8 @@ def link(
         str | None,
         typer.Option(
             metavar="METRES",
-            help="Distance in metres, instead of --snr-db; power, path loss and noise then give the SNR.",
+            help="Distance in metres, instead of --snr-db; power, path loss and noise then give the SNR "
+            "(default: none).",
             rich_help_panel="Channel",
         ),
     ] = None,
@@ -140,7 +141,8 @@ def link(
         Path | None,
         typer.Option(
             metavar="PNG",
-            help="With --sweep: PNG file for curves of bit-error rate, packet loss, goodput and energy.",
+            help="With --sweep: PNG file for curves of bit-error rate, packet loss, goodput and energy "
+            "(default: none).",
             rich_help_panel="Sweep",
         ),
     ] = None,
