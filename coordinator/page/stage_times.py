@@ -7,7 +7,7 @@ import numpy as np
 from protocol.arrays import Floats, Int64s
 from protocol.wire.messages.from_device import Stages
 
-STAGES = ("train", "send", "wait", "mix", "checkpoint")
+STAGES = ("train", "send", "wait", "channel", "mix", "checkpoint")
 TIMES = (*STAGES, "round", "work")
 """`work` is a round without its waiting."""
 QUANTILES = {"p10": 0.1, "p50": 0.5, "p95": 0.95, "p99": 0.99}
@@ -22,10 +22,10 @@ Figures: TypeAlias = dict[str, dict[str, Floats]]
 """Host seconds of a round: one of TIMES -> "mean" or one of QUANTILES -> by device."""
 
 
-def grouped(stages: Stages) -> tuple[float, float, float, float, float]:
+def grouped(stages: Stages) -> tuple[float, ...]:
     """Return the host seconds of a round in the order of STAGES."""
-    mix = stages.air + stages.decode + stages.mix
-    return stages.train, stages.encode + stages.send, stages.wait + stages.pace, mix, stages.checkpoint
+    send, wait, mix = stages.encode + stages.send, stages.wait + stages.pace, stages.decode + stages.mix
+    return stages.train, send, wait, stages.air, mix, stages.checkpoint
 
 
 class StageTimes:

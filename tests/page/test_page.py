@@ -76,6 +76,7 @@ def test_page_of_a_run(browser, serve, whole_run):
         assert_keys_move_through_the_run(page, run)
         assert_fits_a_phone_in_the_dark(page)
         assert_tells_chance_from_a_bad_link(page)
+        assert_names_the_averaged_model(page)
         assert_judges_learning(page)
         assert_leads_with_own_scores_after_a_reach_warning(page)
         assert_forgets_frames_that_a_resume_replaces(page)
@@ -121,13 +122,27 @@ def assert_names_the_worst_link(page, run):
 
 
 def assert_tells_chance_from_a_bad_link(page):
-    page.evaluate("""async () => {
+    judge = """async (worst) => {
         const {drawAnswers} = await import("./static/answers.js");
-        const links = {a: [1, 0], b: [2, 1], loss: [0.25, 0.1], missing: [0, 0], is_bad: [false, false]};
+        const links = {a: [1, 0], b: [2, 1], loss: [worst, 0], missing: [0, 0], is_bad: [false, false]};
+        links.planned_loss = [0.02, 0];
         drawAnswers({curves: {}, score: {name: "s"}, devices: [], links, slowest: {device: null, text: ""}});
+        return document.querySelector("#worst-link").dataset.tone;
+    }"""
+    assert [page.evaluate(judge, worst) for worst in (0.005, 0.08, 0.25)] == ["good", "", "warn"]
+    assert shown(page, "#worst-link .verdict") == "None worse than predicted"
+    reason = shown(page, "#worst-link .reason")
+    assert re.findall(r"\d+", reason)[:3] == ["1", "2", "25"]
+    assert "not significant" in reason
+
+
+def assert_names_the_averaged_model(page):
+    page.evaluate("""async () => {
+        const {chooseCurves} = await import("./static/charts.js");
+        chooseCurves("s", ["metrics/s", "metrics/mean_model_s"], () => true, {});
     }""")
-    assert shown(page, "#worst-link .verdict") == "None beyond chance"
-    assert re.findall(r"\d+", shown(page, "#worst-link .reason"))[:3] == ["1", "2", "25"]
+    assert page.locator("#metric option").all_text_contents() == ["s", "s, averaged model"]
+    assert page.locator("#metric").input_value() == "mean_model_s"
 
 
 def assert_keys_move_through_the_run(page, run):

@@ -108,9 +108,10 @@ function worstLink(run) {
   ].filter(Boolean).join(" and ");
   const collisions = run.has_collisions ? " Collisions add to the expected loss." : "";
   if (bad.length === 0) {
-    const isHeavy = GRADES[gradeOf(failed)].tone === "bad";
-    const note = collisions || (isHeavy ? " That is high, but not significantly more than expected." : "");
-    return [isHeavy ? "warn" : "good", "None beyond chance", `The worst link, ${a} – ${b}, ${what}.${note}`];
+    // A loss that is no surprise is still a loss, so only the best grade gets a tick.
+    const tone = { good: "good", warn: "", bad: "warn" }[GRADES[gradeOf(failed)].tone];
+    const note = collisions || (failed > (planned ?? Infinity) ? " The excess is not significant." : "");
+    return [tone, "None worse than predicted", `The worst link, ${a} – ${b}, ${what}.${note}`];
   }
   const more = bad.length > 1 ? ` and ${count(bad.length - 1)} more` : "";
   const others = links.length > 1

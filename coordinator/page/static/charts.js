@@ -26,6 +26,9 @@ const CONFIG = { displayModeBar: false, showTips: false };
 let library = null;
 let loading = null;
 
+const labelOf = (metric) =>
+  metric.startsWith(MEAN_MODEL) ? `${metric.slice(MEAN_MODEL.length)}, averaged model` : metric;
+
 /** Offer the metrics among the names of some curves, and their axes; return the chosen ones. */
 export function chooseCurves(score, names, hasAxis, view, prefersAveraged = true) {
   const others = names.filter((name) => name.startsWith(METRICS)).map((name) => name.slice(METRICS.length));
@@ -34,7 +37,7 @@ export function chooseCurves(score, names, hasAxis, view, prefersAveraged = true
   const metric = metrics.includes(view.metric) ? view.metric : usual;
   const isOffered = (name) => name === "round" || (Object.hasOwn(AXES, name) && hasAxis(name));
   const axis = isOffered(view.axis) ? view.axis : "round";
-  offer("metric", metrics.map((name) => [name, name]), metric);
+  offer("metric", metrics.map((name) => [name, labelOf(name)]), metric);
   check("axis", axis, isOffered);
   return { metric, axis };
 }
@@ -56,7 +59,7 @@ export function drawCharts({ id, version, metric, axis, linesOf, markOf, fitsMea
     redraw();
   });
   const charts = [
-    ["score", METRICS + metric, metric],
+    ["score", METRICS + metric, labelOf(metric)],
     ["loss", "loss", "training loss"],
     ["consensus", "consensus", "consensus distance"],
   ];

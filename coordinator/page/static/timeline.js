@@ -8,6 +8,8 @@ import { roundsOf } from "./frames.js";
 const PERCENTILES = ["p50", "p95", "p99"];
 const PX_PER_ROUND = 160;
 const GAP = 0.012;
+/** Stages that many runs lack; the key names them only if they are drawn. */
+const OPTIONAL = ["channel", "checkpoint"];
 
 export function drawTimeline(run, allFrames, view) {
   const { stage, device: chosen } = view;
@@ -68,7 +70,7 @@ export function drawTimeline(run, allFrames, view) {
     html("tbody", {}, listed(run.devices, busy, view).map(row)),
   );
   const used = run.stages.filter((name) =>
-    name !== "checkpoint" || frames.some(({ wall_s }) => largest(wall_s[name]) * perSecond > 0.0005)
+    !OPTIONAL.includes(name) || frames.some(({ wall_s }) => largest(wall_s[name]) * perSecond > 0.0005)
   );
   fill(
     card.querySelector(".key"),

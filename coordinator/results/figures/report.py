@@ -242,7 +242,8 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
     axes.set_ylim(bottom_percent, 150)  # first, or matplotlib warns if no link has a loss
     axes.set_yscale("log")
     axes.yaxis.set_major_formatter(FuncFormatter(plain))
-    axes.legend(frameon=False, fontsize=8, loc="upper right")
+    # Markers can lie anywhere in the panel: those of a weak radio fill its upper edge.
+    axes.legend(loc="upper center", bbox_to_anchor=(0.5, -0.12), ncols=2, frameon=False, fontsize=8)
 
 
 def draw_graph(axes: Axes, run: History) -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from coordinator.page import timeline
 from coordinator.page.html_file import embedded
-from coordinator.page.stage_times import StageTimes
+from coordinator.page.stage_times import STAGES, StageTimes
 from coordinator.results.log.events import Died, Left, Returned
 from protocol.experiment.files.resolve import parse
 from protocol.topology.places import Places
@@ -155,7 +155,7 @@ def test_sample_and_run_without_simulated_clock(tmp_path):
 
 
 def test_quantiles_of_stages():
-    wall_s, times = np.random.default_rng(0).lognormal(-5, 2, (2000, 5)), StageTimes(3)
+    wall_s, times = np.random.default_rng(0).lognormal(-5, 2, (2000, len(STAGES))), StageTimes(3)
     times.add(np.arange(2000) % 2, wall_s)
     figures = times.figures()
     for time, values in (("send", wall_s[1::2, 1]), ("round", wall_s[1::2].sum(axis=1))):
@@ -164,6 +164,21 @@ def test_quantiles_of_stages():
             exact = np.percentile(values, percent, method="inverted_cdf")
             assert figures[time][f"p{percent}"][1] == pytest.approx(exact, rel=0.022)  # half a bin
     assert np.isnan(figures["round"]["p50"][2])
+
+
+def test_channel_simulation_is_not_counted_as_mixing(tmp_path):
+    stages = make_stages(train=1, encode=2, send=4, wait=8, air=16, decode=32, mix=64, pace=128)
+    write_run(tmp_path, [STARTED, make_report(0, 0, stages_wall_s=stages)])
+    means = {name: wall_s["mean"] for name, wall_s in shown(tmp_path)["devices"][0]["wall_s"].items()}
+    assert means == {
+        "train": 1,
+        "send": 6,
+        "wait": 136,
+        "channel": 16,
+        "mix": 96,
+        "checkpoint": 0,
+        "round": 255,
+    }
 
 
 def test_long_runs_have_means_of_spans_in_the_same_memory(monkeypatch):

@@ -455,6 +455,12 @@ def test_packet_loss_panel():
     )
 
 
+def test_legend_of_packet_loss_hides_no_marker():
+    axes = panel(draw_packet_loss, usual())
+    axes.figure.draw_without_rendering()
+    assert not axes.get_legend().get_window_extent().overlaps(axes.get_window_extent())
+
+
 def test_packet_loss_of_asymmetric_links():
     run = run_of(
         3,
