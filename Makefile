@@ -8,7 +8,7 @@
 # make chaos      200 random plans of faults, which no run may hang or lose results in: an hour
 # make reproduce  the quick pages of the papers that need no download, in runs/: minutes on two cores
 # make methods    the table of all methods, and five of them as docs/figures/methods.png: seven minutes
-# make picture    the dashboard of a run, as docs/figures/dashboard.png; needs Chromium
+# make picture    the dashboard of a run, as docs/figures/dashboard.png; needs Chromium and an idle machine
 # make docs       regenerate the reference pages, and build the site in site/; its search needs a server
 # make bench      wall-clock benchmarks, each against its goal; lists all misses at the end
 # make flower     the environment in which the benchmarks run Flower
@@ -86,7 +86,7 @@ picture: $(VENV)/dev.installed
 	rm -rf runs/picture
 	$(BIN)/hearsay run experiments/quickstart.toml --no-figure --out runs/picture \
 	    --set 'fault=[{kind="slow",devices=[5],round=0,rounds=30,wall_s=0.4}]'
-	$(BIN)/python -m tests.tools.page_picture runs/picture docs/figures/dashboard.png
+	$(BIN)/python -m tests.tools.page_picture runs/picture docs/figures/dashboard.png 5
 
 docs: $(VENV)/docs.installed
 	$(BIN)/python -m docs.reference
