@@ -106,7 +106,7 @@ def test_named_keys_exist(page):
     spans = re.findall(r"`([^`\n]+)`", PAGES[page])
     settings = re.findall(r"(?<=--set )\S+(?==)", PAGES[page])
     known = names(Experiment) | names(Plan) | {"radio.profile"}
-    if page.name in ("install.md", "run-folder.md"):
+    if page.name in ("upgrading.md", "run-folder.md"):
         known |= RENAMED_KEYS.keys()
     for span in (*spans, *settings):
         if named := re.fullmatch(rf"((?:{sections})\.[a-z][a-z_.]*)(?: ?=.*)?", span):
