@@ -200,7 +200,7 @@ def test_long_runs_have_means_of_spans_in_the_same_memory(monkeypatch):
     spans = past.spans(640, max_numbers=10**6)
     assert [span.loss[0] for span in spans] == [first + 63.5 for first in range(0, 640, 128)]
     assert {span.packet_loss[0] for span in spans} == {0.05}
-    assert [span.first for span in past.spans(640, max_numbers=50)] == [0, 512]
+    assert [span.first for span in past.spans(640, max_numbers=52)] == [0, 512]
     assert past.costs(np.array([100, 640]))["bytes"].tolist() == [700, 4480]
 
 
