@@ -243,7 +243,7 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
     axes.set_yscale("log")
     axes.yaxis.set_major_formatter(FuncFormatter(plain))
     # Markers can lie anywhere in the panel: those of a weak radio fill its upper edge.
-    axes.legend(loc="upper center", bbox_to_anchor=(0.5, -0.12), ncols=2, frameon=False, fontsize=8)
+    axes.legend(loc="upper center", bbox_to_anchor=(0.5, -0.15), frameon=False, fontsize=8, labelspacing=0.3)
 
 
 def draw_graph(axes: Axes, run: History) -> None:
