@@ -27,6 +27,10 @@ class Budget:
         """Return what is left after spending so much."""
         return Budget(energy_j=self.energy_j - energy_j, air_s=self.air_s - air_s)
 
+    def share_spent(self, energy_j: float, air_s: float) -> float:
+        """Return the share of the tighter limit that so much is; 0 without a limit."""
+        return max(energy_j / self.energy_j, air_s / self.air_s)
+
     def lacks(self, needed: "Budget") -> Binding | None:
         """Return the limit that does not cover what is needed, energy first; None if both do."""
         if self.energy_j < needed.energy_j:

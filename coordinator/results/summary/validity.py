@@ -14,6 +14,7 @@ from coordinator.results.history.history import History
 from coordinator.results.summary.majority import majority_warnings
 from coordinator.results.summary.outages import ended_exchange, is_only_slow, network_warnings
 from coordinator.results.summary.reach import network_separation, reach_warnings
+from coordinator.results.summary.unspent import unspent_budgets_of_run
 from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
@@ -61,6 +62,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         *_equal_rewards(run, experiment),
         *_no_rounds(run, experiment),
         *_spent_server(run, experiment),
+        *unspent_budgets_of_run(run, experiment),
         *(
             _rounds_without_server(run, experiment)
             or _rounds_alone(run, experiment)
