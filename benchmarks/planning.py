@@ -126,7 +126,7 @@ def decision_s(experiment: Experiment) -> float:
         planner.cpu_hz(round_)
         said = planner.plan_next_round(round_, Trained(loss=2.0, samples=32, processor_s=0.0), 0.2)
         planner.can_continue_after(round_, 0.2)
-        planner.record_exchange(said)
+        planner.record_exchange(round_, said)
         spent_s.append(perf_counter() - began_s)
     return median(spent_s)
 

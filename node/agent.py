@@ -14,6 +14,7 @@ from node.aggregation.duties import Duties
 from node.averager import Averager
 from node.host.turns import of_worker
 from node.learning.global_state.device_globals import SharedArrays
+from node.learning.slowdown import SlowdownMeter
 from node.learning.training import Trainer
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
@@ -35,6 +36,7 @@ class Agent:
     privacy: PrivacyLedger | None = None
     mean_model: MeanModelClient | None = None
     final_average: FinalAverage | None = None
+    slowdown: SlowdownMeter | None = None
     evaluates_throughout: bool = True
     """Whether the device also evaluates its model before its last round."""
     exchanging: Callable[[], AbstractContextManager[None]] = nullcontext
@@ -58,6 +60,8 @@ class Agent:
             learned = self.train(round_)
             with self.exchanging():
                 outcome = averager.end_round(round_, learned)
+                if self.slowdown:
+                    self.slowdown.end_round(round_)
                 if self.final_average and self.is_last(round_):
                     self.final_average.average_()
                     averager.watch.lap("wait")
@@ -99,6 +103,10 @@ class Agent:
         # A device that was stopped for a while skips its local steps, since its neighbours wait for it.
         catches_up = averager.peers.can_catch_up(round_)
         num_local_steps, mean_local_steps = planner.num_local_steps, planner.mean_local_steps
+        if self.slowdown and planner.measures and not catches_up:
+            slowdown, took = self.slowdown.begin_round(round_, mean_local_steps)
+            planner.record_slowdown(slowdown)
+            radio.compute(took)
         if self.privacy and not catches_up:
             num_local_steps = self.privacy.spend(round_, num_local_steps)
         trained = (

@@ -27,6 +27,7 @@ from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import FlatModel, as_begun
 from node.learning.model.passes import advance_with
 from node.learning.privacy.steps import private_steps
+from node.learning.slowdown import SlowdownMeter
 from node.learning.supervised import reports_progress
 from node.learning.tasks import create_task, introduce, score_of
 from node.learning.trained import build_model, build_untrained, find_custom_components
@@ -142,7 +143,9 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
         welcome, averager, files = participant.welcome, participant.averager, participant.files
         experiment = welcome.experiment
         saved: dict[str, Stateful] = {"model": model, "trainer": trainer, **averager.stateful_parts}
-        mean_model = final_average = None
+        mean_model = final_average = slowdown = None
+        if experiment.training.is_fitted:
+            saved["slowdown"] = slowdown = SlowdownMeter(trainer, model, experiment.training, mine.weight)
         if experiment.aggregation.final_average:
             saved["final_average"] = final_average = FinalAverage(averager.collective)
         if evaluates_mean(experiment) and coordinator:
@@ -159,6 +162,7 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
             privacy=PrivacyLedger(experiment.privacy, private, files, device) if private else None,
             mean_model=mean_model,
             final_average=final_average,
+            slowdown=slowdown,
             evaluates_throughout=is_evaluated_throughout(experiment, device),
             exchanging=without_globals
             if place.worker and not has_custom_exchange(experiment)

@@ -163,7 +163,7 @@ class Averager:
             sources.observe(has_changed=has_bias or self._unmixed not in (mixed, sources.checksum(model.x)))
         self.watch.set_aside("wait", pass_turn())
         self.signs.begin(round_ + 1)
-        planner.record_exchange(outcome.mean_stats)
+        planner.record_exchange(round_, outcome.mean_stats)
         planner.end_server_round(round_, aggregator.max_energy_j, server_has_left=outcome.server_has_left)
         if self.outages:
             self.outages.end_round(round_, {n: one.missing for n, one in self.radio.tally().counters.items()})

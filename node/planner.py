@@ -6,6 +6,7 @@ if the budgets cover the worst case of its exchange, and local steps use the res
 """
 
 from collections.abc import Mapping
+from dataclasses import replace
 from math import isfinite
 from typing import Any
 
@@ -15,6 +16,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.link.budgets.step_rule import RunningMean, StepRule
 from protocol.theory.caps import Budget
 from protocol.theory.constants import MAX_LOCAL_STEPS
+from protocol.theory.fitted import RoundFit
 from protocol.wire.device_stats import DeviceStats
 from protocol.wire.messages.from_coordinator import CostEstimate
 
@@ -35,6 +37,13 @@ class Planner:
         )
         self._wanted = cost_estimate.local_steps
         self._rule = StepRule(experiment, radio.hardware, *self._means)
+        self._fit = None
+        if experiment.training.is_fitted:
+            self._fit = RoundFit(cost_estimate.step_table, experiment.rounds)
+        self._slowdown: float | None = None
+        self._mean_before = 0.0
+        self.measures = False
+        """Whether the device measures its loss at the start of this round, for `record_slowdown`."""
         self._has_budget = isfinite(min(radio.hardware.budget_j, radio.hardware.budget_air_s))
         self._has_server = experiment.aggregation.kind == "server"
         self._loss: float | None = None
@@ -51,6 +60,7 @@ class Planner:
             "means": [vars(mean) for mean in self._means],
             "decided": [self._wanted, self._num, self._mean, self._loss],
             "leave_reason": self.leave_reason,
+            **({"fit": self._fit.state_dict(), "mean_before": self._mean_before} if self._fit else {}),
         }
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
@@ -61,6 +71,9 @@ class Planner:
         if not self._experiment.training.local_epochs:  # epochs follow the samples, which may have changed
             self._wanted = wanted
         self.leave_reason = state["leave_reason"]
+        if self._fit:
+            self._fit.load_state_dict(state["fit"])
+            self._mean_before = state["mean_before"]
 
     @property
     def _means(self) -> tuple[RunningMean, RunningMean, RunningMean]:
@@ -92,11 +105,21 @@ class Planner:
         if not self._has_budget:
             self._num = min(self._wanted, MAX_LOCAL_STEPS)
             return True
+        if self._fit:
+            self._fit.begin_round(round_)
+            self._rule = replace(self._rule, chosen_rounds=self._fit.num_rounds)
         self.leave_reason = self._why_short(1, exchange_max_energy_j)
         needed = self._rule.reserve(1, exchange_max_energy_j)
         self._spare = self._left().minus(needed.energy_j, needed.air_s)
-        self._num = self._rule.covered_steps(round_, self._left(), exchange_max_energy_j, self._wanted)
+        # A measurement costs less than a step, and is left out if it would displace one.
+        wanted = self._wanted + bool(self._wanted and self._fit and self._fit.measures(round_))
+        covered = self._rule.covered_steps(round_, self._left(), exchange_max_energy_j, wanted)
+        self._num, self.measures = min(covered, self._wanted), covered > self._wanted
         return not self.leave_reason
+
+    def record_slowdown(self, slowdown: float | None) -> None:
+        """Keep this device's measurement of the round before for the next exchange."""
+        self._slowdown = slowdown
 
     def cpu_hz(self, round_: int) -> float | None:
         """Return the processor frequency for this round's local steps; None: full speed."""
@@ -115,13 +138,15 @@ class Planner:
         if self._adaptive:
             self._wanted = self._decide(round_ + 1, exchange_max_energy_j)
         loss = trained.loss if trained and trained.loss is not None else self._loss
+        if self._fit:
+            loss, self._slowdown = self._fit.to_send(round_, self._slowdown), None
         if not self._wanted or loss is None:  # a device that will not train is in no mean
             return DeviceStats(ready_air_s=self._radio.air_s)
         return DeviceStats(
             devices=1.0, inverse_local_steps=1 / self._wanted, loss=loss, ready_air_s=self._radio.air_s
         )
 
-    def record_exchange(self, received: DeviceStats) -> None:
+    def record_exchange(self, round_: int, received: DeviceStats) -> None:
         """Store the statistics that the other devices announced, and what the exchange cost."""
         # The round of a server may end before the local steps of a straggler.
         before_j, before_air_s = self._began[0], min(self._began[1], self._radio.air_s)
@@ -129,9 +154,12 @@ class Planner:
         ready_air_s = min(max(received.ready_air_s, before_air_s), self._radio.air_s)
         self._waiting_air_s.see(ready_air_s - before_air_s)
         self._exchange_air_s.see(self._radio.air_s - ready_air_s)
-        self._mean = 1 / received.inverse_local_steps if received.inverse_local_steps else 0.0
-        if received.devices > 0:
+        if received.devices > 0 and self._fit:
+            self._fit.receive(round_, received.loss, self._mean_before)
+        elif received.devices > 0:
             self._loss = received.loss
+        self._mean_before = self._mean
+        self._mean = 1 / received.inverse_local_steps if received.inverse_local_steps else 0.0
         self.leave_reason = self.leave_reason or self._why_cut()
 
     def can_continue_after(self, round_: int, exchange_max_energy_j: float) -> bool:
@@ -139,7 +167,9 @@ class Planner:
 
         If a new schedule is due after this round, they must cover all rounds of its epoch.
         """
-        if self._has_budget and round_ + 1 < self._experiment.rounds:
+        if self._rule.num_rounds <= round_ + 1 < self._experiment.rounds:
+            self.leave_reason = f"its budget is spent after the {round_ + 1} rounds that the devices chose"
+        elif self._has_budget and round_ + 1 < self._experiment.rounds:
             number = self._rule.num_exchanges_to_enter(round_ + 1)
             self.leave_reason = self._why_short(number, exchange_max_energy_j)
             if self._has_server and self.relays:  # a star has nothing to relay
@@ -181,8 +211,8 @@ class Planner:
 
     def _decide(self, round_: int, exchange_max_energy_j: float) -> int:
         """Return the local steps of a later round; the exchange of this round is still to be paid for."""
-        rounds_left = self._experiment.rounds - round_
-        if not rounds_left:
+        rounds_left = self._rule.num_rounds - round_
+        if rounds_left < 1:
             return 0
         left = self._rule.after_exchange(self._left(), rounds_left)
         return self._rule.wanted_steps(round_, left, exchange_max_energy_j, self._loss)

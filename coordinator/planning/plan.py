@@ -22,8 +22,10 @@ from coordinator.planning.work import PlannedRun, plan_work
 from coordinator.results.sinks import check_sinks
 from coordinator.results.summary.evaluation_cost import evaluation_warnings
 from coordinator.results.summary.notebook import as_html, as_text
+from coordinator.results.summary.unspent import unspent_budgets
 from coordinator.results.summary.unused_updates import unused_update_warnings
 from coordinator.schedule.collisions import collision_warnings
+from coordinator.schedule.cost_estimate import fitted_step_table
 from coordinator.schedule.epochs import Epochs, plan_gossip
 from coordinator.schedule.hearing import hearing_warnings
 from coordinator.schedule.pricing.changing import fullest_access
@@ -45,6 +47,7 @@ from protocol.link.access.medium_access import Access, duty_wait_s
 from protocol.link.access.rhythm import planned_compute_s
 from protocol.link.channel import frame_layout, planned_round_s
 from protocol.radio.hardware import fleet
+from protocol.theory.fitted import best_rounds
 from protocol.wire.node_calls import Description
 
 UNEQUAL = 5
@@ -115,6 +118,8 @@ def make_plan(
         )
     else:
         first = compared or plan_gossip(inputs)
+        if table := fitted_step_table(experiment, first.cost):
+            experiment = experiment.model_copy(update={"rounds": best_rounds(table)})
         run = plan_work(experiment, network, first, described.private_steps)
         collided, sustained_s = first.cost.collided, _sustained_round_s(experiment, first.cost)
         if has_links and (network.rounds or experiment.radio.contends):
@@ -191,6 +196,7 @@ def make_plan(
         warnings=(
             *(_warnings(experiment, access, described) if has_links else ()),
             *unused,
+            *unspent_budgets(experiment, {k: (own.joules, own.air_s) for k, own in enumerate(run.devices)}),
             *policy_warnings(inputs, access),
             *hearing_warnings(grid),
             *collision_warnings(experiment, collided),
@@ -336,6 +342,11 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
         yield (
             f"training.batch_size = {batch}: devices with fewer samples (at least {min(samples)}) compute "
             f"less than planned"
+        )
+    if experiment.training.is_fitted:
+        yield (
+            f"training.step_rule = fitted: the devices begin with the {experiment.rounds} rounds of this "
+            f"plan, and change their number when they have measured the drift"
         )
     if experiment.training.calibration_rounds:
         yield (

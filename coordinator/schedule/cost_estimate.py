@@ -16,6 +16,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.link.budgets.step_rule import bound_shape, round_costs
 from protocol.radio.hardware import Hardware, fleet
 from protocol.theory.caps import PlannedCosts, shortfall
+from protocol.theory.fitted import StepTable, best_rounds, step_table
 from protocol.theory.local_steps import RoundForecast, decide
 from protocol.wire.messages.from_coordinator import CostEstimate
 
@@ -47,6 +48,9 @@ def estimate_costs(experiment: Experiment, cost: Cost) -> dict[int, CostEstimate
     costs = exchange_costs(experiment, cost, [1] * len(devices))
     for device, hardware in enumerate(devices):
         _check_budget_covers_exchange(experiment, device, hardware, costs[device])
+    table = fitted_step_table(experiment, cost)
+    if table:
+        experiment = experiment.model_copy(update={"rounds": best_rounds(table)})
     first = [0] * len(devices)
     for _ in range(2):  # a device's waiting time depends on the local steps of the others
         first = [
@@ -63,9 +67,20 @@ def estimate_costs(experiment: Experiment, cost: Cost) -> dict[int, CostEstimate
             exchange_j=costs[device].of_round(devices[device]).aggregation_j,
             exchange_air_s=costs[device].air_s,
             waiting_air_s=costs[device].waiting_air_s,
+            step_table=table,
         )
         for device in range(len(devices))
     }
+
+
+def fitted_step_table(experiment: Experiment, cost: Cost) -> StepTable:
+    """Return the table from which devices choose their rounds; empty without a fitted rule."""
+    if not experiment.training.is_fitted:
+        return ()
+    devices = fleet(experiment)
+    exchanges = exchange_costs(experiment, cost, [1] * len(devices))
+    costs = [exchange.of_round(own) for exchange, own in zip(exchanges, devices, strict=True)]
+    return step_table([own.budget for own in devices], costs, max_rounds=experiment.rounds)
 
 
 def estimate_server_costs(inputs: CostInputs) -> dict[int, CostEstimate]:

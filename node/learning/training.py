@@ -2,12 +2,12 @@
 # See docs/decisions/0023-updates-scaled-to-the-harmonic-mean.md
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from math import isfinite
+from math import ceil, isfinite
 from time import thread_time
 from typing import Any
 
@@ -267,6 +267,19 @@ class Trainer:
             calibration, Trained(loss=None, samples=samples, processor_s=thread_time() - began_s)
         )
 
+    def probe_loss(self) -> tuple[float, Trained]:
+        """Return the loss of one minibatch and its cost; every call has the same samples and random draws."""
+        module, task = self._model.module, self._task
+        seed = sub_seed(self._seed, Purpose.CALIBRATION, a=1 + self._device)
+        generator, own = torch.Generator().manual_seed(seed), None
+        with self._without_trace(seed):
+            if overrides(task, "batches"):
+                own = next(iter(task.batches(module, self._train.whole(), generator) or ()), None)
+            order = torch.randperm(len(self._train), generator=generator)
+            loss = task.loss(module, self._train.batch(order[: self._batch_size]) if own is None else own)
+        samples = ceil(self._batch_size / FORWARDS_PER_STEP)
+        return loss.item(), Trained(loss=None, samples=samples, processor_s=0.0)
+
     def _gradient(self, batch: npt.NDArray[np.int64]) -> tuple[float, torch.Tensor]:
         """Return loss and gradient of a minibatch, shape (num_values,)."""
         with on_trial(self._model.module):
@@ -290,22 +303,30 @@ class Trainer:
 
         Model, task and global generators are left as they were, so it does not matter when this is called.
         """
-        model, task = self._model, self._task
-        seed = sub_seed(self._seed, Purpose.EVALUATION, a=round_)
-        own, state = model.x.clone(), deepcopy(task.state_dict())
-        gpu_generator = torch.cuda.get_rng_state(own.device) if own.is_cuda else None
+        model, seed = self._model, sub_seed(self._seed, Purpose.EVALUATION, a=round_)
+        own = model.x.clone()
         try:
-            if own.is_cuda:
-                torch.cuda.manual_seed_all(seed)
-            with seeded(seed), evaluating(model.module), on_trial(model.module):
+            with evaluating(model.module), self._without_trace(seed):
                 model.x.copy_(x)
                 return self.evaluate()
         finally:
             model.x.copy_(own)
+
+    @contextmanager
+    def _without_trace(self, seed: int) -> Iterator[None]:
+        """Seed the global generators; afterwards they, the task and the model's buffers are as before."""
+        x, state = self._model.x, deepcopy(self._task.state_dict())
+        gpu_generator = torch.cuda.get_rng_state(x.device) if x.is_cuda else None
+        try:
+            if x.is_cuda:
+                torch.cuda.manual_seed_all(seed)
+            with seeded(seed), on_trial(self._model.module):
+                yield
+        finally:
             if state:
-                task.load_state_dict(state)
+                self._task.load_state_dict(state)
             if gpu_generator is not None:
-                torch.cuda.set_rng_state(gpu_generator, own.device)
+                torch.cuda.set_rng_state(gpu_generator, x.device)
 
     @torch.no_grad()
     def sample(self) -> str:

@@ -56,7 +56,9 @@ class UncheckedExperiment(Section):
     trace: Annotated[Trace, When("graph.kind = trace|contacts or mobility.kind = trace")] = Trace()
     device: Device = Device()
     budget: Budget = Budget()
-    theory: Annotated[Theory, When("training.local_steps = adaptive")] = Theory()
+    theory: Annotated[Theory, When("training.local_steps = adaptive", "training.step_rule = bound")] = (
+        Theory()
+    )
     transport: Transport = Transport()
     runtime: Runtime = Runtime()
     resources: Resources = Resources()

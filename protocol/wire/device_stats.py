@@ -22,7 +22,7 @@ class DeviceStats(NamedTuple):
     inverse_local_steps: float = 0.0
     """1 / tau of the NEXT round; it is sent one round ahead, so that all devices know the mean in time."""
     loss: float = 0.0
-    """Training loss of this round."""
+    """Training loss of this round; with a fitted rule, the number of `RoundFit.to_send` instead."""
     ready_air_s: float = 0.0
     """Time at which the last device in the frame was ready to exchange; devices that only relay count,
     too."""

@@ -128,7 +128,7 @@ def headline(run: History) -> str:
         f"{count(run.started.num_parameters, 'parameter')}; {run.ended.how} after {done}"
         + (f"; scores without {count(len(attackers), 'attacker')}" if attackers else "")
         + (f"; {count(len(run.died), 'device')} lost" if run.died else "")
-        + (f"; {count(len(run.left), 'device')} left early" if run.left else "")
+        + (f"; {count(len(run.left_early), 'device')} left early" if run.left_early else "")
         + (f"; {count(faults, 'frame')} timed out" if faults else "")
     )
 
@@ -258,7 +258,7 @@ def draw_graph(axes: Axes, run: History) -> None:
     keys = _draw_links(axes, links, places_m, label=f"{_ratio(run)} [dB]")
     area = float(np.clip(6000 / run.num_devices, 16, 170))
     dead = sorted({death.device for death in run.died})
-    left = sorted({event.device for event in run.left})
+    left = sorted({event.device for event in run.left_early})
     edges = [RED if device in dead else AMBER if device in left else INK for device in range(run.num_devices)]
     axes.scatter(places_m[:, 0], places_m[:, 1], s=area, color="white", edgecolors=edges, zorder=4)
     if run.num_devices <= MAX_LABELLED:
@@ -331,7 +331,7 @@ def _draw_rounds(
             shade = 0.22 if number == 0 else 0.1
             axes.fill_between(x, curve.low, curve.high, color=colour, alpha=shade, linewidth=0)
     first = next(iter(runs.values()))
-    ends = ((first.died, RED, "x", "device lost"), (first.left, AMBER, "v", LEFT))
+    ends = ((first.died, RED, "x", "device lost"), (first.left_early, AMBER, "v", LEFT))
     for events, colour, marker, label in ends:
         if events:
             axes.plot(
@@ -349,7 +349,7 @@ def _draw_rounds(
     block = max(curve.block for curve in curves.values())
     if block > 1:
         axes.set_xlabel(f"round (mean of {block} rounds)", fontsize=9)
-    if len(runs) > 1 or first.died or first.left:
+    if len(runs) > 1 or first.died or first.left_early:
         axes.legend(frameon=False, fontsize=8)
 
 

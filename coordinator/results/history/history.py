@@ -17,6 +17,7 @@ from coordinator.results.log.events import (
     Ended,
     Event,
     Joined,
+    Left,
     MeanEvaluated,
     Resumed,
     Returned,
@@ -248,9 +249,16 @@ class History(Attendance):
         return sorted(set(range(self.num_devices)) - self.missing)
 
     @property
+    def left_early(self) -> list[Left]:
+        """Departures before the last round, be that the experiment's or one that the devices have chosen."""
+        has_chosen = self.started.chooses_rounds and len(self.left) >= len(self.survivors)
+        last = max((event.rounds for event in self.left), default=0) if has_chosen else None
+        return [event for event in self.left if event.rounds != last]
+
+    @property
     def stayed(self) -> list[int]:
         """Honest survivors whose budgets lasted for all rounds; all honest survivors if there are none."""
-        gone, survivors = {event.device for event in self.left}, self.honest(self.survivors)
+        gone, survivors = {event.device for event in self.left_early}, self.honest(self.survivors)
         return [device for device in survivors if device not in gone] or survivors
 
     def honest(self, devices: Iterable[int]) -> list[int]:

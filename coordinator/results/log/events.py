@@ -78,6 +78,8 @@ class Started(Message):
     """Largest age of a mixed frame; 0 in logs before format 5."""
     has_script: bool = False
     """Whether the devices are the user's scripts, which log any metrics and end the run by their loops."""
+    chooses_rounds: bool = False
+    """Whether the devices choose the number of rounds, and end the run by leaving together."""
     startup_wall_s: float
     """Host seconds from the start of the first process to this event."""
 

@@ -94,7 +94,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         transport=experiment.transport.kind,
         devices=experiment.devices,
         devices_lost=tuple(sorted(e.device for e in run.died)),
-        devices_left=tuple(sorted(e.device for e in run.left)),
+        devices_left=tuple(sorted(e.device for e in run.left_early)),
         devices_absent=tuple(sorted(run.absent)),
         devices_diverged=dict(sorted(run.diverged.items())),
         attackers=run.started.attackers,

@@ -86,6 +86,7 @@ class Trait(Enum):
     COMMON_TEST = "one test set for all devices", Reason.NOT_IMPLEMENTED
     FIXED_STEPS = "a fixed, positive number of local steps in every round", Reason.NOT_IMPLEMENTED
     STEP_SUMS = "updates that are plain sums of SGD steps", Reason.MATHEMATICS
+    MEAN_UPDATE = "rounds that apply the exact mean of SGD steps at a constant rate", Reason.MATHEMATICS
     NO_MOMENTS = "an optimiser without moments of its own", Reason.DEFINITION
     PRIVATE_STEPS = "steps that Hearsay clips and adds noise to, each on a new batch", Reason.PRIVACY
     ALL_NOISY = "training that uses no gradient or loss without noise", Reason.PRIVACY

@@ -131,7 +131,9 @@ def _check_adaptive_steps(experiment: UncheckedExperiment) -> Iterator[str]:
     training, device = experiment.training, experiment.device
     if device.frequency == "deadline" and not {"seconds", "run_seconds"} & set(experiment.budget.limited):
         yield ("device.frequency = deadline: needs a deadline; set budget.seconds or budget.run_seconds")
-    if training.is_adaptive and not experiment.budget.limited and experiment.theory.constants is None:
+    if training.is_fitted and not experiment.budget.limited:
+        yield "training.step_rule = fitted: needs a budget to spend; set budget.joules or budget.seconds"
+    elif training.is_adaptive and not experiment.budget.limited and experiment.theory.constants is None:
         yield (
             "training.local_steps = adaptive: needs a limit; set a [budget], or all of "
             "theory.smoothness, gradient_variance, heterogeneity and initial_gap"

@@ -366,6 +366,20 @@ PARTS: tuple[Part, ...] = (
     Part(
         "training.averaging = normalised and training.local_steps = adaptive", "plain", needs=(T.STEP_SUMS,)
     ),
+    # The fit takes all that shortens or lengthens a round's update for drift.
+    Part(
+        "training.step_rule = fitted and training.local_steps = adaptive",
+        "bound",
+        needs=(T.MEAN_UPDATE, T.EXCHANGES, T.FIXED_LOSS, T.STORED_SAMPLES, T.WHOLE_MODEL),
+    ),
+    Part(_GOSSIP, "tree", breaks=(T.MEAN_UPDATE,)),
+    Part("aggregation.correction = outer|custom", "none", breaks=(T.MEAN_UPDATE,)),
+    Part("aggregation.step", "1", breaks=(T.MEAN_UPDATE,)),
+    Part("aggregation.step_decay_rounds", breaks=(T.MEAN_UPDATE,)),
+    Part("training.averaging = plain", "normalised", breaks=(T.MEAN_UPDATE,)),
+    Part("training.schedule", "constant", breaks=(T.MEAN_UPDATE,)),
+    Part("training.warmup_steps", "0", breaks=(T.MEAN_UPDATE,)),
+    Part("training.clip_norm", breaks=(T.MEAN_UPDATE,)),
     Part("training.proximal", "0", breaks=(T.STEP_SUMS,)),
     Part("training.local_epochs", needs=(T.STORED_SAMPLES,), remedy="use training.local_steps instead"),
     Part("training.device_weights = samples", "equal", breaks=(T.STEADY_SGD,)),

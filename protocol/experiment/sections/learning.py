@@ -376,6 +376,10 @@ class Training(Section):
     local_epochs: Annotated[int, Field(ge=0, le=10_000)] = 0
     """Number of passes over a device's samples per round, instead of `local_steps`. The last batch of a pass
     may be incomplete. 0 uses `local_steps`."""
+    step_rule: Annotated[Literal["bound", "fitted"], When("local_steps = adaptive")] = "bound"
+    """`bound`: spread the budgets over all `rounds`, but take no more steps than the bound with the constants
+    of `[theory]` allows. `fitted`: measure the drift in the first rounds, and choose the steps and up to
+    `rounds` rounds so that the budgets are spent."""
     averaging: Annotated[Literal["normalised", "plain"], When("local_steps = adaptive")] = "normalised"
     """Whether updates are `normalised` by the number of local steps before mixing, or `plain` parameters are
     mixed."""
@@ -446,6 +450,11 @@ class Training(Section):
     def is_adaptive(self) -> bool:
         """Whether devices choose their number of local steps."""
         return self.local_steps == "adaptive"
+
+    @property
+    def is_fitted(self) -> bool:
+        """Whether devices also choose the number of rounds."""
+        return self.is_adaptive and self.step_rule == "fitted"
 
     @property
     def has_constant_rate(self) -> bool:

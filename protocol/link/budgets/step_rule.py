@@ -56,6 +56,13 @@ class StepRule:
     """Waiting for slower devices before an exchange."""
     exchange_air_s: RunningMean
     """Duration of an exchange once all devices are ready."""
+    chosen_rounds: int = 0
+    """Rounds that the devices have chosen; 0: those of the experiment."""
+
+    @property
+    def num_rounds(self) -> int:
+        """Rounds over which the budgets are spread."""
+        return self.chosen_rounds or self.experiment.rounds
 
     def reserve(self, number: int, max_energy_j: float) -> Budget:
         """Return what must be left to begin so many exchanges.
@@ -77,7 +84,7 @@ class StepRule:
         """Return in how many exchanges, from a round to the end of its epoch, others depend on a device."""
         aggregation = self.experiment.aggregation
         in_epoch = aggregation.epoch_rounds - round_ % aggregation.epoch_rounds
-        return min(in_epoch, self.experiment.rounds - round_) if aggregation.is_scheduled else 1
+        return min(in_epoch, max(self.num_rounds - round_, 1)) if aggregation.is_scheduled else 1
 
     def num_exchanges_to_enter(self, round_: int) -> int:
         """Return the exchanges to reserve for a round, or the epoch that it starts, and the round before."""
@@ -90,7 +97,7 @@ class StepRule:
 
     def wanted_steps(self, round_: int, left: Budget, max_energy_j: float, loss: float | None = None) -> int:
         """Return the adaptive local steps of a round; loss: the mean over devices, if it is known."""
-        rounds_left = self.experiment.rounds - round_
+        rounds_left = self.num_rounds - round_
         forecast = RoundForecast(
             left=left.minus(self.margin_j(max_energy_j), 0.0),
             rounds_left=rounds_left,
@@ -119,7 +126,7 @@ class StepRule:
 
     def cpu_hz(self, round_: int, left: Budget, num_local_steps: int) -> float:
         """Return the processor frequency for the local steps of a round."""
-        air_s = left.air_s / (self.experiment.rounds - round_) - self.exchange_air_s.reserve(1)
+        air_s = left.air_s / max(self.num_rounds - round_, 1) - self.exchange_air_s.reserve(1)
         return self.hardware.training_hz(self.experiment.device, num_local_steps=num_local_steps, air_s=air_s)
 
     def lowest_hz(self, spare: Budget, num_local_steps: int) -> float:
@@ -165,7 +172,7 @@ def bound_shape(experiment: Experiment, loss: float | None = None) -> Coefficien
     Momentum lengthens the steps, in the end by a factor of 1 / (1 - momentum).
     """
     constants, training = experiment.theory.constants, experiment.training
-    if constants is None:
+    if constants is None or training.is_fitted:
         return NO_DRIFT
     if loss is not None:
         constants = replace(constants, initial_gap=max(loss - experiment.theory.loss_floor, 0.0))

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Literal, TypeAlias
 
-from pydantic import Field, NonNegativeInt, PositiveInt, TypeAdapter, ValidationError
+from pydantic import Field, NonNegativeInt, PositiveFloat, PositiveInt, TypeAdapter, ValidationError
 
 from protocol.data.schema import Schema
 from protocol.data.stored import StoredData
@@ -154,6 +154,8 @@ class CostEstimate(Message):
     """Expected duration of averaging per round, from the time when all devices are ready."""
     waiting_air_s: float
     """Expected wait for slower devices before that."""
+    step_table: tuple[tuple[PositiveInt, PositiveFloat], ...] = ()
+    """With a fitted rule: numbers of rounds, each with the harmonic mean of the steps that budgets allow."""
 
 
 class Resume(Message):

@@ -155,8 +155,8 @@ class RecordingPlanner(Planner):
 
     recorded = {}  # noqa: RUF012 - emptied by the test
 
-    def record_exchange(self, heard):
-        super().record_exchange(heard)
+    def record_exchange(self, round_, heard):
+        super().record_exchange(round_, heard)
         self.recorded.setdefault(self._radio.grid.slot, []).append((self._wanted, self._mean))
 
 

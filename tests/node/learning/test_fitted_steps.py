@@ -1,0 +1,143 @@
+"""`training.step_rule = "fitted"`: what devices measure, choose and spend."""
+
+import numpy as np
+import pytest
+import torch
+from pydantic import ValidationError
+from torch import nn
+
+from node.learning.model.flat_model import FlatModel
+from node.learning.slowdown import SlowdownMeter
+from node.learning.task import Task
+from node.learning.training import Trainer
+from protocol.experiment.sections.learning import Training
+from protocol.radio.hardware import fleet
+from protocol.theory.fitted import FITTED_ROUNDS
+from tests.support.data import share_of
+from tests.support.rehearsal import SMALL, experiment_of, rehearse
+
+JOULES = 0.06
+FITTED = {
+    "rounds": 1000,
+    "training": {"local_steps": "adaptive", "step_rule": "fitted"},
+    "aggregation": {"kind": "tree"},
+    "model": {"hidden": []},
+    "device": {"cycles_per_sample": [1e5, 1e5, 2e5, 2e5], "idle_power_w": 0},
+    "radio": {"fading": "none", "tx_power_dbm": 20},
+    "budget": {"joules": JOULES},
+}
+
+
+def fitted(**changes):
+    merged = {
+        key: FITTED.get(key, {}) | one if isinstance(one, dict) else one for key, one in changes.items()
+    }
+    return experiment_of(**FITTED | merged)
+
+
+class Bowl(Task):
+    """Half the squared output."""
+
+    def loss(self, model, batch):
+        return 0.5 * model(batch.x).square().mean()
+
+    def evaluate(self, model, samples):
+        return {}
+
+
+def trainer_of(module, x, samples, training):
+    model, labels = FlatModel(module, x), torch.zeros(len(samples))
+    share = share_of(samples, labels, samples, labels)
+    return model, Trainer(model, share, training, Bowl(), seed=1, device=0)
+
+
+@pytest.mark.parametrize("steps", [1, 4, 30])
+def test_slowdown_of_a_quadratic(steps):
+    """Steps on w^2 / 2 cover the share s = 1 - (1 - eta)^tau of the way, so z = eta tau (2 - s) / (2 s)."""
+    x, module, training = torch.full((1,), 3.0), nn.Linear(1, 1, bias=False), Training(learning_rate=0.1)
+    module.weight = nn.Parameter(x.view(1, 1))
+    model, trainer = trainer_of(module, x, torch.ones(8, 1), training)
+    meter = SlowdownMeter(trainer, model, training, weight=1.0)
+    assert meter.begin_round(0, steps)[0] is None
+    trainer.local_sgd(steps)
+    meter.end_round(0)
+    share = 1 - 0.9**steps
+    assert meter.begin_round(1, steps)[0] == pytest.approx(0.1 * steps * (2 - share) / (2 * share), rel=1e-4)
+
+
+def test_probes_repeat_their_samples_and_dropout_and_leave_no_trace():
+    x, layer = torch.ones(3), nn.Linear(3, 1, bias=False)
+    layer.weight = nn.Parameter(x.view(1, 3))
+    module = nn.Sequential(nn.Dropout(0.5), layer, nn.BatchNorm1d(1, affine=False), nn.Softplus())
+    _, trainer = trainer_of(module, x, torch.randn(200, 3), Training())
+    state = torch.get_rng_state()
+    first, _ = trainer.probe_loss()
+    assert torch.equal(state, torch.get_rng_state())
+    assert module[2].num_batches_tracked == 0
+    torch.rand(5)
+    assert trainer.probe_loss()[0] == first
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {},
+        {"aggregation": {"kind": "ring", "epoch_rounds": 3}, "budget": {"joules": np.inf, "seconds": 1.0}},
+        {
+            "radio": {"fading": "rayleigh", "tx_power_dbm": 10, "arq": "selective_repeat", "max_attempts": 2},
+            "budget": {"joules": 0.12, "seconds": 2.5},
+            "training": {"momentum": 0.5},
+        },
+    ],
+    ids=["energy", "time", "both"],
+)
+def test_devices_end_together_and_have_spent_their_budgets(changes):
+    experiment = fitted(**changes)
+    run = rehearse(experiment)
+    rounds = sorted(run.rounds(device) for device in range(4))
+    assert FITTED_ROUNDS + 2 < rounds[0] < 100
+    assert rounds[-1] - rounds[0] <= ("radio" in changes)  # retransmissions may cost a device its last round
+    for device, own in enumerate(fleet(experiment)):
+        assert 0.8 < own.budget.share_spent(run.joules(device), run.air_s(device)) <= 1
+
+
+def test_non_iid_data_get_more_rounds():
+    def rounds(**data):
+        return rehearse(fitted(data=SMALL["data"] | data)).rounds(0)
+
+    assert rounds(partition="shards", shards_per_device=1) > 1.2 * rounds(partition="iid")
+
+
+def test_measurements_are_charged():
+    """A forward pass over 32 samples costs as much as 11 samples of a step."""
+    reports = rehearse(fitted()).reports[0]
+    extra = [round(report.cost.compute_air_s * 1e9 / 1e5) % 32 for report in reports]
+    assert extra == [11] * (FITTED_ROUNDS + 1) + [0] * (len(reports) - FITTED_ROUNDS - 1)
+
+
+def test_rounds_are_an_upper_limit():
+    run = rehearse(fitted(rounds=4))
+    assert [(done.rounds, done.why_early) for done in run.done.values()] == [(4, "")] * 4
+    assert run.joules(0) > 0.8 * JOULES
+
+
+def test_resume_amid_the_measurements():
+    whole = rehearse(fitted(), checkpoint_every=1)
+    resumed = rehearse(fitted(), seed=1, resumes=(whole, 3))
+    np.testing.assert_equal(resumed.parameters, whole.parameters)
+    assert resumed.ledgers() == {device: reports[3:] for device, reports in whole.ledgers().items()}
+
+
+@pytest.mark.parametrize(
+    ("changes", "remedy"),
+    [
+        ({"budget": {"joules": np.inf}}, "set budget.joules or budget.seconds"),
+        ({"aggregation": {"kind": "gossip"}}, "aggregation.kind = tree"),
+        ({"aggregation": {"correction": "outer"}}, "aggregation.correction = none"),
+        ({"training": {"averaging": "plain"}}, "training.averaging = normalised"),
+        ({"training": {"clip_norm": 1.0}}, "leave out training.clip_norm"),
+    ],
+)
+def test_refusals(changes, remedy):
+    with pytest.raises(ValidationError, match=remedy):
+        fitted(**changes)
