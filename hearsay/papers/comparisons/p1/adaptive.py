@@ -153,7 +153,7 @@ def _show_schemes(schemes: Sequence[str], measured: Measured) -> Shown:
         [
             judge(
                 f"With {cheapest} devices afford more local steps than with {worst_case}",
-                [Case("ratio", measured.ratios(cheapest, worst_case, _local_steps), low=1.0)],
+                [Case("ratio", measured.ratios(cheapest, worst_case, mean_local_steps), low=1.0)],
             ),
             judge(
                 f"With {cheapest} they are at least as accurate as with {worst_case}",
@@ -182,12 +182,12 @@ def _shown(
         aside="mean and 95 % interval",
     )
     dots(left, arms, {end: measured.estimates(arms, quantity) for end, quantity in ends.items()})
-    bars(right, arms, measured.estimates(arms, _local_steps))
+    bars(right, arms, measured.estimates(arms, mean_local_steps))
     columns: dict[str, Quantity] = {
         **ends,
         "worst device": worst_score,
-        "local steps": _local_steps,
-        "rounds": _rounds,
+        "local steps": mean_local_steps,
+        "rounds": num_rounds,
         "left early": lambda run: float(len(run.summary.devices_left)),
         "budget used": _budget_used,
     }
@@ -257,11 +257,12 @@ def _when_the_first_leaves(run: Run) -> float | None:
     return None if isnan(found) else float(found)
 
 
-def _rounds(run: Run) -> float:
+def num_rounds(run: Run) -> float:
+    """Return the rounds of the device that took part longest."""
     return float(max(run.history.ended.rounds))
 
 
-def _local_steps(run: Run) -> float | None:
+def mean_local_steps(run: Run) -> float | None:
     """Return the local steps per device and round."""
     return None if run.rounds.empty else float(run.rounds["local_steps"].mean())
 

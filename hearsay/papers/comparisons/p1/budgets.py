@@ -38,18 +38,19 @@ class Candidates(NamedTuple):
     local_steps: Sequence[int]
 
 
+def scaled_budget(base: hearsay.Experiment, kind: str, scale: float) -> Settings:
+    """Return the settings of one of the KINDS of budget, at a multiple of that of an experiment."""
+    has_energy, has_time = KINDS[kind]
+    joules = [round(scale * own.budget_j, 6) for own in fleet(base)]
+    return {
+        "budget.joules": joules if has_energy else float("inf"),
+        "budget.seconds": scale * FULL_AIR_S if has_time else float("inf"),
+    }
+
+
 def over_budgets(file: Path, scales: Mapping[float, Candidates], *, seeds: Sequence[int]) -> Comparison:
     """Compare adaptive and fixed local steps under each kind of budget, at several multiples of it."""
     base = hearsay.load_experiment(file)
-
-    def budget(kind: str, scale: float) -> Settings:
-        has_energy, has_time = KINDS[kind]
-        joules = [round(scale * own.budget_j, 6) for own in fleet(base)]
-        return {
-            "budget.joules": joules if has_energy else float("inf"),
-            "budget.seconds": scale * FULL_AIR_S if has_time else float("inf"),
-        }
-
     return Comparison(
         name="budgets",
         title="Adaptive local steps against fixed ones, over energy and time budgets",
@@ -62,7 +63,7 @@ def over_budgets(file: Path, scales: Mapping[float, Candidates], *, seeds: Seque
             arm
             for kind, (scale, tried) in product(KINDS, scales.items())
             for arm in both_arms(
-                budget(kind, scale),
+                scaled_budget(base, kind, scale),
                 rounds=tried.rounds,
                 local_steps=tried.local_steps,
                 suffix=_suffix(kind, scale),

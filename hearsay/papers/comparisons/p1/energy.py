@@ -1,11 +1,13 @@
 """P1: energy of averaging all models once, by each kind of aggregation, from the energy ledgers of runs."""
 
 from collections.abc import Mapping, Sequence
+from functools import partial
+from itertools import product
 from math import ceil, log
 from pathlib import Path
 
 import hearsay
-from hearsay.papers.comparison import Arm, Comparison, Measured, Run, Shown, Table, total_j, written
+from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown, Table, total_j, written
 from hearsay.papers.comparisons.links import mixing_weights
 from hearsay.papers.curves import bars, dress, panels
 from hearsay.papers.verdicts import Case, judge
@@ -23,6 +25,7 @@ MESH, ALL, GOSSIP, SPANNING, TREE, RING, AUTO = (
 )
 CONSENSUS_ERROR = 0.01
 """Share of the squared distance from consensus at which gossip has averaged."""
+REPEATED = f"{GOSSIP}, to {100 * CONSENSUS_ERROR:g} %"
 RADIUS_M = 350
 """Largest distance of neighbours in gossip."""
 ARMS: Mapping[str, Settings] = {
@@ -73,10 +76,9 @@ def aggregation_energy(
 
 def _show(measured: Measured) -> Shown:
     shares = {arm: hearsay.estimate([100 * r for r in measured.ratios(arm, MESH, _tx_j)]) for arm in ARMS}
-    nearly = measured.paired(GOSSIP, MESH, _tx_j_of_gossip, lambda a, b: 100 * a / b)
-    # `paired` applies the quantity to both arms; a full mesh needs only one gossip step.
+    nearly = measured.paired(GOSSIP, MESH, partial(_of_average, _tx_j), lambda a, b: 100 * a / b)
     drawn: dict[str, hearsay.Estimate | None] = dict(shares)
-    drawn[f"{GOSSIP}, to {100 * CONSENSUS_ERROR:g} %"] = hearsay.estimate(nearly)
+    drawn[REPEATED] = hearsay.estimate(nearly)
     drawn = {label: drawn[label] for label in sorted(drawn, key=lambda label: -_mean(drawn[label]))}
     figure, [left, right] = panels(2)
     dress(left, "radiated energy", "% of full mesh, mean and 95 % interval over placements", "")
@@ -85,8 +87,7 @@ def _show(measured: Measured) -> Shown:
     left.set_xscale("log")
     left.set_xlim(1, 200)
     left.set_xticks([1, 2, 5, 10, 20, 50, 100], ["1", "2", "5", "10", "20", "50", "100"])
-    arms = [label for label in drawn if label in ARMS]
-    bars(right, arms, measured.estimates(arms, total_j))
+    bars(right, list(drawn), [hearsay.estimate(_joules(measured, label, total_j)) for label in drawn])
     num_devices = measured.runs[0].experiment.devices
     return Shown(
         figure=figure,
@@ -112,6 +113,13 @@ def _show(measured: Measured) -> Shown:
             judge(
                 "The spanning tree radiates no more energy than the ring",
                 [Case("", measured.ratios(SPANNING, RING, _tx_j), high=1.0)],
+            ),
+            *(
+                judge(
+                    f"The {kind} needs less total energy for an average than {other}",
+                    [Case("ratio", measured.ratios(kind, other, partial(_of_average, total_j)), high=1.0)],
+                )
+                for kind, other in product((SPANNING, TREE, RING), (MESH, ALL, GOSSIP))
             ),
             judge(
                 "`auto` needs no more total energy than the cheapest of tree, ring and broadcast, within 2 %",
@@ -148,9 +156,9 @@ def _table(measured: Measured, drawn: dict[str, hearsay.Estimate | None]) -> Tab
         rows=[
             (
                 label,
-                written(hearsay.estimate([1000 * j for j in measured.values(label, _tx_j)])),
+                written(hearsay.estimate([1000 * j for j in _joules(measured, label, _tx_j)])),
                 written(share),
-                written(hearsay.estimate([1000 * j for j in measured.values(label, total_j)])),
+                written(hearsay.estimate([1000 * j for j in _joules(measured, label, total_j)])),
                 written(measured.estimate(label, _over_predicted)),
                 written(measured.estimate(label, lambda run: run.summary.air_s)),
                 f"{len(measured.of(label))}" if label in ARMS else "computed",
@@ -158,6 +166,12 @@ def _table(measured: Measured, drawn: dict[str, hearsay.Estimate | None]) -> Tab
             for label, share in drawn.items()
         ],
     )
+
+
+def _joules(measured: Measured, label: str, energy_j: Quantity) -> list[float]:
+    if label == REPEATED:
+        return measured.values(GOSSIP, partial(_of_average, energy_j))
+    return measured.values(label, energy_j)
 
 
 def _tx_j(run: Run) -> float | None:
@@ -175,11 +189,13 @@ def _over_cheapest(measured: Measured) -> list[float]:
     return found
 
 
-def _tx_j_of_gossip(run: Run) -> float | None:
-    """Return the sending energy until gossip has reduced the squared distance to CONSENSUS_ERROR."""
-    joules = run.summary.joules_tx
+def _of_average(energy_j: Quantity, run: Run) -> float | None:
+    """Return an energy of a run, for sparse gossip until the squared distance is at CONSENSUS_ERROR."""
+    joules = energy_j(run)
+    if joules is None or run.arm != GOSSIP:
+        return joules
     rho = contraction(mixing_weights(run), 1.0)
-    return None if joules is None else joules * (ceil(log(CONSENSUS_ERROR) / log(rho)) if 0 < rho < 1 else 1)
+    return joules * (ceil(log(CONSENSUS_ERROR) / log(rho)) if 0 < rho < 1 else 1)
 
 
 def _over_predicted(run: Run) -> float | None:

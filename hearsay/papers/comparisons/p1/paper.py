@@ -5,7 +5,8 @@ from functools import partial
 
 from hearsay.papers.comparison import PILOT_SEEDS, Comparison, experiment_file, fresh_seeds
 from hearsay.papers.comparisons.p1.adaptive import adaptive_against_fixed, adaptive_over_schemes
-from hearsay.papers.comparisons.p1.budgets import Candidates, over_budgets
+from hearsay.papers.comparisons.p1.budgets import KINDS, Candidates, over_budgets
+from hearsay.papers.comparisons.p1.closed_form import closed_form
 from hearsay.papers.comparisons.p1.energy import aggregation_energy
 from hearsay.papers.comparisons.p1.equal_energy import at_equal_energy
 from hearsay.papers.paper import Paper
@@ -19,6 +20,9 @@ BUDGETS = {
     0.5: Candidates(rounds=(2, 3, 5, 8, 15), local_steps=(2, 5, 10, 20, 40)),
     1.0: Candidates(rounds=(3, 5, 8, 15, 25), local_steps=(1, 3, 7, 15, 30)),
 }
+# Of `hearsay plan FILE --calibrate 3 --set seed=11`.
+DIGITS_CONSTANTS = {"smoothness": 9.44, "gradient_variance": 0.991, "heterogeneity": 7.0, "initial_gap": 2.42}
+CNN_CONSTANTS = {"smoothness": 32.4, "gradient_variance": 72.0, "heterogeneity": 363.0, "initial_gap": 2.39}
 SCHEMES: Mapping[str, Settings] = {
     "tree": {"aggregation.kind": "tree"},
     "ring": {"aggregation.kind": "ring"},
@@ -32,6 +36,9 @@ def _quick() -> tuple[Comparison, ...]:
     return (
         adaptive_against_fixed(digits, rounds=(8,), local_steps=(15,), seeds=fresh_seeds(8)),
         over_budgets(digits, {0.5: Candidates((5,), (10,))}, seeds=fresh_seeds(5)),
+        closed_form(
+            digits, DIGITS_CONSTANTS, Candidates((25,), (15,)), budgets=("energy",), seeds=fresh_seeds(3)
+        ),
         at_equal_energy(experiment_file("p1-ble"), local_steps=(45,), seeds=fresh_seeds(3)),
         aggregation_energy(experiment_file("p1-energy"), seeds=DROPS[:5]),
         adaptive_over_schemes(digits, SCHEMES, seeds=fresh_seeds(3)),
@@ -62,6 +69,22 @@ def _full() -> tuple[Comparison, ...]:
         on_digits(digits),
         on_digits(digits, FEW_LABELS),
         over_budgets(digits, BUDGETS, seeds=fresh_seeds(12)),
+        closed_form(
+            digits,
+            DIGITS_CONSTANTS,
+            Candidates(rounds=(8, 12, 18, 25, 35), local_steps=BUDGETS[1.0].local_steps),
+            budgets=tuple(KINDS),
+            seeds=fresh_seeds(12),
+        ),
+        # With a standard deviation of 0.010, five seeds tell a gain of 0.01 from a loss of 0.01.
+        closed_form(
+            cnn,
+            CNN_CONSTANTS,
+            Candidates(rounds=(50, 80, 110), local_steps=(3, 6, 12)),
+            budgets=("energy",),
+            seeds=fresh_seeds(5),
+            pilot_seeds=one,
+        ),
         at_equal_energy(experiment_file("p1-ble"), local_steps=(15, 45, 135), seeds=fresh_seeds(8)),
         *sizes,
         adaptive_over_schemes(cnn, schemes, seeds=(1, 2, 3)),
