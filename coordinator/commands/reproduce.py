@@ -47,9 +47,10 @@ def reproduce(
 ) -> None:
     """Run the comparisons of a paper and report which claims hold.
 
-    Writes index.html, which is self-contained, and page.md with separate figures. A claim is supported if
-    its 95 % confidence interval over seeds lies inside the claimed range, contradicted if it lies outside,
-    and otherwise inconclusive. The exit code depends only on failed runs.
+    Writes index.html, which is self-contained, and page.md with separate figures. A claim is supported if its
+    95 % confidence interval over seeds lies inside the claimed range, contradicted if it lies outside, and
+    otherwise inconclusive. The report says "shows", "does not show" and "not decided". The exit code depends
+    only on failed runs.
 
     Example: hearsay reproduce p1 --quick
     """

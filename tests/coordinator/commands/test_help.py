@@ -8,6 +8,7 @@ from typer.main import get_command
 from typer.testing import CliRunner
 
 from coordinator.cli import app
+from protocol.experiment.files.toml_file import schema
 from tests.support import ROOT
 
 
@@ -72,3 +73,9 @@ def test_pages_that_the_source_names_exist():
     named = {*re.findall(r"`hearsay docs ([a-z/-]+)`", text), *re.findall(r"\bdocs/([\w/-]+)\.md", text)}
     assert "fleet" in named
     assert [name for name in named if not (ROOT / f"docs/{name}.md").is_file()] == []
+
+
+def test_help_names_no_path_that_an_installation_lacks():
+    commands = [command for _, command in leaves(get_command(app))]
+    texts = [schema(), *(one.help or "" for command in commands for one in (command, *command.params))]
+    assert re.findall(r"docs/\S+", " ".join(texts)) == []
