@@ -11,6 +11,14 @@ from docs import notebook
 NOTEBOOK_PAGE = "study.md"
 
 
+class TextFile(File):
+    """A file outside docs/, which the site shows as plain text."""
+
+    def is_documentation_page(self) -> bool:
+        """Say no, even for Markdown: its links start in another folder."""
+        return False
+
+
 def on_files(files: Files, config: MkDocsConfig) -> Files:
     """Extend config.nav and the files of the site."""
     docs = Path(config.docs_dir)
@@ -26,7 +34,9 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     }
     for path in sorted(path for path in links if path.exists() and not path.is_relative_to(docs)):
         name = path.relative_to(docs.parent).as_posix()
-        file = File.generated(config, f"../{name}", content=_text(path), inclusion=InclusionLevel.INCLUDED)
+        file = TextFile.generated(
+            config, f"../{name}", content=_text(path), inclusion=InclusionLevel.INCLUDED
+        )
         file.dest_uri = f"{name}.txt"  # browsers show text, and save other files
         files.append(file)
     return files
