@@ -154,8 +154,8 @@ class Planner:
         ready_air_s = min(max(received.ready_air_s, before_air_s), self._radio.air_s)
         self._waiting_air_s.see(ready_air_s - before_air_s)
         self._exchange_air_s.see(self._radio.air_s - ready_air_s)
-        if received.devices > 0 and self._fit:
-            self._fit.receive(round_, received.loss, self._mean_before)
+        if self._fit:
+            self._fit.receive(round_, received.loss if received.devices > 0 else None, self._mean_before)
         elif received.devices > 0:
             self._loss = received.loss
         self._mean_before = self._mean

@@ -8,7 +8,7 @@ from coordinator.control.member import Member, OutgoingMessage
 from coordinator.network.network import Network
 from coordinator.results.log.events import Scheduled
 from coordinator.schedule.collisions import collision_warnings
-from coordinator.schedule.cost_estimate import estimate_costs, estimate_server_costs
+from coordinator.schedule.cost_estimate import estimate_costs, estimate_server_costs, fitted_step_table
 from coordinator.schedule.epochs import Epochs, Reports, SchedulePosition, plan_gossip
 from coordinator.schedule.hearing import hearing_warnings
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
@@ -61,7 +61,8 @@ class AllReduceScheduler:
             return {}
         self._epochs = Epochs(self.experiment, self.network, inputs)
         plan = self._epochs.first()
-        self.cost_estimates.update(estimate_costs(self.experiment, plan.cost))
+        table = fitted_step_table(self.experiment, self.network, plan)
+        self.cost_estimates.update(estimate_costs(self.experiment, plan.cost, table))
         if self.newest is not None:
             self._epochs.resume(self.newest)
         else:

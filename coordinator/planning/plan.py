@@ -118,7 +118,7 @@ def make_plan(
         )
     else:
         first = compared or plan_gossip(inputs)
-        if table := fitted_step_table(experiment, first.cost):
+        if table := fitted_step_table(experiment, network, first):
             experiment = experiment.model_copy(update={"rounds": best_rounds(table)})
         run = plan_work(experiment, network, first, described.private_steps)
         collided, sustained_s = first.cost.collided, _sustained_round_s(experiment, first.cost)

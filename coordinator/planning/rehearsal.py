@@ -9,18 +9,22 @@ from dataclasses import dataclass
 from math import ceil, inf
 
 from coordinator.network.network import Network
-from coordinator.schedule.cost_estimate import ExchangeCost, estimate_costs, first_outlook
+from coordinator.schedule.cost_estimate import (
+    ExchangeCost,
+    estimate_costs,
+    exchange_max_energy_j,
+    expected_rule,
+    first_outlook,
+)
 from coordinator.schedule.epochs import EpochPlan
 from protocol.experiment.experiment import Experiment
-from protocol.link.access.medium_access import Turns
-from protocol.link.budgets import max_energy
-from protocol.link.budgets.step_rule import RunningMean, StepRule
+from protocol.link.budgets.step_rule import StepRule
 from protocol.link.channel import tree_chunks
 from protocol.link.coding_cost import coding_cycles, tree_coding_cycles
 from protocol.radio.hardware import Hardware, fleet
 from protocol.theory.caps import Binding, Budget, PlannedCosts
 from protocol.theory.local_steps import decide
-from protocol.wire.messages.from_coordinator import RingPosition, TreePosition
+from protocol.wire.messages.from_coordinator import TreePosition
 
 MOST_DECISIONS = 50_000
 """If devices times rounds exceed this, one decision stands for several rounds."""
@@ -138,7 +142,7 @@ def _simulated(experiment: Experiment, network: Network, plan: EpochPlan) -> lis
         )
         max_energy_j = exchange_max_energy_j(experiment, network, plan, device) + coding_j
         state = SimulatedDevice(
-            _rule(experiment, hardware, exchange),
+            expected_rule(experiment, hardware, exchange),
             max_energy_j,
             exchange=exchange,
             wanted=first.local_steps,
@@ -150,12 +154,6 @@ def _simulated(experiment: Experiment, network: Network, plan: EpochPlan) -> lis
     for state in simulated if experiment.training.is_adaptive else ():
         state.binding = decide(first_outlook(experiment, state.hardware, state.costs)).binding
     return simulated
-
-
-def _rule(experiment: Experiment, hardware: Hardware, exchange: ExchangeCost) -> StepRule:
-    """Return the rule of a device if all exchanges have the expected cost."""
-    expected = exchange.of_round(hardware).aggregation_j, exchange.waiting_air_s, exchange.air_s
-    return StepRule(experiment, hardware, *map(RunningMean, expected))
 
 
 def _simulate_rounds(plan: EpochPlan, active: list[SimulatedDevice], *, round_: int, times: int) -> None:
@@ -174,7 +172,7 @@ def _simulate_rounds(plan: EpochPlan, active: list[SimulatedDevice], *, round_: 
         # A device measures its compression as part of the exchange, and reserves time for both.
         exchange_s = state.hardware.compute_air_s(state.coding_cycles) + plan.event.air_s
         state.exchange = ExchangeCost(state.exchange.joules, exchange_s, slowest_s - state.busy_s)
-        state.rule = _rule(state.rule.experiment, state.hardware, state.exchange)
+        state.rule = expected_rule(state.rule.experiment, state.hardware, state.exchange)
         spent_j = state.joules + times * (state.exchange.joules + state.idle_power_w * round_s)
         state.joules = min(spent_j, state.hardware.budget_j)  # no device sends or waits beyond its budget
         state.air_s += times * round_s
@@ -191,22 +189,3 @@ def _plan_round(experiment: Experiment, state: SimulatedDevice, round_: int) -> 
     state.stopped_by = state.left.lacks(rule.after_exchange(needed, 1))
     if experiment.training.is_adaptive and state.stopped_by is None:
         state.wanted = rule.wanted_steps(round_, state.left, state.max_energy_j)
-
-
-def exchange_max_energy_j(experiment: Experiment, network: Network, plan: EpochPlan, device: int) -> float:
-    """Return a device's worst-case energy of one exchange, with the slots of a plan [J]."""
-    simulation, hardware, turns = plan.simulation, fleet(experiment)[device], Turns(data=1, ack=1)
-    match plan.places.get(device):
-        case TreePosition() as place:
-            access = simulation.chunked.grid.of_schedule(turns, place.slowest)
-            return max_energy.tree_j(access, hardware, place, num_chunks=simulation.chunked.cut.num_frames)
-        case RingPosition() as place:
-            access = simulation.parted.grid.of_schedule(turns, place.slowest)
-            return max_energy.ring_j(access, hardware, place)
-        case None:
-            access, degree = simulation.whole.grid.of_gossip, network.usual_degrees[device]
-            steps = experiment.aggregation.gossip_steps
-            if experiment.radio.kind != "analog":
-                return max_energy.digital_gossip_j(access, hardware, degree, num_steps=steps)
-            refresh = simulation.refresh.whole.grid.of_gossip if simulation.refresh else None
-            return max_energy.analog_gossip_j(access, hardware, degree, num_steps=steps, refresh=refresh)

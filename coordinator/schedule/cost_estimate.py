@@ -7,18 +7,22 @@ from typing import NamedTuple
 
 import numpy as np
 
+from coordinator.network.network import Network
+from coordinator.schedule.epochs import EpochPlan
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.server.replay import price_server
 from coordinator.schedule.pricing.simulation import replay_rounds
 from coordinator.schedule.routes.costs import Cost
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.link.budgets.step_rule import bound_shape, round_costs
+from protocol.link.access.medium_access import Turns
+from protocol.link.budgets import max_energy
+from protocol.link.budgets.step_rule import RunningMean, StepRule, bound_shape, round_costs
 from protocol.radio.hardware import Hardware, fleet
 from protocol.theory.caps import PlannedCosts, shortfall
 from protocol.theory.fitted import StepTable, best_rounds, step_table
 from protocol.theory.local_steps import RoundForecast, decide
-from protocol.wire.messages.from_coordinator import CostEstimate
+from protocol.wire.messages.from_coordinator import CostEstimate, RingPosition, TreePosition
 
 
 class ExchangeCost(NamedTuple):
@@ -37,18 +41,17 @@ class ExchangeCost(NamedTuple):
         return round_costs(hardware, self.joules + idle_j, self.air_s)
 
 
-def estimate_costs(experiment: Experiment, cost: Cost) -> dict[int, CostEstimate]:
+def estimate_costs(experiment: Experiment, cost: Cost, table: StepTable = ()) -> dict[int, CostEstimate]:
     """Return the estimate that each device receives at the start, with its first local steps.
 
-    cost: cost of one aggregation. Local steps are those that the device would choose itself. Faster devices
-    wait for the slowest one; this costs energy, but they can train in that time. Raises BadInput if a
-    device's budgets do not allow one round.
+    cost: cost of one aggregation. table: of `fitted_step_table`. Local steps are those that the device would
+    choose itself. Faster devices wait for the slowest one; this costs energy, but they can train in that
+    time. Raises BadInput if a device's budgets do not allow one round.
     """
     devices = fleet(experiment)
     costs = exchange_costs(experiment, cost, [1] * len(devices))
     for device, hardware in enumerate(devices):
         _check_budget_covers_exchange(experiment, device, hardware, costs[device])
-    table = fitted_step_table(experiment, cost)
     if table:
         experiment = experiment.model_copy(update={"rounds": best_rounds(table)})
     first = [0] * len(devices)
@@ -73,14 +76,17 @@ def estimate_costs(experiment: Experiment, cost: Cost) -> dict[int, CostEstimate
     }
 
 
-def fitted_step_table(experiment: Experiment, cost: Cost) -> StepTable:
+def fitted_step_table(experiment: Experiment, network: Network, plan: EpochPlan) -> StepTable:
     """Return the table from which devices choose their rounds; empty without a fitted rule."""
     if not experiment.training.is_fitted:
         return ()
-    devices = fleet(experiment)
-    exchanges = exchange_costs(experiment, cost, [1] * len(devices))
-    costs = [exchange.of_round(own) for exchange, own in zip(exchanges, devices, strict=True)]
-    return step_table([own.budget for own in devices], costs, max_rounds=experiment.rounds)
+    budgets, costs = [], []
+    exchanges = exchange_costs(experiment, plan.cost, [1] * experiment.devices)
+    for device, (own, exchange) in enumerate(zip(fleet(experiment), exchanges, strict=True)):
+        max_energy_j = exchange_max_energy_j(experiment, network, plan, device)
+        budgets.append(own.budget.minus(expected_rule(experiment, own, exchange).margin_j(max_energy_j), 0.0))
+        costs.append(exchange.of_round(own))
+    return step_table(budgets, costs, max_rounds=experiment.rounds)
 
 
 def estimate_server_costs(inputs: CostInputs) -> dict[int, CostEstimate]:
@@ -157,3 +163,28 @@ def first_outlook(experiment: Experiment, hardware: Hardware, costs: PlannedCost
         costs=costs,
         coefficients=bound_shape(experiment),
     )
+
+
+def expected_rule(experiment: Experiment, hardware: Hardware, exchange: ExchangeCost) -> StepRule:
+    """Return the rule of a device if all exchanges have the expected cost."""
+    expected = exchange.of_round(hardware).aggregation_j, exchange.waiting_air_s, exchange.air_s
+    return StepRule(experiment, hardware, *map(RunningMean, expected))
+
+
+def exchange_max_energy_j(experiment: Experiment, network: Network, plan: EpochPlan, device: int) -> float:
+    """Return a device's worst-case energy of one exchange, with the slots of a plan [J]."""
+    simulation, hardware, turns = plan.simulation, fleet(experiment)[device], Turns(data=1, ack=1)
+    match plan.places.get(device):
+        case TreePosition() as place:
+            access = simulation.chunked.grid.of_schedule(turns, place.slowest)
+            return max_energy.tree_j(access, hardware, place, num_chunks=simulation.chunked.cut.num_frames)
+        case RingPosition() as place:
+            access = simulation.parted.grid.of_schedule(turns, place.slowest)
+            return max_energy.ring_j(access, hardware, place)
+        case None:
+            access, degree = simulation.whole.grid.of_gossip, network.usual_degrees[device]
+            steps = experiment.aggregation.gossip_steps
+            if experiment.radio.kind != "analog":
+                return max_energy.digital_gossip_j(access, hardware, degree, num_steps=steps)
+            refresh = simulation.refresh.whole.grid.of_gossip if simulation.refresh else None
+            return max_energy.analog_gossip_j(access, hardware, degree, num_steps=steps, refresh=refresh)

@@ -40,7 +40,7 @@ StepTable: TypeAlias = tuple[tuple[int, float], ...]
 def step_table(budgets: Sequence[Budget], costs: Sequence[PlannedCosts], *, max_rounds: int) -> StepTable:
     """Return tref for each K at which all devices can still train, so that no device's data is left out.
 
-    budgets, costs: one per device; each budget covers at least one round of one step.
+    budgets, costs: one per device. A single round is always in the table.
     """
     table, num_rounds = list[tuple[int, float]](), 1
     while True:
@@ -72,6 +72,9 @@ class _FitState:
     num_rounds: int
     share_left: float
     """Share of the budgets that remains after the rounds whose steps are decided."""
+    next_round: int = 0
+    is_behind: bool = False
+    """Whether the device has missed measurements, and has not yet received the choice."""
     num_measured: int = 0
     sum_excess: float = 0.0
     """Sum of z - 1 over the measured rounds."""
@@ -110,29 +113,34 @@ class RoundFit:
 
     def begin_round(self, round_: int) -> None:
         """Let a device that has missed measurements spend little, until it has received the choice."""
-        if self._is_behind(round_):
-            self._state.num_rounds = min(round_ + max(self._initial_rounds, 2), self._max_rounds)
+        state = self._state
+        state.is_behind |= state.next_round < round_ and state.next_round <= FITTED_ROUNDS
+        state.next_round = round_ + 1
+        if state.is_behind:
+            state.num_rounds = min(round_ + max(self._initial_rounds, 2), self._max_rounds)
 
     def to_send(self, round_: int, slowdown: float | None) -> float | None:
         """Return this device's number for the exchange of a round; None if it would mislead the others."""
         if round_ > FITTED_ROUNDS:
-            return None if self._is_behind(round_) else self.num_rounds
+            return None if self._state.is_behind else self.num_rounds
         if slowdown is not None:
             return slowdown
         state = self._state  # a device that has not measured confirms the mean so far
         return 1 + state.sum_excess / state.num_measured if state.num_measured else MIN_SLOWDOWN
 
-    def receive(self, round_: int, mean: float, steps_before: float) -> None:
-        """Choose the rounds again from the mean of an exchange; steps_before: tref of the round before."""
+    def receive(self, round_: int, mean: float | None, steps_before: float) -> None:
+        """Choose the rounds again from the mean of an exchange, if any device has sent a number.
+
+        steps_before: tref of the round before.
+        """
         state, num_decided = self._state, round_ + 2
-        if round_ > FITTED_ROUNDS:
-            state.num_measured = FITTED_ROUNDS
+        if round_ > FITTED_ROUNDS and mean is not None:
+            state.is_behind = False
             state.num_rounds = min(max(round(mean), round_ + 1), self._max_rounds)
-            return
-        if self._is_behind(round_):
+        if round_ > FITTED_ROUNDS or state.is_behind:
             return
         state.share_left *= 1 - 1 / max(state.num_rounds - round_ - 1, 1)
-        if not round_:
+        if not round_ or mean is None:
             return
         state.num_measured += 1
         state.sum_excess += min(max(mean, MIN_SLOWDOWN), MAX_SLOWDOWN) - 1
@@ -141,6 +149,3 @@ class RoundFit:
             wanted = round(state.share_left * best_rounds(self._table, state.sum_steps / state.sum_excess))
             affordable = int(round(state.share_left * self._table[-1][0], 6))
             state.num_rounds = min(num_decided + max(min(wanted, affordable), 1), self._max_rounds)
-
-    def _is_behind(self, round_: int) -> bool:
-        return self._state.num_measured < min(round_ - 1, FITTED_ROUNDS)

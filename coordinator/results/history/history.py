@@ -3,6 +3,7 @@
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
+from statistics import median_high
 from typing import TypeVar
 
 from coordinator.results.history.attendance import Attendance
@@ -251,9 +252,11 @@ class History(Attendance):
     @property
     def left_early(self) -> list[Left]:
         """Departures before the last round, be that the experiment's or one that the devices have chosen."""
-        has_chosen = self.started.chooses_rounds and len(self.left) >= len(self.survivors)
-        last = max((event.rounds for event in self.left), default=0) if has_chosen else None
-        return [event for event in self.left if event.rounds != last]
+        if not self.started.chooses_rounds or not self.left or len(self.left) < len(self.survivors):
+            return self.left
+        # Not the latest departure: a device that was restarted near the end may not have learned the choice.
+        chosen = median_high(event.rounds for event in self.left)
+        return [event for event in self.left if event.rounds < chosen]
 
     @property
     def stayed(self) -> list[int]:

@@ -31,6 +31,7 @@ def unspent_budgets(experiment: Experiment, spent: dict[int, tuple[float, float]
     if experiment.theory.constants is None:
         why = "since they reserve the worst case of each exchange, or some left early; try fewer rounds"
     else:
-        why = "since the constants of [theory] limit their local steps; leave these out"
-        why += ', and try training.step_rule = "fitted"' * experiment.aggregation.is_scheduled
+        why = "most likely since the constants of [theory] limit their local steps; leave these out"
+        is_plain = experiment.training.optimiser == "sgd" and experiment.training.has_constant_rate
+        why += ', and try training.step_rule = "fitted"' * (is_plain and experiment.aggregation.is_scheduled)
     return (f"the devices spend only {100 * fmean(shares):.0f} % of their budgets, {why}",)

@@ -370,10 +370,11 @@ PARTS: tuple[Part, ...] = (
     Part(
         "training.step_rule = fitted and training.local_steps = adaptive",
         "bound",
-        needs=(T.MEAN_UPDATE, T.EXCHANGES, T.FIXED_LOSS, T.STORED_SAMPLES, T.WHOLE_MODEL),
+        needs=(T.MEAN_UPDATE, T.EXCHANGES, T.FIXED_LOSS, T.STORED_SAMPLES, T.WHOLE_MODEL, T.ONE_MODEL),
     ),
     Part(_GOSSIP, "tree", breaks=(T.MEAN_UPDATE,)),
     Part("aggregation.correction = outer|custom", "none", breaks=(T.MEAN_UPDATE,)),
+    Part(_FEEDBACK, "float32", breaks=(T.MEAN_UPDATE,)),
     Part("aggregation.step", "1", breaks=(T.MEAN_UPDATE,)),
     Part("aggregation.step_decay_rounds", breaks=(T.MEAN_UPDATE,)),
     Part("training.averaging = plain", "normalised", breaks=(T.MEAN_UPDATE,)),

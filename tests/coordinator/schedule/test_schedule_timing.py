@@ -6,8 +6,7 @@ import pytest
 from scipy.sparse import csr_array
 
 from coordinator.network.network import Network, full_packet_bits
-from coordinator.planning.rehearsal import exchange_max_energy_j
-from coordinator.schedule.cost_estimate import exchange_costs
+from coordinator.schedule.cost_estimate import exchange_costs, exchange_max_energy_j
 from coordinator.schedule.epochs import Epochs
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from node.learning.training import Trained

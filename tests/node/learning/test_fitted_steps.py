@@ -101,6 +101,12 @@ def test_devices_end_together_and_have_spent_their_budgets(changes):
         assert 0.8 < own.budget.share_spent(run.joules(device), run.air_s(device)) <= 1
 
 
+def test_rounds_allow_for_the_reserve_of_many_retransmissions():
+    radio = {"fading": "rayleigh", "arq": "selective_repeat", "max_attempts": 8}
+    run = rehearse(fitted(radio=radio))
+    assert all(reports[0].cost.compute_air_s > 0.01 for reports in run.reports.values())
+
+
 def test_non_iid_data_get_more_rounds():
     def rounds(**data):
         return rehearse(fitted(data=SMALL["data"] | data)).rounds(0)
@@ -135,6 +141,8 @@ def test_resume_amid_the_measurements():
         ({"aggregation": {"kind": "gossip"}}, "aggregation.kind = tree"),
         ({"aggregation": {"correction": "outer"}}, "aggregation.correction = none"),
         ({"training": {"averaging": "plain"}}, "training.averaging = normalised"),
+        ({"codec": {"kind": "top_k"}}, "codec.kind = float32"),
+        ({"model": {"local": ["*.bias"]}}, "leave out model.local"),
         ({"training": {"clip_norm": 1.0}}, "leave out training.clip_norm"),
     ],
 )

@@ -52,6 +52,15 @@ def test_rounds_stay_within_those_of_the_experiment():
     assert fitted(3.5, max_rounds=50).num_rounds == 50
 
 
+def test_an_exchange_without_numbers_does_not_end_the_fit():
+    fit = RoundFit(table_of(1e4, 4), 10**6)
+    for round_ in range(FITTED_ROUNDS + 2):
+        fit.begin_round(round_)
+        sent = fit.to_send(round_, 3.5)
+        fit.receive(round_, None if round_ == 2 else sent, 10.0)
+    assert sent == pytest.approx(1e4 / 8, rel=0.03)
+
+
 def test_a_restarted_device_takes_the_rounds_of_the_others():
     other, restarted = fitted(3.5), RoundFit(table_of(1e4, 4), 10**6)
     round_ = restarted.num_rounds + 5
