@@ -103,7 +103,7 @@ def test_exponent_of_a_power_law(power, outcome):
 
 def outcomes_of(paper, scores, metrics, monkeypatch):
     """Return the verdicts of a quick page, given the score and the other metrics of each arm."""
-    [comparison] = PAPERS[paper].quick()
+    comparison = PAPERS[paper].quick()[0]
     runs = [
         fake_run(arm, Path("nowhere"), one, summary(score_mean=scores[arm] + 0.001 * seed))
         for (arm, seed), one in experiments_of(comparison).items()
@@ -122,9 +122,7 @@ def test_verdicts_of_v3(monkeypatch):
     assert outcomes_of("v3", scores, loads, monkeypatch) == [True] * 4 + [False, False, True, False]
 
 
-@pytest.mark.parametrize(
-    ("grpo", "expected"), [(0.65, [True, True, True, False]), (0.15, [False, False, False, False])]
-)
+@pytest.mark.parametrize(("grpo", "expected"), [(0.65, [True, True, False]), (0.15, [False, False, False])])
 def test_verdicts_of_r1(monkeypatch, grpo, expected):
     scores = {zero.BASE: 0.0, zero.GRPO: grpo, zero.FORMAT: 0.3, zero.ISOLATED: 0.7}
     assert outcomes_of("r1", scores, {}, monkeypatch) == expected

@@ -242,7 +242,8 @@ def test_text_is_learned_together(run_long, tmp_path):
 def test_reasoning_pays(run_long, tmp_path):
     """The recipe of DeepSeek-R1 over a radio that loses packets, on every device.
 
-    Bounds have a margin to what seeds 1 to 3 reach (docs/language.md).
+    With seeds 1 to 3, the worst device reaches 0.42 to 0.59 after the cold start, at least 0.95 after GRPO
+    (0.31 to 0.54 if isolated), and at least 0.97 as a student (0.30 to 0.44 without a teacher).
     """
 
     def run(name, **settings):

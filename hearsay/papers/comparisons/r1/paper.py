@@ -1,19 +1,27 @@
-"""The page of DeepSeek-R1: its comparison, with its sizes and seeds."""
+"""The page of DeepSeek-R1: its comparisons, with their sizes and seeds."""
 
 from hearsay.papers.comparison import EXPERIMENTS, Comparison, fresh_seeds
+from hearsay.papers.comparisons.r1.stages import stages_on_sums
 from hearsay.papers.comparisons.r1.zero import reinforcement_from_zero
 from hearsay.papers.paper import Paper
 
-ZERO = EXPERIMENTS.parents[1] / "r1-zero.toml"
+ZERO, STAGES = (EXPERIMENTS.parents[1] / name for name in ("r1-zero.toml", "deepseek-r1.toml"))
 
 
 def _quick() -> tuple[Comparison, ...]:
     short = {"rounds": 4, "data.max_test_samples": 32}
-    return (reinforcement_from_zero(ZERO, short, learning_rates=(0.002,), seeds=fresh_seeds(2)),)
+    easy = {"data.terms": 3, "data.max_test_samples": 100}
+    return (
+        reinforcement_from_zero(ZERO, short, learning_rates=(0.002,), seeds=fresh_seeds(2)),
+        stages_on_sums(STAGES, easy, scale=0.2, has_pilot=False, seeds=fresh_seeds(2)),
+    )
 
 
 def _full() -> tuple[Comparison, ...]:
-    return (reinforcement_from_zero(ZERO, {}, learning_rates=(0.001, 0.002), seeds=fresh_seeds(3)),)
+    return (
+        reinforcement_from_zero(ZERO, {}, learning_rates=(0.001, 0.002), seeds=fresh_seeds(3)),
+        stages_on_sums(STAGES, {}, scale=1, has_pilot=True, seeds=fresh_seeds(8)),
+    )
 
 
 PAPER = Paper(
@@ -21,12 +29,15 @@ PAPER = Paper(
     source="DeepSeek-AI, arXiv 2501.12948",
     facts=(
         "DeepSeek-R1-Zero learns to reason by reinforcement learning alone, without supervised fine-tuning.",
+        "Its completions grow longer during that training.",
         "DeepSeek-R1 adds cold-start data and further stages, and is distilled into smaller dense models.",
+        "A distilled model beats the same model trained by reinforcement learning.",
     ),
-    derived="This page tests the first claim, with a model of 135 million parameters and a task that needs "
-    "no chain of reasoning. Task, settings and limits are this project's. The example deepseek-r1 shows the "
-    "stages of the second claim (docs/language.md).",
-    scale="Reduced to what two cores can run: 264 training problems, 96 test problems and 20 rounds.",
+    derived="The first claim is tested with a base model of 135 million parameters, on a task that needs no "
+    "chain of reasoning. The others are tested with the stages of the example deepseek-r1, whose models are "
+    "trained from scratch on sums. Tasks, settings and limits are this project's.",
+    scale="Reduced to what two cores can run: 264 training problems and 20 rounds for the base model, and "
+    "models of 133,000 and 62,000 parameters for sums.",
     quick=_quick,
     full=_full,
     extra="pretrained",

@@ -25,7 +25,6 @@ from hearsay.settings import Settings
 BASE, GRPO, FORMAT, ISOLATED = "base model", "GRPO", "format-only reward", "isolated devices"
 CHANCE = 0.5
 """Accuracy of naming either of the two digits."""
-GAIN = 0.4
 UNTRAINED: Settings = {
     "devices": 1,
     "rounds": 1,
@@ -71,8 +70,8 @@ def reinforcement_from_zero(
 
 
 def _show(max_tokens: int, measured: Measured) -> Shown:
-    def more_accurate(claim: str, other: str, by: float = 0.0) -> Verdict:
-        return judge(claim, [Case("accuracy gained", measured.differences(GRPO, other, accuracy), low=by)])
+    def more_accurate(claim: str, other: str) -> Verdict:
+        return judge(claim, [Case("accuracy gained", measured.differences(GRPO, other, accuracy), low=0)])
 
     arms = (BASE, FORMAT, ISOLATED, GRPO)
     figure, [left, right] = panels(2, height=3.0)
@@ -95,8 +94,7 @@ def _show(max_tokens: int, measured: Measured) -> Shown:
         caption="Greedy completions after the last round. Chance is the accuracy of naming either digit.",
         table=measured.table(arms, columns),
         verdicts=(
-            more_accurate(f"GRPO alone raises the accuracy of the base model by {GAIN:g}", BASE, GAIN),
-            judge("It ends above chance", [Case("accuracy", measured.values(GRPO, accuracy), low=CHANCE)]),
+            judge("GRPO ends above chance", [Case("accuracy", measured.values(GRPO, accuracy), low=CHANCE)]),
             more_accurate("It is more accurate than with a format-only reward", FORMAT),
             more_accurate("Devices that gossip are more accurate than isolated ones", ISOLATED),
         ),

@@ -1,0 +1,81 @@
+"""The stages of DeepSeek-R1 as a comparison: its reward, its count of operations, and its verdicts."""
+
+from pathlib import Path
+from types import SimpleNamespace
+
+import pandas as pd
+import pytest
+
+from hearsay.papers.comparison import Measured, Run
+from hearsay.papers.comparisons.r1 import stages
+from hearsay.papers.comparisons.r1.paper import STAGES
+from hearsay.papers.reproduce import reproduce
+from node.learning.language.problems import Problem
+from node.learning.language.rewards import create_reward
+from tests.support.fake_runs import experiments_of, fake_run, summary
+
+
+def comparison_of(settings, *, scale=1, seeds=(1, 2)):
+    return stages.stages_on_sums(STAGES, settings, scale=scale, has_pilot=False, seeds=seeds)
+
+
+def test_only_the_result_is_rewarded():
+    problem = Problem("4+1+4=", "<5 9>9", "<5 9>9\n")
+    completions = ("<5 9>9\n", "<>9\n", "9", "<5 9>8\n", "<>8\n")
+    for experiment in experiments_of(comparison_of({}, seeds=(1,))).values():
+        reward = create_reward(experiment.task)
+        assert [reward(problem, one) for one in completions] == [1, 1, 1, 0, 0]
+
+
+@pytest.mark.parametrize(
+    ("scores", "length", "expected"),
+    [
+        ((0.3, 0.4, 0.9, 0.8, 0.7, 0.4, 0.8, 0.7), 11, [True, True, True, False, True]),
+        ((0.6, 0.8, 0.5, 0.7, 0.9, 0.4, 0.8, 0.9), 4, [False, False, False, True, False]),
+    ],
+)
+def test_verdicts(scores, length, expected):
+    comparison, runs = comparison_of({}), []
+    for (arm, seed), experiment in experiments_of(comparison).items():
+        score = scores[stages.ARMS.index(arm)] + 0.001 * seed
+        run = fake_run(
+            arm, Path("nowhere"), experiment, summary(score_mean=score, devices=2, compute_air_s=1)
+        )
+        run.history = SimpleNamespace(started=SimpleNamespace(flops_per_sample=1e6))
+        run.rounds = pd.DataFrame(
+            [
+                {
+                    "device": 0,
+                    "round": 0,
+                    "accuracy": score,
+                    "length_bytes": length if arm == stages.GRPO else 5,
+                }
+            ]
+        )
+        runs.append(run)
+    measured = Measured(tuple(runs))
+    assert [one.outcome == "shows" for one in comparison.show(measured).verdicts] == expected
+    # Each stage has 2 x 500 samples, and the teacher's 1,500 completions count as 500 more.
+    assert stages.computing_ratios(measured) == pytest.approx([1 / 2, 1 / 2, 1 / 1.5])
+    for arm in (stages.BASE, stages.COLD_GRPO):  # a page is also written if runs have failed
+        shown = comparison.show(Measured(tuple(run for run in runs if run.arm != arm)))
+        assert "not decided" in [one.outcome for one in shown.verdicts]
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_chains_run_and_are_counted(tmp_path):
+    comparison = comparison_of({"data.terms": 2, "data.max_test_samples": 8}, scale=0.05, seeds=(1,))
+    page = reproduce([comparison], tmp_path, jobs=1)
+    assert not page.failures
+    gflop = {row[0]: float(row[3]) for row in page.sections[0].shown.table.rows}
+    runs = {
+        arm.name: Run(arm.name, tmp_path / "points" / comparison.run_name(arm, 1)) for arm in comparison.arms
+    }
+    student = runs[stages.DISTILLED].experiment
+    assert Path(student.model.start_from) == runs[stages.SMALL].folder
+    assert Path(student.task.teacher) == runs[stages.COLD_GRPO].folder
+    large, small = (runs[arm].history.started.flops_per_sample / 1e9 for arm in (stages.BASE, stages.SMALL))
+    assert gflop[stages.BASE] == pytest.approx(8 * 5 * 64 * large, rel=0.01)
+    # A round has two steps on 64 completions, and two forward passes: to draw them, and for probabilities.
+    assert gflop[stages.SMALL_GRPO] == pytest.approx(2 * 64 * (2 + 2 / 3) * small, rel=0.01)
