@@ -20,7 +20,7 @@ from hearsay.papers.comparison import (
     Shown,
     accuracy,
 )
-from hearsay.papers.curves import Curve, bars, draw_curves, dress, legend, panels
+from hearsay.papers.curves import Curve, draw_curves, dress, legend, panels
 from hearsay.papers.verdicts import Case, Verdict, judge
 from hearsay.settings import Settings
 
@@ -144,7 +144,7 @@ def _show(measured: Measured) -> Shown:
             gains("A reward for the result alone makes completions longer", GRPO, BASE, _length),
             gains("It makes them more accurate", GRPO, BASE),
             gains("GRPO ends more accurate after a cold start than after pre-training", COLD_GRPO, GRPO),
-            gains("Distillation beats GRPO on the small model, given a teacher", DISTILLED, SMALL_GRPO),
+            gains("Distillation beats GRPO on the small model", DISTILLED, SMALL_GRPO),
         ),
         notes=(
             "Computing is the number of samples of a run times the operations that PyTorch counts for one. A "
@@ -157,13 +157,13 @@ def _show(measured: Measured) -> Shown:
 
 
 def _figure(measured: Measured) -> Figure:
-    figure, [left, middle, right] = panels(3)
+    figure, [left, right] = panels(2)
     dress(left, "accuracy during GRPO", "round", "accuracy")
-    dress(middle, "completion length during GRPO", "round", "bytes")
-    dress(right, "accuracy after each stage", "accuracy", "")
+    dress(right, "completion length during GRPO", "round", "bytes")
     _draw_course(left, measured, "accuracy")
-    _draw_course(middle, measured, "length_bytes")
-    bars(right, ARMS, measured.estimates(ARMS, accuracy))
+    _draw_course(right, measured, "length_bytes")
+    left.set_ylim(0, 1.02)
+    right.set_ylim(bottom=0)
     return figure
 
 
