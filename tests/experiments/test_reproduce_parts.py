@@ -1,7 +1,7 @@
 """Custom components of the papers' comparisons, and the scaling laws that they measure."""
 
 import runpy
-from functools import partial
+from functools import lru_cache, partial
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -16,7 +16,7 @@ from hearsay.papers.comparisons.p2.accumulation import PLAIN, accumulation, erro
 from hearsay.papers.comparisons.p2.paper import QUADRATIC
 from hearsay.papers.comparisons.p2.scaling import proportional
 from hearsay.papers.comparisons.r1 import zero
-from hearsay.papers.comparisons.v3 import architecture
+from hearsay.papers.comparisons.v3 import architecture, cache
 from hearsay.papers.papers import PAPERS
 from hearsay.papers.verdicts import judge
 from node.learning.language.byte_policy import next_token_loss
@@ -49,7 +49,7 @@ def test_arms_of_v3_compute_equally():
         initialise_(model, torch.Generator().manual_seed(1))
         return model
 
-    [comparison] = PAPERS["v3"].quick()
+    comparison, *_ = PAPERS["v3"].quick()
     steps = {arm: one.training.local_steps for (arm, _), one in experiments_of(comparison).items()}
     plain, text = part("plain_alternatives"), tokens(129)
 
@@ -117,8 +117,12 @@ def outcomes_of(paper, scores, metrics, monkeypatch):
 def test_verdicts_of_v3(monkeypatch):
     scores = dict(zip(architecture.ARMS, (3.0, 2.98, 3.1, 2.9, 3.0, 2.9, 3.1), strict=True))
     loads = {architecture.V3: 0.2, architecture.AUXILIARY: 0.1, architecture.UNBALANCED: 2.0}
-    sizes = {architecture.MULTI_HEAD: part("plain_alternatives")["multi_head"]().size}
-    monkeypatch.setattr(Run, "model", lambda run: SimpleNamespace(size=sizes.get(run.arm, SIZES["tiny"])))
+    latent, multi_head = DeepSeek(SIZES["tiny"]), part("plain_alternatives")["multi_head"]()
+    initialise_(latent, torch.Generator().manual_seed(1))
+    monkeypatch.setattr(
+        Run, "model", lambda run: multi_head if run.arm == architecture.MULTI_HEAD else latent
+    )
+    monkeypatch.setattr(cache, "bytes_per_token", lru_cache(cache.bytes_per_token))
     assert outcomes_of("v3", scores, loads, monkeypatch) == [True] * 4 + [False, False, True, False]
 
 

@@ -78,7 +78,7 @@ def _show(measured: Measured) -> Shown:
         "bits per byte": _bits,
         "worst device": worst_score,
         "expert load above mean": _load,
-        "cache per token [values]": _cache_values,
+        "cache per token [bytes]": _cache_bytes,
         "parameters": lambda run: run.history.started.num_parameters,
         "computing [J]": lambda run: run.summary.joules_compute,
         "total [J]": total_j,
@@ -91,6 +91,8 @@ def _show(measured: Measured) -> Shown:
         notes=(
             "Loss and load are measured on the test text of all topics, and averaged over devices. Every "
             "parameter is sent in every round, so models with more parameters need more energy in total.",
+            "The cache is measured while the trained model generates text: it is the growth, with each "
+            "token, of all tensors that are held between two tokens.",
             "The weight of the auxiliary loss and the step of the bias are not tuned.",
         ),
     )
@@ -109,7 +111,7 @@ def _verdicts(measured: Measured) -> tuple[Verdict, ...]:
     return (
         judge(
             "Latent attention needs at most half the cache of multi-head attention",
-            [Case("ratio", measured.ratios(V3, MULTI_HEAD, _cache_values), high=0.5)],
+            [Case("ratio", measured.ratios(V3, MULTI_HEAD, _cache_bytes), high=0.5)],
         ),
         lower_loss(
             f"Latent attention loses at most {TOLERANCE_BITS:g} bits per byte",
@@ -134,7 +136,8 @@ def _load(run: Run) -> float | None:
     return run.last("load_above_mean")
 
 
-def _cache_values(run: Run) -> float:
-    """Return the values that attention keeps of each token, in all layers."""
-    size: Any = run.model().size
-    return float(size.depth * (size.latent + size.rope))
+def _cache_bytes(run: Run) -> float:
+    from hearsay.papers.comparisons.v3.cache import bytes_per_token  # loads torch, which other pages spare
+
+    model: Any = run.model()
+    return bytes_per_token(model)
