@@ -116,19 +116,15 @@ def test_stages_start_from_each_other():
         stages.BASE: ("solutions", stages.PRETRAINING),
         stages.TUNED: ("solutions", stages.PRETRAINING),
         stages.GRPO: ("grpo", stages.TUNED),
-        stages.PLAIN_TUNED: ("solutions", None),
-        stages.PLAIN_GRPO: ("grpo", stages.PLAIN_TUNED),
     }
-    steps = {arm: one.rounds * one.training.local_steps for arm, one in found.items()}
-    assert steps[stages.BASE] == 0
-    assert steps[stages.PLAIN_TUNED] == steps[stages.PRETRAINING] + steps[stages.TUNED]
+    assert found[stages.BASE].training.local_steps == 0
 
 
 @pytest.mark.parametrize(
     ("scores", "expected"),
     [
-        ((0, 0.1, 0.5, 0.4, 0.9, 0.3), ["shows", "does not show", "shows"]),
-        ((0, 0.5, 0.1, 0.6, 0.0, 0.9), ["does not show", "shows", "does not show"]),
+        ((0, 0.1, 0.5, 0.4), ["shows", "does not show"]),
+        ((0, 0.5, 0.1, 0.3), ["does not show", "shows"]),
     ],
 )
 def test_verdicts_on_stages(monkeypatch, scores, expected):

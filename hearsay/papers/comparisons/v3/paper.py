@@ -32,10 +32,10 @@ def _full() -> tuple[Comparison, ...]:
         # a difference of 0.03 with a probability of 0.8.
         architecture(TEXT, {}, learning_rates=(0.005, 0.01, 0.02), seeds=fresh_seeds(9)),
         # In a pilot, the largest rise of the loss was 0.014 bits per byte over the ideal radio, and 0.036 and
-        # 0.040 at 80 % packet loss. Seeds differ so little that 4 place it well apart from a spike.
+        # 0.040 at 80 % packet loss. The threshold of a spike and the 4 seeds were fixed after it.
         stability(TEXT, SHORT_ROUNDS, packet_losses=(0.2, 0.5, 0.8), seeds=fresh_seeds(4)),
         # In a pilot, GRPO gained 0.35 with a standard deviation of 0.22, which 5 seeds detect with a
-        # probability of about 0.8. The gain from pre-training (0.29, deviation 0.34) would need 13.
+        # probability of about 0.8.
         stages(STAGES, {}, seeds=fresh_seeds(5)),
     )
 

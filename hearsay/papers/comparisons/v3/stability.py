@@ -81,7 +81,6 @@ def _show(lossy: Sequence[str], measured: Measured) -> Shown:
                 lines = axes.plot(_losses(run), color=f"C{number}", linewidth=1)
                 lines[0].set_label(arm)
     legend(left)
-    right.set_yscale("log")
     columns: dict[str, Quantity] = {
         "packets arrived": packet_success,
         "spikes": lambda run: _spikes(run).number,
@@ -102,9 +101,9 @@ def _show(lossy: Sequence[str], measured: Measured) -> Shown:
             ),
             judge_count("It has no loss spike at all", [one.number for one in found], noun="spike"),
             judge_count(
-                "The count finds spikes in every run of the control",
+                "Every run of the control has a spike",
                 [not _spikes(run).number for run in measured.of(CONTROL).values()],
-                noun="missed run",
+                noun="exception",
             ),
         ),
     )

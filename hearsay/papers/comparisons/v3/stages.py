@@ -10,13 +10,12 @@ from hearsay.papers.verdicts import Case, Verdict, judge
 from hearsay.settings import Settings
 
 PRETRAINING, BASE, TUNED, GRPO = "pre-training", "pre-trained", "fine-tuned", "GRPO"
-PLAIN_TUNED, PLAIN_GRPO = "fine-tuned, no pre-training", "GRPO, no pre-training"
 CHANCE = 0.1
 """Accuracy of naming any digit."""
 
 
 def stages(file: Path, settings: Settings, *, seeds: Sequence[int]) -> Comparison:
-    """Compare the stages of a chain with each other, and with a chain that fine-tunes from the start."""
+    """Compare the model after each stage of a chain with that before it."""
     first, second, third = (
         {**settings, "stage": name} for name in ("pre-training", "fine-tuning", "reinforcement")
     )
@@ -27,9 +26,8 @@ def stages(file: Path, settings: Settings, *, seeds: Sequence[int]) -> Compariso
         text=f"{tuning.devices} devices gossip over a lossy radio. For {pretraining.rounds} rounds they "
         f"predict each byte of worked sums with {pretraining.data.terms} terms. Then they learn sums of "
         f"{tuning.data.terms} terms: for {tuning.rounds} rounds from solutions, of which "
-        f"{tuning.data.shown:.0%} show their work, and for {grpo.rounds} rounds by GRPO. The chain without "
-        "pre-training spends those rounds on fine-tuning as well. All arms have the learning rates of the "
-        "example deepseek-r1.",
+        f"{tuning.data.shown:.0%} show their work, and for {grpo.rounds} rounds by GRPO. The learning "
+        "rates are those of the example deepseek-r1.",
         file=file,
         arms=(
             Arm(PRETRAINING, first),
@@ -37,8 +35,6 @@ def stages(file: Path, settings: Settings, *, seeds: Sequence[int]) -> Compariso
             Arm(BASE, {**second, "rounds": 1, "training.local_steps": 0}).after(PRETRAINING),
             Arm(TUNED, second).after(PRETRAINING),
             Arm(GRPO, third).after(TUNED),
-            Arm(PLAIN_TUNED, {**second, "rounds": pretraining.rounds + tuning.rounds}),
-            Arm(PLAIN_GRPO, third).after(PLAIN_TUNED),
         ),
         seeds=tuple(seeds),
         show=_show,
@@ -49,8 +45,8 @@ def _show(measured: Measured) -> Shown:
     def more_accurate(claim: str, arm: str, other: str) -> Verdict:
         return judge(claim, [Case("accuracy gained", measured.differences(arm, other, accuracy), low=0.0)])
 
-    arms = (BASE, TUNED, GRPO, PLAIN_TUNED, PLAIN_GRPO)
-    figure, [left, right] = panels(2, height=3.0)
+    arms = (BASE, TUNED, GRPO)
+    figure, [left, right] = panels(2, height=2.4)
     dress(left, "accuracy on test problems", "mean over devices, and 95 % interval", "")
     dress(right, "completion length", "bytes", "")
     bars(left, arms, measured.estimates(arms, accuracy))
@@ -69,7 +65,6 @@ def _show(measured: Measured) -> Shown:
         verdicts=(
             more_accurate("Supervised fine-tuning raises the accuracy of the pre-trained model", TUNED, BASE),
             more_accurate("GRPO raises it further", GRPO, TUNED),
-            more_accurate("The chain ends more accurate than one without pre-training", GRPO, PLAIN_GRPO),
         ),
     )
 
