@@ -21,7 +21,7 @@ def _quick() -> tuple[Comparison, ...]:
     short = {"rounds": 4, "training.warmup_steps": 10, "data.max_test_samples": 50}
     return (
         architecture(TEXT, short, learning_rates=(0.01,), seeds=fresh_seeds(3)),
-        stability(TEXT, {**SHORT_ROUNDS, "rounds": 10}, packet_losses=(0.5,), seeds=fresh_seeds(1)),
+        stability(TEXT, {**SHORT_ROUNDS, "rounds": 15}, packet_losses=(0.5,), seeds=fresh_seeds(1)),
         stages(STAGES, {"rounds": 4, "data.max_test_samples": 50}, seeds=fresh_seeds(2)),
     )
 

@@ -51,8 +51,9 @@ def _show(measured: Measured) -> Shown:
     dress(right, "completion length", "bytes", "")
     bars(left, arms, measured.estimates(arms, accuracy))
     bars(right, arms, measured.estimates(arms, _length))
-    left.set_xlim(0, 1)
+    left.set(xlim=(0, 1), ylim=(-0.5, len(arms) - 0.3))  # with room for the label of the mark
     mark(left, CHANCE, "chance")
+    right.set_ylim(left.get_ylim())
     columns: dict[str, Quantity] = {
         "accuracy": accuracy,
         "right form": lambda run: run.last("form"),
