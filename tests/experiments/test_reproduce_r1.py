@@ -31,7 +31,7 @@ def test_only_the_result_is_rewarded():
     ("scores", "length", "expected"),
     [
         ((0.3, 0.4, 0.9, 0.8, 0.7, 0.4, 0.8, 0.7), 11, [True, True, True, False, True]),
-        ((0.6, 0.8, 0.5, 0.7, 0.9, 0.4, 0.8, 0.9), 4, [False, False, False, True, False]),
+        ((0.6, 0.8, 0.5, 0.7, 0.9, 0.4, 0.8, 0.9), 5, [False, False, False, True, False]),
     ],
 )
 def test_verdicts(scores, length, expected):

@@ -41,6 +41,8 @@ COMMON: Settings = {
     "task.reward": "number",  # unlike `sums`, it gives nothing for the format
     "training.evaluate_every": 0,
 }
+LEAST_GAIN = 0.001
+"""Above 0, so that equal results do not count as a gain."""
 FORWARDS_PER_STEP = 3
 GRPO_RATES, DISTILLATION_RATES = (1e-4, 3e-5, 3e-4), (1.5e-3, 5e-4, 5e-3)
 """The first of each is used without a pilot."""
@@ -104,6 +106,7 @@ def gflop(measured: Measured, run: Run) -> float | None:
     cycles_per_sample, cpu_hz = experiment.device.cycles_per_sample, experiment.device.cpu_hz
     assert isinstance(cycles_per_sample, float)
     assert isinstance(cpu_hz, float)
+    assert summary.compute_air_s is not None
     samples = summary.devices * summary.compute_air_s * cpu_hz / cycles_per_sample
     flops = samples * run.history.started.flops_per_sample
     if run.arm == DISTILLED:  # the teacher completes each problem once, before the run counts anything
@@ -127,7 +130,7 @@ def computing_ratios(measured: Measured) -> list[float]:
 def _show(measured: Measured) -> Shown:
     def gains(claim: str, arm: str, other: str, quantity: Quantity = accuracy) -> Verdict:
         label = "accuracy gained" if quantity is accuracy else "bytes gained"
-        return judge(claim, [Case(label, measured.differences(arm, other, quantity), low=0)])
+        return judge(claim, [Case(label, measured.differences(arm, other, quantity), low=LEAST_GAIN)])
 
     columns: dict[str, Quantity] = {
         "accuracy": accuracy,
