@@ -162,14 +162,15 @@ def test_p_min_verdicts():
         return {"score_mean": 0.5 * (p > 0.2) + 0.01 * seed, "consensus_distance": 1e-3 / p**2}
 
     shown = comparison.show(measured(comparison, fake_summary))
-    assert outcomes(shown) == ["shows", "shows", "shows", "shows"]
+    assert outcomes(shown) == ["shows", "shows", "shows"]
+    assert "at p = 0.1, accuracy is lower than without losses by 0.5" in shown.notes[0]
     assert [row[4] == "no bound: below p_min" for row in shown.table.rows] == [False, False, True]
     far = measured(
         comparison, lambda arm, seed: fake_summary(arm, seed) | {"consensus_distance": 10.0 + seed}
     )
-    assert outcomes(comparison.show(far)) == ["does not show", "shows", "shows", "does not show"]
+    assert outcomes(comparison.show(far)) == ["does not show", "shows", "does not show"]
     harmless = measured(comparison, lambda arm, seed: fake_summary(arm, seed) | {"score_mean": 0.5})
-    assert outcomes(comparison.show(harmless))[2] == "does not show"
+    assert outcomes(comparison.show(harmless)) == ["shows"] * 3  # p_min is only sufficient
 
 
 def test_loss_threshold_verdicts():

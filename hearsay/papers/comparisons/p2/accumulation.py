@@ -6,7 +6,7 @@ from pathlib import Path
 import numpy as np
 
 import hearsay
-from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown
+from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown, written
 from hearsay.papers.comparisons.links import mixing_weights
 from hearsay.papers.comparisons.p2.scaling import SCORE, SLACK, proportional
 from hearsay.papers.comparisons.p2.success import training_of
@@ -64,6 +64,7 @@ def _show(measured: Measured) -> Shown:
         return Case(label, measured.ratios(arm, PLAIN, quantity), 1 - SLACK, 1 + SLACK)
 
     arms = [*SNRS_DB, *THRESHOLDS, COMPLETE]
+    by_graph = hearsay.estimate(measured.ratios(COMPLETE, PLAIN, _tolerance))
     figure, [left, right] = panels(2)
     dress(left, "error", "squared gradient norm, mean and 95 % interval", "")
     dress(right, "tolerable noise", "measured / predicted", "")
@@ -83,7 +84,10 @@ def _show(measured: Measured) -> Shown:
         ),
         notes=(
             "B3 is stated for the mean model. The error of the devices' own models also includes their "
-            "distance from it, which is the source of the bound's term in delta.",
+            "distance from it, which is the source of the bound's term in delta. It is never the smaller "
+            "one, so this test is stricter than the bound.",
+            f"Tightness: the factor on the right is {written(by_graph)} times as large on the complete graph "
+            "as on the ring. An upper bound need not be equally tight on both.",
         ),
         verdicts=(
             judge(
@@ -95,8 +99,8 @@ def _show(measured: Measured) -> Shown:
                 [as_predicted(f"{arm}, predicted / measured", arm, _tolerance) for arm in THRESHOLDS],
             ),
             judge(
-                f"The tolerable noise depends on the graph as predicted, {within}",
-                [as_predicted("complete over ring, measured / predicted", COMPLETE, _tolerance)],
+                "Noise within the limit (25) meets the target: the error is at most B3 in every arm",
+                [Case(f"{arm}, measured / B3", measured.values(arm, _share), high=1.0) for arm in arms],
             ),
         ),
     )
@@ -119,6 +123,10 @@ def _bound(run: Run) -> float:
     sending = float(np.mean(equally_likely_gains(radio.fade) >= radio.analog.gain_threshold))
     rate = consensus_rate(contraction(mixing_weights(run), sending))
     return _noise_power(run) * noise_gain(CONSTANTS, training_of(run.experiment), consensus_rate=rate)
+
+
+def _share(run: Run) -> float:
+    return error(run) / _bound(run)
 
 
 def _tolerance(run: Run) -> float:

@@ -1,4 +1,4 @@
-"""P2: communication complexity: how the rounds to a target grow with packet loss and with a sparser graph."""
+"""P2: communication complexity: whether the rounds of (20) suffice, and how the needed rounds grow."""
 
 from collections.abc import Mapping, Sequence
 from functools import partial
@@ -6,14 +6,19 @@ from itertools import product
 from math import ceil
 from pathlib import Path
 
+import numpy as np
+
 import hearsay
-from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown
-from hearsay.papers.comparisons.links import mixing_weights, snr_db_for
-from hearsay.papers.comparisons.p2.scaling import SCORE, SLACK, proportional
+from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown, written
+from hearsay.papers.comparisons.links import equal_weights, snr_db_for
+from hearsay.papers.comparisons.p2.contraction import ring_weights
+from hearsay.papers.comparisons.p2.scaling import SCORE, proportional
 from hearsay.papers.comparisons.p2.success import arm_name
-from hearsay.papers.curves import PALE, Curve, draw_curves, dress, legend, panels
-from hearsay.papers.verdicts import judge
+from hearsay.papers.curves import PALE, Curve, Floats, draw_curves, dress, legend, panels
+from hearsay.papers.verdicts import Case, judge
 from hearsay.settings import Settings
+from protocol.theory.constants import Constants
+from protocol.theory.gossip.communication import communication_complexity
 from protocol.theory.gossip.contraction import consensus_rate, contraction
 
 DECAY_ROUNDS = 8
@@ -24,10 +29,23 @@ DECAYING: Settings = {
 }
 ROUNDS: Mapping[str, float] = {"ring": 14, "torus": 8, "complete": 6}
 """Rounds of each graph that suffice at p = 1 for a target of 1; they grow as 1 / (p sqrt(target))."""
+WEIGHTS: Mapping[str, Floats] = {
+    "ring": ring_weights(8),
+    "torus": (np.kron(np.eye(2), 3 * ring_weights(4)) + np.kron(1 - np.eye(2), np.eye(4))) / 4,
+    "complete": equal_weights(8),
+}
+"""Mixing matrices of eight devices; the torus consists of two rings that are joined device by device."""
+EPS, GAP = 0.3, 0.78
+"""Target of (20), and the distance of the start from the minimum. The start has twice the target, and devices
+without links end at three times the target, so both descent and mixing are needed to meet it."""
+CONSTANTS = Constants(smoothness=1.5, gradient_variance=0.0, heterogeneity=1.2, initial_gap=0.55 * GAP**2)
+"""Upper bounds for the losses of p2-quadratic.toml."""
 
 
-def complexity(file: Path, *, successes: Sequence[float], target: float, seeds: Sequence[int]) -> Comparison:
-    """Compare the rounds to a target with (20) of docs/theory.md, over graphs and over p."""
+def complexity(
+    file: Path, *, successes: Sequence[float], promised_at: float, target: float, seeds: Sequence[int]
+) -> Comparison:
+    """Test (20) of docs/theory.md at p = promised_at, and count the rounds to a target over graphs and p."""
     base = hearsay.load_experiment(file)
     arms = tuple(
         Arm(
@@ -41,32 +59,49 @@ def complexity(file: Path, *, successes: Sequence[float], target: float, seeds: 
         )
         for graph, p in product(ROUNDS, successes)
     )
+    promised = tuple(_promised(base, graph, promised_at) for graph in ROUNDS)
     return Comparison(
         name="complexity",
         title="Communication complexity against packet loss and graph",
-        text=f"{base.devices} devices have quadratic losses with different minima, and exact gradients. The "
-        f"target is a squared gradient norm of {target:g} at the devices' own models. According to (20) and "
-        "(21) of docs/theory.md, the learning rate must be proportional to the consensus rate delta, so that "
-        "rounds and bits per link grow as 1 / delta. Here the learning rate is proportional to 1 / "
-        f"({DECAY_ROUNDS} + round), which passes through all rates without tuning. The prediction is then "
-        f"that {DECAY_ROUNDS} + rounds is proportional to 1 / delta. Only the exponent is tested, not the "
-        "constant.",
+        text=f"{base.devices} devices have quadratic losses with different minima, and exact gradients. For "
+        f"a target of {EPS:g}, (20) of docs/theory.md gives a learning rate and a number of rounds, "
+        "proportional to 1 / delta. It promises that the squared gradient norm, averaged over these rounds, "
+        "meets the target. One arm for each graph runs exactly that. The other arms show how tight the "
+        f"growth with 1 / delta is: they count the rounds to a squared gradient norm of {target:g}, at a "
+        f"learning rate proportional to 1 / ({DECAY_ROUNDS} + round), which passes through all rates without "
+        f"tuning. If the bound were tight, {DECAY_ROUNDS} + rounds would be proportional to 1 / delta.",
         file=file,
-        arms=arms,
+        arms=(*arms, *promised),
         seeds=tuple(seeds),
-        show=partial(_show, tuple(successes), target),
+        show=partial(_show, tuple(successes), target, [arm.name for arm in promised]),
     )
 
 
-def _show(successes: Sequence[float], target: float, measured: Measured) -> Shown:
-    slowness = {  # 1 / delta
-        arm_name(graph, p): 1 / consensus_rate(contraction(mixing_weights(run), p))
-        for graph, p in product(ROUNDS, successes)
-        for run in list(measured.of(arm_name(graph, p)).values())[:1]
-    }
+def _rate(graph: str, p: float) -> float:
+    return consensus_rate(contraction(WEIGHTS[graph], p))
+
+
+def _promised(base: hearsay.Experiment, graph: str, p: float) -> Arm:
+    """Return the arm with the learning rate and the rounds of (20)."""
+    links: Settings = {"graph.kind": graph, "radio.snr_db": snr_db_for(base, p)}
+    eta, rounds = communication_complexity(
+        CONSTANTS,
+        num_devices=base.devices,
+        num_local_steps=1,
+        consensus_rate=_rate(graph, p),
+        target=EPS,
+    )
+    return Arm(
+        f"{arm_name(graph, p)}, {rounds} rounds by (20)",
+        {**links, "data.gap": GAP, "training.learning_rate": round(eta, 6), "rounds": rounds},
+    )
+
+
+def _show(successes: Sequence[float], target: float, promised: Sequence[str], measured: Measured) -> Shown:
+    slowness = {arm_name(graph, p): 1 / _rate(graph, p) for graph, p in product(ROUNDS, successes)}
 
     def among(arms: Sequence[str]) -> dict[str, float]:
-        return {arm: slowness.get(arm, float("nan")) for arm in arms}
+        return {arm: slowness[arm] for arm in arms}
 
     def shifted(run: Run) -> float | None:
         found = _rounds_to(target, run)
@@ -94,31 +129,36 @@ def _show(successes: Sequence[float], target: float, measured: Measured) -> Show
         "rounds": partial(_rounds_to, target),
         "kB sent": partial(_kilobytes_to, target),
     }
-    within = f"with an exponent within {SLACK:g} of 1"
+    lines = {f"packet loss on the {graph} graph": x for graph, x in by_graph.items()}
+    lines |= {f"a sparser graph at p = {p:g}": x for p, x in by_success.items()}
+    exponents = (
+        f"{written(hearsay.estimate(proportional(name, measured, x, shifted).values))} for {name}"
+        for name, x in lines.items()
+    )
     return Shown(
         figure=figure,
         caption=f"Each graph has a point for p = {', '.join(f'{p:g}' for p in successes)}, from left to "
-        "right. The pale line has the predicted slope, and passes through the last point.",
+        "right. The pale line has the slope of the bound, and passes through the last point.",
         table=measured.table(slowness, columns),
         notes=(
-            "B2 is stated for the mean model, which here does not depend on the links. Its term in delta "
-            "comes from the distance of the devices from that mean, and this distance decides when their own "
-            "models meet the target.",
+            "B2 is stated for the mean model, which here does not depend on the links. All gradients are "
+            "therefore measured at the devices' own models. The proof of B2 bounds their distance from the "
+            "mean model, and with exact gradients (20) leaves room for it.",
+            f"Tightness: the exponent of 1 / delta is {', '.join(exponents)}. An exponent above 1 does not "
+            "violate an upper bound: it means that the bound is looser for good links than for poor ones.",
         ),
         verdicts=(
-            *(
-                judge(
-                    f"With packet loss, the rounds on the {graph} graph grow as 1 / delta, {within}",
-                    [proportional("exponent", measured, x, shifted)],
-                )
-                for graph, x in by_graph.items()
-            ),
             judge(
-                f"With a sparser graph, the rounds grow as 1 / delta, {within}",
-                [proportional(f"exponent at p = {p:g}", measured, x, shifted) for p, x in by_success.items()],
+                "The learning rate and the rounds of (20) meet the target on every graph",
+                [Case(arm, measured.values(arm, mean_gradient), high=EPS) for arm in promised],
             ),
         ),
     )
+
+
+def mean_gradient(run: Run) -> float:
+    """Return the squared gradient norm at the devices' own models, mean over devices and rounds."""
+    return float(run.rounds[SCORE].mean())
 
 
 def _rounds_to(target: float, run: Run) -> int | None:

@@ -67,7 +67,7 @@ def measured_contraction(file: Path, *, successes: Sequence[float], seeds: Seque
 
 
 def _show(successes: Sequence[float], measured: Measured) -> Shown:
-    weights = dict(zip(GRAPHS, (equal_weights(NUM_DEVICES), _ring_weights(NUM_DEVICES)), strict=True))
+    weights = dict(zip(GRAPHS, (equal_weights(NUM_DEVICES), ring_weights(NUM_DEVICES)), strict=True))
     ratios = {
         (graph, p): measured.paired(
             arm_name(graph, p), APART, consensus_distance, lambda after, before: (after / before) ** 2
@@ -112,7 +112,7 @@ def _show(successes: Sequence[float], measured: Measured) -> Shown:
     )
 
 
-def _ring_weights(num_devices: int) -> Floats:
+def ring_weights(num_devices: int) -> Floats:
     """Return the mixing matrix of a ring: each device takes the mean of itself and its neighbours."""
     own = np.eye(num_devices)
     return (own + np.roll(own, 1, axis=0) + np.roll(own, -1, axis=0)) / 3

@@ -7,6 +7,7 @@ from hearsay.papers.comparisons.p2.bounds import gradients_against_bounds
 from hearsay.papers.comparisons.p2.complexity import complexity
 from hearsay.papers.comparisons.p2.contraction import measured_contraction
 from hearsay.papers.comparisons.p2.loss_threshold import loss_threshold
+from hearsay.papers.comparisons.p2.schemes import digital_against_analog
 from hearsay.papers.comparisons.p2.split import local_steps_at_equal_joules
 from hearsay.papers.comparisons.p2.success import SUCCESSES, accuracy_over_success
 from hearsay.papers.paper import Paper
@@ -18,22 +19,46 @@ SOFTMAX = experiment_file("p2-digits-softmax")
 JOULES = experiment_file("p2-digits-joules")
 SEEDS = (1, 2, 3, 4, 5)
 THREE = SEEDS[:3]
+AROUND_P_MIN = tuple(sorted((*SUCCESSES, 0.4), reverse=True))
+"""p_min is 0.39, and a sufficient condition is nearest to failing at its limit."""
 FEW_SUCCESSES = (1.0, 0.9, 0.7, 0.5, 0.1)
 FEWER_SUCCESSES = (1.0, 0.7, 0.1)
 REGRESSION: Settings = {"model.kind": "mlp", "model.hidden": [], "codec.packet_bytes": 56}
 """Softmax regression, with packets that it fills completely, so that all have the same loss probability."""
+FOUR_DEVICES: Settings = {
+    "devices": 4,
+    "rounds": 24,
+    "data.dirichlet_alpha": 0.3,
+    "training.local_steps": 4,
+    "training.schedule": "linear",  # so that the last steps add little noise to the accuracy
+}
+"""The size at which both schemes are tuned at each SNR."""
+FEW_IMAGES: Settings = {**FOUR_DEVICES, "data.max_samples": 4000, "data.max_test_samples": 1000}
+SMALL_CNN: Settings = {**FEW_IMAGES, "model.channels": [4, 8], "training.batch_size": 16}
+SMALL_VIT: Settings = {
+    **FEW_IMAGES,
+    "model.width": 32,
+    "model.depth": 1,
+    "data.dirichlet_alpha": 1.0,
+    "training.local_steps": 6,
+    "training.learning_rate": 0.003,
+}
+SNRS_DB = (0, 10, 20)
 
 
 def _quick() -> tuple[Comparison, ...]:
     digits = experiment_file("p2-digits")
     return (
-        complexity(QUADRATIC, successes=(0.8, 0.4), target=0.04, seeds=fresh_seeds(3)),
+        complexity(QUADRATIC, successes=(0.8, 0.4), promised_at=0.8, target=0.04, seeds=fresh_seeds(3)),
         accumulation(QUADRATIC, rounds=100, seeds=fresh_seeds(3)),
         measured_contraction(SOFTMAX, successes=FEWER_SUCCESSES, seeds=SEEDS),
         accuracy_over_success(SOFTMAX, successes=FEWER_SUCCESSES, seeds=THREE),
         gradients_against_bounds(SOFTMAX, successes=(1.0, 0.5), snrs_db=(0, 20), seeds=THREE),
         loss_threshold(digits, {"CNN": {}}, successes=FEWER_SUCCESSES, seeds=THREE),
         analog_over_snr(digits, {**REGRESSION, "rounds": 40}, snrs_db=(10, 20), seeds=THREE),
+        digital_against_analog(
+            digits, FOUR_DEVICES, num_parameters=3866, snrs_db=(0, 20), seeds=fresh_seeds(3), has_pilot=False
+        ),
         local_steps_at_equal_joules(JOULES, local_steps=(1, 5, 20, 200), practical_rate=0.5, seeds=THREE),
     )
 
@@ -41,15 +66,17 @@ def _quick() -> tuple[Comparison, ...]:
 def _full() -> tuple[Comparison, ...]:
     cnn, vit = experiment_file("p2-fashion-mnist"), experiment_file("p2-cifar10")
     return (
-        complexity(QUADRATIC, successes=(0.8, 0.4, 0.2), target=0.01, seeds=fresh_seeds(5)),
+        complexity(QUADRATIC, successes=(0.8, 0.4, 0.2), promised_at=0.8, target=0.01, seeds=fresh_seeds(5)),
         accumulation(QUADRATIC, rounds=300, seeds=fresh_seeds(5)),
         measured_contraction(SOFTMAX, successes=SUCCESSES, seeds=tuple(range(1, 9))),
-        accuracy_over_success(SOFTMAX, successes=SUCCESSES, seeds=SEEDS),
+        accuracy_over_success(SOFTMAX, successes=AROUND_P_MIN, seeds=SEEDS),
         gradients_against_bounds(SOFTMAX, successes=(1.0, 0.7, 0.5), snrs_db=(0, 10, 20), seeds=SEEDS),
         loss_threshold(cnn, {"CNN": {}}, successes=FEW_SUCCESSES, seeds=SEEDS),
         loss_threshold(vit, {"ViT": {}}, successes=FEWER_SUCCESSES, seeds=THREE),
         analog_over_snr(cnn, {}, snrs_db=(10, 15, 25), seeds=THREE),
         analog_over_snr(vit, {"codec.packet_bytes": 1024}, snrs_db=(10, 25), seeds=THREE),
+        digital_against_analog(cnn, SMALL_CNN, num_parameters=16_050, snrs_db=SNRS_DB, seeds=fresh_seeds(4)),
+        digital_against_analog(vit, SMALL_VIT, num_parameters=19_786, snrs_db=SNRS_DB, seeds=fresh_seeds(4)),
         local_steps_at_equal_joules(
             JOULES,
             local_steps=(1, 2, 5, 10, 20, 60, 200),
@@ -78,8 +105,9 @@ PAPER = Paper(
     "project (docs/theory.md); they are not the authors' theorems or settings. No number on this page "
     "comes from the paper or is compared with one from it.",
     scale="Reduced to what two cores can run: 40 rounds, 2,000 test images, three to five seeds in "
-    "comparisons of accuracy, and for CIFAR-10 a vision transformer of 114,122 parameters. Accuracies are "
-    "those of early training, below what these data sets allow; the result is how the arms compare.",
+    "comparisons of accuracy, and for CIFAR-10 a vision transformer of 114,122 parameters. Digital "
+    "against analog has four devices, 24 rounds and smaller models. Accuracies are those of early "
+    "training, below what these data sets allow; the result is how the arms compare.",
     quick=_quick,
     full=_full,
 )

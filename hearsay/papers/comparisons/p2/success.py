@@ -7,7 +7,7 @@ sets the SNR of all links to the value that gives this p.
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from math import inf, sqrt
+from math import sqrt
 from pathlib import Path
 
 from matplotlib.axes import Axes
@@ -124,13 +124,6 @@ def _show_success(
                 losses_of_accuracy(measured, "", [p for p in promised if p < 1]),
             ),
             judge(
-                f"Below p_min, accuracy is lower by more than {TOLERANCE:g}",
-                [
-                    replace(case, low=TOLERANCE, high=inf)
-                    for case in losses_of_accuracy(measured, "", [p for p in successes if p not in promised])
-                ],
-            ),
-            judge(
                 "With more losses the consensus distance is larger: at p = "
                 f"{min(successes):g} at least twice that at p = {most_with_losses(successes):g}",
                 [
@@ -146,7 +139,14 @@ def _show_success(
                 ],
             ),
         ),
-        notes=(_target_note(base, constants, training, weights),),
+        notes=(
+            *(
+                f"Tightness: below p_min, at {case.label}, accuracy is lower than without losses by "
+                f"{written(hearsay.estimate(case.values))}. The condition is sufficient, not necessary."
+                for case in losses_of_accuracy(measured, "", [p for p in successes if p not in promised])
+            ),
+            _target_note(base, constants, training, weights),
+        ),
     )
 
 

@@ -1,0 +1,134 @@
+"""The second paper: equal resources of both schemes, and verdicts on upper bounds."""
+
+import runpy
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import hearsay
+from coordinator.network.network import lay_out
+from hearsay.papers.comparison import EXPERIMENTS, Measured, Run
+from hearsay.papers.comparisons.p2 import accumulation, complexity, schemes
+from hearsay.papers.comparisons.p2.paper import FOUR_DEVICES, QUADRATIC
+from hearsay.papers.comparisons.p2.scaling import SCORE
+from hearsay.papers.pilot import pilot_of
+from protocol.link.access.medium_access import plan_turns
+from protocol.link.channel import frame_layout
+from tests.support.fake_runs import experiments_of, fake_run, summary
+
+NUM_PARAMETERS = 3866
+
+
+def both_schemes(**options):
+    usual = {"num_parameters": NUM_PARAMETERS, "snrs_db": (0, 20), "seeds": (1, 2), "has_pilot": False}
+    return schemes.digital_against_analog(EXPERIMENTS / "p2-digits.toml", FOUR_DEVICES, **(usual | options))
+
+
+def fake_runs(comparison, changes=lambda arm: {}):
+    return [
+        fake_run(arm, Path("nowhere"), one, summary(**changes(arm)))
+        for (arm, _), one in experiments_of(comparison).items()
+    ]
+
+
+def outcomes(comparison, runs):
+    return [verdict.outcome for verdict in comparison.show(Measured(tuple(runs))).verdicts]
+
+
+def test_all_candidates_have_the_same_airtime_and_local_steps():
+    candidates = experiments_of(pilot_of(both_schemes(snrs_db=tuple(schemes.CODECS), has_pilot=True)))
+    airtimes_s = []
+    for one in candidates.values():
+        turns = plan_turns(
+            one, frame_layout(one, NUM_PARAMETERS), num_colours=4, max_degree=2, slowest="bpsk"
+        )
+        airtimes_s.append(one.rounds * turns.superframe_s)
+    assert max(airtimes_s) / min(airtimes_s) < 1.001  # rates have four decimals
+    assert len({one.rounds * one.training.local_steps for one in candidates.values()}) == 1
+    assert {one.radio.kind for one in candidates.values()} == {"digital", "analog"}
+
+
+@pytest.mark.processes
+def test_ledgers_of_both_schemes_agree(tmp_path):
+    comparison = both_schemes(snrs_db=(20,))
+    small = {"data.max_samples": 200, "training.batch_size": 4}
+    digital, analog = (
+        Run(
+            arm.name,
+            hearsay.run(
+                comparison.file, {**arm.settings, **small}, out=tmp_path / f"{k}", progress=False
+            ).folder,
+        )
+        for k, arm in enumerate(comparison.arms[len(schemes.REFERENCES) :])
+    )
+    assert digital.summary.num_parameters == NUM_PARAMETERS
+    for name, resource in schemes.RESOURCES.items():
+        assert resource(analog) == pytest.approx(resource(digital), rel=schemes.SLACK), name
+
+
+@pytest.mark.parametrize(
+    ("fault", "expected"),
+    [
+        ({}, ["shows", "shows"]),
+        ({"joules_tx": 1.3}, ["does not show", "shows"]),
+        ({"devices_diverged": {0: 3}}, ["shows", "does not show"]),
+    ],
+)
+def test_verdicts_on_both_schemes(fault, expected):
+    def changes(arm):
+        usual = {"air_s": 9.0, "joules_tx": 1.0, "joules": 3.0, "score_mean": 0.6}
+        special = {"analog, 0 dB": {"score_mean": 0.7}, "analog, 20 dB": {"score_mean": 0.5, **fault}}
+        return usual | special.get(arm, {})
+
+    comparison = both_schemes()
+    assert outcomes(comparison, fake_runs(comparison, changes)) == [*expected, "shows", "does not show"]
+
+
+@pytest.mark.parametrize("graph", complexity.WEIGHTS)
+def test_weights_in_the_rounds_of_the_bound(graph):
+    network = lay_out(hearsay.load_experiment(QUADRATIC, {"graph.kind": graph}))
+    np.testing.assert_allclose(complexity.WEIGHTS[graph], network.weights.toarray(), atol=1e-12)
+
+
+@pytest.mark.parametrize("seed", range(201, 206))
+def test_constants_hold_and_the_target_needs_descent_and_mixing(seed):
+    data = runpy.run_path(str(EXPERIMENTS / "quadratics.py"))["losses"](seed, 8, 1.0, complexity.GAP)
+    a, minima, constants = data.x[0], data.y, complexity.CONSTANTS
+    away = len(a) ** -0.5 - minima.mean(axis=0)
+    heterogeneity = np.square(a * (minima - minima.mean(axis=0))).sum(axis=1).mean()
+    assert a.max() <= constants.smoothness
+    assert (a * away**2).sum() / 2 <= constants.initial_gap
+    assert 2.5 * complexity.EPS < heterogeneity <= constants.heterogeneity  # where isolated devices end
+    assert np.square(a * away).sum() > 1.9 * complexity.EPS
+
+
+def with_scores(runs, scores):
+    for run in runs:
+        values = scores(run)
+        run.rounds = pd.DataFrame({"round": range(len(values)), SCORE: values, "bytes_sent": 1})
+    return runs
+
+
+@pytest.mark.parametrize(("first", "expected"), [(0.55, "shows"), (0.65, "does not show")])
+def test_complexity_is_judged_by_the_mean_over_the_rounds(first, expected):
+    """All arms need equally many rounds, so the exponent is 0, which no upper bound forbids."""
+    comparison = complexity.complexity(
+        QUADRATIC, successes=(0.8, 0.4), promised_at=0.8, target=0.01, seeds=(1, 2)
+    )
+    runs = with_scores(fake_runs(comparison), lambda run: [first if "torus" in run.arm else 0.1, 0.0])
+    assert outcomes(comparison, runs) == [expected]
+
+
+@pytest.mark.parametrize(("share", "expected"), [(0.01, "shows"), (1.1, "does not show")])
+def test_accumulated_error_is_judged_against_its_bound(monkeypatch, share, expected):
+    comparison = accumulation.accumulation(QUADRATIC, rounds=2, seeds=(1, 2))
+    monkeypatch.setattr(
+        accumulation, "mixing_weights", lambda run: complexity.WEIGHTS[run.experiment.graph.kind]
+    )
+
+    def scores(run):
+        return [0.0, accumulation._bound(run) * (share if run.arm == accumulation.COMPLETE else 0.5)]
+
+    assert outcomes(comparison, with_scores(fake_runs(comparison), scores)) == ["shows", "shows", expected]
