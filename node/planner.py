@@ -160,7 +160,8 @@ class Planner:
             self._loss = received.loss
         self._mean_before = self._mean
         self._mean = 1 / received.inverse_local_steps if received.inverse_local_steps else 0.0
-        self.leave_reason = self.leave_reason or self._why_cut()
+        cut = self._why_cut()  # must not be hidden by the end that the devices chose
+        self.leave_reason = cut if cut and self._fit else self.leave_reason or cut
 
     def can_continue_after(self, round_: int, exchange_max_energy_j: float) -> bool:
         """Say, before the exchange of a round, whether the budgets also cover the exchanges that follow.

@@ -26,7 +26,7 @@ def test_a_run_says_if_most_of_its_budget_is_unspent(simulated, settings):
     summary = SimpleNamespace(**simulated(*ADAPTIVE, *settings).summary)
     share = summary.joules / (JOULES * summary.devices)
     found = [one for one in summary.warnings if "of their budgets" in one]
-    assert (share < 0.5) == bool(found) == bool(settings)
+    assert (share < 0.75) == bool(found) == bool(settings)
     assert all(f"only {100 * share:.0f} %" in one and '"fitted"' in one for one in found)
 
 

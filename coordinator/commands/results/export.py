@@ -15,7 +15,9 @@ def export(
     form: Annotated[
         str,
         typer.Option(
-            "--format", metavar="csv|parquet", help="Format of the tables. Parquet needs the extra `parquet`."
+            "--format",
+            metavar="csv|parquet",
+            help="Format of the tables. Parquet needs the extra `node` or `parquet`.",
         ),
     ] = "csv",
     out: Annotated[

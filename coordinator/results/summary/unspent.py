@@ -9,6 +9,8 @@ from protocol.radio.hardware import fleet
 from protocol.theory.caps import Budget
 
 MIN_SHARE = 0.5
+MIN_SHARE_WITH_CONSTANTS = 0.75
+"""Reserves explain a part of what is unspent, but with constants the bound is the likelier cause."""
 
 
 def unspent_budgets_of_run(run: History, experiment: Experiment) -> tuple[str, ...]:
@@ -26,7 +28,8 @@ def unspent_budgets(experiment: Experiment, spent: dict[int, tuple[float, float]
     shares = [
         budgets[device].share_spent(*own) for device, own in spent.items() if budgets[device] != Budget()
     ]
-    if not experiment.training.is_adaptive or not shares or fmean(shares) >= MIN_SHARE:
+    least = MIN_SHARE if experiment.theory.constants is None else MIN_SHARE_WITH_CONSTANTS
+    if not experiment.training.is_adaptive or not shares or fmean(shares) >= least:
         return ()
     if experiment.theory.constants is None:
         why = "since they reserve the worst case of each exchange, or some left early; try fewer rounds"

@@ -107,6 +107,13 @@ def test_rounds_allow_for_the_reserve_of_many_retransmissions():
     assert all(reports[0].cost.compute_air_s > 0.01 for reports in run.reports.values())
 
 
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_idling_for_stragglers_does_not_cost_the_final_average(seed):
+    device = {"idle_power_w": 0.05, "cpu_hz": {"low": 5e8, "high": 2e9}}
+    run = rehearse(fitted(seed=seed, device=device, budget={"joules": 0.1}))
+    assert not any(reports[-1].averaged.broken for reports in run.reports.values())
+
+
 def test_non_iid_data_get_more_rounds():
     def rounds(**data):
         return rehearse(fitted(data=SMALL["data"] | data)).rounds(0)
