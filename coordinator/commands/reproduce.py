@@ -23,8 +23,7 @@ def reproduce(
         bool,
         typer.Option(
             "--quick",
-            help="Use small data, short training and few seeds: under five minutes on two cores, not up to "
-            "two hours.",
+            help="Use small data, short training and few seeds: minutes on two cores, not hours.",
         ),
     ] = False,
     out: Annotated[
@@ -49,8 +48,7 @@ def reproduce(
 
     Writes index.html, which is self-contained, and page.md with separate figures. A claim is supported if its
     95 % confidence interval over seeds lies inside the claimed range, contradicted if it lies outside, and
-    otherwise inconclusive. The report says "shows", "does not show" and "not decided". The exit code depends
-    only on failed runs.
+    otherwise inconclusive. The exit code depends only on failed runs.
 
     Example: hearsay reproduce p1 --quick
     """

@@ -9,7 +9,7 @@ import hearsay
 
 ERROR = 0.05
 """Probability that a verdict is wrong by chance."""
-Outcome: TypeAlias = Literal["shows", "does not show", "not decided"]
+Outcome: TypeAlias = Literal["supported", "contradicted", "inconclusive"]
 
 
 @dataclass(frozen=True)
@@ -41,19 +41,19 @@ class _Found(NamedTuple):
 def judge(claim: str, cases: Sequence[Case]) -> Verdict:
     """Test whether the mean of every case is in its range.
 
-    The claim shows if all intervals lie in their ranges, and does not show if one lies completely outside.
+    The claim is supported if all intervals lie in their ranges, and contradicted if one lies outside.
     With m cases each interval has a confidence of 1 - 0.05 / m, so that all hold together with 95 %
     (Bonferroni). The finding names the case that is nearest to an end of its range, or furthest beyond.
     """
     if not cases:
-        return Verdict(claim, "not decided", "nothing was measured")
+        return Verdict(claim, "inconclusive", "nothing was measured")
     confidence = 1 - ERROR / len(cases)
     found = [_judge_case(case, confidence) for case in cases]
     outcomes = {one.outcome for one in found}
     worst = max(found, key=lambda one: one.excess)
-    outcome: Outcome = "shows" if outcomes == {"shows"} else "not decided"
-    if "does not show" in outcomes:
-        outcome = "does not show"
+    outcome: Outcome = "supported" if outcomes == {"supported"} else "inconclusive"
+    if "contradicted" in outcomes:
+        outcome = "contradicted"
         worst = max((one for one in found if one.outcome == outcome), key=lambda one: one.excess)
     return Verdict(
         claim, outcome, worst.finding + (f"; the worst of {len(cases)} cases" if len(cases) > 1 else "")
@@ -63,8 +63,8 @@ def judge(claim: str, cases: Sequence[Case]) -> Verdict:
 def judge_count(claim: str, found: Sequence[int], *, noun: str) -> Verdict:
     """Test a claim that something never happens, from the number of times that it did in each run."""
     if not found:
-        return Verdict(claim, "not decided", "no run was finished")
-    outcome: Outcome = "does not show" if sum(found) else "shows"
+        return Verdict(claim, "inconclusive", "no run was finished")
+    outcome: Outcome = "contradicted" if sum(found) else "supported"
     return Verdict(claim, outcome, f"{count(sum(found), noun)} in {count(len(found), 'run')}")
 
 
@@ -78,12 +78,14 @@ def _judge_case(case: Case, confidence: float) -> _Found:
     mean = hearsay.estimate(case.values, confidence=confidence)
     if mean is None or mean.half_width is None:
         what = "no finished run" if mean is None else "one run, but an interval needs two"
-        return _Found("not decided", inf, f"{label}{what}")
+        return _Found("inconclusive", inf, f"{label}{what}")
     if not isfinite(mean.mean):
-        return _Found("not decided", inf, f"{label}a value is not finite")
+        return _Found("inconclusive", inf, f"{label}a value is not finite")
     width = mean.half_width
     out = max(case.low - mean.mean, mean.mean - case.high)
-    outcome: Outcome = "shows" if out + width <= 0 else "does not show" if out - width > 0 else "not decided"
+    outcome: Outcome = (
+        "supported" if out + width <= 0 else "contradicted" if out - width > 0 else "inconclusive"
+    )
     finding = f"{label}{mean}, claimed {_range(case)} (n = {mean.n})"
     return _Found(outcome, out / width if width else out * inf if out else 0.0, finding)
 

@@ -128,7 +128,11 @@ def test_snr_of_the_arms():
 
 @pytest.mark.parametrize(
     ("error", "expected"),
-    [(1.0, ["shows", "shows"]), (1.3, ["does not show", "shows"]), (0.7, ["does not show", "shows"])],
+    [
+        (1.0, ["supported", "supported"]),
+        (1.3, ["contradicted", "supported"]),
+        (0.7, ["contradicted", "supported"]),
+    ],
 )
 def test_contraction_verdicts(error, expected):
     successes = (0.9, 0.5)
@@ -151,7 +155,7 @@ def test_contraction_verdicts(error, expected):
 def test_contraction_verdict_of_a_slow_ring():
     comparison = measured_contraction(SOFTMAX, successes=(0.5,), seeds=(1, 2))
     shown = comparison.show(measured(comparison, lambda arm, seed: {"consensus_distance": float(seed)}))
-    assert outcomes(shown)[1] == "does not show"  # the distance was not reduced
+    assert outcomes(shown)[1] == "contradicted"  # the distance was not reduced
 
 
 def test_p_min_verdicts():
@@ -162,15 +166,15 @@ def test_p_min_verdicts():
         return {"score_mean": 0.5 * (p > 0.2) + 0.01 * seed, "consensus_distance": 1e-3 / p**2}
 
     shown = comparison.show(measured(comparison, fake_summary))
-    assert outcomes(shown) == ["shows", "shows", "shows"]
+    assert outcomes(shown) == ["supported", "supported", "supported"]
     assert "at p = 0.1, accuracy is lower than without losses by 0.5" in shown.notes[0]
     assert [row[4] == "no bound: below p_min" for row in shown.table.rows] == [False, False, True]
     far = measured(
         comparison, lambda arm, seed: fake_summary(arm, seed) | {"consensus_distance": 10.0 + seed}
     )
-    assert outcomes(comparison.show(far)) == ["does not show", "shows", "does not show"]
+    assert outcomes(comparison.show(far)) == ["contradicted", "supported", "contradicted"]
     harmless = measured(comparison, lambda arm, seed: fake_summary(arm, seed) | {"score_mean": 0.5})
-    assert outcomes(comparison.show(harmless)) == ["shows"] * 3  # p_min is only sufficient
+    assert outcomes(comparison.show(harmless)) == ["supported"] * 3  # p_min is only sufficient
 
 
 def test_loss_threshold_verdicts():
@@ -188,10 +192,10 @@ def test_loss_threshold_verdicts():
         "regression: the loss threshold is p = 0.7.",
         "CNN: the loss threshold is p = 0.5.",
     )
-    assert outcomes(shown) == ["shows"] * 4
+    assert outcomes(shown) == ["supported"] * 4
     assert "the bound gives no p_min" in comparison.text
     flat = measured(comparison, lambda arm, seed: {"score_mean": 0.9})
-    assert outcomes(comparison.show(flat)) == ["shows", "does not show"] * 2
+    assert outcomes(comparison.show(flat)) == ["supported", "contradicted"] * 2
 
 
 def test_analog_payload_verdicts():
@@ -204,12 +208,16 @@ def test_analog_payload_verdicts():
             "consensus_distance": seed * (4.0 if worse else 1.0),
         }
 
-    assert outcomes(comparison.show(measured(comparison, fake_summary))) == ["shows", "shows", "shows"]
+    assert outcomes(comparison.show(measured(comparison, fake_summary))) == [
+        "supported",
+        "supported",
+        "supported",
+    ]
     further = measured(
         comparison,
         lambda arm, seed: {"score_mean": 0.5, "consensus_distance": 1.0 + arm.startswith("differences")},
     )
-    assert outcomes(comparison.show(further)) == ["shows", "does not show", "shows"]
+    assert outcomes(comparison.show(further)) == ["supported", "contradicted", "supported"]
 
 
 # The page
@@ -228,7 +236,10 @@ def make_shown():
         figure=figure,
         caption="A figure.",
         table=Table(("x", "y"), [("1", "a | b < c")]),
-        verdicts=(Verdict("It holds", "shows", "1 ± 0"), Verdict("So does this", "does not show", "2 ± 0")),
+        verdicts=(
+            Verdict("It holds", "supported", "1 ± 0"),
+            Verdict("So does this", "contradicted", "2 ± 0"),
+        ),
         notes=("A note.",),
     )
 
@@ -261,7 +272,7 @@ def test_page_contents(tmp_path):
         assert "hearsay reproduce p2 --quick" in text
         assert "arXiv 2308.06496" in text
         assert "4 of 4 runs finished; this call took 12 s of wall-clock time, with 2 runs at a time" in text
-        assert text.count("does not show") >= 3
+        assert text.count("contradicted") >= 3
         assert "b: --set rounds=3" in text
         assert "learning_rate = 0.0065" in text
         assert "seeds 1, 2" in text
@@ -314,15 +325,15 @@ def test_html_and_markdown_blocks(tmp_path):
         Bullets(("x", "y")),
         Picture(figure, "caption"),
         Details("more", "a < b"),
-        Table(("h",), [("not decided",)]),
+        Table(("h",), [("inconclusive",)]),
     ]
     html, markdown = to_html(blocks), to_markdown(blocks)
     assert "<title>T &amp; U</title>" in html
     assert "<p><strong>bold</strong> <code>code</code> &lt;b&gt;</p>" in html
     assert "<pre>a &lt; b</pre>" in html
-    assert '<td class="undecided">not decided</td>' in html
+    assert '<td class="undecided">inconclusive</td>' in html
     assert "# T & U\n\n**bold** `code` <b>\n\n- x\n- y\n\n![caption](f.png)" in markdown
-    assert "```\na < b\n```\n\n| h |\n| --- |\n| not decided |\n" in markdown
+    assert "```\na < b\n```\n\n| h |\n| --- |\n| inconclusive |\n" in markdown
 
 
 # The folder of a page

@@ -71,9 +71,9 @@ def fake_runs(tmp_path, comparison, fake_reports):
 @pytest.mark.parametrize(
     ("adaptive", "alone", "better_end", "expected"),
     [
-        (0.85, 0.3, "all until the first has to leave", "does not show"),
-        (0.95, 0.3, "all until the first has to leave", "shows"),
-        (0.92, 0.96, "each until its own budget is spent", "does not show"),
+        (0.85, 0.3, "all until the first has to leave", "contradicted"),
+        (0.95, 0.3, "all until the first has to leave", "supported"),
+        (0.92, 0.96, "each until its own budget is spent", "contradicted"),
     ],
 )
 def test_better_end_of_fixed_local_steps(tmp_path, adaptive, alone, better_end, expected):
@@ -101,7 +101,7 @@ def test_exceeded_budget(tmp_path):
         return ([make_report(d, 0, run_id="r", accuracy=0.5, cost=spent[d]) for d in range(10)],)
 
     *_, kept = comparison.show(fake_runs(tmp_path, comparison, fake_reports)).verdicts
-    assert (kept.outcome, kept.finding) == ("does not show", "2 violated budgets in 2 runs")
+    assert (kept.outcome, kept.finding) == ("contradicted", "2 violated budgets in 2 runs")
 
 
 def test_verdict_for_each_kind_of_budget(tmp_path):
@@ -119,7 +119,7 @@ def test_verdict_for_each_kind_of_budget(tmp_path):
         return (ends([(2, 0.5 + gain + noise)] * 10),)
 
     verdicts = comparison.show(fake_runs(tmp_path, comparison, fake_reports)).verdicts
-    assert [one.outcome for one in verdicts] == ["shows", "does not show", "not decided", "shows"]
+    assert [one.outcome for one in verdicts] == ["supported", "contradicted", "inconclusive", "supported"]
 
 
 def test_accuracy_at_an_energy(tmp_path):
@@ -155,7 +155,7 @@ def sums(experiment, norms_sq):
     ]
 
 
-@pytest.mark.parametrize(("factor", "expected"), [(0.5, "shows"), (1.5, "does not show")])
+@pytest.mark.parametrize(("factor", "expected"), [(0.5, "supported"), (1.5, "contradicted")])
 def test_gradient_verdicts(tmp_path, factor, expected):
     comparison = gradients_against_bounds(SOFTMAX, successes=(1.0,), snrs_db=(10.0,), seeds=SEEDS)
     # By hand from (15) and (24) of docs/theory.md: L = 6.5, sigma^2 = 0.4, zeta^2 = 3, Delta = 2.4,

@@ -71,9 +71,9 @@ def test_ledgers_of_both_schemes_agree(tmp_path):
 @pytest.mark.parametrize(
     ("fault", "expected"),
     [
-        ({}, ["shows", "shows"]),
-        ({"joules_tx": 1.3}, ["does not show", "shows"]),
-        ({"devices_diverged": {0: 3}}, ["shows", "does not show"]),
+        ({}, ["supported", "supported"]),
+        ({"joules_tx": 1.3}, ["contradicted", "supported"]),
+        ({"devices_diverged": {0: 3}}, ["supported", "contradicted"]),
     ],
 )
 def test_verdicts_on_both_schemes(fault, expected):
@@ -83,7 +83,7 @@ def test_verdicts_on_both_schemes(fault, expected):
         return usual | special.get(arm, {})
 
     comparison = both_schemes()
-    assert outcomes(comparison, fake_runs(comparison, changes)) == [*expected, "shows", "does not show"]
+    assert outcomes(comparison, fake_runs(comparison, changes)) == [*expected, "supported", "contradicted"]
 
 
 @pytest.mark.parametrize("graph", complexity.WEIGHTS)
@@ -111,7 +111,7 @@ def with_scores(runs, scores):
     return runs
 
 
-@pytest.mark.parametrize(("first", "expected"), [(0.55, "shows"), (0.65, "does not show")])
+@pytest.mark.parametrize(("first", "expected"), [(0.55, "supported"), (0.65, "contradicted")])
 def test_complexity_is_judged_by_the_mean_over_the_rounds(first, expected):
     """All arms need equally many rounds, so the exponent is 0, which no upper bound forbids."""
     comparison = complexity.complexity(
@@ -121,7 +121,7 @@ def test_complexity_is_judged_by_the_mean_over_the_rounds(first, expected):
     assert outcomes(comparison, runs) == [expected]
 
 
-@pytest.mark.parametrize(("share", "expected"), [(0.01, "shows"), (1.1, "does not show")])
+@pytest.mark.parametrize(("share", "expected"), [(0.01, "supported"), (1.1, "contradicted")])
 def test_accumulated_error_is_judged_against_its_bound(monkeypatch, share, expected):
     comparison = accumulation.accumulation(QUADRATIC, rounds=2, seeds=(1, 2))
     monkeypatch.setattr(
@@ -131,4 +131,8 @@ def test_accumulated_error_is_judged_against_its_bound(monkeypatch, share, expec
     def scores(run):
         return [0.0, accumulation._bound(run) * (share if run.arm == accumulation.COMPLETE else 0.5)]
 
-    assert outcomes(comparison, with_scores(fake_runs(comparison), scores)) == ["shows", "shows", expected]
+    assert outcomes(comparison, with_scores(fake_runs(comparison), scores)) == [
+        "supported",
+        "supported",
+        expected,
+    ]

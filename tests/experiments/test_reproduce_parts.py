@@ -84,7 +84,7 @@ def test_format_only_arm_sees_no_training_answers():
 
 @pytest.mark.parametrize(
     ("power", "outcome"),
-    [(1.0, "shows"), (0.5, "does not show"), (2.0, "does not show"), (None, "not decided")],
+    [(1.0, "supported"), (0.5, "contradicted"), (2.0, "contradicted"), (None, "inconclusive")],
 )
 def test_exponent_of_a_power_law(power, outcome):
     x, base = {"a": 1.0, "b": 3.0, "c": 10.0}, load(QUADRATIC)
@@ -111,7 +111,7 @@ def outcomes_of(paper, scores, metrics, monkeypatch):
     for run in runs:
         run.history = SimpleNamespace(started=SimpleNamespace(num_parameters=1))
     monkeypatch.setattr(Run, "last", lambda run, metric: metrics.get(run.arm))
-    return [verdict.outcome == "shows" for verdict in comparison.show(Measured(tuple(runs))).verdicts]
+    return [verdict.outcome == "supported" for verdict in comparison.show(Measured(tuple(runs))).verdicts]
 
 
 def test_verdicts_of_v3(monkeypatch):

@@ -54,12 +54,12 @@ def test_verdicts(scores, length, expected):
         )
         runs.append(run)
     measured = Measured(tuple(runs))
-    assert [one.outcome == "shows" for one in comparison.show(measured).verdicts] == expected
+    assert [one.outcome == "supported" for one in comparison.show(measured).verdicts] == expected
     # Each stage has 2 x 500 samples, and the teacher's 1,500 completions count as 500 more.
     assert stages.computing_ratios(measured) == pytest.approx([1 / 2, 1 / 2, 1 / 1.5])
     for arm in (stages.BASE, stages.COLD_GRPO):  # a page is also written if runs have failed
         shown = comparison.show(Measured(tuple(run for run in runs if run.arm != arm)))
-        assert "not decided" in [one.outcome for one in shown.verdicts]
+        assert "inconclusive" in [one.outcome for one in shown.verdicts]
 
 
 @pytest.mark.long

@@ -101,13 +101,13 @@ def test_page_of_the_first_paper(tiny, tmp_path):
     assert re.search(r"^\| adaptive \| rounds=2 \| [0-9.]+ \| yes", markdown, re.M)
     assert re.search(r"^adaptive: .*--set rounds=2$", markdown, re.M)
     found = verdicts(markdown)
-    assert found["No device spends more than its budget"] == "shows"
+    assert found["No device spends more than its budget"] == "supported"
     # Two drops give wide intervals, but not wide enough to hide a factor of two.
     for claim in (
         "The minimum-energy tree radiates less than 0.9 of the spanning tree's energy",
         "The energy radiated by trees and ring is as the coordinator predicted, within 10 %",
     ):
-        assert found[claim] != "does not show"
+        assert found[claim] != "contradicted"
     shares = dict(re.findall(r"^\| ([a-z -]+) \| [^|]+ \| ([0-9.]+) ± ", markdown, re.MULTILINE))
     assert float(shares["full mesh"]) == 100
     assert 5 < float(shares["minimum-energy tree"]) < float(shares["spanning tree"]) < 25
@@ -151,7 +151,7 @@ def test_page_continues_after_ctrl_c(tiny, tmp_path):
     assert len(list(out.glob("*.png"))) == 6
     found = verdicts(markdown)
     # There is no interval with a single seed.
-    assert found["From p_min on, the consensus distance is within the bound"] == "not decided"
+    assert found["From p_min on, the consensus distance is within the bound"] == "inconclusive"
     ratio = re.search(r"^\| complete \| 0.5 \| ([0-9.]+) ± \S+ \| ([0-9.]+) ± \S+ \| 0.3 \|", markdown, re.M)
     success, left = map(float, ratio.groups())
     # Half of the 45 x 50 packets of each seed are lost, with a standard deviation of 0.01; the distance

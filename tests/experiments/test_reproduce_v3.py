@@ -71,9 +71,9 @@ def test_spikes_of_one_device(losses, expected):
 @pytest.mark.parametrize(
     ("lossy", "control", "expected"),
     [
-        ([4, 3, 2], [4, 9, 3], ["shows", "shows", "shows"]),
-        ([4, 5, 2], [4, 3, 2], ["shows", "does not show", "does not show"]),
-        ([4, 3], [4, 9, 3], ["does not show", "does not show", "shows"]),  # the device has stopped
+        ([4, 3, 2], [4, 9, 3], ["supported", "supported", "supported"]),
+        ([4, 5, 2], [4, 3, 2], ["supported", "contradicted", "contradicted"]),
+        ([4, 3], [4, 9, 3], ["contradicted", "contradicted", "supported"]),  # the device has stopped
     ],
 )
 def test_verdicts_on_stability(lossy, control, expected):
@@ -102,7 +102,7 @@ def test_only_the_control_has_spikes(tmp_path):
         for k, arm in enumerate(comparison.arms[1:])
     ]
     assert runs[0].summary.packets_lost > 0
-    assert outcomes(comparison, runs) == ["shows"] * 3
+    assert outcomes(comparison, runs) == ["supported"] * 3
 
 
 def test_stages_start_from_each_other():
@@ -123,8 +123,8 @@ def test_stages_start_from_each_other():
 @pytest.mark.parametrize(
     ("scores", "expected"),
     [
-        ((0, 0.1, 0.5, 0.4), ["shows", "does not show"]),
-        ((0, 0.5, 0.1, 0.3), ["does not show", "shows"]),
+        ((0, 0.1, 0.5, 0.4), ["supported", "contradicted"]),
+        ((0, 0.5, 0.1, 0.3), ["contradicted", "supported"]),
     ],
 )
 def test_verdicts_on_stages(monkeypatch, scores, expected):

@@ -62,10 +62,10 @@ th { border-bottom: 2px solid #777 }
 figure { margin: 1rem 0 } img { max-width: 100% } figcaption { font-size: .875rem; color: #666 }
 pre { background: #f6f6f6; padding: .8rem; overflow-x: auto; font-size: .8rem }
 code { background: #f6f6f6 } summary { cursor: pointer; color: #0072B2 }
-.shows { color: #00704f; font-weight: 600 } .not { color: #c00000; font-weight: 600 }
+.supported { color: #00704f; font-weight: 600 } .not { color: #c00000; font-weight: 600 }
 .undecided { color: #8a6d00; font-weight: 600 }
 """
-_CLASSES = {"shows": "shows", "does not show": "not", "not decided": "undecided"}
+_CLASSES = {"supported": "supported", "contradicted": "not", "inconclusive": "undecided"}
 
 
 def to_markdown(blocks: Sequence[Block]) -> str:

@@ -95,10 +95,10 @@ def _blocks(paper: Paper, reproduced: Reproduced, call: Call, folder: Path) -> I
     yield claims_table(reproduced)
     yield Paragraph(
         f"An interval is the {100 * (1 - ERROR):g} % confidence interval over seeds, by Student's t. A claim "
-        "that is tested in several cases shares its 5 % of error among them. A claim **shows** if its "
-        "interval lies completely on the claimed side of the limit, **does not show** if it lies completely "
-        "on the other side, and is **not decided** if the limit lies within. A claim that does not show is a "
-        "result, too. A seed gives the same positions, data and minibatches in every arm, so differences and "
+        "that is tested in several cases shares its 5 % of error among them. A claim is **supported** if "
+        "its interval lies completely on the claimed side of the limit, **contradicted** if it lies "
+        "completely on the other side, and **inconclusive** if the limit lies within. Each of these is a "
+        "result. A seed gives the same positions, data and minibatches in every arm, so differences and "
         "ratios are computed for each seed."
     )
     yield Heading(2, "From the paper, and from this project")

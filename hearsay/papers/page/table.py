@@ -11,7 +11,7 @@ from rich.text import Text
 from hearsay.papers.page.page import claims_table
 from hearsay.papers.reproduce import Reproduced
 
-STYLES = {"shows": "green", "does not show": "red", "not decided": "yellow"}
+STYLES = {"supported": "green", "contradicted": "red", "inconclusive": "yellow"}
 
 
 def print_page(reproduced: Reproduced, page: Path, console: Console) -> None:

@@ -11,6 +11,7 @@ from node.learning.slowdown import SlowdownMeter
 from node.learning.task import Task
 from node.learning.training import Trainer
 from protocol.experiment.sections.learning import Training
+from protocol.link.budgets.step_rule import RunningMean, StepRule
 from protocol.radio.hardware import fleet
 from protocol.theory.fitted import FITTED_ROUNDS
 from tests.support.data import share_of
@@ -107,11 +108,12 @@ def test_rounds_allow_for_the_reserve_of_many_retransmissions():
     assert all(reports[0].cost.compute_air_s > 0.01 for reports in run.reports.values())
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
-def test_idling_for_stragglers_does_not_cost_the_final_average(seed):
-    device = {"idle_power_w": 0.05, "cpu_hz": {"low": 5e8, "high": 2e9}}
-    run = rehearse(fitted(seed=seed, device=device, budget={"joules": 0.1}))
-    assert not any(reports[-1].averaged.broken for reports in run.reports.values())
+def test_devices_keep_the_energy_for_one_more_wait():
+    """Without it, a straggler's longer last round can cost a device the final average."""
+    experiment = fitted(device={"idle_power_w": 0.05})
+    exchange_j, waiting_air_s, exchange_air_s = map(RunningMean, (1.0, 0.3, 0.1))
+    rule = StepRule(experiment, fleet(experiment)[0], exchange_j, waiting_air_s, exchange_air_s)
+    assert rule.margin_j(max_energy_j=0.5) == pytest.approx(0.05 * 0.4)
 
 
 def test_non_iid_data_get_more_rounds():
