@@ -14,6 +14,7 @@ from node.learning.training import Trained
 from node.radio.radio import RadioState
 from protocol.experiment.experiment import Experiment
 from protocol.link.budgets.step_rule import RunningMean, StepRule
+from protocol.radio.hardware import fleet
 from protocol.theory.caps import Budget
 from protocol.theory.constants import MAX_LOCAL_STEPS
 from protocol.theory.fitted import RoundFit
@@ -40,6 +41,10 @@ class Planner:
         self._fit = None
         if experiment.training.is_fitted:
             self._fit = RoundFit(cost_estimate.step_table, experiment.rounds)
+        self._others_fit_in = bool(self._fit) and all(
+            other.budget_air_s <= radio.hardware.budget_air_s for other in fleet(experiment)
+        )
+        """Whether stragglers shorten their steps to this device's deadline, so that it need not leave."""
         self._slowdown: float | None = None
         self._mean_before = 0.0
         self.measures = False
@@ -192,6 +197,8 @@ class Planner:
     def _why_short(self, number: int, exchange_max_energy_j: float) -> str:
         """Say why the budgets do not cover so many exchanges; empty if they do."""
         left, needed = self._left(), self._rule.reserve(number, exchange_max_energy_j)
+        if self._others_fit_in:
+            needed = needed.minus(0.0, number * self._waiting_air_s.reserve(number))
         if not (limit := left.lacks(needed)):
             return ""
         budgets, unit = (left, self._radio.hardware.budget, needed), "J" if limit == "joules" else "s"

@@ -3,7 +3,6 @@
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from statistics import median_high
 from typing import TypeVar
 
 from coordinator.results.history.attendance import Attendance
@@ -254,8 +253,8 @@ class History(Attendance):
         """Departures before the last round, be that the experiment's or one that the devices have chosen."""
         if not self.started.chooses_rounds or not self.left or len(self.left) < len(self.survivors):
             return self.left
-        # Not the latest departure: a device that was restarted near the end may not have learned the choice.
-        chosen = median_high(event.rounds for event in self.left)
+        # A device that was restarted near the end may not have learned the choice.
+        chosen = max((one.rounds for one in self.left if one.device not in self.incarnations), default=0)
         return [event for event in self.left if event.rounds < chosen]
 
     @property

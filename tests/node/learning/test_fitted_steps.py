@@ -1,5 +1,7 @@
 """`training.step_rule = "fitted"`: what devices measure, choose and spend."""
 
+from types import SimpleNamespace
+
 import numpy as np
 import pytest
 import torch
@@ -10,10 +12,12 @@ from node.learning.model.flat_model import FlatModel
 from node.learning.slowdown import SlowdownMeter
 from node.learning.task import Task
 from node.learning.training import Trainer
+from node.planner import Planner
 from protocol.experiment.sections.learning import Training
 from protocol.link.budgets.step_rule import RunningMean, StepRule
 from protocol.radio.hardware import fleet
 from protocol.theory.fitted import FITTED_ROUNDS
+from tests.support.builders import make_cost_estimate
 from tests.support.data import share_of
 from tests.support.rehearsal import SMALL, experiment_of, rehearse
 
@@ -114,6 +118,14 @@ def test_devices_keep_the_energy_for_one_more_wait():
     exchange_j, waiting_air_s, exchange_air_s = map(RunningMean, (1.0, 0.3, 0.1))
     rule = StepRule(experiment, fleet(experiment)[0], exchange_j, waiting_air_s, exchange_air_s)
     assert rule.margin_j(max_energy_j=0.5) == pytest.approx(0.05 * 0.4)
+
+
+@pytest.mark.parametrize(("others_s", "stays"), [(1.0, True), (9.0, False)])
+def test_earlier_waits_make_no_device_leave_if_stragglers_share_its_deadline(others_s, stays):
+    experiment = fitted(budget={"seconds": [1.0, *[others_s] * 3]}, aggregation={"epoch_rounds": 1})
+    radio = SimpleNamespace(hardware=fleet(experiment)[0], spent_j=0.0, air_s=0.5)
+    estimate = make_cost_estimate(exchange_j=0, exchange_air_s=0.1, waiting_air_s=0.3, step_table=((9, 5.0),))
+    assert Planner(experiment, radio, estimate).can_continue_after(0, 0.0) == stays
 
 
 def test_non_iid_data_get_more_rounds():
