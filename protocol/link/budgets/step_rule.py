@@ -3,7 +3,7 @@
 Devices apply it to the costs that they measure (node/planner.py), and plans to the expected ones.
 """
 
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from math import isfinite, sqrt
 
 from protocol.experiment.experiment import Experiment
@@ -56,7 +56,7 @@ class StepRule:
     """Waiting for slower devices before an exchange."""
     exchange_air_s: RunningMean
     """Duration of an exchange once all devices are ready."""
-    chosen_rounds: int = 0
+    chosen_rounds: int = field(default=0, kw_only=True)
     """Rounds that the devices have chosen; 0: those of the experiment."""
 
     @property
