@@ -9,6 +9,8 @@ import hearsay
 
 ERROR = 0.05
 """Probability that a verdict is wrong by chance."""
+LEAST_GAIN = 0.001
+"""Above 0, so that equal results do not count as a gain."""
 Outcome: TypeAlias = Literal["supported", "contradicted", "inconclusive"]
 
 

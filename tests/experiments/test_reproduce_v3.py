@@ -125,6 +125,7 @@ def test_stages_start_from_each_other():
     [
         ((0, 0.1, 0.5, 0.4), ["supported", "contradicted"]),
         ((0, 0.5, 0.1, 0.3), ["contradicted", "supported"]),
+        ((0, 0.1, 0.5, 0.5), ["supported", "contradicted"]),  # GRPO has changed no answer
     ],
 )
 def test_verdicts_on_stages(monkeypatch, scores, expected):

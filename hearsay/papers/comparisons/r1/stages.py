@@ -21,7 +21,7 @@ from hearsay.papers.comparison import (
     accuracy,
 )
 from hearsay.papers.curves import Curve, draw_curves, dress, legend, panels
-from hearsay.papers.verdicts import Case, Verdict, judge
+from hearsay.papers.verdicts import LEAST_GAIN, Case, Verdict, judge
 from hearsay.settings import Settings
 
 SHORT, BASE, COLD = "short answers only", "pre-training", "cold start"
@@ -41,8 +41,6 @@ COMMON: Settings = {
     "task.reward": "number",  # unlike `sums`, it gives nothing for the format
     "training.evaluate_every": 0,
 }
-LEAST_GAIN = 0.001
-"""Above 0, so that equal results do not count as a gain."""
 FORWARDS_PER_STEP = 3
 GRPO_RATES, DISTILLATION_RATES = (1e-4, 3e-5, 3e-4), (1.5e-3, 5e-4, 5e-3)
 """The first of each is used without a pilot."""

@@ -6,7 +6,7 @@ from pathlib import Path
 import hearsay
 from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown, accuracy
 from hearsay.papers.curves import bars, dress, mark, panels
-from hearsay.papers.verdicts import Case, Verdict, judge
+from hearsay.papers.verdicts import LEAST_GAIN, Case, Verdict, judge
 from hearsay.settings import Settings
 
 PRETRAINING, BASE, TUNED, GRPO = "pre-training", "pre-trained", "fine-tuned", "GRPO"
@@ -43,7 +43,8 @@ def stages(file: Path, settings: Settings, *, seeds: Sequence[int]) -> Compariso
 
 def _show(measured: Measured) -> Shown:
     def more_accurate(claim: str, arm: str, other: str) -> Verdict:
-        return judge(claim, [Case("accuracy gained", measured.differences(arm, other, accuracy), low=0.0)])
+        gains = measured.differences(arm, other, accuracy)
+        return judge(claim, [Case("accuracy gained", gains, low=LEAST_GAIN)])
 
     arms = (BASE, TUNED, GRPO)
     figure, [left, right] = panels(2, height=2.4)
