@@ -35,6 +35,13 @@ def tokens(length):
     return torch.randint(256, (2, length), generator=torch.Generator().manual_seed(1))
 
 
+@pytest.mark.parametrize("name", PAPERS)
+def test_reports_name_no_path_that_an_installation_lacks(name):
+    paper = PAPERS[name]
+    texts = [paper.derived, paper.scale, *(one.text for one in paper.quick())]
+    assert [text for text in texts if "docs/" in text] == []
+
+
 def test_multi_head_attention_with_its_cache():
     model, text = part("plain_alternatives")["multi_head"](), tokens(12)
     cache = Cache(model.size, 2, 12, model.embedding.weight)

@@ -102,7 +102,6 @@ def _blocks(paper: Paper, reproduced: Reproduced, call: Call, folder: Path) -> I
         "ratios are computed for each seed."
     )
     yield Heading(2, "From the paper, and from this project")
-    yield Paragraph("Names that begin with `docs/` are pages of the manual; `hearsay docs NAME` prints one.")
     yield Paragraph("Content of the paper:")
     yield Bullets(paper.facts)
     yield Paragraph(paper.derived)

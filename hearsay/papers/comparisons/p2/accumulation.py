@@ -49,7 +49,7 @@ def accumulation(file: Path, *, rounds: int, seeds: Sequence[int]) -> Comparison
         text=f"{base.devices} devices share one quadratic loss, start at its minimum, and send their models "
         f"over the air for {rounds} rounds. All error then comes from the channel, and B2 is 0. The error is "
         "the squared gradient norm at the devices' own models, averaged over the second half of the run. "
-        "According to (24) and (25) of docs/theory.md it is proportional to the noise power, so the largest "
+        "By (24) and (25) of `hearsay docs theory` it is proportional to the noise power, so the largest "
         "tolerable sum of noise is proportional to the target. The arms with fading use the ring at 25 dB, "
         "and truncated channel inversion with the given threshold.",
         file=file,

@@ -64,7 +64,7 @@ def complexity(
         name="complexity",
         title="Communication complexity against packet loss and graph",
         text=f"{base.devices} devices have quadratic losses with different minima, and exact gradients. For "
-        f"a target of {EPS:g}, (20) of docs/theory.md gives a learning rate and a number of rounds, "
+        f"a target of {EPS:g}, (20) of `hearsay docs theory` gives a learning rate and a number of rounds, "
         "proportional to 1 / delta. It promises that the squared gradient norm, averaged over these rounds, "
         "meets the target. One arm for each graph runs exactly that. The other arms show how tight the "
         f"growth with 1 / delta is: they count the rounds to a squared gradient norm of {target:g}, at a "

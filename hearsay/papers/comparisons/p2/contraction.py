@@ -56,7 +56,7 @@ def measured_contraction(file: Path, *, successes: Sequence[float], seeds: Seque
         title="Contraction of one exchange over lossy links",
         text="Ten devices do five local steps each from the same model, exchange once, and stop. Their "
         "squared distance from consensus is divided by the one without the exchange. In theory "
-        "(docs/theory.md, (12) to (14)) this is rho(p), the largest eigenvalue of E[W~'W~] - J. On a "
+        "(`hearsay docs theory`, (12) to (14)) this is rho(p), the largest eigenvalue of E[W~'W~] - J. On a "
         "complete graph all directions shrink equally, so rho is the mean itself. On a ring rho is that of "
         "the slowest direction, and therefore an upper limit.",
         file=file,

@@ -44,7 +44,7 @@ def loss_threshold(
         text=f"{base.devices} devices in a {base.graph.kind}, non-IID data, {base.rounds} rounds of "
         f"{base.training.nominal_local_steps} local steps. **For a neural network the bound gives no "
         "p_min.** Its smoothness L changes during training: for a small CNN on digits it falls from 51 to "
-        "12, and B2 would require a learning rate below 4e-4 even without any packet loss (docs/theory.md). "
+        "12, and B2 would require a learning rate below 4e-4 even without losses (`hearsay docs theory`). "
         "The limit is therefore measured. The loss threshold is the least p, of those tried, from which on "
         f"mean accuracy is within {TOLERANCE:g} of that without losses.",
         file=file,

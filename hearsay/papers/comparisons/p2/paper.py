@@ -102,8 +102,8 @@ PAPER = Paper(
     ),
     derived="Only the abstract and public summaries of the paper were available. "
     "Model, bounds, p_min, tau* and all settings on this page were derived or chosen for this "
-    "project (docs/theory.md); they are not the authors' theorems or settings. No number on this page "
-    "comes from the paper or is compared with one from it.",
+    "project (`hearsay docs theory`); they are not the authors' theorems or settings. No number on this "
+    "page comes from the paper or is compared with one from it.",
     scale="Reduced to what two cores can run: 40 rounds, 2,000 test images, three to five seeds in "
     "comparisons of accuracy, and for CIFAR-10 a vision transformer of 114,122 parameters. Digital "
     "against analog has four devices, 24 rounds and smaller models. Accuracies are those of early "

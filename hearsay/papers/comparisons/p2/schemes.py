@@ -92,7 +92,8 @@ def digital_against_analog(
         "broadcast quantised differences with an ideal channel code, at the lowest rate that fits into this "
         "airtime, headers and acknowledgements included. They may exchange less often, at a lower rate with "
         "fewer outages. An analog device sends to each neighbour separately, so its power and SNR are "
-        f"{BACK_OFF_DB:g} dB lower, which makes the radiated energy equal. Receiving is free for both.",
+        f"{BACK_OFF_DB:g} dB lower, which makes the radiated energy equal. Receiving is free for both. "
+        "Only analog senders know their channel, exactly and at no cost.",
         file=file,
         arms=tuple(arms),
         seeds=tuple(seeds),
@@ -143,7 +144,8 @@ def _show(task: str, snrs_db: Sequence[float], measured: Measured) -> Shown:
     return Shown(
         figure=figure,
         caption="The SNR is that of the digital links. Time and energy in the table are from the ledgers of "
-        "the runs; energy includes computing, compression and idling.",
+        "the runs; energy includes computing, compression and idling. Each SNR has its own verdict, without "
+        "a correction for their number.",
         table=measured.table(
             (*(arm for pair in pairs.values() for arm in pair), *REFERENCES), {**columns, **RESOURCES}
         ),
