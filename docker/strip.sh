@@ -5,7 +5,10 @@ packages=$(python -c "import sysconfig; print(sysconfig.get_path('purelib'))")
 find /opt/hearsay -type d -name tests -prune -exec rm -rf {} +
 find /opt/hearsay -name "_yaml*.so" -delete
 find "$packages/fontTools" \( -name "*.c" -o -name "*.so" \) -delete  # each is also there in Python
-rm -rf "$packages/torch/include"  # the images have no compiler
+# The images have neither a compiler nor a type checker.
+rm -rf "$packages/torch/include"
+find "$packages/numpy" "$packages/scipy" "$packages/matplotlib" -type f -regex '.*\.\(pyi\|pyx\|pxd\|h\|a\)' -delete
+rm -rf "$packages/matplotlib/mpl-data/sample_data"
 
 # Of imagecodecs, only the codecs of PNG and of the usual TIFF files stay, with the libraries that they load.
 if [ -d "$packages/imagecodecs.libs" ]; then
