@@ -73,7 +73,7 @@ FEATURES: Mapping[str, Settings] = {
     "[Budgets](budgets.md)": {"budget.joules": 100},
     "[Adaptive local steps](budgets.md)": {"training.local_steps": "adaptive", "budget.joules": 100},
     "[Differential privacy](privacy.md)": {"privacy.noise_multiplier": 1},
-    "[Evaluating the mean model](studies.md)": {"training.evaluate": "mean"},
+    "[Evaluating the averaged model](studies.md)": {"training.evaluate": "mean"},
     "[Scripts](scripts.md)": MODES["script"],
     "[Workers](workers.md)": {"resources.devices_per_process": 2},
     "[Late devices](fleet.md)": {"runtime.start_devices": 2},

@@ -14,7 +14,7 @@ def as_markdown(text: str) -> str:
         plain = re.sub(r"([*\[\]|])", r"\\\1", pieces[number]).replace("<", "&lt;")
         pieces[number] = re.sub(r"(?<![\w-])--[a-z][a-z-]*|\$\w+", r"`\g<0>`", plain)
     pieces[1::2] = [re.sub(r"^([\w.]+) = ", r"\1=", code) for code in pieces[1::2]]  # as in conditions
-    return re.sub(r"`hearsay docs ([a-z/-]+)`", r"[\1](\1.md)", "`".join(pieces))
+    return re.sub(r"(?<!^Example: )`hearsay docs ([a-z/-]+)`", r"[\1](\1.md)", "`".join(pieces))
 
 
 def bullets(items: Iterable[str]) -> str:

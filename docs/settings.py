@@ -69,7 +69,7 @@ def _section(prefix: str, model: type[Section], section: Schema, definitions: Sc
             when = model.when(name) if name in model.model_fields else None
             text = as_markdown(setting["description"].removesuffix(when.help(name) if when else ""))
             if unit := _UNITS.get(name.rpartition("_")[2]):  # which the name has
-                text = re.sub(rf" in {unit}(?=[.,])", "", text, count=1)
+                text = re.sub(rf",? in {unit}(?=[.,])", "", text, count=1)
             entries.append(_entry(f"{head}: {text}", when))
     yield from (item.replace(":\n", ":\n\n", 1) for item in _grouped(entries))  # paragraphs, with lists
     yield from subsections
@@ -83,6 +83,7 @@ def _head(name: str, setting: Schema, *, required: bool) -> str:
         words = values.split(", ")
         others = [word for word in words if word not in setting["description"].partition(" Applies if")[0]]
         if len(others) < len(words) - 1 or not others:
+            others = [word for word in others if word != f"`{default}`"]
             values = f"also {', '.join(others)}" if others else ""
     elif default is not None and values in ("boolean", "string"):
         values = ""

@@ -44,9 +44,9 @@ def launch(
     """Run your own training script, with one copy per device.
 
     The script calls `hearsay.join`, and its loop decides when the run ends. FILE describes the network:
-    devices, graph, radio, codec and method. Settings of the built-in trainer, such as `rounds`, `[data]` and
-    `[privacy]`, are rejected. Each copy writes to logs/device-N.log in the run folder, and device 0 also to
-    the terminal. See `hearsay docs scripts`.
+    devices, graph, radio, codec and method. Settings of the built-in trainer, such as `rounds`, `data.kind`
+    and `[privacy]`, are rejected. Each copy writes to logs/device-N.log in the run folder, and device 0 also
+    to the terminal. See `hearsay docs scripts`.
 
     Example: hearsay launch net.toml -- python train.py --epochs 3
     """

@@ -75,7 +75,7 @@ def run(
             min=1,
             max=MAX_PORT,
             help="With --listen or invitations: port of the relay for devices that cannot connect directly "
-            "(default: any free port).",
+            "(default: any free port; with invitations, the one after the coordinator's).",
             rich_help_panel=REMOTE,
         ),
     ] = None,
@@ -269,7 +269,8 @@ def resume(
     """Resume an interrupted run, or extend a finished one.
 
     If only the coordinator died, a new one reconnects to the running devices. Otherwise the run continues
-    from the latest checkpoint that all devices have. It ends as if never interrupted.
+    from the latest checkpoint that all devices have. On CPUs, it normally ends as if never interrupted; see
+    `hearsay docs failures`.
 
     Example: hearsay resume runs/first --rounds 60
     """
