@@ -13,7 +13,6 @@ from coordinator.commands.options import AsJson, Figure, File, Metrics, Override
 from coordinator.commands.results.serve import Port
 from protocol.errors import BadInput, RunError
 from protocol.host.network.addresses import MAX_PORT
-from protocol.host.storage.run_files import CHECKPOINTS
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -364,7 +363,7 @@ def print_outcome(
     as_json: bool,
 ) -> None:
     """Print the results of a run, which may be in out; exit with the code that says how it ended."""
-    from coordinator.results.folder.run_folder import SUMMARY, has_run, is_unfinished
+    from coordinator.results.folder.run_folder import SUMMARY, has_run, is_unfinished, keeps_rounds
     from coordinator.results.summary.table import print_summary
 
     with report_errors(result_on_stdout=as_json):
@@ -379,8 +378,8 @@ def print_outcome(
             elif summary is not None and summary.rounds_of_scripts:
                 typer.echo("hearsay: stopped; the scripts continue only from their own checkpoints", err=True)
             elif is_unfinished(out):
-                has_saved = any(out.rglob(f"{CHECKPOINTS}/device-*"))
-                does = "continues the run" if has_saved else "restarts it, since it has no checkpoint yet"
+                restarts = "restarts it, since the devices have no common checkpoint yet"
+                does = "continues the run" if keeps_rounds(out) else restarts
                 typer.echo(f"hearsay: stopped; hearsay resume {out} {does}", err=True)
             raise typer.Exit(EXIT_SIGNAL + interrupt.number)
         if summary is not None and not (Path(summary.run_dir) / SUMMARY).is_file():

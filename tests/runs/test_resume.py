@@ -75,6 +75,19 @@ def test_killed_processes_end_as_if_nothing_had_happened(hold, hearsay, shell, s
     assert_resumed(run, json.loads(stdout), whole_run(*COMMON))
 
 
+@pytest.mark.parametrize(("lacking", "does"), [((), "continues the run"), ((0, 1, 2), "restarts it, since")])
+def test_ctrl_c_says_whether_a_resume_keeps_rounds(hold, hearsay, small, lacking, does):
+    """Only devices that are ahead may have written the first automatic checkpoint."""
+    hold.after(7)
+    run = hearsay(small, *COMMON)
+    run.wait_for_round(7)
+    for device in lacking:
+        checkpoint_file(run.out, device, 5).unlink()
+    run.process.send_signal(signal.SIGINT)
+    code, _, stderr = run.finish()
+    assert (code, f"hearsay resume {run.out} {does}" in stderr) == (130, True), stderr
+
+
 @pytest.mark.parametrize(
     "method",
     [

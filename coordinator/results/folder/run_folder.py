@@ -388,6 +388,12 @@ def is_unfinished(path: Path) -> bool:
         return True
 
 
+def keeps_rounds(path: Path) -> bool:
+    """Say whether a resume keeps any round of the run in a folder, or of its stages and baselines."""
+    folders = (found.parent for found in path.rglob(CHECKPOINTS) if has_run(found.parent))
+    return any(find_resume_point(one, read_events(one), stored_experiment(one)).rounds for one in folders)
+
+
 def has_finished(path: Path) -> bool:
     """Say whether the log of a run has its end, even if its coordinator died before the summary."""
     ends = [event.how for event in read_events(path) if isinstance(event, Ended)]
