@@ -113,7 +113,8 @@ class PredictionRequest(Message):
     """Argument of `python -m node --predict JSON`: rows for the model of a finished run."""
 
     run_dir: str
-    device: NonNegativeInt
+    device: NonNegativeInt | dict[int, int]
+    """A device, or the weight of each in a mean."""
     file: str
     out: str
     """File for the labels; empty: stdout."""

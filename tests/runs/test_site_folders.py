@@ -139,3 +139,4 @@ def test_start_from_own_earlier_folder(start, small, commands, tmp_path):
         np.testing.assert_allclose(tensor, before[name], atol=1e-6)
     exported = commands.run("export", tmp_path / "site-1", "--model", tmp_path / "model")
     assert exported.returncode == 0, exported.stderr
+    assert "a site folder has no mean; using the model of its device, 1" in exported.stderr

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from coordinator.commands.exits import report_errors
-from coordinator.commands.results.trained import SiteRun, find_trained, hand_to_node, named_device
+from coordinator.commands.results.trained import SiteRun, find_run, find_trained, hand_to_node, named_device
 from protocol.errors import BadInput
 
 
@@ -29,8 +29,12 @@ def predict(
     ],
     out: Annotated[Path | None, typer.Option(metavar="FILE", help="New CSV file (default: stdout).")] = None,
     device: Annotated[
-        int, typer.Option(metavar="N", help="Device whose model is used. A site folder has only its own.")
-    ] = 0,
+        str,
+        typer.Option(
+            metavar="N|mean",
+            help="Device whose model is used, or the mean over devices. A site folder has only its own.",
+        ),
+    ] = "0",
     probabilities: Annotated[
         bool, typer.Option("--probabilities", help="Add the probability of each class.")
     ] = False,
@@ -50,7 +54,7 @@ def predict(
     with report_errors():
         from protocol.wire.node_calls import PredictionRequest
 
-        run_dir, _, device = find_trained(run_dir, named_device(context, device), run_id)
+        run_dir, chosen = _find_model(context, run_dir, device, run_id)
         if not file.exists():
             raise BadInput(f"{file}: there is no such file or folder")
         if out and out.exists():
@@ -59,8 +63,25 @@ def predict(
             run_dir=str(run_dir),
             file=str(file),
             out=str(out or ""),
-            device=device,
+            device=chosen,
             probabilities=probabilities,
             separator=separator,
         )
     hand_to_node("--predict", request.model_dump_json())
+
+
+def _find_model(
+    context: typer.Context, run_dir: Path, device: str, run_id: str
+) -> tuple[Path, int | dict[int, int]]:
+    """Return the folder of the model, and its device or the weights of the mean; raises BadInput."""
+    if device == "mean":
+        from coordinator.results.history.chosen_model import choose_devices
+
+        run_dir, _ = find_run(run_dir, run_id)
+        return run_dir, choose_devices(run_dir, device)
+    try:
+        number = int(device)
+    except ValueError:
+        raise BadInput(f"--device {device}: expected the number of a device, or mean") from None
+    run_dir, _, number = find_trained(run_dir, named_device(context, number), run_id)
+    return run_dir, number

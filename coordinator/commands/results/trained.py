@@ -65,21 +65,28 @@ def named_device(context: typer.Context, device: int) -> int | None:
     return None if source and source.name == "DEFAULT" else device
 
 
-def find_trained(run_dir: Path, device: int | None, run_id: str = "") -> "tuple[Path, Experiment, int]":
-    """Return folder, experiment and device of a run or its last stage; raises BadInput without a model.
-
-    device: None: that of a site folder, else 0.
-    """
+def find_run(run_dir: Path, run_id: str) -> "tuple[Path, Experiment]":
+    """Return folder and experiment of a run or its last stage; raises BadInput if its model is unknown."""
     from protocol.experiment.checks.script import require_known_model
-    from protocol.host.storage.run_files import parameters_file
     from protocol.stored.reading import stored_experiment
-    from protocol.stored.site import read_site
 
     run_dir = choose_model(run_dir, run_id)
     experiment = stored_experiment(run_dir)
     require_known_model(experiment, run_dir)
     if experiment.is_evaluation:
         raise BadInput(f"{run_dir}: an evaluation stores no model; name {experiment.model.start_from}")
+    return run_dir, experiment
+
+
+def find_trained(run_dir: Path, device: int | None, run_id: str = "") -> "tuple[Path, Experiment, int]":
+    """Return folder, experiment and device of a run or its last stage; raises BadInput without a model.
+
+    device: None: that of a site folder, else 0.
+    """
+    from protocol.host.storage.run_files import parameters_file
+    from protocol.stored.site import read_site
+
+    run_dir, experiment = find_run(run_dir, run_id)
     site = read_site(run_dir)
     if device is None:
         device = site.device if site else 0

@@ -11,7 +11,7 @@ from protocol.experiment.cycles import cycles_warnings
 from protocol.experiment.experiment import Experiment
 from protocol.wire.messages.from_device import Ready
 
-LOCAL_FILES = "runtime.site_files = local: models stay at the sites, and rounds have no consensus distance"
+LOCAL_FILES = "runtime.site_files = local: sites keep their models; consensus is not measured in each round"
 
 
 def start_event(

@@ -13,6 +13,7 @@ from protocol.experiment.participation import SERVER
 from protocol.host.notes import note
 from protocol.host.storage.run_files import parameters_file
 from protocol.stored.reading import stored_experiment
+from protocol.stored.site import read_site
 
 
 def choose_devices(run_dir: Path, device: int | str) -> int | dict[int, int]:
@@ -30,6 +31,9 @@ def choose_devices(run_dir: Path, device: int | str) -> int | dict[int, int]:
             f"{run_dir}: model.local keeps some tensors personalised, so there is no mean model; name a "
             "device"
         )
+    if site := read_site(run_dir):
+        note(f"{run_dir}: a site folder has no mean; using the model of its device, {site.device}")
+        return site.device
     if experiment.aggregation.num_servers == 1:  # it holds the mean, and clients hold older ones
         return SERVER
     if experiment.aggregation.num_servers:

@@ -1,12 +1,14 @@
 """A trained model labels raw rows, without its training data."""
 
 import io
+import json
 
 import numpy as np
 import pandas as pd
 import pytest
 import torch
-from safetensors.torch import save_file
+from safetensors.torch import load_file, save_file
+from torch import nn
 
 import hearsay
 from node.learning import prediction, trained
@@ -46,6 +48,42 @@ def test_raw_rows_get_the_reported_accuracy(shell, commands, tmp_path):
     assert written.prediction.tolist() == [label.replace("=", "'=") for label in labels]
     assert ((written.probability_dry > 0.5) == (labels == "dry")).all()
     assert shell("predict", run.folder, tmp_path / "new.csv", "--out", tmp_path / "new.csv")[0] == 2
+
+
+@pytest.mark.processes
+def test_export_predicts_in_plain_torch_as_the_manual_says(shell, commands, tmp_path):
+    rng = np.random.default_rng(2)
+    days = rng.integers(20_000 * 24, 20_400 * 24, 200) / 24
+    table = pd.DataFrame({"hPa": rng.normal(1000, 9, 200), "sky": rng.choice(["grey", "blue"], 200)})
+    table["time"] = pd.to_datetime(days, unit="D").round("s")
+    table.loc[::15, "hPa"] = np.nan
+    table["label"] = np.where(table.sky == "grey", "rain", "dry")
+    table.assign(split=["train"] * 150 + ["test"] * 50).to_csv(tmp_path / "t.csv", index=False)
+    (tmp_path / "e.toml").write_text(EXPERIMENT)
+    run, apart = tmp_path / "run", ("--set", "aggregation.kind=none", "--set", "rounds=2")
+    assert shell("run", tmp_path / "e.toml", *apart, "--no-figure", "--out", run)[0] == 0
+    assert commands.run("export", run, "--model", tmp_path / "m").returncode == 0
+
+    encoding, features = json.loads((run / "data.json").read_text())["encoding"], []
+    for column in encoding["columns"]:
+        x = pd.Series(days) if column["kind"] == "dates" else table[column["name"]]
+        if column["kind"] == "categories":
+            features += [x == category for category in column["categories"]]
+            continue
+        features.append((x.fillna(column["fill"]) - column["mean"]) / column["deviation"])
+        features += [f(2 * np.pi * x / period) for period in column["periods_days"] for f in (np.sin, np.cos)]
+    assert len(features) == 10
+    net = nn.Sequential(nn.Flatten(), nn.Linear(10, 64), nn.GroupNorm(4, 64), nn.ReLU(), nn.Linear(64, 2))
+    net.load_state_dict(load_file(tmp_path / "m/model.safetensors"))
+    plain = net(torch.tensor(np.stack(features, axis=1), dtype=torch.float32)).softmax(1).numpy(force=True)
+
+    process = commands.start("predict", str(run), str(tmp_path / "t.csv"), "--device=mean", "--probabilities")
+    written = pd.read_csv(io.StringIO(process.communicate(timeout=RUN_WALL_S)[0]))
+    names = [f"probability_{name}" for name in encoding["labels"]["classes"]]
+    assert written[names].to_numpy() == pytest.approx(plain, abs=1e-5)
+    assert hearsay.load(run).predict_proba(tmp_path / "t.csv").to_numpy() != pytest.approx(plain, abs=1e-4)
+    code, _, stderr = shell("predict", run, tmp_path / "t.csv", "--device", "median")
+    assert (code, stderr) == (2, "hearsay: --device median: expected the number of a device, or mean\n")
 
 
 @pytest.mark.parametrize(
