@@ -81,7 +81,7 @@ def test_export_predicts_in_plain_torch_as_the_manual_says(shell, commands, tmp_
     written = pd.read_csv(io.StringIO(process.communicate(timeout=RUN_WALL_S)[0]))
     names = [f"probability_{name}" for name in encoding["labels"]["classes"]]
     assert written[names].to_numpy() == pytest.approx(plain, abs=1e-5)
-    assert hearsay.load(run).predict_proba(tmp_path / "t.csv").to_numpy() != pytest.approx(plain, abs=1e-4)
+    assert hearsay.load(run).predict_proba(table[1:15]).to_numpy() != pytest.approx(plain[1:15], abs=1e-4)
     code, _, stderr = shell("predict", run, tmp_path / "t.csv", "--device", "median")
     assert (code, stderr) == (2, "hearsay: --device median: expected the number of a device, or mean\n")
 
