@@ -390,8 +390,16 @@ def is_unfinished(path: Path) -> bool:
 
 def keeps_rounds(path: Path) -> bool:
     """Say whether a resume keeps any round of the run in a folder, or of its stages and baselines."""
-    folders = (found.parent for found in path.rglob(CHECKPOINTS) if has_run(found.parent))
-    return any(find_resume_point(one, read_events(one), stored_experiment(one)).rounds for one in folders)
+    return any(_keeps_rounds(found.parent) for found in path.rglob(CHECKPOINTS) if has_run(found.parent))
+
+
+def _keeps_rounds(path: Path) -> bool:
+    if not (saved := find_checkpoints(path)):
+        return False
+    experiment = stored_experiment(path)
+    if set.intersection(*(set(saved.get(device, ())) for device in range(experiment.devices))):
+        return True  # without reading the log, which may be long
+    return find_resume_point(path, read_events(path), experiment).rounds > 0  # lost devices need none
 
 
 def has_finished(path: Path) -> bool:

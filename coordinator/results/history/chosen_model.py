@@ -34,6 +34,11 @@ def choose_devices(run_dir: Path, device: int | str) -> int | dict[int, int]:
     if site := read_site(run_dir):
         note(f"{run_dir}: a site folder has no mean; using the model of its device, {site.device}")
         return site.device
+    if experiment.runtime.site_files == "local" and not any(run_dir.glob("device-*.safetensors")):
+        raise BadInput(
+            f"{run_dir}: with runtime.site_files = local, the models are in the site folders; name one of "
+            "these, on its host"
+        )
     if experiment.aggregation.num_servers == 1:  # it holds the mean, and clients hold older ones
         return SERVER
     if experiment.aggregation.num_servers:

@@ -439,7 +439,7 @@ class Training(Section):
         NUMBER_OR_WORD,
     ] = "all"
     """Which models are evaluated during the run. `all`: that of every device. `mean`: the averaged model,
-    once, outside simulated time and energy; the devices send all parameters to the coordinator. A number: so
+    once, outside simulated time and energy; the coordinator receives the models for it. A number: so
     many devices, drawn once. Every device is evaluated after its last round in any case."""
     evaluate_every: Annotated[int, Field(ge=0)] = 1
     """Number of rounds between evaluations on the test set. 0 evaluates only after the last round."""
