@@ -29,12 +29,13 @@ def predict(
     ],
     out: Annotated[Path | None, typer.Option(metavar="FILE", help="New CSV file (default: stdout).")] = None,
     device: Annotated[
-        str,
+        object,  # typer takes no union of int and str
         typer.Option(
             metavar="N|mean",
+            parser=str,
             help="Device whose model is used, or the mean over devices. A site folder has only its own.",
         ),
-    ] = "0",
+    ] = 0,
     probabilities: Annotated[
         bool, typer.Option("--probabilities", help="Add the probability of each class.")
     ] = False,
@@ -54,7 +55,7 @@ def predict(
     with report_errors():
         from protocol.wire.node_calls import PredictionRequest
 
-        run_dir, chosen = _find_model(context, run_dir, device, run_id)
+        run_dir, chosen = _find_model(context, run_dir, str(device), run_id)
         if not file.exists():
             raise BadInput(f"{file}: there is no such file or folder")
         if out and out.exists():
