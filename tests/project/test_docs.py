@@ -141,6 +141,7 @@ def test_commands_are_valid(page, tmp_path, monkeypatch):
         words = words[: words.index("--")] if "--" in words else words  # a script's command follows
         assert not command()([*words, *harmless], standalone_mode=False), line
         files = [word for word in words if word.endswith(".toml") and (ROOT / word).is_file()]
+        files = [file for file in files if not file.startswith("runs/")]  # left by earlier commands
         if not files and line in lines and page.parent.name == "docs":
             continue  # the experiment is the reader's own
         file = files[0] if files else "experiments/quickstart.toml"
