@@ -4,6 +4,7 @@ Each function raises `AssertionError` or `BadInput` if Hearsay could not use the
 function, a class, an instance, or `"FILE:NAME"` as in an experiment file.
 
 ```python
+# test_rules.py
 from hearsay.testing import check_mixing_rule
 from my_rules import median
 
