@@ -25,7 +25,9 @@ def with_custom_components_from_disk(welcome: Welcome, folder: Path | None = Non
     Raises BadInput if the run folder is not on this host, or for a part that is not in the other folder.
     """
     if folder is not None:
-        experiment = with_parts_in(welcome.experiment, folder.absolute(), welcome.device)
+        experiment = with_parts_in(
+            welcome.experiment, folder.absolute(), welcome.device, welcome.written_paths
+        )
     elif not device_parts(welcome.experiment):
         return welcome
     elif sees_run_folder(welcome):

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Literal
@@ -163,7 +164,7 @@ def run(
     from coordinator.terminal.console import open_console
     from coordinator.terminal.live_view import LiveView
     from protocol.experiment.experiment import Experiment
-    from protocol.experiment.files.toml_file import load, load_stages
+    from protocol.experiment.files.toml_file import load, load_stages, paths_as_written
     from protocol.experiment.workers import full_worker_size
     from protocol.metrics import serving_metrics
 
@@ -197,6 +198,7 @@ def run(
                     f"use --no-invitations"
                 )
             starter = InvitedLauncher.of(invitations / COORDINATOR_KEY, listen, relay_port)
+            starter = replace(starter, written_paths=paths_as_written(experiment, file, overrides or ()))
         if listen and (compare or stages):
             what = "--compare" if compare else "a file with stages"
             raise BadInput(f"{what}: cannot be combined with --listen; leave out one of them")

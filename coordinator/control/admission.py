@@ -51,6 +51,8 @@ class Record(BaseModel):
     """The coordinator's key file, which a resume reads again."""
     admitted: dict[int, Key]
     """Public keys as last applied. A new coordinator finds later revocations by them."""
+    written_paths: dict[str, str] = {}
+    """The paths of the experiment as its user wrote them, by setting; empty before release 0.6."""
 
     @classmethod
     def of(cls, folder: Path) -> "Record | None":
@@ -115,14 +117,16 @@ class Admission:
         if self._devices is None:
             stored = Record.of(self._folder)
             self._devices = {key: device for device, key in stored.admitted.items()} if stored else {}
+            self._roster.written_paths = stored.written_paths if stored else {}
         revoked = [device for key, device in self._devices.items() if admitted.get(device) != key]
         self._devices = {key: device for device, key in admitted.items()}
         self._keys.admitted.update({key: key for key in self._devices})
         for key in self._keys.admitted.keys() - self._devices.keys():
             del self._keys.admitted[key]
             self._cut_s = now_s + CUT_WALL_S
+        record = Record(file=self._keys.file, admitted=admitted, written_paths=self._roster.written_paths)
         try:
-            if (record := Record(file=self._keys.file, admitted=admitted)) != stored:
+            if record != stored:
                 write_whole(self._folder / RECORD, record.model_dump_json(indent=2))
         except RunError as error:
             self._roster.notices.append(str(error))

@@ -134,6 +134,8 @@ class Roster:
     num_parameters: int = 0
     """Size of the devices' models, known from the start."""
     relay: RelayAccess | None = None
+    written_paths: dict[str, str] = field(default_factory=dict)
+    """For invited sites: the paths of the experiment as its user wrote them."""
     _waiting: dict[int, Ready] = field(default_factory=dict)
     """Late devices that are ready, and have no neighbour with parameters yet."""
     _candidates: dict[int, Member] = field(default_factory=dict)
@@ -617,6 +619,7 @@ class Roster:
             statistics_apart=self.statistics_apart,
             data_before=self._data.evaluated or self.data_before,
             relay=self.relay.url if self.relay else "",
+            written_paths=self.written_paths,
         )
         return OutgoingMessage(member.peer, welcome)
 

@@ -3,7 +3,7 @@
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -41,6 +41,8 @@ class InvitedLauncher(ExternalLauncher):
 
     file: Path = Path()
     """The coordinator's key file."""
+    written_paths: dict[str, str] = field(default_factory=dict)
+    """The paths of a new run as its user wrote them, by setting."""
 
     @classmethod
     def of(cls, file: Path, bind: str = "", relay_port: int | None = None) -> "InvitedLauncher":
@@ -102,7 +104,11 @@ def launcher_files(launcher: Launcher) -> dict[str, str]:
     """Return name and text of the files that `launcher_to_resume` needs in a new run folder."""
     if not isinstance(launcher, InvitedLauncher):
         return {}
-    record = Record(file=launcher.file.absolute(), admitted=CoordinatorKey.read(launcher.file).admitted)
+    record = Record(
+        file=launcher.file.absolute(),
+        admitted=CoordinatorKey.read(launcher.file).admitted,
+        written_paths=launcher.written_paths,
+    )
     return {RECORD: record.model_dump_json(indent=2)}
 
 

@@ -18,11 +18,9 @@ from node.host.process_info import ProcessInfo
 from protocol.data.schema import Schema
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import custom_components
-from protocol.experiment.files.toml_file import files_copied, with_files, with_parts_in
+from protocol.experiment.files.toml_file import with_parts_in
 from protocol.host.network.addresses import is_local, tcp_url
 from protocol.host.network.peer_invitations import REVOCATIONS, PeerInvitation, Revocations
-from protocol.host.own_code import file_of
 
 
 def read_setup(file: Path, terminated: Event, folder: Path | None = None, port: int = 0) -> Setup:
@@ -50,7 +48,9 @@ def read_setup(file: Path, terminated: Event, folder: Path | None = None, port: 
     }
     place = _find_place(invitation, own.hostname or "")
     return Setup(
-        experiment=_with_files_here(experiment, invitation.device),
+        experiment=with_parts_in(
+            experiment, Path.cwd(), invitation.device, invitation.written_paths, has_coordinator=False
+        ),
         run_id=invitation.run_id,
         device=invitation.device,
         key=invitation.key,
@@ -78,18 +78,6 @@ def read_contents(invitation: PeerInvitation, file: Path) -> tuple[Experiment, S
                 f"install the same release on all hosts"
             ) from None
     raise BadInput(f"{file}: is damaged or was edited; {invitation.REMEDY}")
-
-
-def _with_files_here(experiment: Experiment, device: int) -> Experiment:
-    """Return the experiment with the site's files. Code comes only from the current folder."""
-    here, own = Path.cwd(), custom_components(experiment)
-    files = {key: file_of(name) for key, name in own.items()} | files_copied(experiment)
-    for key, file in files.items():
-        if file is not None and (here / file.name).is_file():
-            experiment = with_files(experiment, {key: str(here / file.name)})
-        elif key in own or not (file and file.is_file()):
-            raise BadInput(f"{key} = {own.get(key, file)}: has no file in {here}; put it there")
-    return with_parts_in(experiment, here, device)
 
 
 def _find_place(invitation: PeerInvitation, host: str) -> ProcessInfo:

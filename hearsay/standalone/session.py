@@ -19,6 +19,7 @@ from node.transport.zmq import create_context
 from protocol.data.schema import Schema
 from protocol.data.stored import StoredData, read_schema
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.toml_file import files_read
 from protocol.experiment.sections.learning import DECODING_VERSION
 from protocol.experiment.standalone import require_standalone
 from protocol.host.network.keys import KeyPair
@@ -73,6 +74,7 @@ def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
         folder_id="none",
         gpu="seen" if experiment.may_use_gpus else None,
         relay=setup.relay,
+        written_paths={key: str(file) for key, file in files_read(experiment).items()},  # those of this host
     )
     site = SiteFolder.create(welcome, setup.place.folder)
     folder = site.path.absolute()

@@ -44,7 +44,7 @@ def find_own(name: str, folder: Path, key: str) -> str:
     no such file or module; key: the setting that names it.
     """
     module, _, function = name.rpartition(":")
-    path = _path_of(module)
+    path = path_of_module(module)
     if (folder / path).is_file():
         return f"{(folder / path).resolve()}:{function}"
     try:
@@ -56,7 +56,8 @@ def find_own(name: str, folder: Path, key: str) -> str:
     return name
 
 
-def _path_of(module: str) -> str:
+def path_of_module(module: str) -> str:
+    """Return the file that the part of a component's name before the colon stands for."""
     return module if module.endswith(_FILES) else f"{module.replace('.', '/')}.py"
 
 
@@ -250,7 +251,7 @@ def _sources(name: str, folder: Path) -> Iterator[ast.Module]:
     """Yield the parsed file of a component, then the user's files that it imports, as far as they parse."""
     module = name.rpartition(":")[0]
     with suppress(BadInput, ImportError, OSError, SyntaxError, ValueError):
-        if (file := folder / _path_of(module)).is_file() and not is_object(file):
+        if (file := folder / path_of_module(module)).is_file() and not is_object(file):
             yield ast.parse(file.read_bytes())
             for other in imported_files(file.resolve()).values():
                 yield ast.parse(other.read_bytes())
@@ -265,7 +266,7 @@ def unimported_file(module: str) -> Path:
         return _installed_file(f"{top}:")
     spec = find_spec(top)
     files = (
-        Path(place, _path_of(one))
+        Path(place, path_of_module(one))
         for place in (spec.submodule_search_locations if spec else None) or ()
         for one in (f"{below}.__init__", below)
     )

@@ -104,7 +104,7 @@ def invite(
             if revoke:
                 _revoke_peers(folder, revoke)
             else:
-                _invite_peers(folder, load(file, overrides or ()), peer or [], relay)
+                _invite_peers(folder, file, overrides or [], peer or [], relay)
             return
         if peer:
             raise BadInput("--peer: a coordinator finds the sites' addresses itself; add --no-coordinator")
@@ -150,11 +150,13 @@ def _explain_growth(folder: Path, new: list[Path]) -> None:
     )
 
 
-def _invite_peers(folder: Path, experiment: "Experiment", peers: list[str], relay: str) -> None:
+def _invite_peers(folder: Path, file: Path, overrides: list[str], peers: list[str], relay: str) -> None:
     from coordinator.commands.fleet.issuing_peers import invite_peers
-    from protocol.experiment.files.toml_file import files_copied, files_imported
+    from protocol.experiment.files.toml_file import files_copied, files_imported, load, paths_as_written
 
-    _say_written(invite_peers(folder, experiment, peers, relay), has_script=experiment.has_script)
+    experiment = load(file, overrides)
+    paths = paths_as_written(experiment, file, overrides)
+    _say_written(invite_peers(folder, experiment, peers, relay, paths), has_script=experiment.has_script)
     needed = {file.name for key, file in files_copied(experiment).items() if key != "data.schema_from"}
     if needed := needed | set(files_imported(experiment)):
         typer.echo(f"each site also needs a copy of {', '.join(sorted(needed))}")

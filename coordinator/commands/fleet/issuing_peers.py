@@ -50,10 +50,16 @@ class _Carried(Message):
     encoding: Schema | None
 
 
-def invite_peers(folder: Path, experiment: Experiment, peers: Sequence[str], relay: str) -> list[Path]:
+def invite_peers(
+    folder: Path,
+    experiment: Experiment,
+    peers: Sequence[str],
+    relay: str,
+    written_paths: dict[str, str] | None = None,
+) -> list[Path]:
     """Write the invitations of a new run, and return the files to hand out; raises BadInput.
 
-    peers, relay: the values of --peer and --relay.
+    peers, relay: the values of --peer and --relay. written_paths: the result of `paths_as_written`.
     """
     refuse_run_folder(folder)
     _refuse_earlier(folder)
@@ -92,6 +98,7 @@ def invite_peers(folder: Path, experiment: Experiment, peers: Sequence[str], rel
                 peers=entries,
                 relay=relay_url,
                 release=version("hearsay"),
+                written_paths=written_paths or {},
                 **content,
             ).write(file)
         if relay_url:

@@ -29,7 +29,7 @@ from protocol.experiment.files.profiles.layer import (
     with_profile,
 )
 from protocol.experiment.files.resolve import resolve, resolve_leniently, settings_in
-from protocol.experiment.files.toml_text import parse_toml
+from protocol.experiment.files.toml_text import parse_value
 from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.host.notes import note
 from protocol.host.own_code import find_own
@@ -190,10 +190,7 @@ def _apply_override(table: Table, override: str, folders: Sequence[Path] = ()) -
     keys = dotted.strip().split(".")
     if not equals or not all(keys):
         raise BadInput(f"--set {override}: expected KEY=VALUE, as in graph.kind=ring")
-    try:
-        parsed = parse_toml(f"value = {value}")["value"]
-    except (ValueError, RecursionError):
-        parsed = value.strip()  # a bare word is a string: --set graph.kind=ring
+    parsed = parse_value(value)
     if dotted.strip() in _ALSO_BESIDE_FILE and isinstance(parsed, str):
         parsed = next((str(one / parsed) for one in folders if isfile(one / parsed)), parsed)  # noqa: PTH113
     parsed = _with_absolute_paths(dotted.strip(), parsed)

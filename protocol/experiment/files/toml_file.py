@@ -8,7 +8,6 @@ from pathlib import Path
 import tomli_w
 
 from protocol.errors import BadInput
-from protocol.experiment.base.site_files import moved_name, of_device
 from protocol.experiment.checks.script import why_replaced
 from protocol.experiment.checks.trace import trace_files, trace_key
 from protocol.experiment.experiment import Experiment
@@ -22,13 +21,14 @@ from protocol.experiment.files.own_options import (
     spread_options,
 )
 from protocol.experiment.files.profiles import catalogue
+from protocol.experiment.files.site_paths import find_code, find_file, require_distinct
 from protocol.experiment.files.stages import KEY, split_stage, stages_of, with_stage
-from protocol.experiment.files.toml_text import TomlSource, read_toml
+from protocol.experiment.files.toml_text import TomlSource, dotted_items, parse_value, read_toml
 from protocol.experiment.sections.learning import IN_FILES
 from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.experiment.workers import with_worker_size
 from protocol.host.notes import note
-from protocol.host.own_code import content_of, file_of, find_own
+from protocol.host.own_code import content_of, file_of, find_own, path_of_module
 from protocol.host.own_imports import imported_files
 
 _ON_EVERY_HOST = ("data.file", "data.test_file", "model.name", "model.start_from", "task.teacher")
@@ -152,23 +152,63 @@ def with_files(experiment: Experiment, files: Mapping[str, str]) -> Experiment:
     )
 
 
-def with_parts_in(experiment: Experiment, folder: Path, device: int = 0) -> Experiment:
-    """Return the experiment with the files of devices in another folder, where custom components then work.
+def files_of_devices(experiment: Experiment) -> dict[str, Path]:
+    """Return the data and models that each device reads on its own host, by setting."""
+    return {key: file for key, file in files_read(experiment).items() if key in _ON_EVERY_HOST}
 
-    Data and earlier models stay where they are if the folder has none of their names. Raises BadInput for a
-    part that has no file there.
+
+def paths_as_written(experiment: Experiment, path: Path, overrides: Sequence[str]) -> dict[str, str]:
+    """Return the paths that `load` has made absolute, by setting, as file and overrides have them."""
+    stage, overrides = split_stage(overrides)
+    table = with_stage(read_toml(path), stage, str(path))
+    settings = dict(dotted_items(table))
+    for override in overrides:
+        key, _, value = override.partition("=")
+        settings.update(dotted_items({key.strip(): parse_value(value)}))
+    written = {key: str(settings[key]) for key in files_read(experiment) if key in settings}
+    for key in written.keys() & custom_components(experiment).keys():
+        written[key] = path_of_module(written[key].rpartition(":")[0])
+    return written
+
+
+def with_parts_in(
+    experiment: Experiment,
+    folder: Path,
+    device: int = 0,
+    written: Mapping[str, str] | None = None,
+    *,
+    has_coordinator: bool = True,
+) -> Experiment:
+    """Return the experiment with the paths that its files have on the host of a device.
+
+    Args:
+        experiment: The experiment, with the paths of the host that has read it.
+        folder: The folder in which relative paths start, and in which custom components work.
+        device: The number of the device.
+        written: The result of `paths_as_written`, if it is known.
+        has_coordinator: Whether a coordinator reads the files of graph and radio, rather than the device.
+
+    Raises:
+        BadInput: A file other than data or a model is missing, or two different files would become one.
     """
-    files = {"folder": str(folder)}
-    for key, name in device_parts(experiment).items():
-        file = file_of(name)
-        if file is None or not (folder / file.name).is_file():
+    written = written or {}
+    named = files_read(experiment)
+    components = device_parts(experiment) if has_coordinator else custom_components(experiment)
+    found = {}
+    for key, name in components.items():
+        if key in named:
+            found[key] = find_code(key, named[key], folder, written.get(key))
+        if key not in found or not found[key].is_file():
             raise BadInput(f"{key} = {name}: has no file in {folder}; put it there")
-        files[key] = str(folder / file.name)
-    for key, file in files_read(experiment).items():
-        moved = folder / moved_name(file)
-        if key in _ON_EVERY_HOST and Path(of_device(moved, device)).exists():
-            files[key] = str(moved)
-    return with_files(experiment, files)
+    for key, file in named.items():
+        if key in _ON_EVERY_HOST:
+            found[key] = find_file(key, file, folder, device, written.get(key))
+        elif not has_coordinator and key not in components:
+            found[key] = find_file(key, file, folder, device, written.get(key))
+            if not found[key].is_file():
+                raise BadInput(f"{key} = {written.get(key, file)}: has no file in {folder}; put it there")
+    require_distinct(named, found, device)
+    return with_files(experiment, {key: str(file) for key, file in found.items()} | {"folder": str(folder)})
 
 
 def with_values(experiment: Experiment, values: Mapping[str, str]) -> Experiment:

@@ -2,12 +2,13 @@
 
 import re
 import tomllib
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import ClassVar, TypeAlias
 
 from protocol.errors import BadInput
-from protocol.experiment.files.own_options import Table
+from protocol.experiment.files.own_options import Table, Value
 from protocol.host.storage.text_file import read_text
 
 MAX_KEY_PARTS = 50
@@ -37,6 +38,23 @@ def parse_toml(text: str) -> Table:
         line = text.count("\n", 0, long.start()) + 1
         raise ValueError(f"line {line} has a dotted name of more than {MAX_KEY_PARTS} parts")
     return tomllib.loads(text)
+
+
+def parse_value(text: str) -> Value:
+    """Parse the value of an override. A bare word is a string, as in `--set graph.kind=ring`."""
+    try:
+        return parse_toml(f"value = {text}")["value"]
+    except (ValueError, RecursionError):
+        return text.strip()
+
+
+def dotted_items(table: Mapping[str, object], prefix: str = "") -> Iterator[tuple[str, object]]:
+    """Yield the values of nested tables with their dotted names."""
+    for name, value in table.items():
+        if isinstance(value, dict) and value:
+            yield from dotted_items(value, f"{prefix}{name}.")
+        else:
+            yield prefix + name, value
 
 
 def read_toml(path: TomlSource) -> Table:

@@ -55,6 +55,8 @@ class PeerInvitation(SecretFile):
     experiment: dict[str, JsonValue]
     encoding: dict[str, JsonValue] | None = None
     """The schema, if each device has data of its own."""
+    written_paths: dict[str, str] = Field(default_factory=dict)
+    """The paths of the experiment as its user wrote them, by setting; empty before release 0.6."""
 
     @model_validator(mode="after")
     def _is_listed(self) -> Self:

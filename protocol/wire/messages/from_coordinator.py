@@ -46,6 +46,8 @@ class Welcome(Message):
     """URL of the relay; without a host, it is on that of the coordinator. Empty if there is none."""
     statistics_apart: bool = True
     """False if the rounds so far have treated running statistics like parameters, as 0.3 always did."""
+    written_paths: dict[str, str] = Field(default_factory=dict)
+    """For an invited site: the paths that it tries first, by setting. The experiment has absolute ones."""
 
 
 class Refuse(Message):
