@@ -1,8 +1,6 @@
 """Scripts, sites, policies and Python objects of release 0.4 open, report, predict and resume."""
 
-import json
 import runpy
-import shutil
 import sys
 from importlib import import_module
 from pathlib import Path
@@ -12,9 +10,15 @@ import pandas as pd
 import pytest
 
 import hearsay
-from coordinator.results.outcome import report
 from protocol.host.own_objects import PYTHON, load_object
-from tests.support.runs import RUN_WALL_S, contents, end_session, events, parameters
+from tests.support.stored_study import (
+    assert_reports_as_written,
+    assert_resumed,
+    assert_same_models,
+    copy_study,
+    finish,
+    join,
+)
 
 STORED = Path(__file__).with_name("stored") / "format4"
 same_python = pytest.mark.skipif(PYTHON != "3.11", reason="the objects have bytecode of Python 3.11")
@@ -22,54 +26,12 @@ same_python = pytest.mark.skipif(PYTHON != "3.11", reason="the objects have byte
 
 @pytest.fixture
 def study(tmp_path):
-    """Return a copy of the folders, in which runs find their tables and keys."""
-    copy = shutil.copytree(STORED, tmp_path / "study")
-    for file in (*copy.rglob("experiment.toml"), *copy.rglob("invited.json")):
-        file.write_text(file.read_text().replace('"/tmp/study', f'"{copy}'))
-    for file in copy.glob("*/experiment.invitations/*"):
-        file.chmod(0o600)
-    for file in copy.glob("site-*.csv"):  # an invitation has a checksum, so its paths stay
-        shutil.copy(file, copy / "peers")
-    return copy
-
-
-def finish(*processes):
-    try:
-        for process in processes:
-            _, stderr = process.communicate(RUN_WALL_S)
-            assert process.returncode == 0, stderr
-    finally:
-        for process in processes:
-            end_session(process)
-
-
-def join(commands, folder):
-    arguments = "join experiment.invitations/device-{0}.invitation --folder interrupted-{0}"
-    return [commands.start(*arguments.format(device).split(), cwd=folder) for device in range(2)]
-
-
-def assert_same_models(folder, finished):
-    for file in ("device-0.safetensors", "device-1.safetensors"):  # processors round differently
-        np.testing.assert_allclose(parameters(folder)[file], parameters(finished)[file], atol=1e-5)
-
-
-def assert_resumed(folder):
-    assert [event["round"] for event in events(folder / "interrupted", "resumed")] == [2]
-    assert_same_models(folder / "interrupted", folder / "run")
+    return copy_study(STORED, tmp_path)
 
 
 @pytest.mark.parametrize("name", ["script", "sites", "peers", "policy", "objects"])
 def test_run_opens_and_reports_the_numbers_that_it_wrote(study, name):
-    before, run = contents(study), hearsay.load(study / name / "run")
-    written = json.loads((run.folder / "summary.json").read_text())
-    assert run.summary.model_dump(mode="json", include=set(written)) == written
-    assert len(run.rounds) == written["devices"] * written["rounds"]
-    assert contents(study) == before
-    (run.folder / "summary.json").unlink()
-    report(run.folder, draws=False)
-    again = json.loads((run.folder / "summary.json").read_text())
-    for key in ("valid", "rounds", "score_mean", "joules", "packets_sent"):
-        assert again[key] == written[key]
+    assert_reports_as_written(study, name)
 
 
 @pytest.mark.parametrize("name", ["sites", "peers", "policy", pytest.param("objects", marks=same_python)])
