@@ -9,7 +9,9 @@ from pathlib import Path
 from coordinator.control.earlier_models import offer_start, offer_teacher
 from coordinator.control.member import Member
 from coordinator.control.roster import Roster
+from coordinator.control.shared_parts import model_for, shared_parameters
 from protocol.errors import BadInput, FrameError
+from protocol.host.storage.checksums import is_intact
 from protocol.host.storage.files import atomic_file
 from protocol.host.storage.run_files import (
     CHECKPOINTS,
@@ -20,6 +22,7 @@ from protocol.host.storage.run_files import (
     privacy_file,
 )
 from protocol.stored.privacy_spent import read_privacy_spent
+from protocol.stored.tensor_file import Excerpt
 from protocol.wire.file_transfer import (
     DEVICE_ID_BYTES,
     PIECE_BYTES,
@@ -78,7 +81,7 @@ class FileServer:
             self._write(member, peer, request, parts[1])
             self.written_s = now_s
             return [pack(PieceDone()), b""]
-        except (BadInput, FrameError, OSError, ValueError) as error:  # ValueError: an offset beyond any file
+        except (BadInput, FrameError, OSError, ValueError) as error:  # ValueError: damaged metadata
             if self._drafts.get(member.device, (b"",))[0] == peer:
                 self.drop_draft(member.device)
             reason = (isinstance(error, OSError) and error.strerror) or str(error)
@@ -102,11 +105,15 @@ class FileServer:
             return _whole(
                 pack(ListedCheckpoints(rounds=tuple(find_checkpoints(self._folder).get(device, ()))))
             )
+        file = self._folder / request.file
+        if _is_checkpoint(request.file, device):
+            return _piece(Excerpt.whole(file), request.offset)
         resume = self._roster.resumes_at.devices.get(device)
-        is_given = resume is not None and request.file == resume.parameters
-        if not is_given and not _is_checkpoint(request.file, device):
+        if resume is None or request.file != resume.parameters:
             raise FrameError(f"device {device} may not read {request.file}")
-        return _piece(self._folder / request.file, request.offset)
+        if request.offset == 0 and not is_intact(file):
+            raise FrameError("the checkpoint is missing or damaged")
+        return _piece(shared_parameters(file), request.offset)
 
     def _read_earlier(self, device: int, request: ReadPiece) -> list[bytes]:
         """Answer with what this device would take of `model.start_from` or `task.teacher` if it saw them."""
@@ -116,7 +123,7 @@ class FileServer:
             return _whole(pack(offer))
         for index, file in enumerate(files):
             if request.file == f"{name}/{index}":
-                return _piece(file, request.offset)
+                return _piece(model_for(device, file), request.offset)
         raise FrameError(f"device {device} may not read {request.file}")
 
     def _write(self, member: Member, peer: bytes, request: WritePiece, piece: bytes) -> None:
@@ -158,11 +165,10 @@ def _whole(content: bytes) -> list[bytes]:
     return [pack(PieceDone(size=len(content))), content]
 
 
-def _piece(file: Path, offset: int) -> list[bytes]:
-    with file.open("rb") as opened:
-        size = opened.seek(0, os.SEEK_END)
-        opened.seek(offset)
-        return [pack(PieceDone(size=size)), opened.read(PIECE_BYTES)]
+def _piece(content: Excerpt, offset: int) -> list[bytes]:
+    if offset > content.size:
+        raise FrameError(f"{content.file.name}: the offset {offset} is beyond its end")
+    return [pack(PieceDone(size=content.size)), content.read(offset, PIECE_BYTES)]
 
 
 def _is_checkpoint(file: str, device: int) -> bool:

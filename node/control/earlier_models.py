@@ -10,7 +10,7 @@ from node.control.control import Control
 from node.control.run_files import RemoteFolder
 from node.host.process_info import ProcessInfo
 from node.host.site_folder import find_earlier_model
-from node.learning.trained import load_teacher, load_trained, with_global_model_
+from node.learning.trained import load_teacher, load_trained, require_whole_teacher, with_global_model_
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import device_parts
@@ -77,6 +77,7 @@ def fetch_teacher(
             if offer.experiment is not None:
                 experiment = _with_local_parts(offer.experiment, place.parts, device)
                 file, *_ = files = _download(stack, remote, TEACHER, offer.weights)
+                require_whole_teacher(file, device)
                 module = load_trained(experiment, file, offer.encoding)
                 return with_global_model_(module, files), experiment.task
         if own := find_earlier_model(offer.run_id, device, place.folder):

@@ -1,5 +1,6 @@
 """A trained model as a folder that is of use without Hearsay."""
 
+import json
 import shutil
 from collections.abc import Mapping, Sequence
 from copy import deepcopy
@@ -27,6 +28,8 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.host.storage.files import temporary_path
 from protocol.host.storage.run_files import parameters_file
+from protocol.stored.personalised import PERSONALISED, personalised_tensors
+from protocol.stored.tensor_file import TensorFile
 
 
 def export_model(
@@ -61,7 +64,8 @@ def export_model(
                 end_token = END if experiment.task.has_problems else None
                 save_checkpoint(module, draft, context=form.shape[0] - 1, end_token=end_token)
         else:
-            save_file({name: t.clone().contiguous() for name, t in tensors.items()}, draft / WEIGHTS)
+            copies = {name: t.clone().contiguous() for name, t in tensors.items()}
+            save_file(copies, draft / WEIGHTS, metadata=_ownership(run_dir, device, tensors))
         for file in draft.glob("*.safetensors"):  # which only their owner could read
             file.chmod(draft.stat().st_mode & 0o666)
         draft.replace(out)
@@ -69,6 +73,15 @@ def export_model(
         raise BadInput(f"{out}: cannot be written ({first_line(error)})") from error
     finally:
         shutil.rmtree(draft, ignore_errors=True)
+
+
+def _ownership(run_dir: Path, device: Which, tensors: Mapping[str, torch.Tensor]) -> dict[str, str] | None:
+    """Return the metadata by which `model.start_from` keeps personalised tensors from other devices."""
+    owner = min(device) if isinstance(device, Mapping) else device
+    saved = personalised_tensors(TensorFile.read(run_dir / parameters_file(owner)))
+    addresses = {tensors[name].data_ptr() for name in tensors.keys() & saved}
+    names = [name for name, one in tensors.items() if one.data_ptr() in addresses]  # tied ones have several
+    return {"format": "pt", "device": str(owner), PERSONALISED: json.dumps(names)} if names else None
 
 
 def _mean_tensors(run_dir: Path, device: Which) -> dict[str, torch.Tensor]:

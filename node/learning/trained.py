@@ -1,6 +1,6 @@
 """Models of an experiment: built from their settings, and with parameters that devices have saved."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import chdir
 from pathlib import Path
 from typing import TypeAlias
@@ -8,7 +8,7 @@ from typing import TypeAlias
 import torch
 from torch import nn
 
-from node.learning.data.datasets import forget_data, open_all, open_data
+from node.learning.data.datasets import forget_data, is_local, open_all, open_data
 from node.learning.global_state.seeded import import_seeded
 from node.learning.inputs import Inputs, map_tensors
 from node.learning.model.flat_model import FlatModel, build
@@ -22,13 +22,18 @@ from protocol.experiment.checks.script import require_known_model
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import by_section, device_parts, options_of
 from protocol.experiment.sections.learning import TaskSection
+from protocol.host.notes import warn
 from protocol.host.own_code import change_folder, check_options
 from protocol.host.storage import run_files
 from protocol.stored.earlier_run import ModelFiles, start_files
+from protocol.stored.personalised import personalised_tensors, withheld_tensors
 from protocol.stored.reading import stored_experiment
+from protocol.stored.tensor_file import TensorFile
 
 Which: TypeAlias = int | Mapping[int, int]
 """A device, or the weight of each device in a mean."""
+MAX_NAMED = 4
+"""Number of tensors that a message names."""
 
 
 def find_custom_components(experiment: Experiment) -> None:
@@ -56,10 +61,43 @@ def build_model(
     """
     model = build_untrained(experiment, schema, device)
     if place := experiment.model.start_from:
-        files = earlier or start_files(place, device, tell=lambda _: None)  # a trial; its device warns
-        load_model_(model, next(iter(files)))
+        tell = warn if earlier else lambda _: None  # a trial is silent, since its device warns
+        files = earlier or start_files(place, device, tell=tell)
+        _start_from_(model, TensorFile.read(next(iter(files))), experiment, device, tell)
         with_global_model_(model.module, files)
     return model
+
+
+def _start_from_(
+    model: FlatModel, file: TensorFile, experiment: Experiment, device: int, tell: Callable[[str], object]
+) -> None:
+    """Load an earlier model, except for personalised tensors that would pass from one site to another."""
+    untrained = withheld_tensors(file, device)
+    if untrained:
+        effect = "scores use their untrained values" if experiment.is_evaluation else "they start untrained"
+        tell(
+            f"model.start_from: the personalised tensors (model.local: {_some(untrained)}) belong to another "
+            f"device, so {effect}"
+        )
+    own = personalised_tensors(file) - untrained
+    is_isolated = experiment.is_evaluation or experiment.aggregation.kind == "none"
+    averaged = own.intersection(() if is_isolated else model.roles.shared)
+    if averaged:
+        effect = "their values reach other devices"
+        if is_local(experiment):  # devices with a common data set have nothing to hide from each other
+            untrained = averaged
+            effect = "they start untrained"
+        tell(
+            f"model.start_from: this run averages tensors that were personalised ({_some(averaged)}), so "
+            f"{effect}; to keep them, list them in model.local again"
+        )
+    load_model_(model, file.path, without=untrained)
+    model.personalised_earlier = own - averaged
+
+
+def _some(names: Collection[str]) -> str:
+    first = ", ".join(sorted(names)[:MAX_NAMED])
+    return f"{first} and {len(names) - MAX_NAMED} more" if len(names) > MAX_NAMED else first
 
 
 def with_global_model_(module: nn.Module, files: ModelFiles) -> nn.Module:
@@ -134,8 +172,19 @@ def load_of_run(experiment: Experiment, folder: Path, device: Which) -> nn.Modul
     return load_trained(experiment, folder / run_files.parameters_file(device))
 
 
+def require_whole_teacher(file: Path, device: int) -> None:
+    """Raise BadInput if a device may not use all of a teacher: untrained layers would teach it noise."""
+    if withheld := withheld_tensors(TensorFile.read(file), device):
+        raise BadInput(
+            f"task.teacher: has no model of device {device}, and the personalised tensors (model.local: "
+            f"{_some(withheld)}) belong to another device; name a run with this device, or one without "
+            "model.local"
+        )
+
+
 def load_teacher(folder: str, device: int) -> tuple[nn.Module, TaskSection]:
     """Return model and task of a device of an earlier run; raises BadInput if the folder has none."""
     file, *_ = files = start_files(folder, device, "task.teacher")
     experiment = stored_experiment(file.parent)
+    require_whole_teacher(file, device)
     return with_global_model_(load_trained(experiment, file), files), experiment.task

@@ -59,6 +59,8 @@ class FlatModel:
         self.module, self.saves_frozen = module, saves_frozen
         self.roles = roles or Roles(tuple(name for name, _ in module.named_parameters()))
         self.frozen = Frozen(module, self.roles.frozen)
+        self.personalised_earlier = frozenset[str]()
+        """Tensors that were personalised in the run of `model.start_from`, and are still not averaged."""
         self._move_into(x)
 
     def _shapes_in_x(self, tensors: Mapping[str, torch.Tensor]) -> dict[str, torch.Size]:
@@ -157,6 +159,13 @@ class FlatModel:
             torch.where(mixed > 0, mixed, own, out=mixed)
             own.copy_(mixed)
         self._has_measured = False
+
+    def personalised(self) -> frozenset[str]:
+        """Return the tensors that no other device may get from the file of this model."""
+        constant = self.roles.personalised.intersection(self.roles.frozen)
+        if constant:
+            constant = constant.difference(self.frozen.changed())
+        return (self.roles.personalised - constant) | self.personalised_earlier
 
     def thawed(self) -> str:
         """Return a frozen parameter that a user's code has changed; empty if there is none."""

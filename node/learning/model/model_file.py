@@ -2,7 +2,7 @@
 
 import json
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 
 import torch
@@ -16,6 +16,7 @@ from node.learning.model.flat_model import FlatModel
 from node.learning.model.roles import named_tensors
 from protocol.errors import BadInput
 from protocol.host.storage.run_files import NOT_SHARED
+from protocol.stored.personalised import PERSONALISED
 
 FROZEN_HASH = "frozen_hash"
 """In the metadata of a file without frozen weights: the hash of those that belong to it."""
@@ -26,6 +27,9 @@ def save_model(model: FlatModel, file: Path, metadata: Mapping[str, str]) -> Non
     state, metadata = model.state(), dict(metadata)
     if others := sorted(state.keys() - model.roles.shared):
         metadata[NOT_SHARED] = json.dumps(others)
+    personalised = sorted(state.keys() & model.personalised())
+    if others or personalised:
+        metadata[PERSONALISED] = json.dumps(personalised)
     uses = Counter(tensor.data_ptr() for tensor in state.values())  # safetensors refuses aliases
     state |= {name: tensor.clone() for name, tensor in state.items() if uses[tensor.data_ptr()] > 1}
     if model.frozen.hash and not model.saves_frozen:
@@ -34,15 +38,21 @@ def save_model(model: FlatModel, file: Path, metadata: Mapping[str, str]) -> Non
 
 
 @torch.no_grad()
-def load_model_(model: FlatModel, file: Path) -> None:
-    """Overwrite the tensors of a model by those in a file; raises BadInput if it does not fit."""
+def load_model_(model: FlatModel, file: Path, *, without: Collection[str] = ()) -> None:
+    """Overwrite the tensors of a model by those in a file; raises BadInput if it does not fit.
+
+    The tensors in `without` keep their values, and the file need not have them.
+    """
     saved, metadata = _read(file)
+    saved = {name: tensor for name, tensor in saved.items() if name not in without}
     if isinstance(model.module, DeepSeek) and EMBEDDING in saved:
         load_checkpoint_(model.module, saved, file)
         return
     frozen_hash = metadata.get(FROZEN_HASH)
     tensors, frozen = named_tensors(model.module), set(model.roles.frozen)
     for name, tensor in tensors.items():
+        if name in without:
+            continue
         found, is_parameter = saved.get(name), isinstance(tensor, nn.Parameter)
         is_needed = is_parameter and (name not in frozen or (model.saves_frozen and not frozen_hash))
         may_grow = name in frozen and not is_parameter

@@ -22,6 +22,8 @@ class Roles:
     local: tuple[str, ...] = ()
     """Learned, but never sent: personal parts, and counters."""
     frozen: tuple[str, ...] = ()
+    personalised: frozenset[str] = frozenset()
+    """The local and frozen tensors that match `model.local`."""
 
     @property
     def shared(self) -> tuple[str, ...]:
@@ -62,7 +64,7 @@ def find_roles(
             parameters.append(name)
         else:
             statistics.append(name)
-    return Roles(tuple(parameters), tuple(statistics), tuple(kept), tuple(frozen))
+    return Roles(tuple(parameters), tuple(statistics), tuple(kept), tuple(frozen), frozenset(personal))
 
 
 def is_variance(name: str) -> bool:
