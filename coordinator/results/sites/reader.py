@@ -62,6 +62,8 @@ class Process:
     scheduled: list[Scheduled] = field(default_factory=list)
     deaths: set[tuple[int, int]] = field(default_factory=set)
     """Device and incarnation of the neighbours that it gave up."""
+    contacts: set[int] = field(default_factory=set)
+    """The devices of which its reports have a link or values, even if no frame arrived."""
     ranks: Sequence["Process"] = ()
     """The logs that this one joins, if the device has several ranks."""
 
@@ -262,6 +264,8 @@ def _read_process(file: Path) -> Process | None:
                     raise _damaged(file, number, "a round out of order, or an unknown neighbour")
                 first = process.rounds.start if process.rounds else message.round
                 process.rounds = range(first, message.round + 1)
+                process.contacts.update(message.links)
+                process.contacts.update(sender for _, sender, _ in message.sources or ())
             case Trimmed():
                 process.is_trimmed = True
             case Scheduled():

@@ -28,6 +28,7 @@ from coordinator.results.log.events import (
     Warned,
     sum_by_way,
 )
+from coordinator.results.sites.groups import separate_groups_warnings
 from coordinator.results.sites.reader import Process, SiteRecord
 from protocol.data.stored import StoredData
 from protocol.experiment.experiment import Experiment
@@ -148,7 +149,7 @@ class Replay:
                 f"log.max_site_bytes has removed earlier rounds of {name_devices(trimmed)}, which curves, "
                 "totals and reach leave out"
             )
-        return lines
+        return lines + separate_groups_warnings(sites, self._experiment)
 
     def _begin(self, step: _Step) -> None:
         header, record = step.process.header, self._folder.record
