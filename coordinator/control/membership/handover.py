@@ -11,6 +11,7 @@ from coordinator.control.membership.returns import can_return
 from coordinator.network.network import Network
 from coordinator.results.folder.resume_point import ResumePoint
 from protocol.experiment.experiment import Experiment
+from protocol.host.storage.run_files import device_of_checkpoint
 from protocol.wire.messages.from_coordinator import Resume
 from protocol.wire.messages.from_device import Ready
 
@@ -37,6 +38,9 @@ class Handover:
         elif experiment.runtime.site_files == "local" and exchanges:
             in_need = {device for device in starters if point.devices[device].parameters}
             able = deque(d for d in starters if d not in in_need and point.devices[d].rounds == point.rounds)
+        elif experiment.runtime.site_files == "local":  # a server with a damaged checkpoint needs a client
+            files = {d: point.devices[d].parameters for d in range(experiment.aggregation.num_servers)}
+            return cls(point, {server: device_of_checkpoint(file) for server, file in files.items() if file})
         else:
             return cls(point)
         donors = {}

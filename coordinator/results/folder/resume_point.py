@@ -2,7 +2,7 @@
 # See docs/decisions/0043-a-run-continues-from-its-folder.md
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
 from math import inf
@@ -27,6 +27,8 @@ from coordinator.results.log.events import (
     Transferred,
 )
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import clusters_of
+from protocol.host.notes import note
 from protocol.host.storage.checksums import intact_checkpoints
 from protocol.host.storage.run_files import checkpoint_file, find_checkpoints
 from protocol.wire.messages.from_coordinator import Resume
@@ -175,10 +177,14 @@ class _Cut(NamedTuple):
 
 
 def _usable_cuts(
-    saved: Mapping[int, Sequence[int]], logged: _Logged, experiment: Experiment
+    saved: Mapping[int, Sequence[int]], logged: _Logged, experiment: Experiment, damaged: Collection[int] = ()
 ) -> Iterator[_Cut]:
-    """Yield the cuts from which a run can continue, the newest first; saved: rounds of each device."""
-    devices, servers = range(experiment.devices), range(experiment.aggregation.num_servers)
+    """Yield the cuts from which a run can continue, the newest first.
+
+    saved: rounds of each device. damaged: servers that may lack their checkpoint, if a client has its own.
+    """
+    devices = range(experiment.devices)
+    servers = range(experiment.aggregation.num_servers)
     left = {event.device: event.rounds for event in logged.attendance.left}
 
     def has(device: int, rounds: int) -> bool:
@@ -194,11 +200,31 @@ def _usable_cuts(
         absent = {device for device in devices if not has(device, rounds)}
         gone = {device: after for device, after in left.items() if after <= rounds}
         donor = next((device for device in devices if device not in absent | gone.keys()), None)
-        if absent <= logged.died and donor is not None and absent.isdisjoint(servers):
+        has_global_model = all(
+            server in damaged and _clients(experiment, server) - absent - gone.keys()
+            for server in absent.intersection(servers)
+        )
+        if absent <= logged.died and donor is not None and has_global_model:
             is_troubled = any(trouble.may_be_in(rounds, experiment) for trouble in logged.troubles)
             yield _Cut(
                 rounds, absent, donor, gone, is_exact=not (absent or is_troubled or rounds in logged.inexact)
             )
+
+
+def _clients(experiment: Experiment, server: int) -> set[int]:
+    return set(clusters_of(experiment)[server]) - {server}
+
+
+def _newest_client(events: Iterable[Event], cut: _Cut, experiment: Experiment, server: int) -> int:
+    """Return the client whose checkpoint has the newest copy of a server's model."""
+    clients = _clients(experiment, server) - cut.absent - cut.gone.keys()
+    received = dict.fromkeys(sorted(clients), -1)
+    for event in events:
+        if isinstance(event, Report) and event.device in clients and event.round < cut.rounds:
+            senders = event.links if event.sources is None else [sender for _, sender, _ in event.sources]
+            if server in senders:
+                received[event.device] = event.round
+    return max(received, key=received.__getitem__)
 
 
 def _choose(cuts: Sequence[_Cut], logged: _Logged, experiment: Experiment) -> _Cut:
@@ -217,8 +243,9 @@ def _choose(cuts: Sequence[_Cut], logged: _Logged, experiment: Experiment) -> _C
 def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experiment) -> ResumePoint:
     """Return the newest round that all devices have saved, and that the log has whole.
 
-    A device that died may lack it, and then continues with the parameters of another one. A server may not,
-    and its control variates never begin anew.
+    A device that died may lack it, and then continues with the parameters of another one. A server may only
+    if its checkpoint is damaged and no older round can be used. It then takes the global model from a client,
+    which is the only case in which a run with a server resets its corrections.
     """
     saved, devices = find_checkpoints(folder), range(experiment.devices)
     logged = _Logged([0] * len(devices), [0] * len(devices))
@@ -226,16 +253,30 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
         logged.add(event)
     died = set(logged.died)
     intact = {device: intact_checkpoints(folder, device, own) for device, own in saved.items()}
+    damaged = {device for device, own in intact.items() if own != saved[device]}
     if not any(_usable_cuts(intact, logged, experiment)):  # they take the parameters of another device
-        logged.died.update(device for device, own in intact.items() if own != saved[device])
-    if any(_usable_cuts(intact, logged, experiment)):
+        logged.died.update(damaged)
+    cuts = list(_usable_cuts(intact, logged, experiment))
+    # Where checkpoints stay at the sites, the client itself must send the model, as only zmq lets it.
+    if not cuts and (experiment.runtime.site_files != "local" or experiment.transport.kind == "zmq"):
+        cuts = list(_usable_cuts(intact, logged, experiment, damaged))
+    if cuts:
         saved = intact
     else:  # the run fails at the damaged file, rather than discard all its rounds
         logged.died = died
-    cuts = list(_usable_cuts(saved, logged, experiment))
+        cuts = list(_usable_cuts(saved, logged, experiment))
     if not cuts:
         return ResumePoint(0)
-    rounds, absent, donor, gone, is_exact = _choose(cuts, logged, experiment)
+    cut = _choose(cuts, logged, experiment)
+    rounds, absent, donor, gone, is_exact = cut
+    donors = dict.fromkeys(absent, donor)
+    lost_servers = absent.intersection(range(experiment.aggregation.num_servers))
+    for server in sorted(lost_servers):
+        donors[server] = _newest_client(events, cut, experiment, server)
+        note(
+            f"warning: the server on device {server} has no intact checkpoint of round {rounds}; it takes "
+            f"the global model from device {donors[server]}, and corrections are reset"
+        )
 
     spent_j, wall_s, air_s = defaultdict[int, float](float), defaultdict[int, float](float), 0.0
     scheduled = None
@@ -255,13 +296,14 @@ def find_resume_point(folder: Path, events: Iterable[Event], experiment: Experim
         starts[device] = Resume(
             rounds=gone.get(device, rounds),
             checkpoint=str(checkpoint_file("", device, newest)) if newest else "",
-            parameters=str(checkpoint_file("", donor, rounds)) if device in absent else "",
+            parameters=str(checkpoint_file("", donors[device], rounds)) if device in absent else "",
             faults_from=max(
                 logged.faults_from[device],
                 after_faults(experiment, device, logged.reported[device], died=device in lost),
             ),
             air_s=air_s,
-            anew=not is_exact and experiment.aggregation.kind != "server",
+            spent_j=spent_j[device] if device in damaged else 0.0,
+            anew=bool(lost_servers) or (not is_exact and experiment.aggregation.kind != "server"),
         )
     returned = tuple(sorted(lost | absent))
     return ResumePoint(rounds, starts, returned, spent_j, scheduled, max(wall_s.values()))
