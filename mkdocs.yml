@@ -50,7 +50,9 @@ nav:  # docs/site_files.py adds the pages of decisions/, and makes study.md of e
       - tutorial.md
       - scripts.md
       - fleet.md
+      - site-policy.md
       - site-models.md
+      - data-protection.md
       - upgrading.md
       - faq.md
   - How-to guides:

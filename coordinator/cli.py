@@ -10,6 +10,7 @@ import typer
 from coordinator.commands.bench.command import bench
 from coordinator.commands.docs import docs
 from coordinator.commands.doctor.command import doctor
+from coordinator.commands.fleet.approve import approve
 from coordinator.commands.fleet.invite import invite
 from coordinator.commands.fleet.join import join
 from coordinator.commands.fleet.relay import relay
@@ -63,6 +64,7 @@ app.command(rich_help_panel=_DEPLOY)(invite)
 app.command(rich_help_panel=_DEPLOY)(join)
 app.command(rich_help_panel=_DEPLOY)(relay)
 app.command(rich_help_panel=_DEPLOY)(status)
+app.command(rich_help_panel=_DEPLOY)(approve)
 app.add_typer(render, name="render", rich_help_panel=_DEPLOY)
 app.command(rich_help_panel=_TOOLS)(docs)
 app.command(rich_help_panel=_TOOLS)(doctor)

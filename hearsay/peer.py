@@ -22,6 +22,7 @@ from protocol.errors import (
     BadInput,
     EndedAlone,
     HearsayError,
+    PolicyRefusal,
 )
 from protocol.host.notes import name_program, note
 
@@ -266,6 +267,7 @@ def join(
     insecure: bool = False,
     num_samples: int | None = None,
     optimiser_state: Sequence[str] = (),
+    site_policy: str | os.PathLike[str] | None = None,
 ) -> Peer:
     """Make this script a device of a run, and return when all devices have the same model.
 
@@ -286,10 +288,12 @@ def join(
         num_samples: The number of training samples of this device, for `training.device_weights = "samples"`.
         optimiser_state: Entries of the optimiser's state that are averaged too, such as `["z", "exp_avg_sq"]`
             for schedule-free AdamW. Each adds the size of the parameters to a frame.
+        site_policy: The file with the terms of this site. It covers the settings, custom components, messages
+            and new models, but not what the script itself reads or logs.
 
     Raises:
         BadInput: The model, the optimiser or the file cannot be used. If the script does not catch it, it
-            ends with one line and exit code 2.
+            ends with one line and exit code 2, or 5 if the site policy refuses the run of a coordinator.
     """
     peer, terminated = Peer(), Event()
     with explained():
@@ -301,6 +305,7 @@ def join(
                 secret,
                 insecure=insecure,
                 model=model,
+                site_policy=None if site_policy is None else Path(site_policy),
             )
             if opened is None:
                 peer._local_steps = _local_steps_in(Path(file)) if file else LOCAL_STEPS
@@ -335,8 +340,14 @@ def _find_run(
     *,
     insecure: bool,
     model: object,
+    site_policy: Path | None,
 ) -> AbstractContextManager[Session[Supervisor]] | None:
     """Return the run that this process is started for; None if it runs alone."""
+    policy = None
+    if site_policy:
+        from protocol.experiment.site_policy.policy import read_site_policy
+
+        policy = read_site_policy(site_policy)
     if arguments := os.environ.get(NODE_VARIABLE):
         from node.script.session import with_coordinator
 
@@ -346,7 +357,10 @@ def _find_run(
                 "one join, or launch the script once for each"
             )
         _launched.add(arguments)
-        return with_coordinator(shlex.split(arguments), terminated, source=NODE_VARIABLE)
+        options = shlex.split(arguments)
+        if site_policy:
+            options.append(f"--site-policy={site_policy}")
+        return with_coordinator(options, terminated, source=NODE_VARIABLE)
     if file is not None and is_invitation(file):
         from protocol.host.network.peer_invitations import has_no_coordinator
 
@@ -355,7 +369,7 @@ def _find_run(
             from hearsay.standalone.invited import read_setup
             from hearsay.standalone.session import open_session
 
-            return _as_site(lambda: open_session(read_setup(file, terminated, place)), place)
+            return _as_site(lambda: open_session(read_setup(file, terminated, place, policy=policy)), place)
         from coordinator.commands.fleet.waiting import wait_for_coordinator
         from node.script.session import with_coordinator
         from protocol.host.network.invitations import Invitation
@@ -367,6 +381,7 @@ def _find_run(
             "parts": Path.cwd(),
             "connect-wall-s": CONNECT_WALL_S,
             "folder": place,
+            "site-policy": site_policy,
         }
         options = [f"--{name}={value}" for name, value in given.items() if value]
 
@@ -378,6 +393,8 @@ def _find_run(
     if file is not None and (has_other_ranks() or "TORCHELASTIC_RUN_ID" in os.environ):
         from hearsay.standalone.ranks import among_ranks
 
+        if site_policy:
+            raise BadInput(f"hearsay.join: site_policy needs an invitation, and {file} is an experiment")
         folder, secret = (Path(one) if one else None for one in (folder, secret))
         return among_ranks(file, terminated, folder=folder, secret=secret, insecure=insecure, model=model)
     if has_other_ranks():
@@ -463,6 +480,8 @@ def _in_one_line(error: HearsayError) -> HearsayError:
             usual(kind, raised, traceback)
             return
         sys.stderr.write(f"hearsay: {error}\n")
+        if isinstance(error, PolicyRefusal):
+            sys.exit(error.exit_code)
         sys.exit(EXIT_BAD_INPUT if isinstance(error, BadInput) else EXIT_FAILED)
 
     sys.excepthook = hook

@@ -31,7 +31,7 @@ from protocol.host.own_objects import SUFFIX, snapshots_in
 from protocol.host.storage.run_files import EXPERIMENT
 from protocol.stored.rank import require_whole_model
 from protocol.stored.reading import stored_experiment
-from protocol.stored.site_models import model_in_use
+from protocol.stored.site_models import model_in_use, require_approved
 from protocol.stored.version import check_format
 
 if TYPE_CHECKING:
@@ -187,6 +187,7 @@ class Run:
 
     def _find_model(self, device: int | str) -> tuple[Experiment, Path, int | dict[int, int]]:
         require_whole_model(self.folder)
+        require_approved(self.folder)
         folder = model_in_use(self.folder)
         experiment = self.experiment if folder == self.folder else stored_experiment(folder)
         return experiment, folder, choose_devices(folder, device)

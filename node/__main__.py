@@ -30,6 +30,7 @@ from protocol.errors import (
 )
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
+from protocol.experiment.site_policy.policy import read_site_policy
 from protocol.host.extras import explain_missing
 from protocol.host.notes import name_program, say
 from protocol.host.out_of_memory import explain_out_of_memory
@@ -150,6 +151,9 @@ def _run(args: argparse.Namespace) -> int:
     check_device_options(args)
     if args.worker is not None and (args.worker < 0 or args.device is not None):
         raise BadInput(f"--worker {args.worker}: use a number from 0 on, and leave out --device")
+    if args.site_policy and not args.invitation:
+        raise BadInput(f"--site-policy {args.site_policy}: only an invited site has one; add --invitation")
+    policy = read_site_policy(args.site_policy) if args.site_policy else None
     terminated = Termination()
     loads_first = args.key is not None  # torch can load while the key file does not exist yet
     key = None if loads_first else find_key(args, terminated)
@@ -170,6 +174,7 @@ def _run(args: argparse.Namespace) -> int:
         port=args.port,
         shows_progress=args.invitation is not None,
         folder=args.folder and args.folder.absolute(),
+        policy=policy,
     )
     # A launcher would take the code of a signal for a failure, but a user's next command must not run.
     return code or (terminated.exit_code if args.invitation else 0)

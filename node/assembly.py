@@ -15,11 +15,11 @@ from node.control.earlier_models import fetch_teacher, open_start_files
 from node.control.heartbeats import Heartbeats
 from node.control.run_files import RunFiles
 from node.control.supervisor import Startup, Supervisor
-from node.custom_components import has_custom_exchange, try_averaging_parts, with_custom_components_from_disk
+from node.custom_components import has_custom_exchange, try_averaging_parts
 from node.host.checkpoint import Stateful
 from node.host.processor import prepare_cuda, select_processor
 from node.host.turns import once, without_globals
-from node.learning.data.datasets import forget_data, open_data, require_fit
+from node.learning.data.datasets import DeviceData, forget_data, open_data, require_fit
 from node.learning.data.flipped import as_attacked
 from node.learning.data.leakage import warn_of_leakage
 from node.learning.global_state.device_globals import require_own_tensors, separate_variables
@@ -35,11 +35,23 @@ from node.learning.training import Trainer
 from node.learning.trial import try_step
 from node.learning.unused_results import unused_results
 from node.learning.update_weights import averages_exactly
-from node.life_cycle import require_exchange, take_part
+from node.life_cycle import accept_run, require_exchange, take_part
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
 from node.records.outputs import save_sample
 from node.records.privacy_ledger import PrivacyLedger
+from node.site.comparison import judge_model
+from node.site.statistics import (
+    check_schema,
+    describe_statistics,
+    has_own_table,
+    header_of,
+    released_summary,
+    require_enough_rows,
+    sends_summary,
+    with_min_count,
+)
+from node.site.verdict import Verdict
 from protocol.data.schema import DataSummary, Schema, agree
 from protocol.data.stored import StoredData, as_decoded
 from protocol.errors import BadInput
@@ -51,9 +63,11 @@ from protocol.experiment.participation import learners
 from protocol.experiment.sized import with_sizes
 from protocol.host.notes import say, warn
 from protocol.host.progress import on_progress
+from protocol.host.status import own_status
 from protocol.host.system import return_free_memory
 from protocol.random_streams import Purpose, sub_seed
 from protocol.stored.earlier_run import MISSING_MODEL_REMEDY
+from protocol.stored.fixed_schema import require_same_encoding
 from protocol.wire.messages.from_coordinator import Welcome
 
 
@@ -67,7 +81,7 @@ def run_device(session: Session[Supervisor]) -> None:
 
 def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
     control, coordinator, place = session.supervisor, session.coordinator, session.place
-    welcome = with_custom_components_from_disk(session.welcome, place.parts)
+    welcome = accept_run(session)
     experiment, device = welcome.experiment, welcome.device
     prepare_cuda(welcome)
     prepare_custom_components(experiment)
@@ -81,7 +95,10 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
     has_own_test = summary.is_local and not summary.common_test
     if has_own_test and evaluates_mean(experiment):  # only a device knows this of a user's function
         raise BadInput(OWN_TEST_SETS)
-    schema = agree_on_data(control, welcome, summary)
+    schema = agree_on_data(control, welcome, _summary_to_send(session, data))
+    own_status().update(state="starting", detail="")
+    if place.policy:
+        check_schema(place.policy, data, schema)
     mine = as_attacked(data.share(schema), experiment, schema.labels, device)
     if experiment.is_evaluation and before:
         warn_of_leakage(data, mine, before)
@@ -94,6 +111,8 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
         if needs_parameters := bool(experiment.model.start_from) and not earlier:
             model = build_untrained(experiment, schema, device)
         else:
+            if earlier and not before and not welcome.is_running:
+                require_same_encoding(experiment, schema, next(iter(earlier)).parent)
             model = build_model(experiment, schema, device, earlier)
     model = as_begun(model, welcome.num_parameters)
     if needs_parameters and model.frozen.hash:  # the earlier run may have trained them
@@ -185,6 +204,7 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
         except Leave as reason:
             is_terminated, is_orphaned = isinstance(reason, Terminated), control.absent
             participant.transport.break_off()
+            participant.status.update(detail=str(reason))
             if place.folder:  # a site, whose user does not see the output of a coordinator
                 say(f"device {device} ends after round {agent.rounds_done}/{experiment.rounds}: {reason}")
         has_finished = bool(averager.planner.leave_reason) or agent.rounds_done == experiment.rounds
@@ -192,6 +212,9 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
             agent.rounds_done,
             has_finished=has_finished,
             why_early=averager.planner.leave_reason,
+            judge=partial(judge_model, place, welcome, schema, model, mine.test)
+            if place.is_site
+            else Verdict,
             on_saved=partial(_inspect_model, model, trainer, files) if device == 0 else tuple,
             attend=mean_model.evaluate_after_run if mean_model and has_finished else tuple,
         )
@@ -209,10 +232,32 @@ def _inspect_model(model: FlatModel, trainer: Trainer, files: RunFiles) -> None:
         warn(f"{name!r} was frozen at the start but has changed since; to average it, set model.shared")
 
 
+def _summary_to_send(session: Session[Supervisor], data: DeviceData) -> DataSummary:
+    """Return the statistics that may leave the device, once the names of its columns are accepted."""
+    experiment = data.experiment
+    min_count = session.gate.min_count
+    if session.coordinator is None:  # they are only compared with the schema, on this host
+        require_enough_rows(data.summary, min_count)
+        return data.summary
+    fixed = None
+    own_status().update(state="waiting", detail="for the data of the other sites")
+    if has_own_table(data):
+        fixed = session.coordinator.offer_header(header_of(data), experiment.runtime.join_wall_s)
+    if fixed and session.place.policy:
+        check_schema(session.place.policy, data, fixed)
+    summary = with_min_count(released_summary(data, fixed), experiment, min_count)
+    is_remote = session.place.is_site or session.place.parts is not None
+    if is_remote and experiment.data.is_users and sends_summary(experiment, data.device, summary):
+        for line in summary.warnings:
+            say(f"warning: {line}")
+        say(f"sending to the coordinator: {describe_statistics(summary, data.found.label_columns)}")
+    return summary
+
+
 def agree_on_data(control: Startup, welcome: Welcome, summary: DataSummary) -> Schema:
     """Return the schema of the run; for data of each device, the coordinator makes it of all summaries."""
     experiment = welcome.experiment
-    if summary.is_local or welcome.device == 0 or experiment.has_late_devices:
+    if sends_summary(experiment, welcome.device, summary):
         control.send_summary(summary)
     if summary.is_local:
         return control.wait_for_schema(experiment.runtime.join_wall_s)
@@ -221,6 +266,9 @@ def agree_on_data(control: Startup, welcome: Welcome, summary: DataSummary) -> S
         return before.encoding
     if before and before.fingerprint(welcome.device) == summary.fingerprint:
         return before.encoding
+    if welcome.start_schema:
+        require_fit(summary, welcome.start_schema, experiment)
+        return welcome.start_schema.model_copy(update={"num_train": summary.num_train, "class_weights": ()})
     return agree([summary], as_decoded(experiment, before).data, is_private=experiment.privacy.is_on)
 
 

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from math import isfinite
 from typing import Generic, TypeVar
@@ -11,6 +11,7 @@ from typing import Generic, TypeVar
 from node.control.control import Control, Leave
 from node.control.supervisor import NewsFeed, Supervisor
 from node.host.process_info import ProcessInfo
+from node.site.gate import Gate
 from node.transport.in_worker import WorkerTransport
 from node.transport.payloads import MAX_BUCKETS_IN_FLIGHT
 from node.transport.shared_folder import BufferFolder
@@ -22,6 +23,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.host.network.addresses import is_local, tcp_url
 from protocol.host.network.connections import Keys
 from protocol.host.progress import advanced
+from protocol.host.status import own_status
 from protocol.host.system import network_namespace
 from protocol.link.buckets import uses_buckets
 from protocol.wire.frame import PARAMETER_BYTES
@@ -45,11 +47,14 @@ class Session(Generic[SupervisorT_co]):
     """Is readable while the supervisor has news, so that it can end a wait for frames."""
     coordinator: Control | None = None
     """The connection for files and for the averaged model, which only a coordinator offers."""
+    gate: Gate = field(default_factory=Gate)
 
 
 def session_of(control: Control, welcome: Welcome, context: Context, place: ProcessInfo) -> Session[Control]:
     """Return the session of a device that has joined a coordinator."""
-    return Session(control, welcome, context, place, control.socket, control)
+    control.gate = Gate(place.policy)
+    own_status().update(coordinator_connected=True)
+    return Session(control, welcome, context, place, control.socket, control, control.gate)
 
 
 @contextmanager

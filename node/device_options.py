@@ -86,6 +86,12 @@ def add_device_options(parser: argparse.ArgumentParser) -> None:
         help="keep this device's checkpoints, privacy record and model in DIR (default: the run folder if "
         "this host sees it, else a folder in ~/.local/state/hearsay/sites)",
     )
+    parser.add_argument(
+        "--site-policy",
+        metavar="FILE",
+        type=Path,
+        help="with --invitation: refuse experiments that break the rules in FILE, as for `hearsay join`",
+    )
 
 
 def check_device_options(args: argparse.Namespace) -> None:

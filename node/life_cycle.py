@@ -29,11 +29,13 @@ from node.control.heartbeats import Heartbeats
 from node.control.run_files import RunFiles
 from node.control.site_files import open_run_files
 from node.control.supervisor import NewsFeed, Supervisor
+from node.custom_components import with_custom_components_from_disk
 from node.host.turns import once, pause
 from node.learning.model.flat_model import FlatModel
 from node.peers.membership import Membership
 from node.records.outputs import Reporter, save_parameters, write_parameters
 from node.records.site_status import follow_rounds
+from node.site.verdict import Verdict
 from node.transport.transport import Transport
 from protocol.data.stored import StoredData
 from protocol.errors import EndedAlone, HearsayError
@@ -82,7 +84,7 @@ class Participant:
     def resume(self) -> int:
         """Continue where the start says, after any checkpoint has been loaded; return the first round."""
         first_round = self.averager.resume(self.start.resume) if self.start.resume else 0
-        self.status.update(round=first_round)
+        self.status.update(round=first_round, last_run=None)
         return first_round
 
     def find_routes(self, round_: int) -> None:
@@ -104,13 +106,14 @@ class Participant:
         *,
         has_finished: bool,
         why_early: str = "",
+        judge: Callable[[], Verdict] = Verdict,
         on_saved: Callable[[], object] = tuple,
         attend: Callable[[], object] = tuple,
     ) -> Done:
         """Write the parameters, send Done, and keep the links for as long as neighbours need them.
 
         has_finished: the device was not stopped. on_saved: may write further files. attend: is called during
-        the wait for Bye.
+        the wait for Bye. judge: compares the model with the one that a site has in use.
         """
         control, welcome, transport = self.session.supervisor, self.welcome, self.transport
         self.status.update(state="finishing")
@@ -119,8 +122,10 @@ class Participant:
             coordinator.grace_s = min(coordinator.grace_s, welcome.experiment.runtime.liveness_wall_s)
         if has_finished and alone_after is None and self.averager.model.is_finite:
             score = self.metrics.get(self.score_name)
+            verdict = judge()
+            self.files.why_held = verdict.why_held or self.files.why_held
             self.files.finished = Finished(
-                time_s=time(), rounds=rounds, score_name=self.score_name, score=score
+                time_s=time(), rounds=rounds, score_name=self.score_name, score=score, is_poor=verdict.is_poor
             )
         parameters, saves = "", welcome.experiment.rounds > 0
         if saves:
@@ -153,11 +158,25 @@ class Participant:
             transport.flush(FLUSH_WALL_S)  # without Bye, neighbours may still need the last frames
         if self.session.place.is_site and has_finished and done.lacks_model:
             _keep_saving(self.averager.model, welcome, self.files, control, done)
-        if has_finished and not self.averager.model.is_finite:
+        if not self.averager.model.is_finite:
             self.status.fail("training has diverged: the parameters are not finite")
         elif not self.files.lacks_model:
             self.status.update(state="finished" if has_finished else "stopped", round=rounds)
         return done
+
+
+def accept_run(session: Session[Supervisor]) -> Welcome:
+    """Return the run with the files of this host, before any is read; raises BadInput, as for a refusal."""
+    place = session.place
+    if place.has_read_experiment:
+        return session.welcome
+    welcome = with_custom_components_from_disk(session.welcome, place.parts)
+    if place.folder is None or not (place.is_site or place.policy):
+        return welcome
+    experiment = session.gate.admit(
+        session.welcome, welcome.experiment, place.folder, has_coordinator=session.coordinator is not None
+    )
+    return welcome.model_copy(update={"experiment": experiment})
 
 
 @contextmanager
@@ -198,10 +217,16 @@ def take_part(
     status.update(run_id=welcome.run_id, device=welcome.device, rounds=experiment.planned_rounds)
     status.update(state="waiting", detail="for the other sites")
     with (
-        open_run_files(session.coordinator, welcome, session.place.folder) as files,
+        open_run_files(session.coordinator, welcome, session.place.folder, session.gate) as files,
         get_ready(session, ready) as (transport, start),
     ):
         files.begin(data)
+        if session.gate.record:
+            exchange = {
+                "neighbours": [one.device for one in start.neighbours],
+                "parameters": len(part.values),
+            }
+            session.gate.record.add("started", exchange | {"aggregation": experiment.aggregation.kind})
         welcome = welcome.model_copy(update={"experiment": agree(experiment, start)})
         signs = signs or Heartbeats(control, experiment.runtime, always=experiment.links_change)
 

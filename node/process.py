@@ -23,6 +23,7 @@ from node.host.turns import TurnScheduler
 from node.learning.global_state.device_globals import DeviceGlobals
 from node.transport.zmq import Context, create_context
 from protocol.errors import EXIT_FAILED, BadInput, CannotJoin, EndedAlone, HearsayError, SiteUnusable
+from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.experiment.workers import num_workers, worker_of, worker_size
 from protocol.host.extras import explain_missing
 from protocol.host.network.keys import JoinKey
@@ -48,6 +49,7 @@ def serve(
     port: int = 0,
     shows_progress: bool = False,
     folder: Path | None = None,
+    policy: SitePolicy | None = None,
 ) -> int:
     """Join the run at url and run this process's devices until they leave; return the exit code.
 
@@ -57,6 +59,7 @@ def serve(
     port: port for frames; 0: any.
     shows_progress: whether `hearsay join` has started this process, once the coordinator had answered.
     folder: site folder; None: the default.
+    policy: the terms of an invited site.
     parts: folder with components; None: the run folder. Raises BadInput if no coordinator answers at url, or
     if it refuses the process; under `hearsay join`, CannotJoin unless no other run would help.
     """
@@ -78,10 +81,16 @@ def serve(
             if num_workers(experiment) == 1 and (
                 experiment.devices > 1 or experiment.transport.kind == "memory"
             ):
-                place = replace(SHARED_PROCESS, parts=parts, folder=folder)
+                place = replace(SHARED_PROCESS, parts=parts, folder=folder, policy=policy)
             else:
                 place = ProcessInfo(
-                    own_address(urlsplit(url).hostname or ""), among, advertised, parts, port, folder
+                    own_address(urlsplit(url).hostname or ""),
+                    among,
+                    advertised,
+                    parts,
+                    port,
+                    folder,
+                    policy=policy,
                 )
                 if worker_size(experiment) == 1:
                     return run_and_report(

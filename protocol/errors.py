@@ -3,6 +3,8 @@
 HearsayError
  +-- BadInput      unusable user input: one line, exit code 2
  |    +-- SiteUnusable  no other run would help: a revoked invitation, a folder or a port
+ |    +-- PrivateInput  the message may quote data, so other hosts get another text
+ |         +-- PolicyRefusal  a site policy forbids the experiment
  +-- CannotJoin    an invited site cannot take part in this run: one line, exit code 5
  +-- FrameError    received bytes that are not a frame of this run: counted and dropped
  +-- RunError      a run could not start or failed: one line, exit code 1
@@ -33,6 +35,21 @@ class BadInput(HearsayError):
 
 class SiteUnusable(BadInput):
     """A site needs its owner, whatever the coordinator runs."""
+
+
+class PrivateInput(BadInput):
+    """Bad input whose message may quote a device's data. The coordinator gets `shared` instead."""
+
+    def __init__(self, message: str, shared: str = "") -> None:
+        super().__init__(message)
+        self.shared = shared
+
+
+class PolicyRefusal(PrivateInput):
+    """A rule of the site policy forbids the experiment."""
+
+    exit_code = EXIT_BAD_INPUT
+    """The exit code of a script. It becomes EXIT_CANNOT_JOIN if a coordinator may offer another run."""
 
 
 class CannotJoin(HearsayError):

@@ -30,6 +30,9 @@ def status_samples() -> Iterator[Sample]:
         yield "evaluation", "The last evaluation in this run.", {"metric": name}, value
     for device, time_s in one.heard_time_s.items():
         yield "last_heard_timestamp_seconds", "0 for never.", {"device": str(device)}, time_s or 0
+    yield "coordinator_connected", "1 while a site reaches its coordinator.", {}, one.coordinator_connected
+    if one.role == "site":
+        yield "model_held", "1 if a newer model awaits approval.", {}, one.held_model is not None
     if one.last_error:
         yield "last_error_timestamp_seconds", "Time of the last error.", {}, one.last_error.time_s
     if model := one.model:

@@ -14,6 +14,7 @@ from coordinator.commands.fleet.join import (
     DevicePort,
     Keepalive,
     SiteFolder,
+    SitePolicyFile,
     device_options,
     refuse_addresses,
 )
@@ -155,6 +156,7 @@ def systemd(
     force: Force = False,
     keepalive_wall_s: Keepalive = 0,
     metrics: Metrics = "",
+    site_policy: SitePolicyFile = None,
 ) -> None:
     """Write a systemd unit that keeps a site running across reboots.
 
@@ -170,7 +172,7 @@ def systemd(
         from protocol.host.network.peer_invitations import has_no_coordinator, read_invitation
         from protocol.metrics import metrics_address
 
-        options = device_options(port, advertise, folder)
+        options = device_options(port, advertise, folder, site_policy)
         if coordinator:
             options.append(f"--coordinator={parse_address(coordinator, '--coordinator')}")
         if has_one_run := has_no_coordinator(invitation):

@@ -27,6 +27,8 @@ class Member:
     host: str
     last_heard_s: float
     incarnation: int = 0
+    has_sent_header: bool = False
+    """Whether this process has sent the column names of its table."""
     has_summarised: bool = False
     """Whether this incarnation has sent a summary of its data, valid or not."""
     ready: Ready | None = None

@@ -62,6 +62,7 @@ from protocol.wire.messages.from_coordinator import (
     DataAgreed,
     DeviceDied,
     GpuAssignment,
+    HeaderAccepted,
     NeighboursFinished,
     Refuse,
     ResetCorrections,
@@ -74,6 +75,7 @@ from protocol.wire.messages.from_device import (
     Failed,
     FromDevice,
     Gains,
+    HeaderRead,
     Hello,
     Ready,
     Rejoin,
@@ -205,7 +207,7 @@ class Roster:
         member = self.member(peer)
         if member is None:
             return []
-        if isinstance(message, DataRead | Ready):
+        if isinstance(message, HeaderRead | DataRead | Ready):
             return self._prepare(member, message, now_s)
         if isinstance(message, Waiting) and message.is_cut_off and self.phase is RunPhase.RUNNING:
             member.last_heard_s = now_s
@@ -301,7 +303,8 @@ class Roster:
         self._data.withdraw(member.device)
         self._waiting.pop(member.device, None)
         if self.phase is RunPhase.GATHERING:
-            member.ready, member.has_summarised = None, False
+            member.ready = None
+            member.has_sent_header = member.has_summarised = False
         return OutgoingMessage(member.peer, Stop(failure=reason, bad_input=True))
 
     def _notice(self, device: int | None, line: str) -> None:
@@ -316,7 +319,9 @@ class Roster:
         del self.members.by_peer[candidate.peer]
         return [OutgoingMessage(candidate.peer, stop)]
 
-    def _promote(self, candidate: Member, message: DataRead | Ready, now_s: float) -> list[OutgoingMessage]:
+    def _promote(
+        self, candidate: Member, message: HeaderRead | DataRead | Ready, now_s: float
+    ) -> list[OutgoingMessage]:
         """Let a candidate replace the process of its site, and handle its message as that of the site."""
         member = self.of(candidate.device)
         if member.done:
@@ -325,6 +330,7 @@ class Roster:
         messages = [OutgoingMessage(member.peer, REPLACED)]
         if self.phase is RunPhase.GATHERING:
             member.ready, member.was_terminated = None, False
+            member.has_summarised = False
         else:
             messages += self.lose(member.device, RESTARTED)
             # The log reads the state of a member later, when this one has returned.
@@ -334,20 +340,24 @@ class Roster:
         self.members.connect(member, candidate.peer, candidate.pid, candidate.host)
         return messages + self._prepare(member, message, now_s)
 
-    def _prepare(self, member: Member, message: DataRead | Ready, now_s: float) -> list[OutgoingMessage]:
+    def _prepare(
+        self, member: Member, message: HeaderRead | DataRead | Ready, now_s: float
+    ) -> list[OutgoingMessage]:
         """Handle a step of a device towards its first round; amid a run, wrong data end only this device."""
         if self.phase is RunPhase.GATHERING and member.is_candidate:  # any data may still become the run's
             return self._promote(member, message, now_s)
         if self.phase is RunPhase.GATHERING and member.was_terminated:  # sent before its refusal arrived
             return []
+        if isinstance(message, HeaderRead):  # an error here is the experiment's, and refuses the whole run
+            member.has_sent_header = True
+            devices = self._data.add_header(member.device, message.header)
+            return self._answer_data(member, devices, HeaderAccepted(encoding=self._data.schema))
         try:
             if isinstance(message, DataRead):
                 member.has_summarised = not message.pieces_left
                 devices = self._data.add(member.device, message)
-                peers = [(member if one == member.device else self.of(one)).peer for one in devices]
-                data, refused, self._data.refused = self.data, self._data.refused, {}
-                agreed = [OutgoingMessage(peer, DataAgreed(encoding=data.encoding)) for peer in peers if data]
-                return agreed + [self._refuse(self.of(device), why) for device, why in refused.items()]
+                agreed = DataAgreed(encoding=self.data.encoding) if self.data else None
+                return self._answer_data(member, devices, agreed)
             self._data.check(member.device, message.fingerprint)
         except BadInput as error:
             is_dispensable = isinstance(error, SiteRefused) and self.experiment.has_late_devices
@@ -371,6 +381,16 @@ class Roster:
                 raise
             return [self._refuse(self.of(device), str(error)) for device in error.devices]
         return requests or (self._start(starters, now_s) if starters else [])
+
+    def _answer_data(
+        self, sender: Member, devices: Sequence[int], answer: HeaderAccepted | DataAgreed | None
+    ) -> list[OutgoingMessage]:
+        """Return an answer for some devices, and the refusals of the data agreement."""
+        members = [sender if device == sender.device else self.of(device) for device in devices]
+        messages = [OutgoingMessage(member.peer, answer) for member in members if answer]
+        messages += [self._refuse(self.of(device), why) for device, why in self._data.refused.items()]
+        self._data.refused.clear()
+        return messages
 
     def _set_checkpoints(self, report: Report, now_s: float) -> list[OutgoingMessage]:
         """Tell all devices how often to write checkpoints, once that is known or has changed."""
@@ -600,28 +620,37 @@ class Roster:
                 return [OutgoingMessage(peer, Refuse(reason=added))]
             member = added
         self.members.connect(member, peer, hello.pid, hello.host)
-        member.has_summarised = member.is_unreachable = False
+        member.has_sent_header = member.has_summarised = member.is_unreachable = False
         self._waiting.pop(member.device, None)
         return [*messages, self._welcome_of(member)]
 
     def _welcome_of(self, member: Member) -> OutgoingMessage:
-        welcome = Welcome(
+        return OutgoingMessage(member.peer, self._describe_run(member.device, member.incarnation))
+
+    def preview(self, device: int) -> Welcome | Refuse:
+        """Return the run and any fixed schema for the dry run of a site, without admitting it."""
+        if device >= self.experiment.devices:
+            return Refuse(reason=f"run {self.run_id} has only {self.experiment.devices} devices")
+        return self._describe_run(device, 0).model_copy(update={"start_schema": self._data.schema})
+
+    def _describe_run(self, device: int, incarnation: int) -> Welcome:
+        return Welcome(
             run_id=self.run_id,
             correction_epoch=self._balance.epoch,
-            device=member.device,
-            incarnation=member.incarnation,
+            device=device,
+            incarnation=incarnation,
             experiment=self.experiment,
             run_dir=self.run_dir,
             folder_id=folder_id(self.run_dir),
-            gpu=self.gpus[member.device] if self.gpus else None,
+            gpu=self.gpus[device] if self.gpus else None,
             num_parameters=self.num_parameters,
             is_running=self.phase is not RunPhase.GATHERING,
             statistics_apart=self.statistics_apart,
             data_before=self._data.evaluated or self.data_before,
             relay=self.relay.url if self.relay else "",
+            start_schema=self._data.start_schema,
             written_paths=self.written_paths,
         )
-        return OutgoingMessage(member.peer, welcome)
 
     def take_over(self, run: History, now_s: float) -> None:
         """Continue a run whose coordinator died; those of its devices that live will rejoin."""

@@ -32,7 +32,7 @@ from protocol.experiment.workers import worker_of
 from protocol.host.loss import Loss
 from protocol.host.network.addresses import is_local
 from protocol.host.network.connections import Keys, new_key_pair, protected, receive_parts
-from protocol.host.network.invitations import ASK_SHARDING, KNOCK
+from protocol.host.network.invitations import ASK_EXPERIMENT, ASK_SHARDING, KNOCK
 from protocol.host.network.keys import JoinKey, KeyPair
 from protocol.host.network.large_messages import LARGE_LOST, describe_large_loss
 from protocol.host.out_of_memory import sigkill_hint
@@ -45,6 +45,7 @@ from protocol.wire.messages.base import pack
 from protocol.wire.messages.from_coordinator import Bye, Logged, Refuse
 from protocol.wire.messages.from_device import (
     DATA_READ,
+    HEADER_READ,
     MAX_PART_BYTES,
     Done,
     FromDevice,
@@ -298,6 +299,8 @@ class Server:
             elif parts == [ASK_SHARDING]:
                 answer = Sharding.of(self._roster.experiment).as_json().encode()
                 self._socket.send_multipart([peer, answer], zmq.NOBLOCK)
+            elif parts == [ASK_EXPERIMENT]:
+                self._socket.send_multipart([peer, pack(self._roster.preview(sender))], zmq.NOBLOCK)
             elif parts == [LARGE_LOST]:
                 self._roster.notices.append(describe_large_loss(f"device {sender}"))
             else:
@@ -355,6 +358,9 @@ class Server:
                 max_bytes = self._max_message_bytes if member or sender is not None else MAX_HELLO_BYTES
                 if member and not member.has_summarised and part.startswith(DATA_READ):
                     member.has_summarised, max_bytes = True, MAX_PART_BYTES
+                if member and not member.has_sent_header and part.startswith(HEADER_READ):
+                    member.has_sent_header = True
+                    max_bytes = MAX_PART_BYTES
                 if len(part) > max_bytes:
                     raise FrameError(f"control message: {len(part)} bytes, more than {max_bytes}")
                 message = from_device(line := inflate(part, max_bytes))
@@ -512,7 +518,9 @@ class Server:
             raise DevicesLost(f"no device is left ({reasons}); see {logs}{sigkill_hint(losses)}")
 
     def _who_is_missing(self, logs: str) -> str:
-        ready = sum(m.ready is not None or m.has_summarised for m in self._roster.members)
+        ready = sum(
+            m.ready is not None or m.has_sent_header or m.has_summarised for m in self._roster.members
+        )
         return (
             f"{ready} of {self._roster.experiment.start_devices} devices were ready within "
             f"{self._roster.experiment.runtime.join_wall_s:g} s (runtime.join_wall_s); see {logs}"

@@ -11,6 +11,7 @@ from node.__main__ import Termination, exit_code_of
 from node.control.control import Leave
 from node.host.site_progress import SiteProgress
 from protocol.errors import BadInput
+from protocol.experiment.site_policy.policy import read_site_policy
 from protocol.host.output import tolerate_lost_output
 from protocol.host.status import keeping_status, own_status
 from protocol.host.storage.user_folders import stand_in_for_account
@@ -25,6 +26,7 @@ def run_site(arguments: list[str] | None = None) -> int:
     parser.add_argument("--folder", type=Path)
     parser.add_argument("--port", type=int, default=0)
     parser.add_argument("--wait-wall-s", type=float)
+    parser.add_argument("--site-policy", type=Path)
     parser.add_argument("--metrics", default="")
     args, terminated = parser.parse_args(arguments), Termination()
     with serving_metrics(args.metrics), keeping_status(status_folder(args.folder), Leave):
@@ -39,7 +41,8 @@ def _run(args: argparse.Namespace, terminated: Termination) -> int:
 
     gc.freeze()
     gc.enable()
-    setup = read_setup(args.invitation, terminated, args.folder, args.port)
+    policy = read_site_policy(args.site_policy) if args.site_policy else None
+    setup = read_setup(args.invitation, terminated, args.folder, args.port, policy)
     if setup.experiment.has_script:
         raise BadInput(
             f"{args.invitation}: its devices are scripts; run yours, with hearsay.join(model, optimiser, "

@@ -19,15 +19,18 @@ from protocol.data.schema import Schema
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import with_parts_in
+from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.host.network.addresses import is_local, tcp_url
 from protocol.host.network.peer_invitations import REVOCATIONS, PeerInvitation, Revocations
 
 
-def read_setup(file: Path, terminated: Event, folder: Path | None = None, port: int = 0) -> Setup:
+def read_setup(
+    file: Path, terminated: Event, folder: Path | None = None, port: int = 0, policy: SitePolicy | None = None
+) -> Setup:
     """Return the setup of an invitation; its data and other files are in the current folder.
 
     terminated: is set when the device should leave. folder: the site folder; None: the default. port: first
-    one at which a site without an address listens; 0: any. Raises BadInput.
+    one at which a site without an address listens; 0: any. policy: its terms. Raises BadInput.
     """
     invitation = PeerInvitation.read(file)
     if file.stat().st_mode & 0o077:
@@ -55,7 +58,7 @@ def read_setup(file: Path, terminated: Event, folder: Path | None = None, port: 
         device=invitation.device,
         key=invitation.key,
         directory=lambda _: contacts,
-        place=replace(place, parts=Path.cwd(), port=port and port + 1, folder=folder),
+        place=replace(place, parts=Path.cwd(), port=port and port + 1, folder=folder, policy=policy),
         control_port=port,
         relay=invitation.relay or "",
         schema=schema,

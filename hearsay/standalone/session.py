@@ -15,6 +15,7 @@ from hearsay.standalone.supervisor import Standalone
 from node.connecting import Session
 from node.host.process_info import ProcessInfo
 from node.host.site_folder import SiteFolder
+from node.site.gate import Gate, check_experiment
 from node.transport.zmq import create_context
 from protocol.data.schema import Schema
 from protocol.data.stored import StoredData, read_schema
@@ -23,6 +24,7 @@ from protocol.experiment.files.toml_file import files_read
 from protocol.experiment.sections.learning import DECODING_VERSION
 from protocol.experiment.standalone import require_standalone
 from protocol.host.network.keys import KeyPair
+from protocol.stored.fixed_schema import fixed_schema
 from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wire.presence import Introduction
 
@@ -63,7 +65,6 @@ def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
     """Open the control port and the site's log; raises BadInput, as for settings that need a coordinator."""
     experiment, device = setup.experiment, setup.device
     require_standalone(experiment)
-    planner = StartPlanner.of(experiment, device)
     welcome = Welcome(
         run_id=setup.run_id,
         correction_epoch=0,
@@ -76,6 +77,9 @@ def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
         relay=setup.relay,
         written_paths={key: str(file) for key, file in files_read(experiment).items()},  # those of this host
     )
+    if policy := setup.place.policy:  # planning reads files, and imports a custom graph
+        check_experiment(policy, welcome, experiment, setup.place.folder, has_coordinator=False)
+    planner = StartPlanner.of(experiment, device)
     site = SiteFolder.create(welcome, setup.place.folder)
     folder = site.path.absolute()
     past, place = Past.read(site), replace(setup.place, folder=folder)
@@ -84,6 +88,8 @@ def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
     if schema and schema.decoding_version < DECODING_VERSION and experiment.data.kind == "table":
         before = StoredData(is_local=bool(setup.schema), fingerprints=(), encoding=schema)
         welcome = welcome.model_copy(update={"data_before": before})
+    if experiment.model.start_from and experiment.data.kind == "table":
+        welcome = welcome.model_copy(update={"start_schema": schema or fixed_schema(experiment)})
     with ExitStack() as stack:
         log = stack.enter_context(SiteLog.open(folder, welcome))
         mesh = stack.enter_context(
@@ -112,4 +118,4 @@ def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
             terminated=setup.terminated,
             on_ready=setup.on_ready,
         )
-        yield Session(supervisor, welcome, context, place, supervisor.thread.bell)
+        yield Session(supervisor, welcome, context, place, supervisor.thread.bell, gate=Gate(policy))

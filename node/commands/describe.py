@@ -15,8 +15,10 @@ from node.learning.privacy.accountant import Accountant, sampling_rate
 from node.learning.tasks import create_task, introduce, score_of
 from node.learning.trained import build_model
 from node.learning.trial import try_step
+from node.site.statistics import header_of, released_summary
 from protocol.data.class_weights import with_balanced_weights
 from protocol.data.epsilon_caveats import epsilon_caveats
+from protocol.data.header import check_ignored
 from protocol.data.schema import Schema, agree
 from protocol.errors import BadInput
 from protocol.experiment.base.site_files import is_per_device, of_device
@@ -26,6 +28,7 @@ from protocol.experiment.files.own_options import device_parts
 from protocol.experiment.sized import method_of
 from protocol.host.notes import say
 from protocol.link.channel import frame_layout
+from protocol.stored.fixed_schema import fixed_schema
 from protocol.stored.privacy_spent import PrivacySpent
 from protocol.wire.node_calls import Description
 
@@ -108,18 +111,28 @@ def schema_of_sites(experiment: Experiment) -> Schema | None:
     if not is_local(experiment):
         return None
     data, label_kind, summaries = experiment.data, create_task(experiment.task).label_kind, []
+    given = fixed_schema(experiment)
+    headers = []
     for device in range(experiment.devices):
         if not is_per_device(data.file) or Path(of_device(data.file, device)).exists():
-            summaries.append(open_data(experiment, label_kind, device).summary)
+            opened = open_data(experiment, label_kind, device)
+            summaries.append(released_summary(opened, given))
+            headers.append(header_of(opened))
             forget_data()
+    if given and not summaries:
+        return given
     if not summaries:
         raise BadInput(
             f"data.file = {data.file}: the invitations carry a schema, but this host has no device's data "
             "file; put one there, or a sample of it, or set data.schema_from"
         )
-    schema = agree(summaries, data, is_private=experiment.privacy.is_on)
+    check_ignored(headers, are_all=len(headers) == experiment.devices)
+    if given:
+        schema = given.model_copy(update={"num_train": sum(one.num_train for one in summaries)})
+    else:
+        schema = agree(summaries, data, is_private=experiment.privacy.is_on)
     schema = with_balanced_weights(schema, summaries, experiment)
-    if len(summaries) < experiment.devices:
+    if len(summaries) < experiment.devices and not given:
         say(
             f"the schema comes from the files of {len(summaries)} of {experiment.devices} sites; if the "
             "others have further classes, list all in data.classes"

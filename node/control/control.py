@@ -29,11 +29,21 @@ from node.host.addresses import look_up, needs_ipv6
 from node.host.process_info import TorchrunEnv
 from node.host.run_folder import sees_run_folder
 from node.host.turns import Poller, current_turn, device_time
+from node.site.gate import Gate
 from node.transport.remote.connection_follower import ConnectionFollower
 from node.transport.remote.redial import REDIAL_EVENTS, Redial
 from node.transport.transport import PeerLost
+from protocol.data.header import Header
 from protocol.data.schema import DataSummary, Schema
-from protocol.errors import BadInput, FrameError, HearsayError, RunError, SiteUnusable
+from protocol.errors import (
+    BadInput,
+    FrameError,
+    HearsayError,
+    PolicyRefusal,
+    PrivateInput,
+    RunError,
+    SiteUnusable,
+)
 from protocol.host.network.addresses import is_remote, tcp_url
 from protocol.host.network.connections import CONNECT_TIMEOUT_MS, monitored, use_key
 from protocol.host.network.invitations import REVOKED
@@ -41,6 +51,7 @@ from protocol.host.network.keys import JoinKey
 from protocol.host.running_clock import MAX_GAP_S, RunningClock
 from protocol.wire.deflate import deflate
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
+from protocol.wire.frame import PARAMETER_BYTES
 from protocol.wire.messages.base import PROTOCOL_VERSION, Message, Working, pack
 from protocol.wire.messages.from_coordinator import (
     Bye,
@@ -48,6 +59,7 @@ from protocol.wire.messages.from_coordinator import (
     CheckpointEvery,
     DataAgreed,
     FromCoordinator,
+    HeaderAccepted,
     Logged,
     NeighboursFinished,
     News,
@@ -59,7 +71,17 @@ from protocol.wire.messages.from_coordinator import (
     Welcome,
     from_coordinator,
 )
-from protocol.wire.messages.from_device import Done, Failed, Gains, Hello, Ready, Rejoin, Report, Waiting
+from protocol.wire.messages.from_device import (
+    Done,
+    Failed,
+    Gains,
+    HeaderRead,
+    Hello,
+    Ready,
+    Rejoin,
+    Report,
+    Waiting,
+)
 from protocol.wire.summary_pieces import in_pieces
 
 if TYPE_CHECKING:  # it loads torch, without which `python -m node` has to start
@@ -126,6 +148,8 @@ class Control:
         """Whether connections are encrypted and authenticated."""
         self.expected_keys: dict[int, str | None] = {}
         """Empty: a device that returns learns all keys at its start, and lets its neighbours dial first."""
+        self.gate = Gate()
+        """Each message passes it before it is sent, or kept for a later coordinator."""
         self._key = key
         self._id = bytes(dealer.get(zmq.ROUTING_ID))
         self._lifeline, self._monitor = lifeline, monitor
@@ -354,6 +378,14 @@ class Control:
                 f"the name, or check the coordinator's output: it may not have started, or have ended"
             ) from error
 
+    def offer_header(self, header: Header, wait_wall_s: float) -> Schema | None:
+        """Send the column names and wait until they are accepted; return the schema if it is fixed already.
+
+        Raises as `wait_for_start` does.
+        """
+        self.send(HeaderRead(header=header))
+        return self._wait_for((HeaderAccepted,), wait_wall_s).encoding
+
     def send_summary(self, summary: DataSummary) -> None:
         """Tell the coordinator of this device's data; raises BadInput if that is too much."""
         for message in in_pieces(summary):
@@ -401,7 +433,7 @@ class Control:
             incarnation=welcome.incarnation,
             pid=os.getpid(),
             host=socket.gethostname(),
-            ready=ready,
+            ready=self.gate.without_texts(ready),
         )
 
     def ask_for_schedule(self, gains: Gains, wait_wall_s: float) -> Schedule | None:
@@ -553,7 +585,7 @@ class Control:
         for build, sample in unbuilt:
             report = build()
             self.on_report(report)
-            line = pack(report)
+            line = pack(self.gate.release_report(report, len(sample) // PARAMETER_BYTES))
             self._reports += deflate(line) if self._deflates else line, sample
             if self._outbox:
                 self._outbox.add_report(report.round, line, sample)
@@ -577,15 +609,20 @@ class Control:
     def send(self, message: Message, payload: bytes = b"") -> bool:
         """Queue a message behind all reports; False if the queue is full, since none were read for long."""
         self._send_reports()
-        return self._send([pack(message), payload] if payload else [pack(message)])
+        line = pack(self.gate.release(message))
+        return self._send([line, payload] if payload else [line])
 
     def send_last(self, message: Done | Failed) -> bool:
         """Send the message with which the device ends, or leave it to a new coordinator."""
         self._is_amid_rounds = False
         self._build_reports()
+        line = pack(self.gate.release(message))
         if self._outbox:
-            self._outbox.add_last(pack(message))
-        return not self._ensure_joined() or self.send(message)
+            self._outbox.add_last(line)
+        if not self._ensure_joined():
+            return True
+        self._send_reports()
+        return self._send([line])
 
     def _ensure_joined(self) -> bool:
         """Return whether the coordinator is there; after an absence, rejoin first.
@@ -716,8 +753,9 @@ def _connect(dealer: Socket, url: str) -> None:
 def as_failed(error: HearsayError) -> Failed:
     """Return the last message of a device that ends with an error."""
     return Failed(
-        reason=str(error),
+        reason=error.shared if isinstance(error, PrivateInput) else str(error),
         bad_input=isinstance(error, BadInput),
         missed=error.missed if isinstance(error, PeerLost) else (),
         was_stopped=isinstance(error, RunAborted),
+        is_policy_refusal=isinstance(error, PolicyRefusal),
     )

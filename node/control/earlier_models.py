@@ -16,8 +16,11 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.own_options import device_parts
 from protocol.experiment.files.toml_file import with_parts_in
 from protocol.experiment.sections.learning import TaskSection
+from protocol.experiment.site_policy.checks import check_model
+from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.host.progress import advanced
 from protocol.stored.earlier_run import MISSING_MODEL_REMEDY, ModelFiles, parameters_file, start_files
+from protocol.stored.reading import stored_experiment
 from protocol.stored.site_models import hold_model
 from protocol.wire.file_transfer import START_FROM, TEACHER, StartFiles, TeacherFiles
 from protocol.wire.messages.from_coordinator import Welcome
@@ -76,16 +79,24 @@ def fetch_teacher(
                 offer = TeacherFiles.model_validate_json(answer.read_bytes())
             if offer.experiment is not None:
                 experiment = _with_local_parts(offer.experiment, place.parts, device)
+                if place.policy:
+                    check_model(place.policy, experiment)
                 file, *_ = files = _download(stack, remote, TEACHER, offer.weights)
                 require_whole_teacher(file, device)
                 module = load_trained(experiment, file, offer.encoding)
                 return with_global_model_(module, files), experiment.task
         if own := find_earlier_model(offer.run_id, device, place.folder):
             _hold(welcome, [own])
-            return load_teacher(str(own), device)
+            return _load_local_teacher(str(own), device, place.policy)
         if not offer.run_id:
             raise
         raise _not_found(f"task.teacher = {name}", device, offer.run_id) from not_here
+    return _load_local_teacher(name, device, place.policy)
+
+
+def _load_local_teacher(name: str, device: int, policy: SitePolicy | None) -> tuple[nn.Module, TaskSection]:
+    if policy:  # its folder has code of its own
+        check_model(policy, stored_experiment(parameters_file("task.teacher", name, device).parent))
     return load_teacher(name, device)
 
 

@@ -48,6 +48,8 @@ class RunFiles(Protocol):
     """Whether the device has a site folder, and this process has not written its final parameters to it."""
     finished: Finished | None = None
     """Once it is set, a site folder puts the final parameters into use when they are written."""
+    why_held: str = ""
+    """If it is set, they wait for approval instead."""
     mirror: "RunFiles | None" = None
     """Gets a copy of checkpoints and parameters, so it can take those for which this disk has no room."""
 
@@ -169,6 +171,7 @@ class RemoteFolder(RunFiles):
         except OSError:
             content.close()
             raise
+        self._control.gate.record_upload(name, content.seek(0, os.SEEK_END))
         self._begin(exchange, optional="" if waits else name).add_done_callback(lambda _: content.close())
         if waits:
             self._finish(is_patient=True)

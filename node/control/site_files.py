@@ -18,12 +18,14 @@ from node.host.run_folder import sees_run_folder
 from node.host.site_folder import SiteFolder
 from node.host.site_limit import prune
 from node.host.turns import pause
+from node.site.gate import Gate
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput, RunError
 from protocol.host.notes import say, warn
 from protocol.host.storage.files import atomic_file, shared_lock
 from protocol.host.storage.run_files import (
     EXPERIMENT,
+    SAMPLE,
     checkpoint_file,
     find_checkpoints,
     parameters_file,
@@ -31,7 +33,7 @@ from protocol.host.storage.run_files import (
 )
 from protocol.stored.privacy_spent import read_privacy_spent
 from protocol.stored.rank import has_shard
-from protocol.stored.site_models import add_snapshot
+from protocol.stored.site_models import HELD, Held, add_snapshot
 from protocol.wire.file_transfer import PLACEHOLDER
 from protocol.wire.messages.from_coordinator import Welcome
 
@@ -40,13 +42,15 @@ KEPT_CHECKPOINTS = 2
 
 
 @contextmanager
-def open_run_files(control: Control | None, welcome: Welcome, named: Path | None) -> Iterator[RunFiles]:
+def open_run_files(
+    control: Control | None, welcome: Welcome, named: Path | None, gate: Gate | None = None
+) -> Iterator[RunFiles]:
     """Choose where a device keeps its files; control: its coordinator, if any. named: --folder.
 
     Raises BadInput for an unusable site folder, and at the end RunError if the model is not in it.
     """
     if control is None:
-        local = LocalFiles(welcome, SiteFolder.create(welcome, named))
+        local = LocalFiles(welcome, SiteFolder.create(welcome, named), gate)
         yield local
         if local.lacks_model:
             raise RunError(
@@ -82,9 +86,12 @@ def open_run_files(control: Control | None, welcome: Welcome, named: Path | None
 class LocalFiles(RunFiles):
     """A site folder; no file leaves it."""
 
-    def __init__(self, welcome: Welcome, folder: SiteFolder) -> None:
+    def __init__(self, welcome: Welcome, folder: SiteFolder, gate: Gate | None = None) -> None:
         self._experiment, self._device, self._folder = welcome.experiment, welcome.device, folder
         self.path, self.lacks_model = folder.path, True
+        self._gate = gate or Gate()
+        if self._gate.policy and self._gate.policy.adopt == "manual":
+            self.why_held = 'the site policy has adopt = "manual"'
 
     def begin(self, data: StoredData | None) -> None:
         """Store experiment, schema and custom components; raises RunError."""
@@ -100,17 +107,31 @@ class LocalFiles(RunFiles):
         """Yield a temporary file that is in the site folder afterwards, also after a power failure."""
         file = self.path / name
         file.parent.mkdir(exist_ok=True)
+        is_model = name == parameters_file(self._device)
         with atomic_file(file, flushed=True) as draft:
             yield draft
+            if is_model and self.why_held:  # first, or a kill could leave the model without its mark
+                self._folder.mark_held(Held(reason=self.why_held))
         if is_checkpoint:
             self._add_checkpoint(file)
-        elif name == parameters_file(self._device):
-            if self.finished:
-                add_snapshot(self.path, self.path, self._folder.site, self.finished)
-                prune(self.path, self._experiment.log.max_site_bytes)
-            self.lacks_model = False
-            what = "a shard of the model" if has_shard(self.path) else "the model"
-            say(f"{what} of device {self._device} is in {self.path}")
+        elif is_model:
+            self._add_model()
+        elif name == privacy_file(self._device) and self._gate.record:
+            self._gate.record.count("privacy", read_privacy_spent(file))
+
+    def _add_model(self) -> None:
+        """Put the final parameters into use if the run is finished, unless they are held back."""
+        if self.finished and self.why_held:
+            self._folder.mark_held(Held(reason=self.why_held, finished=self.finished))
+            say(f"the new model is not in use: {self.why_held}; to use it, run hearsay approve {self.path}")
+        elif self.finished:
+            add_snapshot(self.path, self.path, self._folder.site, self.finished)
+            prune(self.path, self._experiment.log.max_site_bytes)
+        if not self.why_held:
+            (self.path / HELD).unlink(missing_ok=True)  # of this run before it got more rounds
+        self.lacks_model = False
+        what = "a shard of the model" if has_shard(self.path) else "the model"
+        say(f"{what} of device {self._device} is in {self.path}")
 
     @contextmanager
     def reading(self, name: str) -> Iterator[Path]:
@@ -136,7 +157,7 @@ class SiteFiles(LocalFiles):
     """A site folder, and what the coordinator gets of it."""
 
     def __init__(self, control: Control, welcome: Welcome, folder: SiteFolder, remote: RemoteFolder) -> None:
-        super().__init__(welcome, folder)
+        super().__init__(welcome, folder, control.gate)
         self._control, self.remote = control, remote
         self.mirror = remote if welcome.experiment.runtime.site_files != "local" else None
         self._privacy = privacy_file(welcome.device)
@@ -172,6 +193,8 @@ class SiteFiles(LocalFiles):
 
     def _upload(self, name: str, *, is_checkpoint: bool) -> None:
         remote, file = self.remote, self.path / name
+        if name == SAMPLE and self._gate.policy:  # it may quote test samples
+            return
         if self.mirror and not is_checkpoint:
             remote.send(name, file.open("rb"), waits=True)
         elif not remote.takes_checkpoints:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from node.host.addresses import own_address
 from protocol.errors import BadInput
+from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.host.network.addresses import is_local
 
 _VARIABLES = ("RANK", "WORLD_SIZE", "MASTER_ADDR", "MASTER_PORT")
@@ -43,6 +44,8 @@ class ProcessInfo:
     """Whether this process read the experiment from its own file, so no message named custom components."""
     worker: range | None = None
     """The devices that take turns in this process; None if it has a single one."""
+    policy: SitePolicy | None = None
+    """The terms of a site (--site-policy)."""
 
     @property
     def is_site(self) -> bool:

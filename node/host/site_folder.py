@@ -2,9 +2,12 @@
 
 import os
 import shutil
+import tomllib
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+
+import tomli_w
 
 from node.host.turns import current_turn
 from protocol.data.stored import DATA, StoredData
@@ -16,8 +19,8 @@ from protocol.experiment.sections.learning import Training
 from protocol.host.storage.files import atomic_file
 from protocol.host.storage.run_files import CHECKPOINTS, EXPERIMENT, SAMPLE, parameters_file, remove_drafts
 from protocol.host.storage.user_folders import state_folder
-from protocol.stored.site import EARLIER, PARTS, SITE, SITE_LOG, Site, read_site
-from protocol.stored.site_models import FINISHED_MODELS, adopt_model, site_models
+from protocol.stored.site import DISCLOSURES, EARLIER, PARTS, SITE, SITE_LOG, Site, read_site
+from protocol.stored.site_models import FINISHED_MODELS, HELD, Held, adopt_model, held_models, site_models
 from protocol.stored.version import FORMAT_FILE, check_format, write_format
 from protocol.wire.messages.from_coordinator import Welcome
 
@@ -25,6 +28,7 @@ OWN_FILES = (
     "device-*.safetensors",
     "device-*.json",
     CHECKPOINTS,
+    HELD,
     SAMPLE,
     PARTS,
     DATA,
@@ -81,7 +85,7 @@ class SiteFolder:
             kept = Experiment(
                 name=experiment.name, devices=experiment.devices, training=Training(loop="script")
             )
-            _write(self.path / EXPERIMENT, dump(kept, comments=[f"A script of run {self.site.run_id}."]))
+            self._write_experiment(kept, experiment)
             return
         _write(self.path / DATA, data.model_dump_json(indent=2) + "\n")
         kept = Experiment().model_copy(update={name: getattr(experiment, name) for name in MODEL_SETTINGS})
@@ -92,8 +96,21 @@ class SiteFolder:
             with atomic_file(copy, flushed=True) as draft:
                 shutil.copyfile(file, draft)
         kept = with_files(kept, {key: f"{PARTS}/{file.name}" for key, file in parts.items()})
-        comment = f"The model of run {self.site.run_id}. Settings of training and network are not the run's."
-        _write(self.path / EXPERIMENT, dump(kept, comments=[comment]))
+        self._write_experiment(kept, experiment)
+
+    def mark_held(self, held: Held) -> None:
+        """Keep the model that is written next out of use; raises OSError."""
+        _write(self.path / HELD, held.model_dump_json() + "\n")
+
+    def _write_experiment(self, kept: Experiment, experiment: Experiment) -> None:
+        """Store the settings of the model. Defaults in place of the others would misstate the run."""
+        table = tomllib.loads(dump(kept))
+        table = {name: table[name] for name in MODEL_SETTINGS if name in table}
+        if kept.has_script:
+            table = {"name": kept.name, "devices": kept.devices, "training": {"loop": "script"}}
+        table["runtime"] = {"site_files": experiment.runtime.site_files}
+        comment = f"# Only the settings of this site's model. An invited site has all in {DISCLOSURES}/.\n"
+        _write(self.path / EXPERIMENT, comment + tomli_w.dumps(table))
 
     def _move_aside(self, found: Site) -> None:
         """Move `site.json` last, so that a move that was interrupted is continued."""
@@ -124,7 +141,7 @@ def find_earlier_model(run_id: str, device: int, named: Path | None) -> Path | N
     """Return a device's final parameters of another run, from in or beside `named` or the default folder."""
     folders = []
     for own in (named, named / f"device-{device}") if named else ():
-        folders += [*site_models(own), *own.parent.glob("*")]
+        folders += [*held_models(own), *site_models(own), *own.parent.glob("*")]
     site = Site(run_id=run_id, device=device)
     with suppress(BadInput):
         folders.append(_default_root() / site.folder_name)

@@ -1,13 +1,15 @@
 """Deletes the files of earlier runs from a site folder that exceeds `log.max_site_bytes`."""
 
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
+from protocol.errors import BadInput
 from protocol.host.notes import say, warn
 from protocol.host.storage.files import holding_lock
 from protocol.host.storage.run_files import CHECKPOINTS
 from protocol.stored.site import SITE_LOG
-from protocol.stored.site_models import FINISHED, earlier_runs, model_in_use, snapshots
+from protocol.stored.site_models import FINISHED, earlier_runs, model_in_use, read_finished, snapshots
 
 
 def prune(folder: Path, max_bytes: int) -> None:
@@ -17,8 +19,9 @@ def prune(folder: Path, max_bytes: int) -> None:
     if (folder / SITE_LOG).is_dir():
         max_bytes //= 2  # the other half is for the growing log
     in_use = model_in_use(folder)
+    kept = {in_use, _last_good_model(folder)}
     places = [*earlier_runs(folder), *snapshots(folder).values()]
-    places = [place for place in places if place != in_use and not place.is_symlink()]
+    places = [place for place in places if place not in kept and not place.is_symlink()]
     # A model of release 0.4 may be that of a stopped run, and an older one the last that was finished.
     is_adopted = in_use in snapshots(folder).values() and not (in_use / FINISHED).exists()
     records = [run / name for name in (CHECKPOINTS, SITE_LOG) for run in places]
@@ -34,6 +37,16 @@ def prune(folder: Path, max_bytes: int) -> None:
             pass  # see `hold_model`
         except OSError as error:
             warn(f"{place}: cannot be deleted for log.max_site_bytes ({error})")
+
+
+def _last_good_model(folder: Path) -> Path | None:
+    """Return the newest snapshot that is not known to be poor, so that the site can return to it."""
+    for place in reversed(snapshots(folder).values()):
+        with suppress(BadInput):
+            finished = read_finished(place)
+            if finished is None or not finished.is_poor:
+                return place
+    return None
 
 
 def _size_bytes(places: list[Path], in_use: Path) -> int:

@@ -7,6 +7,7 @@ from time import monotonic
 from node.host.addresses import look_up, own_address
 from protocol.errors import RunError
 from protocol.host.notes import say
+from protocol.host.status import own_status
 from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wire.messages.from_device import Report
 
@@ -19,6 +20,7 @@ class SiteProgress:
 
     def __init__(self, welcome: Welcome) -> None:
         self._welcome = welcome
+        self._status = own_status()  # another thread may notice that the coordinator is gone
         self._printed_s = float("-inf")
         self._towards = self._address = ""
         """The coordinator's address, and that of this host on the route to it."""
@@ -44,6 +46,7 @@ class SiteProgress:
 
     def coordinator_changed(self, is_absent: bool) -> None:
         """Say that the coordinator is gone, or back."""
+        self._status.update(coordinator_connected=not is_absent)
         self._look_at_address()
         grace_s = self._welcome.experiment.runtime.coordinator_grace_s
         limit = f" for up to {grace_s:g} s (runtime.coordinator_grace_s)" if isfinite(grace_s) else ""

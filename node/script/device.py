@@ -13,9 +13,9 @@ import torch
 from node.connecting import Session
 from node.control.control import Leave, as_failed
 from node.control.supervisor import Supervisor
-from node.custom_components import try_averaging_parts, with_custom_components_from_disk
+from node.custom_components import try_averaging_parts
 from node.learning.model.roles import named_tensors
-from node.life_cycle import has_returned, require_exchange, take_part
+from node.life_cycle import accept_run, has_returned, require_exchange, take_part
 from node.records.outputs import save_parameters
 from node.script.checks.checks import Checks
 from node.script.costs import StepCosts
@@ -27,7 +27,7 @@ from node.script.optimisers import describe, unwrap, with_wrappers
 from node.script.rounds import ScriptRounds, plain_torch
 from node.script.shard_record import Position, shard_record
 from node.script.weights import checked_size, device_weight
-from protocol.errors import BadInput, EndedAlone, HearsayError
+from protocol.errors import EXIT_CANNOT_JOIN, BadInput, EndedAlone, HearsayError, PolicyRefusal
 from protocol.experiment.cycles import with_flops
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.script_optimiser import ScriptOptimiser, with_optimiser
@@ -60,6 +60,8 @@ def run_script(
         raise
     except HearsayError as error:
         control.send_last(as_failed(error))
+        if isinstance(error, PolicyRefusal) and session.coordinator:
+            error.exit_code = EXIT_CANNOT_JOIN
         raise
     except (Exception, SystemExit) as error:
         if not _is_deliberate(error):
@@ -83,8 +85,7 @@ def _run_script(
             f"hearsay.join: run {welcome.run_id} has the built-in trainer; set training.loop = script in its "
             f"file, or use the command hearsay join"
         )
-    if not place.has_read_experiment:
-        welcome = with_custom_components_from_disk(welcome, place.parts)
+    welcome = accept_run(session)
     experiment, optimisers = welcome.experiment, unwrap(optimiser)
     try_averaging_parts(experiment)
     state = OptimiserState(with_wrappers(optimiser), state_keys)

@@ -17,6 +17,7 @@ from node.host.site_folder import SiteFolder
 from node.host.site_progress import SiteProgress
 from node.transport.zmq import create_context
 from protocol.errors import BadInput
+from protocol.experiment.site_policy.policy import read_site_policy
 from protocol.host.notes import say
 
 
@@ -38,6 +39,7 @@ def with_coordinator(
     add_device_options(parser)
     args = parser.parse_args(arguments)
     check_device_options(args)
+    policy = read_site_policy(args.site_policy) if args.site_policy else None
     key, context, among = find_key(args, terminated), create_context(), torchrun(os.environ)
     with context, Control.open(context, args.coordinator, terminated, key) as control:
         welcome = control.join(args.connect_wall_s, among, device=args.device)
@@ -50,7 +52,10 @@ def with_coordinator(
                 f"waiting up to {wait_wall_s:g} s for {others} (runtime.join_wall_s)"
             )
             control.on_absence = SiteProgress(welcome).coordinator_changed
+        if args.invitation is not None or policy:
             folder = folder or SiteFolder.create(welcome, None).path  # also on the coordinator's host
         host = own_address(coordinator_host)
-        place = ProcessInfo(host, among, args.advertise, args.parts, args.port, folder and folder.absolute())
+        place = ProcessInfo(
+            host, among, args.advertise, args.parts, args.port, folder and folder.absolute(), policy=policy
+        )
         yield session_of(control, welcome, context, place)

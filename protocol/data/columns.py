@@ -3,7 +3,7 @@
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from math import hypot, sqrt
 from typing import Annotated, Literal, TypeAlias
 
@@ -53,6 +53,26 @@ class ColumnCounts(Record):
     unit: str = ""
     categories: Annotated[tuple[tuple[str, PositiveInt], ...], FailFast()] = ()
     """Cells with each text, apart from what looks like identifiers or free text."""
+    is_withheld: bool = False
+    """Whether the site has numbers or dates whose statistics it does not send."""
+
+    def withheld(self) -> "ColumnCounts":
+        """Return the counts without anything about the column's values."""
+        if self.kind == "categories":
+            return self.model_copy(update={"categories": ()})
+        return ColumnCounts(name=self.name, kind=self.kind, is_withheld=True)
+
+    def without_rare(self, min_rows: int) -> "ColumnCounts":
+        """Return the counts without a category or mean of fewer rows; the same object if they have none."""
+        if self.kind != "categories":
+            return self.withheld() if 0 < self.num_filled < min_rows else self
+        frequent = tuple((text, size) for text, size in self.categories if size >= min_rows)
+        return self if frequent == self.categories else self.model_copy(update={"categories": frequent})
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether all cells are missing."""
+        return not (self.num_filled or self.is_withheld)
 
     @property
     def moments(self) -> Moments:
@@ -171,6 +191,14 @@ def _with_steady_tails(columns: list[Column], aligned: list[list[ColumnCounts]])
 def is_tail(counts: ColumnCounts) -> bool:
     """Return whether a column is a position that most lists do not reach, so that other files may lack it."""
     return counts.num_filled <= counts.num_missing and bool(list_pattern(counts.name))
+
+
+def require_same_names(names: Mapping[int, Sequence[str]], file: str) -> None:
+    """Raise BadInput unless all devices have the same columns; the names are by device."""
+    devices = sorted(names)
+    sites = [[ColumnCounts(name=name, kind="unused") for name in names[device]] for device in devices]
+    if sites:
+        _aligned(sites, devices, file)
 
 
 def _aligned(
@@ -295,8 +323,11 @@ def _notes(
     for kinds, title in (("numbers", "dates"), filled), (("categories",), "in no category"):
         if names := [f"{one.name} ({number:,})" for one, number in gaps if number and one.kind in kinds]:
             yield f"missing values in training rows, {title}: {listed(names)}"
-    if empty := [column.name for column, counts in pairs if not any(one.num_filled for one in counts)]:
+    if empty := [column.name for column, counts in pairs if all(one.is_empty for one in counts)]:
         yield f"left out, since empty: {listed(empty)}"
+    unused = [(column.name, counts) for column, counts in pairs if column.kind == "unused"]
+    if withheld := [name for name, counts in unused if any(one.is_withheld for one in counts)]:
+        yield f"left out, since no device sends their statistics: {listed(withheld)}"
 
 
 def are_unlike(counts: Sequence[ColumnCounts]) -> bool:
@@ -340,7 +371,7 @@ def _warnings(
         empty += [
             f"{column.name} at device {devices[k]}"
             for k, one in enumerate(counts)
-            if not one.num_filled and not all(map(is_tail, counts))
+            if one.is_empty and not all(map(is_tail, counts))
         ]
         if column.kind == "categories":
             texts = _texts(counts)

@@ -100,9 +100,9 @@ def _check_columns(counts: Sequence[ColumnCounts], columns: Sequence[Column], da
             column.name for column, one in pairs if data.standardise and _is_far(column, one)
         ],
         "lists are shorter than the longest of the run, and are padded": absent,
-        "all cells are missing": [column.name for column, one in pairs if not one.num_filled],
+        "all cells are missing": [column.name for column, one in pairs if one.is_empty],
         "left out, since the run does not use them": [
-            one.name for one in counts if one.num_filled and one.name not in paired
+            one.name for one in counts if not one.is_empty and one.name not in paired
         ],
     }
     return [f"{what}: {listed(names)}" for what, names in found.items() if names]

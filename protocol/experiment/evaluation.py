@@ -1,7 +1,9 @@
 """Which models are evaluated during a run (`training.evaluate`), and which devices make up their mean."""
 
 from collections.abc import Sequence
+from os.path import lexists
 
+from protocol.experiment.base.site_files import of_device
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.checks.traits import MEAN_MODEL
 from protocol.experiment.experiment import Experiment
@@ -17,6 +19,12 @@ OWN_TEST_SETS = (
 def evaluates_mean(experiment: Experiment) -> bool:
     """Say whether the averaged model is evaluated; scripts evaluate what they like."""
     return MEAN_MODEL.is_in(experiment)
+
+
+def reads_only_test_file(experiment: Experiment, device: int) -> bool:
+    """Return whether the run is an evaluation that does without the training file, which this host lacks."""
+    data = experiment.data
+    return experiment.is_evaluation and bool(data.test_file) and not lexists(of_device(data.file, device))
 
 
 def next_evaluation(experiment: Experiment, round_: int) -> int:

@@ -30,6 +30,15 @@ class Note(BaseModel):
     time_s: float
 
 
+class LastRun(BaseModel):
+    """How the previous run of a site has ended; a restarted site keeps it until it trains again."""
+
+    run_id: str | None
+    state: Literal["finished", "stopped", "failed"]
+    round: int | None = None
+    detail: str = ""
+
+
 class Status(BaseModel):
     """What a process reports of itself; docs/monitoring.md describes the fields."""
 
@@ -45,6 +54,8 @@ class Status(BaseModel):
     heard_time_s: dict[int, float | None] = {}
     last_error: Note | None = None
     last_warning: Note | None = None
+    last_run: LastRun | None = None
+    coordinator_connected: bool | None = None
     host: str = ""
     pid: NonNegativeInt = 0
     time_s: float = 0.0
@@ -111,6 +122,18 @@ def own_status() -> StatusKeeper:
     return _current.get() or StatusKeeper()
 
 
+def _last_run(before: Status) -> LastRun | None:
+    """Return how a site's last run has ended, from the status of its previous process."""
+    if before.role != "site":
+        return None
+    if before.state == "failed" and before.last_error:
+        reason = before.last_error.message
+        return LastRun(run_id=before.run_id, state="failed", round=before.round, detail=reason)
+    if before.round is not None and (before.state == "finished" or before.state == "stopped"):
+        return LastRun(run_id=before.run_id, state=before.state, round=before.round, detail=before.detail)
+    return before.last_run
+
+
 @contextmanager
 def keeping_status(folder: Path | None, *stops: type[Exception], **fields: object) -> Iterator[StatusKeeper]:
     """Keep a status in a folder, with the exception that ends the context; stops: those that are no error."""
@@ -120,7 +143,7 @@ def keeping_status(folder: Path | None, *stops: type[Exception], **fields: objec
         with suppress(OSError, ValueError):
             before = Status.model_validate_json((folder / STATUS).read_bytes())
             keeper.update(last_error=before.last_error, last_warning=before.last_warning)
-            keeper.update(heard_time_s=before.heard_time_s)
+            keeper.update(heard_time_s=before.heard_time_s, last_run=_last_run(before))
             if before.state in ("training", "isolated", "unresponsive"):
                 keeper.note("last_error", f"process {before.pid} was lost in run {before.run_id}")
     keeper._write()
@@ -139,4 +162,5 @@ def keeping_status(folder: Path | None, *stops: type[Exception], **fields: objec
         has_ended.set()
         thread.join()
         keeper.status, keeper.observe = keeper.read(), dict  # releases the model
+        keeper.update(coordinator_connected=None)
         keeper._write()

@@ -16,6 +16,7 @@ from protocol.host.storage import run_files
 from protocol.host.storage.decompression import limited
 from protocol.stored.format1 import Object
 from protocol.stored.reading import stored_experiment, stored_settings
+from protocol.stored.site import SITE
 from protocol.stored.site_models import model_in_use
 from protocol.stored.version import check_format
 
@@ -63,7 +64,8 @@ def parameters_file(key: str, place_name: str, device: int) -> Path:
     settings, of_server = _settings(place), _global_model(place)
     if of_server and not settings.get("model", {}).get("local"):
         return of_server
-    if settings.get("runtime", {}).get("site_files") == "local":  # the files here may be those of others
+    has_stayed = settings.get("runtime", {}).get("site_files") == "local" and not (place / SITE).exists()
+    if has_stayed:  # the files here may be those of others
         own = place / run_files.parameters_file(device % settings.get("devices", device + 1))
         if not own.is_file():
             raise BadInput(f"{key} = {place_name}: the model of device {device} stayed in its site folder")

@@ -18,7 +18,7 @@ def evaluated_data(experiment: Experiment) -> StoredData:
 
     Raises BadInput if the schema is missing.
     """
-    folder = _folder(experiment)
+    folder = start_folder(experiment)
     if (data := read_data(folder)) is None:
         raise BadInput(
             f"model.start_from = {experiment.model.start_from}: rounds = 0 needs the schema in "
@@ -51,7 +51,8 @@ def evaluated_data(experiment: Experiment) -> StoredData:
     return data.model_copy(update={"fingerprints": safe, "encoding": schema})
 
 
-def _folder(experiment: Experiment) -> Path:
+def start_folder(experiment: Experiment) -> Path:
+    """Return the folder that has the model of `model.start_from`."""
     place = model_in_use(last_stage(Path(experiment.model.start_from)))
     return place.parent if place.is_file() else place
 
@@ -59,7 +60,7 @@ def _folder(experiment: Experiment) -> Path:
 def _lineage(experiment: Experiment) -> Iterator[tuple[Path, Experiment]]:
     """Yield the run of the model, then the run from which that one started, and so on."""
     seen = set[Path]()
-    while experiment.model.start_from and (folder := _folder(experiment)) not in seen:
+    while experiment.model.start_from and (folder := start_folder(experiment)) not in seen:
         seen.add(folder)
         experiment = stored_experiment(folder)
         yield folder, experiment

@@ -8,7 +8,7 @@ from pydantic import BaseModel
 from protocol.errors import BadInput
 from protocol.host.status import Status
 from protocol.host.storage.run_files import parameters_file
-from protocol.stored.site_models import read_finished, site_models
+from protocol.stored.site_models import awaiting_approval, read_finished, read_held, site_models
 
 HEALTHY = ("waiting", "starting", "training", "finishing", "finished")
 
@@ -22,11 +22,21 @@ class ModelInUse(BaseModel):
     score: float | None = None
 
 
+class HeldModel(BaseModel):
+    """A newer model that awaits `hearsay approve`."""
+
+    run_id: str
+    reason: str
+    score_name: str = ""
+    score: float | None = None
+
+
 class Health(Status):
     """The output of `hearsay status`."""
 
     healthy: bool
     model: ModelInUse | None
+    held_model: HeldModel | None = None
 
 
 def health_of(status: Status, folder: Path | None, now_s: float) -> Health:
@@ -38,4 +48,16 @@ def health_of(status: Status, folder: Path | None, now_s: float) -> Health:
             model = ModelInUse(run_id=site.run_id, age_s=now_s - written_s)
             if finished := read_finished(place):
                 model.score_name, model.score = finished.score_name, finished.score
-    return Health(**dict(status), healthy=status.state in HEALTHY, model=model)
+    has_failed = status.last_run is not None and status.last_run.state == "failed"
+    is_healthy = status.state == "finished" or (status.state in HEALTHY and not has_failed)
+    return Health(**dict(status), healthy=is_healthy, model=model, held_model=_held_model(folder))
+
+
+def _held_model(folder: Path | None) -> HeldModel | None:
+    with suppress(OSError, BadInput):
+        if folder and (found := awaiting_approval(folder)):
+            place, site = found
+            if (held := read_held(place)) and held.finished:
+                score = held.finished.model_dump(include={"score_name", "score"})
+                return HeldModel(run_id=site.run_id, reason=held.reason, **score)
+    return None

@@ -15,6 +15,8 @@ EARLIER = "earlier"
 """Subfolder that takes the files of a run when another one begins in the same site folder."""
 SITE_LOG = "site-log"
 """Subfolder with the log of a device that has no coordinator."""
+DISCLOSURES = "disclosures"
+"""Subfolder with a record of what has left the site in each run. Hearsay never moves or deletes it."""
 
 
 class Site(BaseModel, frozen=True):

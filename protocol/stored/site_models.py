@@ -7,6 +7,7 @@ rename and never changes, so neither a reader nor a kill can combine the files o
 
 import os
 import shutil
+from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from protocol.stored.version import FORMAT_FILE
 
 FINISHED_MODELS = "finished-models"
 FINISHED = "finished.json"
+HELD = "held.json"
 
 
 class Finished(BaseModel, frozen=True):
@@ -30,6 +32,21 @@ class Finished(BaseModel, frozen=True):
     rounds: int
     score_name: str = ""
     score: float | None = None
+    is_poor: bool = False
+    """Whether the model is known to be no better than a constant."""
+
+
+class Held(BaseModel, frozen=True):
+    """`held.json`: the model beside it is not used until `hearsay approve` makes a snapshot of it."""
+
+    reason: str
+    finished: Finished | None = None
+    """None if the site has not finished the run."""
+
+
+def read_held(folder: Path) -> Held | None:
+    """Return why the model in a place is held back; None if it is not. Raises BadInput."""
+    return read_stored(folder / HELD, Held.model_validate_json, "delete it")
 
 
 def read_finished(folder: Path) -> Finished | None:
@@ -44,9 +61,42 @@ def snapshots(folder: Path) -> dict[int, Path]:
 
 
 def site_models(folder: Path) -> dict[Path, Site]:
-    """Return the places in a site folder that have a model: snapshots first, and newer ones first."""
+    """Return the places in a site folder with a model for use: snapshots first, and newer ones first."""
+    places = (*reversed(snapshots(folder).values()), folder, *reversed(earlier_runs(folder)))
+    return {place: site for place, site in _models_in(places).items() if not (place / HELD).exists()}
+
+
+def held_models(folder: Path) -> dict[Path, Site]:
+    """Return the places in a site folder with a model that is held back, newer ones first."""
+    places = (folder, *reversed(earlier_runs(folder)))
+    return {place: site for place, site in _models_in(places).items() if (place / HELD).exists()}
+
+
+def awaiting_approval(folder: Path) -> tuple[Path, Site] | None:
+    """Return the newest held model of a finished run, unless that of a later run is in use."""
+    in_use = next(iter(site_models(folder).values()), None)
+    for place, site in _models_in((folder, *reversed(earlier_runs(folder)))).items():
+        held = read_held(place)
+        if held and held.finished:
+            return place, site
+        if site == in_use:
+            break
+    return None
+
+
+def require_approved(folder: Path) -> None:
+    """Raise BadInput if all models of a site folder are held back."""
+    if (held := held_models(folder)) and not site_models(folder):
+        run_id = next(iter(held.values())).run_id
+        raise BadInput(
+            f"{folder}: no model is approved yet; try that of the last run with --run {run_id}, and put it "
+            f"into use with hearsay approve {folder}"
+        )
+
+
+def _models_in(places: Iterable[Path]) -> dict[Path, Site]:
     found: dict[Path, Site] = {}
-    for place in (*reversed(snapshots(folder).values()), folder, *reversed(earlier_runs(folder))):
+    for place in places:
         with suppress(BadInput, OSError):
             if (site := read_site(place)) and (place / parameters_file(site.device)).is_file():
                 found[place] = site

@@ -15,6 +15,10 @@ MAX_CLASSES_EACH_ROUND = 32
 """Counts of more classes would dominate the log, so only a device's last report has them."""
 MAX_CLASSES_REPORTED = 2500
 """Counts of more classes may exceed the size limit of a control message."""
+ROUNDING = 1e-12
+"""A mean of equal accuracies may exceed them by rounding."""
+USEFUL_BALANCED_ACCURACY = 0.6
+"""Clearly above that of a constant, which is at most 0.5."""
 
 ClassCount: TypeAlias = tuple[NonNegativeInt, NonNegativeInt, NonNegativeInt, NonNegativeInt]
 """The index of a class, and its numbers of labels, predictions and correct predictions."""
@@ -40,3 +44,16 @@ def majority_accuracy(counts: Sequence[ClassCount]) -> float:
     """Return the share of the most frequent class among the labels."""
     sizes = [labels for _, labels, _, _ in counts]
     return max(sizes, default=0) / max(sum(sizes), 1)
+
+
+def beats_majority(accuracy: float, baseline: float, balanced_accuracy: float | None = None) -> bool:
+    """Return whether a classifier is better than always predicting the most frequent class.
+
+    Args:
+        accuracy: The accuracy of the classifier.
+        baseline: The share of the most frequent class.
+        balanced_accuracy: Given if class weights trade accuracy for the recall of rare classes.
+    """
+    if balanced_accuracy is not None and balanced_accuracy >= USEFUL_BALANCED_ACCURACY and baseline < 1:
+        return True
+    return bool(accuracy > baseline + ROUNDING)

@@ -211,7 +211,14 @@ class Process:
             if running.thread and running.thread.process is self:
                 running.thread.sleep(inf)
         elif handler is not signal.SIG_IGN:
-            Thread(self, lambda: handler(number, None))
+            Thread(self, lambda: self._handle(handler, number))
+
+    def _handle(self, handler, number):
+        try:
+            handler(number, None)
+        except KeyboardInterrupt as error:  # Python raises it in the main thread
+            self.threads[0].interruption = error
+            self.threads[0].wake_in(0.0)
 
     def pause(self):
         self.is_paused = True
@@ -246,6 +253,7 @@ class Thread:
     def __init__(self, process, target):
         self.process, self.world = process, process.world
         self.condition = None
+        self.interruption = None
         self.cpu_s = 0.0
         self.num_readings = 0
         self._target = target
@@ -276,6 +284,9 @@ class Thread:
         self.wake_in(duration_s)
         self._greenlet = getcurrent()  # a worker has greenlets of its own
         self._scheduler.switch()
+        if error := self.interruption:
+            self.interruption = None
+            raise error
 
     def compute(self, duration_s):
         self.sleep(duration_s)

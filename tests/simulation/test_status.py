@@ -1,5 +1,7 @@
 """`hearsay status` of simulated sites and coordinators, read from another host."""
 
+import signal
+
 import pytest
 
 from coordinator.commands.fleet import folder_health
@@ -71,3 +73,35 @@ def test_a_step_that_hangs_is_noticed(health):
         assert health(fleet, 0).healthy
         fleet.world.run_for(10)
         assert "has not advanced" in health(fleet, 0).detail
+
+
+@pytest.mark.parametrize("mode", ["sites", "scripts"])
+def test_a_site_shows_that_its_coordinator_is_lost(mode, health):
+    with FLEETS[mode].launch(Plan(mode, (Fault("kill", COORDINATOR, 3),), {"devices": 2}, 1.0)) as fleet:
+        fleet.world.run(lambda: fleet.applied)
+        assert health(fleet, 0).coordinator_connected
+        fleet.world.run_for(3)
+        assert (health(fleet, 0).state, health(fleet, 0).coordinator_connected) == ("training", False)
+
+
+def test_a_restart_does_not_make_a_failed_site_healthy(health):
+    plan = Plan("sites", (Fault("typo", COORDINATOR, -1, lasts_s=5),), {"devices": 2, "rounds": 2})
+    with FLEETS["sites"].launch(plan) as fleet:
+        first = fleet.processes[0]
+        fleet.world.run(lambda: fleet.processes[0] is not first)
+        fleet.world.run(lambda: health(fleet, 0).state != "failed")
+        assert (health(fleet, 0).healthy, health(fleet, 0).last_run.state) == (False, "failed")
+        fleet.finish()
+        assert health(fleet, 0).healthy
+
+
+def test_a_restarted_site_says_that_its_run_was_stopped_and_sigterm_stops_its_wait(health):
+    with FLEETS["sites"].launch(
+        Plan("sites", (Fault("terminate", COORDINATOR, 2),), {"devices": 2})
+    ) as fleet:
+        fleet.world.run_for(20)
+        waiting = health(fleet, 0)
+        assert (waiting.state, waiting.last_run.detail) == ("waiting", "stopped by the coordinator")
+        fleet.processes[0].signal(signal.SIGTERM)
+        fleet.world.run_for(1)
+        assert (health(fleet, 0).state, fleet.processes[0].exit_code) == ("stopped", 143)

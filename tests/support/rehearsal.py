@@ -28,8 +28,16 @@ from protocol.errors import RunError
 from protocol.experiment.cycles import needs_flops
 from protocol.experiment.experiment import Experiment
 from protocol.wire.messages.base import pack
-from protocol.wire.messages.from_coordinator import Bye, DataAgreed, News, Schedule, Start, Welcome
-from protocol.wire.messages.from_device import Done, Hello, Report
+from protocol.wire.messages.from_coordinator import (
+    Bye,
+    DataAgreed,
+    HeaderAccepted,
+    News,
+    Schedule,
+    Start,
+    Welcome,
+)
+from protocol.wire.messages.from_device import Done, HeaderRead, Hello, Report
 from tests.support.ether import Ether, Port
 from tests.support.runs import parameters
 
@@ -144,6 +152,10 @@ class _Line(Control):
 
     def check(self):
         pass
+
+    def offer_header(self, header, wait_wall_s):
+        self.send(HeaderRead(header=header))
+        return self._await(HeaderAccepted, wait_wall_s).encoding
 
     def wait_for_schema(self, wait_wall_s):
         return self._await(DataAgreed, wait_wall_s).encoding

@@ -4,7 +4,8 @@ import os
 import signal
 import socket
 import sys
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from math import inf
 from pathlib import Path
 from typing import Annotated, NoReturn, TypeAlias
@@ -52,6 +53,13 @@ Keepalive: TypeAlias = Annotated[
         "coordinator. See `hearsay docs metered`.",
     ),
 ]
+SitePolicyFile: TypeAlias = Annotated[
+    Path | None,
+    typer.Option(
+        metavar="FILE",
+        help="Refuse experiments that break the rules in this file. See `hearsay docs site-policy`.",
+    ),
+]
 
 
 def join(
@@ -71,6 +79,14 @@ def join(
     ] = None,
     keepalive_wall_s: Keepalive = 0,
     metrics: Metrics = "",
+    site_policy: SitePolicyFile = None,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Print what the experiment would disclose, and do not join.")
+    ] = False,
+    write_policy: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="With --dry-run: write a site policy that fits the experiment."),
+    ] = None,
 ) -> None:
     """Join a run as one site, with the data in the current folder.
 
@@ -88,7 +104,21 @@ def join(
         from protocol.stored.site import status_folder
         from protocol.stored.site_models import adopt_model
 
-        found, options = read_invitation(invitation), device_options(port, advertise, folder)
+        found, options = read_invitation(invitation), device_options(port, advertise, folder, site_policy)
+        if write_policy and not dry_run:
+            raise BadInput(f"--write-policy {write_policy}: needs --dry-run; add it")
+        if dry_run:
+            if isinstance(found, PeerInvitation):
+                refuse_addresses(invitation, coordinator, advertise)
+            require_torch()
+            given = {
+                "--coordinator": coordinator,
+                "--wait-wall-s": wait_wall_s,
+                "--write-policy": write_policy,
+            }
+            options = device_options(0, "", folder, site_policy)
+            options += [f"{option}={value}" for option, value in given.items() if value is not None]
+            _become("hearsay.dry_run", [*options, "--", str(invitation)])
         options += [f"--metrics={metrics}"] * bool(metrics)
         if folder:  # early, so that no prediction still reads the files that a run moves aside
             with suppress(OSError):
@@ -101,12 +131,18 @@ def join(
         url = parse_address(coordinator, "--coordinator") if coordinator else found.coordinator
         require_torch()
         try:
-            with serving_metrics(metrics), keeping_status(status_folder(folder), device=found.device):
+            with (
+                _stopping_on_sigterm(),
+                serving_metrics(metrics),
+                keeping_status(status_folder(folder), device=found.device),
+            ):
                 if port:
                     _require_free_ports(port)  # later, the failure of one device would refuse the whole run
                 wait_wall_s = inf if wait_wall_s is None else wait_wall_s
                 has_joined = _has_joined(invitation, folder)
                 wait_for_coordinator(url, found.key, wait_wall_s, keepalive_wall_s, has_joined=has_joined)
+        except _Terminated:
+            raise typer.Exit(EXIT_SIGNAL + signal.SIGTERM) from None
         except KeyboardInterrupt:
             raise typer.Exit(EXIT_SIGNAL + signal.SIGINT) from None
         if invitation.stat().st_mode & 0o077:
@@ -116,6 +152,24 @@ def join(
         options += [f"--coordinator={url}", f"--invitation={invitation}", f"--parts={Path.cwd()}"]
         options += [f"--connect-wall-s={CONNECT_WALL_S}"]
         _become("node", options)
+
+
+class _Terminated(KeyboardInterrupt):
+    """The process has received SIGTERM, as from a service manager."""
+
+
+@contextmanager
+def _stopping_on_sigterm() -> Iterator[None]:
+    """Turn SIGTERM into an exception, so that the status says `stopped` rather than `dead`."""
+
+    def stop(_number: int, _frame: object) -> None:
+        raise _Terminated("terminated")
+
+    before = signal.signal(signal.SIGTERM, stop)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, before)
 
 
 def _has_joined(invitation: Path, folder: Path | None) -> bool:
@@ -140,11 +194,18 @@ def refuse_addresses(invitation: Path, coordinator: str, advertise: str) -> None
         raise BadInput(f"--advertise {advertise}: sites use the addresses in their invitations; leave it out")
 
 
-def device_options(port: int, advertise: str, folder: Path | None) -> list[str]:
+def device_options(
+    port: int, advertise: str, folder: Path | None, site_policy: Path | None = None
+) -> list[str]:
     """Return the options that `hearsay join` and `python -m node` share; raises BadInput."""
     if advertise and not is_host(advertise):
         raise BadInput(f"--advertise {advertise!r}: not a host; use a name or an address, without a port")
-    given = {"--port": port, "--advertise": advertise, "--folder": folder}
+    if site_policy:  # now, since the wait for a coordinator may take days
+        from protocol.experiment.site_policy.policy import read_site_policy
+
+        read_site_policy(site_policy)
+        site_policy = site_policy.absolute()
+    given = {"--port": port, "--advertise": advertise, "--folder": folder, "--site-policy": site_policy}
     return [f"{option}={value}" for option, value in given.items() if value]
 
 

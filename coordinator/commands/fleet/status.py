@@ -37,8 +37,19 @@ def status(
                 for d, s in one.heard_time_s.items()
             },
             "model": "none" if one.role == "site" else "none in this folder",
+            "held model": "",
+            "last run": "",
             "last error": "none",
         }
+        if one.coordinator_connected is False and one.state != "waiting":
+            rows["coordinator"] = "down or unreachable"
+        if held := one.held_model:
+            score = "" if held.score is None else f", {held.score_name} {held.score:.4g}"
+            rows["held model"] = f"of run {held.run_id}{score}, awaits hearsay approve: {held.reason}"
+        if last := one.last_run:
+            rows["last run"] = f"{last.run_id or 'joining'} {last.state}"
+            if last.round is not None:
+                rows["last run"] = f"{rows['last run']} after round {last.round}"
         if model := one.model:
             score = "" if model.score is None else f", {model.score_name} {model.score:.4g}"
             rows["model"] = f"of run {model.run_id}, stored {_ago(model.age_s)}{score}"

@@ -50,6 +50,7 @@ def wait_for_coordinator(
             if reason != said:
                 sys.stderr.write(f"hearsay: waiting for hearsay run at {url} ({reason})\n")
                 own_status().update(state="waiting", detail=f"for the coordinator at {url} ({reason})")
+                own_status().update(coordinator_connected=False)
                 said = reason
         sleep(max(PAUSE_WALL_S, 0 if num_rejections else min(pause_wall_s, deadline - monotonic())))
 

@@ -29,10 +29,16 @@ def choose_model(folder: Path, run_id: str) -> Path:
     from protocol.host.storage.run_files import EXPERIMENT, parameters_file
     from protocol.stored.rank import require_whole_model
     from protocol.stored.site import SITE_LOG
-    from protocol.stored.site_models import FINISHED, hold_model, site_models
+    from protocol.stored.site_models import FINISHED, held_models, hold_model, require_approved, site_models
 
     require_whole_model(folder)
     models = site_models(folder)
+    held = held_models(folder)
+    for place, site in held.items():
+        if run_id == site.run_id:
+            hold_model(place / parameters_file(site.device))
+            sys.stderr.write(f"hearsay: using the model of run {run_id}, which is not approved\n")
+            return place
     for place, site in models.items():
         if run_id in ("", site.run_id):
             hold_model(place / parameters_file(site.device))
@@ -46,12 +52,15 @@ def choose_model(folder: Path, run_id: str) -> Path:
                 " (in use)" if not known else "" if (place / FINISHED).exists() else " (may be unfinished)"
             )
             known.setdefault(site.run_id, site.run_id + remark)
+        for site in held.values():
+            known.setdefault(site.run_id, f"{site.run_id} (not approved)")
         remedy = (
             f"use one of {', '.join(known.values())}"
             if known
             else "name a site folder with a model, or leave it out"
         )
         raise BadInput(f"--run {run_id}: {folder} has no such model; {remedy}")
+    require_approved(folder)
     if not (folder / EXPERIMENT).exists() and any(folder.glob(f"*/{SITE_LOG}")):
         raise BadInput(
             f"{folder}: has folders of devices; run hearsay report on it, and name {folder}/merged"
@@ -95,7 +104,7 @@ def find_trained(run_dir: Path, device: int | None, run_id: str = "") -> "tuple[
     if not 0 <= device < experiment.devices:
         raise BadInput(f"--device {device}: {run_dir} has the devices 0 to {experiment.devices - 1}")
     if not (run_dir / parameters_file(device)).is_file():
-        if experiment.runtime.site_files == "local":
+        if experiment.runtime.site_files == "local" and not site:
             raise BadInput(
                 f"{run_dir}: with runtime.site_files = local, the model of device {device} is in its site "
                 f"folder; name that folder, on its host"

@@ -1,12 +1,14 @@
 """How devices agree on the encoding of their data, and keep to the data with which the run began."""
 # See docs/decisions/0052-devices-agree-on-data-through-the-coordinator.md
 
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
+from typing import TypeVar
 
 from protocol.data.class_weights import with_balanced_weights
-from protocol.data.columns import ColumnCounts
-from protocol.data.given_schema import read_given_schema
+from protocol.data.columns import ColumnCounts, require_same_names
+from protocol.data.header import Header, check_ignored
 from protocol.data.schema import DataSummary, Schema, agree
 from protocol.data.schema_fit import check_fit
 from protocol.data.stored import StoredData
@@ -16,8 +18,10 @@ from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
 from protocol.host.own_code import short
 from protocol.stored.evaluated_run import evaluated_data
+from protocol.stored.fixed_schema import fixed_schema
 from protocol.wire.messages.from_device import DataRead
 
+_Told = TypeVar("_Told")
 MAX_SUSPECTS = 16
 """Sites that are left out in turn to find the one whose data prevent an agreement, the latest first."""
 
@@ -51,6 +55,9 @@ class DataAgreement:
     """Sites that `add` has refused for that reason, until they are told why."""
     _offered: dict[int, NewData] = field(default_factory=dict)
     """New data of devices that do not take part yet."""
+    _headers: dict[int, Header] = field(default_factory=dict)
+    _unanswered: set[int] = field(default_factory=set)
+    """Devices that wait until their headers are accepted."""
     _summaries: dict[int, DataSummary] = field(default_factory=dict)
     _pieces: dict[int, dict[int, tuple[ColumnCounts, ...]]] = field(default_factory=dict)
     """Columns of incomplete summaries, by device and piece."""
@@ -60,11 +67,49 @@ class DataAgreement:
     def __post_init__(self) -> None:
         """Note whether the run has begun before; raises BadInput for a given schema that is not valid."""
         self.has_begun = self.agreed is not None
-        file = self.experiment.data.schema_from
-        self._given = read_given_schema(file) if file and not self.has_begun else None
+        self._given = None if self.has_begun else fixed_schema(self.experiment)
         self.evaluated = evaluated_data(self.experiment) if self.experiment.is_evaluation else None
         if self.evaluated:
             self._given = self.evaluated.encoding
+
+    @property
+    def schema(self) -> Schema | None:
+        """The schema, if it is agreed or given."""
+        return self.agreed.encoding if self.agreed else self._given
+
+    @property
+    def start_schema(self) -> Schema | None:
+        """The schema that devices with a common table take from `model.start_from`."""
+        if self.experiment.model.start_from and not self.experiment.has_site_data:
+            return self.schema if self.has_begun else self._given
+        return None
+
+    def add_header(self, device: int, header: Header) -> list[int]:
+        """Take a device's column names, and return the devices that may send values now. Raises BadInput."""
+        if self.agreed or self.has_begun:
+            return [device]
+        self.withdraw(device)
+        self._headers[device] = header
+        self._unanswered.add(device)
+        if len(self._headers) < self.experiment.start_devices:
+            return []
+        check_ignored(self._headers.values(), are_all=not self.experiment.has_late_devices)
+        try:
+            self._compare_headers(self._headers)
+        except BadInput as error:
+            if not self.spares_others:
+                raise
+            self.refused[_find_misfit(self._headers, self._compare_headers)] = str(error)
+            return []
+        accepted = sorted(self._unanswered)
+        self._unanswered.clear()
+        return accepted
+
+    def _compare_headers(self, headers: dict[int, Header]) -> None:
+        """Raise BadInput if a device has a column that others lack, and would send its values in vain."""
+        if self._given is None:
+            names = {device: header.features for device, header in headers.items() if header.features}
+            require_same_names(names, self.experiment.data.file)
 
     def add(self, device: int, read: DataRead) -> list[int]:
         """Take a summary, or a piece of it; return the devices that get the schema now. Raises BadInput."""
@@ -100,7 +145,7 @@ class DataAgreement:
         except BadInput as error:
             if not self.spares_others:
                 raise
-            self.refused[self._find_misfit(summaries)] = str(error)
+            self.refused[_find_misfit(self._summaries, self._schema_of)] = str(error)
             return []
         self._summaries.clear()
         everyone = range(self.experiment.devices) if summary.is_local else summaries
@@ -121,17 +166,9 @@ class DataAgreement:
 
     def withdraw(self, device: int) -> None:
         """Forget what a device has told of its data; a schema that other devices have stays."""
-        for told in (self._summaries, self._pieces, self._common, self._offered):
+        for told in (self._summaries, self._pieces, self._common, self._offered, self._headers):
             told.pop(device, None)
-
-    def _find_misfit(self, summaries: dict[int, DataSummary]) -> int:
-        """Return the latest site without which the others agree; if there is none, the latest of all."""
-        suspects = list(reversed(self._summaries))[:MAX_SUSPECTS]
-        for suspect in suspects if len(suspects) > 1 else ():
-            with suppress(BadInput):
-                self._schema_of({device: one for device, one in summaries.items() if device != suspect})
-                return suspect
-        return suspects[0]
+        self._unanswered.discard(device)
 
     def _schema_of(self, summaries: dict[int, DataSummary]) -> Schema:
         """Return the schema for the first devices; it expects as many samples of each later one."""
@@ -175,7 +212,10 @@ class DataAgreement:
         try:
             warnings = check_fit(summary, schema, self.experiment.data)
         except BadInput as error:
-            raise SiteRefused(f"{_setting(self.experiment, device)}: device {device}: {error}") from error
+            reason = f"{_setting(self.experiment, device)}: device {device}: {error}"
+            if schema is self._given and not self.experiment.data.schema_from:
+                reason += " (the run keeps the columns and classes of model.start_from)"
+            raise SiteRefused(reason) from error
         return tuple(f"device {device}: {line}" for line in (*summary.warnings, *warnings))
 
     def admit(self, device: int) -> None:
@@ -217,6 +257,22 @@ class DataAgreement:
                 f"{_setting(self.experiment, device)}: device {device} has shared data, but other devices "
                 "have their own; use the same function on all hosts"
             )
+
+
+def _find_misfit(told: dict[int, _Told], compare: Callable[[dict[int, _Told]], object]) -> int:
+    """Return the latest site without which the others agree; if there is none, the latest of all.
+
+    Args:
+        told: What each site has sent, in the order of arrival.
+        compare: Raises BadInput if some sites do not agree.
+    """
+    suspects = list(reversed(told))[:MAX_SUSPECTS]
+    if len(suspects) > 1:
+        for suspect in suspects:
+            with suppress(BadInput):
+                compare({device: told[device] for device in sorted(told) if device != suspect})
+                return suspect
+    return suspects[0]
 
 
 def changed_data(experiment: Experiment, device: int) -> BadInput:

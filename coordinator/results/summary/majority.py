@@ -6,12 +6,13 @@ from coordinator.results.history.history import History
 from coordinator.results.history.means import mean_over_devices, pooled_counts, with_pooled
 from coordinator.results.summary.fields import SummaryFields
 from protocol.experiment.experiment import Experiment
-from protocol.wire.class_counts import BALANCED_ACCURACY, majority_accuracy
+from protocol.wire.class_counts import (
+    BALANCED_ACCURACY,
+    USEFUL_BALANCED_ACCURACY,
+    beats_majority,
+    majority_accuracy,
+)
 
-ROUNDING = 1e-12
-"""A mean of equal accuracies may exceed them by rounding."""
-USEFUL_BALANCED_ACCURACY = 0.6
-"""Clearly above the baseline's, which is at most 0.5."""
 NO_BETTER = "is no better than always predicting the most frequent class"
 
 
@@ -42,9 +43,13 @@ def majority_warnings(run: History, experiment: Experiment) -> Iterator[str]:
     if run.mean_model and run.mean_model.round + 1 >= run.num_rounds:
         scores["the averaged model"] = run.mean_model.metrics["accuracy"]
         metrics["the averaged model"] = run.mean_model.metrics
-    if experiment.task.class_weights != "none" and baseline < 1:  # `majority_notes` states the trade
-        scores = {name: score for name, score in scores.items() if not _is_useful(metrics[name])}
-    if poor := [f"{name} ({score:.4f})" for name, score in scores.items() if score <= baseline + ROUNDING]:
+    has_weights = experiment.task.class_weights != "none"  # `majority_notes` states the trade
+    poor = [
+        f"{name} ({score:.4f})"
+        for name, score in scores.items()
+        if not beats_majority(score, baseline, metrics[name].get(BALANCED_ACCURACY) if has_weights else None)
+    ]
+    if poor:
         yield (
             f"the accuracy of {' and of '.join(poor)} {NO_BETTER} ({baseline:.4f}); "
             f"{_remedy(baseline, experiment)}"
@@ -57,7 +62,7 @@ def majority_notes(summary: SummaryFields) -> Iterator[str]:
     if not baseline or summary.devices_diverged or any(NO_BETTER in line for line in summary.warnings):
         return
     for metrics in filter(_is_useful, (summary.mean_model_metrics, summary.metrics_mean)):
-        if metrics["accuracy"] <= baseline + ROUNDING:
+        if not beats_majority(metrics["accuracy"], baseline):
             yield (
                 f"note: judge this run by its balanced accuracy ({metrics[BALANCED_ACCURACY]:.4f}); as is "
                 f"usual when rare classes are favoured, plain accuracy ({metrics['accuracy']:.4f}) "

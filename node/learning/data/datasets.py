@@ -35,18 +35,20 @@ from node.learning.pretrained.images import image_format, takes_images
 from node.learning.pretrained.texts import truncated_texts
 from node.learning.task import EVALUATION_BATCH, Samples, evaluation_batch
 from protocol.data.class_weights import balanced_weights, class_weights, with_balanced_weights
-from protocol.data.given_schema import read_given_schema
+from protocol.data.identifiers import without_identifiers
 from protocol.data.labels import LabelKind, add_counts
 from protocol.data.schema import DataSummary, Schema, agree, common_form
 from protocol.data.schema_fit import check_fit
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.base.site_files import is_per_device, of_device
+from protocol.experiment.evaluation import reads_only_test_file
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import learners
 from protocol.experiment.sections.learning import Data, Model
 from protocol.partition import Indices, Labels, partition
 from protocol.stored.evaluated_run import evaluated_data
+from protocol.stored.fixed_schema import fixed_schema
 
 _opening = Lock()
 """Threads of one process open the same data once."""
@@ -196,6 +198,7 @@ def open_data(
         encodes_pixels,
         experiment.privacy.is_on,
         experiment.model if experiment.data.is_users and not is_own(experiment.task.kind) else None,
+        reads_only_test_file(experiment, device),
     )
     with _opening:
         found, rows, summary = _open(request)
@@ -217,16 +220,18 @@ def open_all(experiment: Experiment, label_kind: LabelKind) -> tuple[list[Device
     if experiment.is_evaluation:
         schema = evaluated_data(experiment).encoding
         require_fit(summaries[0], schema, experiment)
-    elif file := experiment.data.schema_from:
+    elif given := fixed_schema(experiment):
+        if not experiment.data.schema_from:
+            require_fit(summaries[0], given, experiment)
         num_train = sum(one.num_train for one in summaries)
-        schema = read_given_schema(file).model_copy(update={"num_train": num_train})
+        schema = given.model_copy(update={"num_train": num_train})
     else:
         schema = agree(summaries, experiment.data, is_private=experiment.privacy.is_on)
     return opened, with_balanced_weights(schema, summaries, experiment)
 
 
 def require_fit(summary: DataSummary, schema: Schema, experiment: Experiment) -> None:
-    """Raise BadInput if the model of an evaluation cannot use the data."""
+    """Raise BadInput if the model of `model.start_from` cannot use the data."""
     try:
         check_fit(summary, schema, experiment.data)
     except BadInput as error:
@@ -254,6 +259,8 @@ class _Request(NamedTuple):
     is_private: bool
     model: Model | None
     """The model, if a built-in task passes a user's samples to it."""
+    is_test_only: bool
+    """Whether the test file stands in for a missing training file."""
 
 
 @cache
@@ -265,7 +272,7 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
             f"data.partition = {data.partition}: each device has its own data; remove this setting"
         )
     first, second = (Path(of_device(data.file, device)) for device in range(2))
-    if site == 0 and not os.path.lexists(first) and os.path.lexists(second):
+    if site == 0 and not request.is_test_only and not os.path.lexists(first) and os.path.lexists(second):
         raise BadInput(
             f"{first}: there is no such file, but {second.name}; number the files from 0, like the devices"
         )
@@ -276,7 +283,7 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
     file = of_device(data.file, site or 0)
     whose = "" if site is None else f"device {site}" + f" ({file})" * bool(file)
     rows = split(found, data, seed=request.seed, max_samples=max_samples, site=whose)
-    if site is not None and len(rows.train) < data.min_samples_per_device:
+    if site is not None and not request.is_test_only and len(rows.train) < data.min_samples_per_device:
         raise BadInput(
             f"data.min_samples_per_device = {data.min_samples_per_device}: {whose} has only "
             f"{len(rows.train)} training sample{'s' * (len(rows.train) > 1)}; lower it to {len(rows.train)}, "
@@ -284,14 +291,19 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
         )
     if found.test is None:
         scans = [found.samples.scan(np.concatenate((rows.train, rows.test)), wanted)]
+    elif request.is_test_only:
+        scans = [found.test.scan(rows.test, wanted)]
     else:
         scans = [found.samples.scan(rows.train, wanted), found.test.scan(rows.test, wanted)]
     columns, unlike = found.samples.count_columns(rows.not_held_out), list[str]()
-    if found.test is not None and data.is_users:
+    if found.test is not None and data.is_users and not request.is_test_only:
         unlike += unlike_samples(
             scans[0], scans[1], data, has_classes=wanted == "classes", is_local=site is not None
         )
         unlike += unlike_columns(columns, found.test.count_columns(rows.test))
+    withheld: list[str] = []
+    if site is not None:
+        columns, withheld = without_identifiers(columns, data)
     integers, unscaled = None, list[str]()
     if (
         scans[0].form.dtype == "int64"
@@ -324,8 +336,9 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
         warnings=(
             *found.warnings,
             *(line for scan in scans for line in scan.warnings),
-            *rows.warnings,
+            *(() if request.is_test_only else rows.warnings),
             *unlike,
+            *withheld,
             *unscaled,
             *left_out,
             *(truncated_texts(found, rows.train, rows.test, pretrained, where) if pretrained else ()),
@@ -343,6 +356,8 @@ def _find(request: _Request) -> Found:
         image_use = use if request.encodes_pixels and not (of_texts or has_problems) else None
         return find_own(data, seed, site, of_texts, has_problems=has_problems, image_use=image_use)
     file, test_file = (of_device(name, site or 0) for name in (data.file, data.test_file))
+    if request.is_test_only:
+        file = test_file
     mine = data.model_copy(update={"file": file, "test_file": test_file})
     match data.kind:
         case "table":

@@ -8,6 +8,7 @@ import torch
 from node.learning.data.datasets import DeviceData
 from node.learning.data.source import InMemory, SampleSource, Share
 from protocol.data.stored import StoredData
+from protocol.experiment.evaluation import reads_only_test_file
 from protocol.host.notes import warn
 
 LEAK = "test rows may have been training rows, so the scores may be too good"
@@ -15,6 +16,8 @@ LEAK = "test rows may have been training rows, so the scores may be too good"
 
 def warn_of_leakage(data: DeviceData, share: Share, before: StoredData) -> None:
     """Check the test set of one device; before: the result of `evaluated_data`."""
+    if reads_only_test_file(data.experiment, data.device):
+        return
     if data.found.test is None and before.fingerprint(data.device) != data.summary.fingerprint:
         warn(
             f"{LEAK}: data, seed or split may differ from those of model.start_from; restore them, or put "

@@ -83,6 +83,10 @@ class Found:
     """Columns of samples that are a DataFrame."""
     output_names: tuple[str, ...] = ()
     """Names that the data set gives to the indices of its classes, or to its columns of labels."""
+    label_columns: tuple[str, ...] = ()
+    """The columns of a table from which its labels were read."""
+    unmatched_ignores: tuple[str, ...] = ()
+    """The names in `data.ignore` that neither a table nor its test table has."""
     notes: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
 

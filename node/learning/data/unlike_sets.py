@@ -22,7 +22,8 @@ def unlike_samples(
     new = [spell(value) for value, _ in test.counts.values if key(spell(value)) not in known]
     # A site may lack classes that it learns from others.
     if has_classes and known and new and (not is_local or len(new) == len(test.counts.values)):
-        yield f"the test set has classes that its training set lacks: {listed(new, 5)}; check their spellings"
+        named = "" if is_local else f": {listed(new, 5)}"  # a site may have to withhold them
+        yield f"the test set has classes that its training set lacks{named}; check their spellings"
 
 
 def unlike_columns(train: Sequence[ColumnCounts], test: Sequence[ColumnCounts]) -> Iterator[str]:

@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 from node.learning.tables.store import Arrays
 from protocol.data.columns import MAX_COLUMNS
 from protocol.data.spelling import listed, shown
-from protocol.errors import BadInput
+from protocol.errors import BadInput, PrivateInput
 
 MAX_CELL_CHARACTERS = 1_000_000
 USUAL_LABELS = ("label", "y", "y_train")
@@ -22,9 +22,13 @@ USUAL_LABELS = ("label", "y", "y_train")
 class CellFault(Exception):
     """A cell that cannot be read; the faults of all columns become one BadInput."""
 
-    def __init__(self, row: int, problem: str, remedy: str) -> None:
+    def __init__(self, row: int, problem: str, remedy: str, cell: str = "") -> None:
         super().__init__(problem)
-        self.row, self.problem, self.remedy = row, problem, remedy
+        self.row = row
+        self.problem = problem
+        self.remedy = remedy
+        self.cell = cell
+        """The content, which neither the problem nor the remedy may quote."""
 
 
 @dataclass(eq=False)
@@ -45,6 +49,8 @@ class Cells:
     """Names of the arrays beside the samples of an npz file."""
     lists: set[str] = field(default_factory=set)
     """The `list_pattern` of each column that was made from lists."""
+    repeats: dict[str, str] = field(default_factory=dict)
+    """The written name of each column that was renamed, since an earlier one has the same."""
     notes: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
@@ -60,7 +66,9 @@ class Cells:
             while name in self.columns:
                 seen[first] += 1
                 name = f"{first}.{seen[first]}"
-            renamed += [name] if name != first else []
+            if name != first:
+                renamed.append(name)
+                self.repeats[name] = first
             self.columns[name] = column
         if nameless:
             self.notes.append(
@@ -95,15 +103,24 @@ class Cells:
         """Return where a row is in the file."""
         return f"{self.unit} {self.lines[row]}"
 
-    def refuse(self, faults: dict[str, CellFault]) -> None:
-        """Raise one BadInput for the faults of all columns, if there are any."""
+    def refuse(self, faults: dict[str, CellFault], *, is_private: bool = False) -> None:
+        """Raise one BadInput for the faults of all columns; other hosts get no cell of a private table."""
         if not faults:
             return
-        names = list(faults)
-        parts = [f"{self.place(faults[n].row)}, column {shown(n)}: {faults[n].problem}" for n in names[:8]]
-        parts += [f"also the columns {listed(names[8:], 100)}"] if names[8:] else []
+        message = self._describe(faults, quotes_cells=True)
+        if is_private:
+            raise PrivateInput(message, self._describe(faults, quotes_cells=False))
+        raise BadInput(message)
+
+    def _describe(self, faults: dict[str, CellFault], *, quotes_cells: bool) -> str:
+        parts = []
+        for name, fault in list(faults.items())[:8]:
+            cell = fault.cell if quotes_cells and fault.cell else "the cell"
+            parts.append(f"{self.place(fault.row)}, column {shown(name)}: {cell} {fault.problem}")
+        if others := list(faults)[8:]:
+            parts.append(f"also the columns {listed(others, 100)}")
         remedies = dict.fromkeys(fault.remedy for fault in faults.values())
-        raise BadInput(f"{self.source}: {'; '.join([*parts, *remedies])}")
+        return f"{self.source}: {'; '.join([*parts, *remedies])}"
 
 
 def numbered_names(width: int) -> list[str]:

@@ -88,7 +88,7 @@ class ColumnParser:
             x = np.where(np.isin(x, [number(word, ".") for word in self._missing]), np.nan, x)
         if (large := np.abs(x) > np.finfo(np.float32).max).any():
             row = int(large.argmax())
-            raise CellFault(row, f"{x[row]} is not a finite float32", remedy)
+            raise CellFault(row, "is not a finite float32", remedy, str(x[row]))
         return x
 
     def gaps(self, *, numeric: bool) -> Bools:
@@ -225,7 +225,9 @@ class ColumnParser:
             days, form = read_dates(self._texts, form)
         except AmbiguousDate as error:
             remedy = 'set data.date_format = "{}" or "{}", or write the year first'.format(*error.formats)
-            raise CellFault(int((self._codes == error.index).argmax()), str(error), remedy) from error
+            row = int((self._codes == error.index).argmax())
+            cell = shown(self._texts[error.index])
+            raise CellFault(row, "may begin with the day or the month", remedy, cell) from error
         return np.where(self._is_gap, np.nan, days), form
 
     def _date_values(self, name: str, days: Floats, form: str) -> Values:
@@ -253,8 +255,7 @@ class ColumnParser:
         """Raise CellFault for the first row with one of the marked texts."""
         if wrong.any():
             k = int(wrong.argmax())
-            text = shown(self._texts[k]) or "the cell"
-            raise CellFault(int((self._codes == k).argmax()), f"{text} {problem}", remedy)
+            raise CellFault(int((self._codes == k).argmax()), problem, remedy, shown(self._texts[k]))
 
 
 def _compact(x: Floats) -> npt.NDArray[np.floating]:

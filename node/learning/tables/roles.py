@@ -10,17 +10,21 @@ import pyarrow as pa
 from node.learning.tables.cells import USUAL_LABELS, CellFault, Cells, numbered_names
 from node.learning.tables.collapse import is_squeezed, merged_by_float32
 from node.learning.tables.frames import from_arrow
+from node.learning.tables.header_evidence import has_certain_header, has_row_as_header
 from node.learning.tables.layout import MAX_FOOTER_ROWS
 from node.learning.tables.notation import decimal_marks
 from node.learning.tables.parsing import ColumnParser
 from node.learning.tables.store import Array
 from node.learning.tables.text_lists import parse_lists
-from node.learning.tables.values import IDENTIFIER, MAX_GUESSED_CATEGORIES, Values
+from node.learning.tables.values import MAX_GUESSED_CATEGORIES, Values
 from protocol.data.columns import Column
+from protocol.data.identifiers import IDENTIFIER
 from protocol.data.labels import FEW_NUMBERS
 from protocol.data.spelling import as_setting, list_name, list_pattern, listed, match_names, shown
-from protocol.errors import BadInput, nearest
+from protocol.errors import BadInput, PrivateInput, nearest
+from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.sections.learning import Data
+from protocol.experiment.site_policy.policy import RestrictedData, refusal
 from protocol.host.progress import advanced
 
 T = TypeVar("T")
@@ -35,8 +39,16 @@ class Reader:
     data: Data
     label_unit: str = ""
     """What stands beside labels that are numbers; known after `for_training`."""
+    unmatched_ignores: list[str] = field(default_factory=list)
+    """The names in `data.ignore` that the table lacks; known after `for_training`."""
+    _dropped: list[str] = field(default_factory=list)
     _declared: set[str] = field(default_factory=set)
     _faults: dict[str, CellFault] = field(default_factory=dict)
+
+    @property
+    def _is_private(self) -> bool:
+        """Whether each device has its own table, whose cells no message to another host may quote."""
+        return is_per_device(self.data.file)
 
     def for_training(self, *, numeric_labels: bool, as_texts: bool = False) -> tuple[list[str], list[Values]]:
         """Return the names of the labels, and the features; labels, groups and marks join the arrays."""
@@ -45,13 +57,17 @@ class Reader:
         if not len(self.cells.lines):
             raise BadInput(f"{source}: has no rows; add samples")
         self._name_columns()
+        if isinstance(data, RestrictedData):
+            self._drop_unlisted(data.allowed_columns, as_texts=as_texts)
         labels = [] if "labels" in self.cells.arrays else self._label_names(numeric=numeric_labels)
         group, test = self._find("data.group", [data.group]), self._find("data.test", [data.test])
-        self._declared = set(self._find("data.categories", data.categories))
+        self._declared = set(self._find("data.categories", self._not_dropped(data.categories)))
         ignored = self._ignored()
         others = dict.fromkeys([*labels, *group, *test, *ignored])
         features = [name for name in self.cells.columns if name not in others]
         features = self._find("data.text", data.text_columns) if as_texts else features
+        if self._is_private:
+            self._refuse_disclosing_roles(labels, features, ignored)
         if not features and "samples" not in self.cells.arrays:
             raise BadInput(f"{source}: has no columns besides {listed(others)}; add features")
         if labels == list(self.cells.columns)[:1] and features:
@@ -77,7 +93,7 @@ class Reader:
         values = self._each(
             features, lambda name, parser: parser.texts(name) if as_texts else parser.values(name)
         )
-        self.cells.refuse(self._faults)
+        self.cells.refuse(self._faults, is_private=self._is_private)
         if labels:
             arrays["labels"] = read[0] if len(read) == 1 else np.stack(read, axis=1)
         self._remark(values, ignored)
@@ -105,7 +121,7 @@ class Reader:
             )
         found = {names[places[name]]: column for name, column in used.items()}
         values = self._each(found, lambda name, parser: parser.values_for(found[name]))
-        self.cells.refuse(self._faults)
+        self.cells.refuse(self._faults, is_private=self._is_private)
         return list(zip(used.values(), values, strict=True))
 
     def texts(self) -> list[Values]:
@@ -195,8 +211,64 @@ class Reader:
             known = [*self.cells.other_arrays, *names][:1000]
             hint = shown(nearest(lacking[0], known), 300) if self.cells.has_header else self._choices(key)
             hint += "; it has one column, so see data.separator" * (len(known) == 1)
-            raise BadInput(f"{key} = {listed(lacking)}: {self.cells.source} has no such column; {hint}")
+            raise self._missing_column(
+                f"{key} = {listed(lacking)}: {self.cells.source} has no such column", hint
+            )
         return [names[places[name]] for name in wanted]
+
+    def _drop_unlisted(self, allowed: Sequence[str], *, as_texts: bool) -> None:
+        """Drop the columns that a site policy does not list, before any of them is parsed or named."""
+        cells = self.cells
+        if cells.other_arrays or cells.arrays:
+            raise refusal("columns", "the file has arrays without column names")
+        named = {
+            "data.label": self.data.label_columns,
+            "data.group": (self.data.group,),
+            "data.test": (self.data.test,),
+            "data.text": self.data.text_columns if as_texts else (),
+        }
+        for key, names in named.items():
+            if unlisted := [name for name in names if name and not match_names([name], allowed)]:
+                raise refusal("columns", f"{key} = {listed(unlisted)} is not listed")
+        written = list(dict.fromkeys([*cells.columns, *map(list_name, cells.columns)]))
+        kept = {written[k] for k in match_names(allowed, written).values()}
+        if not kept:
+            raise refusal("columns", "the file has none of them; check data.header and data.separator")
+        self._dropped = [name for name in cells.columns if not kept & {name, list_name(name)}]
+        for name in self._dropped:
+            del cells.columns[name]
+
+    def _not_dropped(self, names: Sequence[str]) -> list[str]:
+        dropped = match_names(names, self._dropped).keys() - match_names(names, list(self.cells.columns))
+        return [name for name in names if name not in dropped]
+
+    def _missing_column(self, problem: str, hint: str) -> BadInput:
+        """Return an error whose hint, which lists names, leaves the device only if they are no cells."""
+        if self._is_private and not has_certain_header(self.cells):
+            remedy = "check the name, data.header and data.separator"
+            return PrivateInput(f"{problem}; {hint}", f"{problem}; {remedy}")
+        return BadInput(f"{problem}; {hint}")
+
+    def _refuse_disclosing_roles(self, labels: list[str], features: list[str], ignored: list[str]) -> None:
+        """Raise BadInput if cells that have to stay on the device would be sent as names or values."""
+        cells = self.cells
+        if self.data.header not in ("auto", 0) and any(has_row_as_header(cells, name) for name in labels):
+            raise BadInput(
+                f"data.header = {self.data.header}: this line of {cells.source} looks like data; correct the "
+                "number, or leave it out"
+            )
+        for key, names in (("data.label", labels), ("data.text", features)):
+            if both := [name for name in ignored if name in names]:
+                raise BadInput(
+                    f"{key} = {listed(both)}: is also in data.ignore, whose columns stay on the device; name "
+                    "another column, or remove it from data.ignore"
+                )
+        named = [name for name in self.unmatched_ignores if not name.lower().startswith("column ")]
+        if named and cells.unit == "line" and not (cells.has_header or self.data.columns):
+            raise BadInput(
+                f"data.ignore = {listed(named)}: {cells.source} is read without a header, so it has no such "
+                "column; set data.header or data.columns"
+            )
 
     def _choices(self, key: str) -> str:
         cells = self.cells
@@ -212,9 +284,13 @@ class Reader:
         if self.cells.source == self.data.file:
             return self._find("data.ignore", self.data.ignore)
         places = match_names(self.data.ignore, list(self.cells.columns))
-        if lacking := [name for name in self.data.ignore if name not in places]:
+        if lacking := [name for name in self._not_dropped(self.data.ignore) if name and name not in places]:
+            self.unmatched_ignores = lacking
             self.cells.warnings.append(f"has no column {listed(lacking)}, which data.ignore names")
-        return self._find("data.ignore", list(places))
+        ignored = self._find("data.ignore", list(places))
+        if self._is_private:
+            ignored += [name for name, written in self.cells.repeats.items() if written in ignored]
+        return ignored
 
     def _label_names(self, *, numeric: bool) -> list[str]:
         cells, names = self.cells, list(self.cells.columns)
@@ -233,8 +309,8 @@ class Reader:
             )
             return names[-1:]
         hint = "it has one column, so set data.separator" if len(names) == 1 and cells.unit == "line" else ""
-        raise BadInput(
-            f"{cells.source}: no column is called label or y; {hint or self._choices('data.label')}"
+        raise self._missing_column(
+            f"{cells.source}: no column is called label or y", hint or self._choices("data.label")
         )
 
     def _labels(self, parser: ColumnParser, *, numeric: bool) -> Array:
@@ -265,7 +341,7 @@ class Reader:
     def _drop_unlabelled(self, labels: Sequence[str], *, numeric: bool) -> None:
         cells = self.cells
         masks = self._each(labels, lambda _, parser: parser.gaps(numeric=numeric))
-        cells.refuse(self._faults)
+        cells.refuse(self._faults, is_private=self._is_private)
         if not labels:
             masks = list(~np.isfinite(cells.arrays["labels"]).reshape(len(cells.lines), -1).T)
         gaps = np.any(masks, axis=0)

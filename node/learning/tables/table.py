@@ -25,6 +25,7 @@ from protocol.data.columns import Column, ColumnCounts, ColumnKind
 from protocol.data.record import Record
 from protocol.data.spelling import list_name, listed, match_names
 from protocol.errors import BadInput
+from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.sections.learning import Data
 from protocol.host.storage import text_file
 
@@ -35,7 +36,7 @@ FAR_DEVIATIONS = 10
 """Distance from the mean, in standard deviations, that suggests another unit."""
 _SETTINGS = {"label", "group", "test", "ignore", "categories", "missing", "match_case"}
 _SETTINGS |= {"header", "columns", "sheet", "decimal", "date_format", "quoting", "text", "standardise"}
-_SETTINGS |= {"separator", "decoding_version"}
+_SETTINGS |= {"separator", "decoding_version", "allowed_columns"}
 _COUNTS = TypeAdapter(tuple[ColumnCounts, ...])
 _COLUMNS = TypeAdapter(tuple[Column, ...])
 
@@ -47,6 +48,7 @@ class _Index(Record):
     label_unit: str
     columns: list[tuple[str, ColumnKind, int, str, bool, str]]
     """Name, kind, bytes of texts, format of dates, whether `data.categories` names it, and unit."""
+    unmatched_ignores: list[str]
     notes: list[str]
     warnings: list[str]
 
@@ -66,6 +68,8 @@ class Table:
     is_test: npt.NDArray[np.bool_] | None
     samples: Array | None
     """The array of an npz file whose samples are no vectors, or are whole numbers."""
+    unmatched_ignores: tuple[str, ...]
+    """The names in `data.ignore` that the file lacks."""
     notes: tuple[str, ...]
     warnings: tuple[str, ...]
     _values: Sequence[Values]
@@ -124,6 +128,7 @@ def read_table(file: str, data: Data, *, numeric_labels: bool, as_texts: bool = 
         fingerprint = file_digest(stream, sha256).hexdigest()[:32]
     settings = data.model_dump_json(include=_SETTINGS)
     key = f"{_code_hash()} {fingerprint} {settings} {numeric_labels} {as_texts} {file == data.file}"
+    key += f" {is_per_device(data.file)}"
     arrays = cached(
         key, lambda: _parse(file, fingerprint, data, numeric_labels=numeric_labels, as_texts=as_texts)
     )
@@ -137,6 +142,7 @@ def read_table(file: str, data: Data, *, numeric_labels: bool, as_texts: bool = 
         groups=arrays.get("groups"),
         is_test=np.asarray(arrays["is_test"], np.bool_) if "is_test" in arrays else None,
         samples=arrays.get("samples"),
+        unmatched_ignores=tuple(index.unmatched_ignores),
         notes=tuple(f"{name}: {line}" for line in index.notes),
         warnings=tuple(f"{name}: {line}" for line in index.warnings),
         _values=list(_unpacked(index, arrays)),
@@ -255,6 +261,7 @@ def _parse(file: str, fingerprint: str, data: Data, *, numeric_labels: bool, as_
         label_names=label_names,
         label_unit=reader.label_unit,
         columns=columns,
+        unmatched_ignores=reader.unmatched_ignores,
         notes=cells.notes,
         warnings=cells.warnings,
     )

@@ -1,7 +1,6 @@
 """The values of a column: what is counted of them, and how they become features."""
 
 import json
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -10,6 +9,7 @@ import numpy.typing as npt
 
 from node.learning.tables.store import Array, as_array
 from protocol.data.columns import Column, ColumnCounts, ColumnKind
+from protocol.data.identifiers import IDENTIFIER
 from protocol.data.precision import Moments, needs_float64, pooled
 from protocol.data.spelling import listed, name_key, shown
 from protocol.errors import BadInput
@@ -22,8 +22,6 @@ FEW_CATEGORIES = 100
 FEW_SINGLE_TEXTS = 20
 FEW_WORDS = 3
 MAX_ONE_HOT_BYTES = 8 * 2**30
-IDENTIFIER = re.compile(r"(?i:(^|[\W_])(id|uuid|guid)$|^id[\W_])|[a-z]I[dD]$")
-"""Names such as `id`, `patient_id` and `PassengerId`."""
 _BLOCK_ROWS = 8192
 
 

@@ -154,13 +154,13 @@ def without_inactive(experiment: Experiment) -> Experiment:
     return Experiment.model_validate(nested(settings | reset))
 
 
-def flat(section: BaseModel, prefix: str = "") -> dict[str, object]:
-    """Return the value of every dotted key of an experiment."""
+def flat(section: BaseModel, prefix: str = "", declared: type[BaseModel] | None = None) -> dict[str, object]:
+    """Return the value of every dotted key of an experiment; a subclass of a section adds no setting."""
     settings: dict[str, object] = {}
-    for name, field in type(section).model_fields.items():
+    for name, field in (declared or type(section)).model_fields.items():
         value = getattr(section, name)
-        if field.annotation is type(value) and isinstance(value, Section):
-            settings |= flat(value, f"{prefix}{name}.")
+        if isinstance(value, Section) and isinstance(field.annotation, type):
+            settings |= flat(value, f"{prefix}{name}.", field.annotation)
         else:
             settings[f"{prefix}{name}"] = value
     return settings

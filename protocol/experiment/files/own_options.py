@@ -41,6 +41,11 @@ def device_parts(experiment: Experiment) -> dict[str, str]:
     return {key: name for key, name in own.items() if key.partition(".")[0] not in unloaded}
 
 
+def loaded_components(experiment: Experiment, *, has_coordinator: bool) -> dict[str, str]:
+    """Return the custom components that a site loads, which without a coordinator are all."""
+    return device_parts(experiment) if has_coordinator else custom_components(experiment)
+
+
 def object_files(experiment: Experiment) -> dict[str, Path]:
     """Return the files of the custom components that the Python API got as objects, by key."""
     files = {key: file_of(name) for key, name in custom_components(experiment).items()}

@@ -9,7 +9,7 @@ from protocol.errors import BadInput
 from protocol.experiment.base.site_files import moved_name, of_device
 from protocol.host.notes import say
 
-_EARLIER_MODELS = ("model.start_from", "task.teacher")
+EARLIER_MODELS = ("model.start_from", "task.teacher")
 """A site that lacks these gets them from the coordinator, so messages name the coordinator's path."""
 
 
@@ -32,11 +32,11 @@ def find_file(key: str, file: Path, folder: Path, device: int, written: str | No
         candidates = [Path(normpath(folder / written))]
     for candidate in (*candidates, folder / name, file):
         if exists(of_device(candidate, device)):  # noqa: PTH110  # `Path.exists` raises without permission
-            is_usual = candidate == file and key in _EARLIER_MODELS
+            is_usual = candidate == file and key in EARLIER_MODELS
             if written is not None and candidate != candidates[0] and not is_usual:
                 _note_fallback(key, of_device(written, device), of_device(candidate, device))
             return candidate
-    if written is None or key in _EARLIER_MODELS:
+    if written is None or key in EARLIER_MODELS:
         return file
     return candidates[0]
 

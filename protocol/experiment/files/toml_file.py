@@ -16,7 +16,7 @@ from protocol.experiment.files.inactive import value_of, without_inactive
 from protocol.experiment.files.overrides import names_folder, with_overrides
 from protocol.experiment.files.own_options import (
     custom_components,
-    device_parts,
+    loaded_components,
     object_files,
     spread_options,
 )
@@ -193,7 +193,7 @@ def with_parts_in(
     """
     written = written or {}
     named = files_read(experiment)
-    components = device_parts(experiment) if has_coordinator else custom_components(experiment)
+    components = loaded_components(experiment, has_coordinator=has_coordinator)
     found = {}
     for key, name in components.items():
         if key in named:

@@ -96,7 +96,8 @@ class Data(Section):
     present at the start."""
     schema_from: Annotated[str, When("kind = table")] = ""
     """For a table on each device, `data.json` of an earlier run, whose columns, categories, classes and
-    scaling are reused. If empty, the first devices agree on them."""
+    scaling are reused. If empty, those of `model.start_from` are kept, or the first devices agree on
+    them."""
     allow_new_rows: bool = False
     """With data on each device: whether a restarted or resumed device may continue with changed data, which
     it encodes with the schema of the run."""

@@ -26,6 +26,8 @@ KNOCK = b"knock"
 """Control message that a coordinator echoes if it admits the sender's invitation. It joins nothing."""
 ASK_SHARDING = b"sharding"
 """Likewise, but the answer is the `Sharding` of the run."""
+ASK_EXPERIMENT = b"experiment"
+"""Likewise, but the answer is the `Welcome` that the sender would get."""
 REVOKED = (
     "this invitation was revoked; ask the coordinator's owner for a new one (hearsay invite --replace N)"
 )

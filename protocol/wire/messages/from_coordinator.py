@@ -42,6 +42,8 @@ class Welcome(Message):
     """Whether the other devices have begun their rounds."""
     data_before: StoredData | None = None
     """The data of a resumed or evaluated run; devices keep that encoding, whichever release made it."""
+    start_schema: Schema | None = None
+    """For a common table: the schema of `model.start_from`. In a dry run: any that is fixed already."""
     relay: str = ""
     """URL of the relay; without a host, it is on that of the coordinator. Empty if there is none."""
     statistics_apart: bool = True
@@ -57,6 +59,14 @@ class Refuse(Message):
     reason: str
     protocol: int = PROTOCOL_VERSION
     """Release 0.4 takes this field for another protocol, and exits with 1, which does not stop its unit."""
+
+
+class HeaderAccepted(Message):
+    """Coordinator: the column names fit the experiment, so the device may send its statistics."""
+
+    kind: Literal["header_accepted"] = "header_accepted"
+    encoding: Schema | None = None
+    """The schema, if it is fixed already. The device then sends no values of other columns."""
 
 
 class DataAgreed(Message):
@@ -314,6 +324,7 @@ News: TypeAlias = DeviceDied | DeviceReturned | ResetCorrections | Working
 FromCoordinator: TypeAlias = Annotated[
     Welcome
     | Refuse
+    | HeaderAccepted
     | DataAgreed
     | ChangeAddress
     | Start

@@ -6,6 +6,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import ConfigDict, Field, NonNegativeInt, TypeAdapter, ValidationError
 
+from protocol.data.header import Header
 from protocol.data.schema import DataSummary
 from protocol.errors import FrameError
 from protocol.experiment.base.method_specs import DeclaredMethod
@@ -23,7 +24,8 @@ from protocol.wire.traffic import LinkTraffic, Route
 MAX_PART_BYTES = 16 * 2**20
 """A message of a device with a larger part ends its connection."""
 DATA_READ = b'{"kind":"data_read",'
-"""Begin of the only message that may be so large."""
+HEADER_READ = b'{"kind":"header_read",'
+"""These two begin the only messages that may be so large."""
 MAX_SUMMARY_PIECES = 128
 MAX_TENSORS = 2048
 MAX_TENSOR_CHARACTERS = 120
@@ -59,6 +61,15 @@ class Hello(Message):
     """Number of processes that torchrun started."""
     worker: NonNegativeInt | None = None
     """Number of the worker that the process asks to be, in place of a device number."""
+
+
+class HeaderRead(Message):
+    """Device: the column names of its own table. It sends no value until they are accepted."""
+
+    model_config = ConfigDict(extra="ignore")  # as in DataRead
+
+    kind: Literal["header_read"] = "header_read"
+    header: Header
 
 
 class DataRead(Message):
@@ -349,10 +360,13 @@ class Failed(Message):
     """Devices that are silent or lost, without which it cannot continue; they may have waited for others."""
     was_stopped: bool = False
     """Whether it only repeats the failure for which the coordinator has stopped it."""
+    is_policy_refusal: bool = False
+    """Whether the reason only names a rule of the site's policy."""
 
 
 FromDevice: TypeAlias = Annotated[
     Hello
+    | HeaderRead
     | DataRead
     | Ready
     | Rejoin
@@ -380,6 +394,8 @@ def from_device(data: bytes) -> FromDevice:
     try:
         if data.startswith(DATA_READ):  # whatever a second `kind` in it says
             return DataRead.model_validate_json(data)
+        if data.startswith(HEADER_READ):
+            return HeaderRead.model_validate_json(data)
         return _FROM_DEVICE.validate_json(data)
     except ValidationError as error:
         raise FrameError(describe_error(error)) from error

@@ -40,6 +40,10 @@ def find_table(
         groups=table.groups,
         test_groups=None if test is None else test.groups,
         output_names=tuple(table.label_names) if len(table.label_names) > 1 else (),
+        label_columns=tuple(table.label_names),
+        unmatched_ignores=tuple(
+            one for one in table.unmatched_ignores if one in (test or table).unmatched_ignores
+        ),
         notes=(*table.notes, *(() if test is None else test.notes)),
         warnings=(*table.warnings, *(() if test is None else test.warnings)),
     )

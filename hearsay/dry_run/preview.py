@@ -1,0 +1,90 @@
+"""Takes a site's steps up to its statistics, with the same functions as a real run."""
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from node.learning.data.datasets import DeviceData, open_data
+from node.learning.tasks import create_task
+from node.site.gate import check_experiment
+from node.site.statistics import (
+    check_schema,
+    released_summary,
+    require_enough_rows,
+    sends_summary,
+    with_min_count,
+)
+from protocol.data.schema import DataSummary
+from protocol.data.stored import as_decoded
+from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.own_options import loaded_components
+from protocol.experiment.files.toml_file import with_parts_in
+from protocol.experiment.site_policy.checks import (
+    code_files,
+    files_of_site,
+    restricted_features,
+    with_allowed_columns,
+)
+from protocol.experiment.site_policy.policy import SitePolicy
+from protocol.wire.messages.from_coordinator import Welcome
+
+
+@dataclass
+class Preview:
+    """What a site would read, import and send in a run."""
+
+    welcome: Welcome
+    experiment: Experiment
+    """With the paths of this host."""
+    policy: SitePolicy | None
+    has_coordinator: bool
+    files: dict[str, Path]
+    code: list[Path]
+    data: DeviceData | None = None
+    why_unread: str = ""
+    """Why the data were not opened."""
+    summary: DataSummary | None = None
+    """The statistics for the coordinator; None if it gets none, or if the data were not opened."""
+
+    @classmethod
+    def of(
+        cls, welcome: Welcome, policy: SitePolicy | None, folder: Path | None, *, has_coordinator: bool
+    ) -> "Preview":
+        """Return the preview of a run for the site in the current folder; raises BadInput as a site would."""
+        device = welcome.device
+        experiment = with_parts_in(
+            welcome.experiment, Path.cwd(), device, welcome.written_paths, has_coordinator=has_coordinator
+        )
+        if policy:
+            check_experiment(policy, welcome, experiment, folder, has_coordinator=has_coordinator)
+            experiment = with_allowed_columns(policy, experiment)
+        files = files_of_site(experiment, device, has_coordinator=has_coordinator)
+        code = code_files(loaded_components(experiment, has_coordinator=has_coordinator))
+        preview = cls(welcome, experiment, policy, has_coordinator, files, code)
+        needs_code = is_own(experiment.data.kind) or is_own(experiment.task.kind)
+        if experiment.has_script:
+            preview.why_unread = "A script reads what it likes. Hearsay sends no statistics of its data."
+        elif not (experiment.data.is_users or experiment.data.file):
+            preview.why_unread = f"The run uses the built-in data set {experiment.data.kind}."
+        elif policy is None and (needs_code or "downloads" in restricted_features(experiment)):
+            preview.why_unread = (
+                "The statistics are not shown, since they need custom code or a download. Allow that in a "
+                "site policy, and repeat the dry run with --site-policy."
+            )
+        else:
+            preview._read_data()
+        return preview
+
+    def _read_data(self) -> None:
+        welcome = self.welcome
+        experiment = as_decoded(self.experiment, welcome.data_before)
+        min_count = self.policy.min_count if self.policy else 1
+        self.data = open_data(experiment, create_task(experiment.task).label_kind, welcome.device)
+        if self.policy and welcome.start_schema:
+            check_schema(self.policy, self.data, welcome.start_schema)
+        if not self.has_coordinator:
+            require_enough_rows(self.data.summary, min_count)
+            return
+        summary = with_min_count(released_summary(self.data, welcome.start_schema), experiment, min_count)
+        if sends_summary(experiment, welcome.device, summary):
+            self.summary = summary

@@ -1,0 +1,153 @@
+"""The output of a dry run."""
+
+from collections.abc import Iterator, Sequence
+from math import isfinite, sqrt
+
+from hearsay.dry_run.preview import Preview
+from node.site.gate import MIN_TEST_ROWS, cautions
+from protocol.data.columns import ColumnCounts
+from protocol.data.spelling import listed, shown
+from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.evaluation import evaluates_mean
+from protocol.experiment.site_policy.checks import file_hash, restricted_features
+from protocol.wire.messages.from_device import CONSENSUS_SAMPLE
+
+
+def describe(preview: Preview) -> str:
+    """Return what a run would read and disclose, in sections."""
+    welcome = preview.welcome
+    sections = {
+        "This site would use": list(_inputs(preview)),
+        "The coordinator would get, before training": list(_statistics(preview)),
+        "The coordinator would get, during and after training": list(_reports(preview)),
+        "Other sites would get": list(_exchange(preview)),
+        "Warnings": list(_warnings(preview)),
+    }
+    lines = [f"Dry run of {welcome.run_id} as device {welcome.device}. None of the following was sent."]
+    for title, entries in sections.items():
+        if entries:
+            lines += ["", f"{title}:", *(f"  {entry}" for entry in entries)]
+    if preview.why_unread:
+        lines += ["", preview.why_unread]
+    if preview.policy:
+        lines += ["", "The site policy accepts this experiment."]
+    return "".join(f"{shown(line, len(line))}\n" for line in lines)
+
+
+def _inputs(preview: Preview) -> Iterator[str]:
+    experiment = preview.experiment
+    for key, file in preview.files.items():
+        yield f"{key}: {file}"
+    for file in preview.code:
+        yield f"custom code: {file} ({file_hash(file)})"
+    if "downloads" in restricted_features(experiment):
+        yield f"a download: {experiment.model.name or experiment.data.kind}"
+    if preview.data and preview.data.found.label_columns:
+        yield f"label: {listed(preview.data.found.label_columns)}"
+        names = [column.name for column in preview.data.summary.columns] or experiment.data.text_columns
+        yield f"columns: {listed(names, len(names))}"
+
+
+def _statistics(preview: Preview) -> Iterator[str]:
+    if not preview.has_coordinator:
+        return
+    yield "host name, process ID, address, and the size and hashes of the model"
+    if preview.data:
+        counts = preview.data.summary
+        yield f"{counts.num_train:,} training rows, {counts.num_test:,} test rows, and a hash of the data"
+    if summary := preview.summary:
+        if summary.labels.values:
+            is_exact = sum(size for _, size in summary.labels.values) == summary.labels.num_samples
+            yield f"classes: {_counted(summary.labels.values, '' if is_exact else 'at least ')}"
+        if summary.train_classes:
+            yield f"classes of the training rows: {_counted(summary.train_classes)}"
+        if summary.labels.offsets:
+            yield f"approximate mean of the labels: {listed(map(str, summary.labels.offsets))}"
+        if names := summary.input_names + summary.output_names:
+            yield f"names of inputs and outputs: {listed(names, len(names))}"
+        if summary.pixels or summary.integers:
+            yield f"statistics of the samples: {summary.pixels or summary.integers}"
+        for column in summary.columns:
+            yield f"column {column.name}: {_values(column)}"
+        if not _keeps_texts(preview):
+            yield from (f"note: {line}" for line in summary.notes)
+
+
+def _values(column: ColumnCounts) -> str:
+    if column.is_withheld:
+        return "only its name and type"
+    cells = f"{column.num_filled:,} filled and {column.num_missing:,} missing cells"
+    if column.categories:
+        return f"{_counted(column.categories)}; {cells}"
+    if column.kind == "categories" or not column.num_filled:
+        return f"no values; {cells}"
+    deviation = sqrt(column.moments.squares / column.num_filled)
+    unit = " (days since 1970)" if column.kind == "dates" else ""
+    return f"mean {column.moments.mean:.6g}{unit}, standard deviation {deviation:.6g}; {cells}"
+
+
+def _counted(values: Sequence[tuple[object, int]], bound: str = "") -> str:
+    return ", ".join(f"{value} ({bound}{size:,})" for value, size in values)
+
+
+def _reports(preview: Preview) -> Iterator[str]:
+    if not preview.has_coordinator:
+        return
+    experiment = preview.experiment
+    min_count = preview.policy.min_count if preview.policy else 1
+    num_test = preview.data.summary.num_test if preview.data else max(min_count, MIN_TEST_ROWS)
+    yield "times and traffic" if experiment.privacy.secret else "training losses, times and traffic"
+    if experiment.has_script:
+        yield "all metrics that the script logs"
+    elif num_test < min_count:
+        yield f"no test scores, since there are fewer than {min_count} test rows"
+    elif experiment.classifies and num_test >= MIN_TEST_ROWS:
+        limit = f", unless a class has fewer than {min_count} test rows" if min_count > 1 else ""
+        yield f"test scores; labels, predictions and correct predictions counted per class{limit}"
+    else:
+        yield "test scores"
+    if experiment.runtime.site_files == "local":
+        yield 'no parameters (runtime.site_files = "local")'
+    else:
+        yield f"up to {CONSENSUS_SAMPLE:,} parameters in each round"
+        if evaluates_mean(experiment):
+            yield "all shared parameters at each evaluation"
+        if not experiment.is_evaluation:
+            yield "the whole model and its checkpoints, with model.local and the optimiser's state"
+        has_sample = experiment.has_language_model or is_own(experiment.task.kind)
+        if has_sample and preview.welcome.device == 0 and not preview.policy:
+            yield "sample.txt, which may quote test samples"
+    if _keeps_texts(preview):
+        yield "no texts of errors and warnings"
+    else:
+        yield "the texts of errors and warnings, which may quote paths and, from custom code, values"
+
+
+def _exchange(preview: Preview) -> Iterator[str]:
+    experiment = preview.experiment
+    privacy = experiment.privacy
+    yield "this site's address and number of samples"
+    if preview.summary and preview.summary.is_local:
+        yield "the categories and classes above, and the statistics pooled over all sites"
+    if experiment.aggregation.kind == "none":
+        return
+    yield "the parameters in each round" + (", without model.local" if experiment.model.local else "")
+    if not privacy.is_on:
+        yield "there is no differential privacy, so parameters can reveal training rows"
+    elif not privacy.secret:
+        yield "their noise follows from the seed, and so protects nothing (privacy.secret = false)"
+    else:
+        limit = f"epsilon at most {privacy.max_epsilon:g}" if isfinite(privacy.max_epsilon) else "no budget"
+        yield f"they are trained with DP-SGD: noise multiplier {privacy.noise_multiplier:g}, {limit}"
+
+
+def _warnings(preview: Preview) -> Iterator[str]:
+    yield from cautions(preview.experiment, preview.welcome.device, preview.policy)
+    if max_bytes := preview.experiment.log.max_site_bytes:
+        yield f"log.max_site_bytes deletes this site's earlier models and logs beyond {max_bytes:,} bytes"
+    if preview.data:
+        yield from (preview.summary or preview.data.summary).warnings
+
+
+def _keeps_texts(preview: Preview) -> bool:
+    return preview.policy is not None and preview.policy.messages == "local"

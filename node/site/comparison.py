@@ -1,0 +1,119 @@
+"""Runs a site's new model and the one that it has in use on the same test rows."""
+
+from pathlib import Path
+
+import numpy as np
+import torch
+from torch import nn
+
+from node.host.process_info import ProcessInfo
+from node.learning.data.datasets import forget_data, open_data
+from node.learning.data.source import SampleSource
+from node.learning.inputs import forward
+from node.learning.model.flat_model import FlatModel
+from node.learning.model.modes import evaluating
+from node.learning.tasks import create_task
+from node.learning.trained import load_of_run, schema_of_run
+from node.site.statistics import check_schema
+from node.site.verdict import Labels, Predictions, Verdict
+from protocol.data.schema import Schema
+from protocol.data.spelling import value_key
+from protocol.data.stored import as_decoded
+from protocol.errors import BadInput
+from protocol.experiment.site_policy.checks import check_model
+from protocol.experiment.site_policy.policy import SitePolicy
+from protocol.host.notes import say
+from protocol.host.own_code import locate_error
+from protocol.host.progress import advanced
+from protocol.host.status import own_status
+from protocol.stored.reading import stored_experiment
+from protocol.stored.site_models import site_models, snapshots
+from protocol.wire.messages.from_coordinator import Welcome
+
+
+def judge_model(
+    place: ProcessInfo, welcome: Welcome, schema: Schema, model: FlatModel, test: SampleSource
+) -> Verdict:
+    """Return the verdict on the model that a site has just trained. None of its scores leaves the site."""
+    assert place.folder is not None
+    experiment = welcome.experiment
+    has_score = experiment.task.kind in ("classification", "regression")
+    if not has_score or schema.labels.kind not in ("classes", "numbers") or experiment.is_evaluation:
+        return Verdict()
+    in_use, site = next(iter(site_models(place.folder).items()), (None, None))
+    if site is None or in_use is None or in_use not in snapshots(place.folder).values():
+        return Verdict()
+    is_poor = False
+    line = f"the model of run {welcome.run_id} is no better than a constant"
+    try:
+        new = _predict(model.module, test, schema, schema)
+        is_poor = new.is_poor(has_class_weights=experiment.task.class_weights != "none")
+        if not is_poor:
+            return Verdict()
+        new, old = _predict_with_both(in_use, site.device, welcome, schema, model, place.policy)
+        if new.is_clearly_worse_than(old):
+            scores = f"{new} on {len(new.true):,} test rows, against {old}"
+            return Verdict(is_poor, f"it is no better than a constant, and worse than the old one ({scores})")
+        line += ", but not clearly worse than the old one, which it replaces"
+    except Exception as error:  # noqa: BLE001  # of a user's code; the new model must be stored in any case
+        if not is_poor:
+            return Verdict()
+        line += f", and replaces the old one without a comparison ({locate_error(error)})"
+    say(f"warning: {line}")
+    own_status().note("last_warning", line)
+    return Verdict(is_poor)
+
+
+def _predict_with_both(
+    folder: Path,
+    old_device: int,
+    welcome: Welcome,
+    schema: Schema,
+    model: FlatModel,
+    policy: SitePolicy | None,
+) -> tuple[Predictions, Predictions]:
+    """Return the predictions of the new model and of that in a folder, each with its own encoding.
+
+    The rows are read again for both, since the file may have changed during the run.
+    """
+    experiment = as_decoded(welcome.experiment, welcome.data_before)
+    old_experiment = stored_experiment(folder)
+    old_schema = schema_of_run(old_experiment, folder)
+    if old_schema.labels.kind != schema.labels.kind:
+        raise BadInput("it has another task")
+    data = open_data(experiment, create_task(experiment.task).label_kind, welcome.device)
+    forget_data()
+    # The test rows may have classes that the old model lacks.
+    old_inputs = old_schema.model_copy(
+        update={"labels": schema.labels, "class_weights": schema.class_weights}
+    )
+    if policy:
+        check_model(policy, old_experiment)
+        check_schema(policy, data, old_inputs)
+    old_module = load_of_run(old_experiment, folder, old_device)
+    new = _predict(model.module, data.share(schema).test.on(model.x.device), schema, schema)
+    return new, _predict(old_module, data.share(old_inputs).test, schema, old_schema)
+
+
+def _predict(module: nn.Module, test: SampleSource, of_labels: Schema, of_outputs: Schema) -> Predictions:
+    true = []
+    predicted = []
+    with torch.no_grad(), evaluating(module):
+        for x, y in test.in_batches():
+            advanced()
+            outputs = forward(module, x).reshape(len(y), -1)
+            if of_outputs.labels.kind == "classes":
+                outputs = outputs[:, : of_outputs.labels.num_outputs].argmax(1)
+            true.append(y.cpu())
+            predicted.append(outputs.cpu())
+    return Predictions(_decode(torch.cat(true), of_labels), _decode(torch.cat(predicted), of_outputs))
+
+
+def _decode(labels: torch.Tensor, schema: Schema) -> Labels:
+    """Return labels in a form that does not depend on the run."""
+    code = schema.labels
+    if code.kind == "numbers":
+        return np.asarray(labels.double().reshape(len(labels), -1).numpy() + np.array(code.offsets or 0.0))
+    classes = code.classes or schema.output_names or range(code.num_outputs)
+    names = np.array([str(value_key(name, match_case=code.match_case)) for name in classes])
+    return np.asarray(names[labels.numpy()])

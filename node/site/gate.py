@@ -1,0 +1,206 @@
+"""Applies a site's policy to the experiment that comes in, and to each control message that goes out."""
+# See docs/decisions/0160-a-site-enforces-its-own-policy.md
+
+from importlib.metadata import version
+from math import inf
+from os.path import realpath
+from pathlib import Path
+from time import monotonic
+from typing import TypeVar
+
+from node.host.run_folder import sees_run_folder
+from node.site.record import DisclosureRecord
+from protocol.experiment.checks.attacks import attackers
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.own_options import loaded_components
+from protocol.experiment.files.site_paths import EARLIER_MODELS
+from protocol.experiment.files.toml_file import dump, files_of_devices
+from protocol.experiment.site_policy.checks import (
+    check_code,
+    check_files,
+    check_settings,
+    code_files,
+    file_hash,
+    files_of_site,
+    with_allowed_columns,
+)
+from protocol.experiment.site_policy.policy import SitePolicy
+from protocol.host.notes import MAX_WARNINGS, say
+from protocol.host.status import own_status
+from protocol.host.storage.run_files import CHECKPOINTS
+from protocol.stored.site import DISCLOSURES, Site
+from protocol.wire.class_counts import CLASS_METRICS, ClassReport
+from protocol.wire.file_transfer import PLACEHOLDER
+from protocol.wire.messages.base import Message
+from protocol.wire.messages.from_coordinator import Welcome
+from protocol.wire.messages.from_device import DataRead, Done, Failed, HeaderRead, Ready, Report
+from protocol.wire.messages.mean_model import MeanMetrics, ModelPiece
+
+MIN_TEST_ROWS = 5
+"""With or without a policy, a site sends no class counts of a smaller test set: they would be its labels."""
+SAVE_WALL_S = 1.0
+"""Least time between two writes of the record for the reports of fast rounds."""
+KEPT_TEXT = "its text stays at the site (site policy, rule messages)"
+_NO_CLASSES = ClassReport(majority_accuracy=0, counts=())
+_Sent = TypeVar("_Sent", bound=Message)
+
+
+def check_experiment(
+    policy: SitePolicy, welcome: Welcome, here: Experiment, folder: Path | None, *, has_coordinator: bool
+) -> None:
+    """Raise PolicyRefusal if a site policy forbids an experiment. Only code is read, for its hashes.
+
+    Args:
+        policy: The site policy.
+        welcome: The run, as it was offered.
+        here: Its experiment with the paths of this host.
+        folder: The site folder, whose earlier models may always be used.
+        has_coordinator: Whether the run has a coordinator.
+    """
+    check_settings(policy, here)
+    files = files_of_site(here, welcome.device, has_coordinator=has_coordinator)
+    offered = files_of_devices(welcome.experiment)
+    for key in files.keys() & set(EARLIER_MODELS):
+        is_own = folder is not None and Path(realpath(files[key])).is_relative_to(realpath(folder))
+        is_coordinators = has_coordinator and files[key] == offered[key] and sees_run_folder(welcome)
+        if is_own or is_coordinators:
+            del files[key]
+    check_files(policy, files, welcome.device)
+    check_code(policy, loaded_components(here, has_coordinator=has_coordinator))
+
+
+class Gate:
+    """Removes from messages what may not leave a site, and records the rest.
+
+    For a device that is not a site, it changes and records nothing.
+    """
+
+    def __init__(self, policy: SitePolicy | None = None) -> None:
+        self.policy = policy
+        self.min_count = policy.min_count if policy else 1
+        self.record: DisclosureRecord | None = None
+        self._keeps_texts = policy is not None and policy.messages == "local"
+        self._batch_size: int | None = None
+        """None for a script, whose rows Hearsay does not know."""
+        self._num_test = 0
+        self._has_explained = False
+        self._saved_s = -inf
+
+    def admit(self, welcome: Welcome, here: Experiment, folder: Path, *, has_coordinator: bool) -> Experiment:
+        """Begin the record of a site's run, and return the experiment if the policy allows it.
+
+        The arguments and errors are those of `check_experiment`.
+        """
+        site = Site(run_id=welcome.run_id, device=welcome.device)
+        settings = dump(here, comments=[f"All settings of run {site.run_id}, with the paths of this site."])
+        self.record = DisclosureRecord.open(folder / DISCLOSURES / site.folder_name, settings)
+        self.record.add("joined", {**dict(site), "release": version("hearsay"), "policy": self.policy})
+        if self.policy:
+            check_experiment(self.policy, welcome, here, folder, has_coordinator=has_coordinator)
+        files = list(files_of_site(here, site.device, has_coordinator=has_coordinator).values())
+        files += code_files(loaded_components(here, has_coordinator=has_coordinator))
+        self.record.add("files", {str(file): file_hash(file) or None for file in files})
+        for line in cautions(here, site.device, self.policy):
+            say(f"warning: {line}")
+            own_status().note("last_warning", line)
+        self._batch_size = None if here.has_script else here.training.batch_size
+        return with_allowed_columns(self.policy, here) if self.policy else here
+
+    def release(self, message: _Sent) -> _Sent:
+        """Return a message other than a report as the coordinator may get it, and record that."""
+        message = self.without_texts(message)
+        if self.record is None:
+            return message
+        if isinstance(message, Ready):
+            self._num_test = message.num_test
+        if isinstance(message, HeaderRead | DataRead | Done):
+            self.record.add(message.kind, message)
+            self.record.save()
+        elif isinstance(message, Ready | Failed | MeanMetrics | ModelPiece):
+            self.record.count(message.kind, message)
+        return message
+
+    def release_report(self, report: Report, num_parameters: int) -> Report:
+        """Return a report as the coordinator may get it, and record it with the size of its sample."""
+        if self.record is None:
+            return report
+        report = self._without_few_rows(self.without_texts(report))
+        if report.metrics:
+            scores = report.model_dump(include={"round", "metrics", "classes"})
+            self.record.count("evaluation", scores, writes=False)
+        for line in report.warnings:
+            self.record.add("warning", line)
+        is_due = monotonic() >= self._saved_s + SAVE_WALL_S
+        if is_due:
+            self._saved_s = monotonic()
+        sent = report.model_dump(include={"round", "loss", "calibration"}) | {"parameters": num_parameters}
+        self.record.count("report", sent, writes=is_due)
+        return report
+
+    def record_upload(self, name: str, num_bytes: int) -> None:
+        """Record a file that the coordinator is about to get; all checkpoints share one entry."""
+        if self.record is None:
+            return
+        kind = name.partition("/")[0]
+        if kind == CHECKPOINTS and num_bytes == len(PLACEHOLDER):
+            self.record.count("checkpoint_notice", {"file": name})
+        else:
+            self.record.count(f"upload of {kind}", {"file": name, "bytes": num_bytes})
+
+    def without_texts(self, message: _Sent) -> _Sent:
+        """Return a message without errors, warnings and notes, if the policy keeps those at the site."""
+        if not self._keeps_texts:
+            return message
+        notice = (f"a site has a warning, but {KEPT_TEXT}",)
+        changes: dict[str, object] = {}
+        if isinstance(message, Failed) and not message.is_policy_refusal:
+            changes["reason"] = f"an error has occurred, but {KEPT_TEXT}"
+        elif isinstance(message, Ready | Report | Done) and message.warnings:
+            changes["warnings"] = notice
+        elif isinstance(message, DataRead):
+            texts = {"notes": (), "warnings": notice if message.summary.warnings else ()}
+            changes["summary"] = message.summary.model_copy(update=texts)
+        return message.model_copy(update=changes)
+
+    def _without_few_rows(self, report: Report) -> Report:
+        """Remove the loss, scores and class counts of too few rows."""
+        if self._batch_size is None:
+            return report
+        if report.loss is not None and self._batch_size * (report.local_steps or 0) < self.min_count:
+            report = report.model_copy(update={"loss": None, "finite": not report.diverged})
+        if report.metrics and self._num_test < self.min_count:
+            report = report.model_copy(update={"metrics": {}, "classes": None})
+            return self._explained(
+                report, f"test scores stay at a site with under {self.min_count} test rows"
+            )
+        if report.classes is None or report.classes.counts is None:
+            return report
+        # A report of very many classes has no counts, so any of them may be rare.
+        smallest = min((labels for _, labels, _, _ in report.classes.counts if labels), default=1)
+        if smallest < self.min_count or self._num_test < MIN_TEST_ROWS:
+            metrics = {name: value for name, value in report.metrics.items() if name not in CLASS_METRICS}
+            report = report.model_copy(update={"metrics": metrics, "classes": _NO_CLASSES})
+            return self._explained(report, "scores by class stay at a site with too few test rows of a class")
+        return report
+
+    def _explained(self, report: Report, line: str) -> Report:
+        """Add a warning to the first report that lacks something, so that the summary can explain the gap."""
+        if self._has_explained or len(report.warnings) == MAX_WARNINGS:
+            return report
+        self._has_explained = True
+        say(line)
+        return report.model_copy(update={"warnings": (*report.warnings, line)})
+
+
+def cautions(experiment: Experiment, device: int, policy: SitePolicy | None) -> list[str]:
+    """Return what the owner of a site would not expect of an experiment that the site accepts."""
+    lines = []
+    if attack := attackers(experiment).get(device):
+        lines.append(f"[[attack]] makes this site an attacker ({attack.kind}); a site policy can forbid that")
+    elif experiment.attack:
+        lines.append("[[attack]] makes other sites attackers; a site policy can forbid that")
+    if experiment.fault:
+        lines.append("[[fault]] makes sites fail on purpose; a site policy can forbid that")
+    if policy and experiment.has_script and (policy.files or policy.columns or policy.min_count > 1):
+        lines.append("files, columns and min_count of a site policy do not cover what a script reads or logs")
+    return lines

@@ -1,0 +1,1 @@
+"""The terms on which a site takes part in a run."""

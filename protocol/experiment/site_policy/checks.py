@@ -1,0 +1,132 @@
+"""Checks an experiment against a site policy, before any data are read or any code is imported."""
+
+from collections.abc import Mapping
+from hashlib import sha256
+from os.path import lexists, realpath
+from pathlib import Path
+
+from protocol.experiment.base.site_files import is_per_device, of_device
+from protocol.experiment.evaluation import reads_only_test_file
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.inactive import value_of
+from protocol.experiment.files.own_options import custom_components, device_parts
+from protocol.experiment.files.site_paths import EARLIER_MODELS
+from protocol.experiment.files.toml_file import files_of_devices, files_read
+from protocol.experiment.site_policy.policy import RestrictedData, SitePolicy, refusal
+from protocol.experiment.site_policy.requirements import as_text, read_requirements
+from protocol.host.own_code import file_of, short
+from protocol.host.own_imports import imported_files
+from protocol.host.progress import advanced
+
+_BLOCK_BYTES = 2**22
+
+
+def files_of_site(experiment: Experiment, device: int, *, has_coordinator: bool) -> dict[str, Path]:
+    """Return the files and folders that a site reads, apart from code, by setting."""
+    named = files_of_devices(experiment) if has_coordinator else files_read(experiment)
+    unread = set(custom_components(experiment))
+    if reads_only_test_file(experiment, device):
+        unread.add("data.file")
+    unread.update(key for key in EARLIER_MODELS if key in named and not lexists(named[key]))
+    return {key: Path(of_device(file, device)) for key, file in named.items() if key not in unread}
+
+
+def code_files(components: Mapping[str, str]) -> list[Path]:
+    """Return the files of custom components and the user's files that they import, without importing any."""
+    named = [file for name in components.values() if (file := file_of(name))]
+    imported = [other for file in named for other in imported_files(file).values()]
+    return list(dict.fromkeys(named + imported))
+
+
+def file_hash(file: Path) -> str:
+    """Return the hash of a file as a site policy has it; empty for a folder or an unreadable file."""
+    digest = sha256()
+    try:
+        if not file.is_file():
+            return ""
+        with file.open("rb") as stream:
+            while block := stream.read(_BLOCK_BYTES):
+                advanced()
+                digest.update(block)
+    except OSError:
+        return ""
+    return f"sha256:{digest.hexdigest()}"
+
+
+def restricted_features(experiment: Experiment) -> list[str]:
+    """Return the features of an experiment that a site policy has to list in `allow`."""
+    model = experiment.model
+    is_used = {
+        "attack": bool(experiment.attack),
+        "fault": bool(experiment.fault),
+        "downloads": experiment.data.is_downloaded or (model.is_pretrained and not model.folder),
+        "log.max_site_bytes": experiment.log.max_site_bytes > 0,
+    }
+    return [name for name in is_used if is_used[name]]
+
+
+def check_settings(policy: SitePolicy, experiment: Experiment) -> None:
+    """Raise PolicyRefusal for settings that the policy forbids, or under which it cannot be enforced."""
+    requirements = read_requirements(policy.require)
+    unmet = []
+    for requirement in requirements:
+        value = value_of(experiment, requirement.setting)
+        if not requirement.is_met_by(value):
+            unmet.append(f"{requirement.setting} must be {requirement}")
+    if unmet:
+        raise refusal("require", "; ".join(unmet))
+    for feature in restricted_features(experiment):
+        if feature not in policy.allow:
+            remedy = f"to accept that, set allow = {as_text([*policy.allow, feature])}"
+            raise refusal("allow", f"the experiment uses {feature}", remedy)
+    data = experiment.data
+    if policy.columns is not None and (data.is_users or data.file):
+        if data.kind != "table" or not is_per_device(data.file):
+            raise refusal("columns", 'it needs data.kind = "table", and {device} in data.file')
+        if data.columns and all(one.setting != "data.columns" for one in requirements):
+            remedy = 'if the names are right, add "data.columns" to [require]'
+            raise refusal("columns", "data.columns could give any column an allowed name", remedy)
+    training = experiment.training
+    if training.calibration_rounds and training.batch_size < policy.min_count:
+        raise refusal("min_count", f"calibration needs a training.batch_size of at least {policy.min_count}")
+
+
+def check_files(policy: SitePolicy, files: Mapping[str, Path], device: int) -> None:
+    """Raise PolicyRefusal unless each file, after following links, is a listed one or in a listed folder."""
+    if policy.files is None:
+        return
+    allowed = [realpath(of_device(name, device)) for name in policy.files]
+    for key, file in files.items():
+        path = Path(realpath(file))
+        if not any(map(path.is_relative_to, allowed)):
+            private = f"it is {path}, and the policy lists {', '.join(allowed) or 'none'}"
+            raise refusal("files", f"{key} names a file that is not listed", private)
+
+
+def check_code(policy: SitePolicy, components: Mapping[str, str]) -> None:
+    """Raise PolicyRefusal unless the policy has the hash of each file that some components would import."""
+    approved = {digest.lower() for digest in policy.components.values()}
+    for key, name in components.items():
+        if file_of(name) is None:
+            raise refusal("components", f"{key} = {name} is an installed module; use a file")
+        for file in code_files({key: name}):
+            if (digest := file_hash(file)) not in approved:
+                private = f'after reviewing {file}, add "{file.name}" = "{digest}" to components'
+                raise refusal("components", f"{key} = {short(name)} needs new or changed code", private)
+
+
+def check_model(policy: SitePolicy, earlier: Experiment) -> None:
+    """Raise PolicyRefusal if building the model of an earlier run needs code or files that are forbidden."""
+    check_code(policy, device_parts(earlier))
+    if earlier.model.is_pretrained and earlier.model.folder:
+        check_files(policy, {"model.name": Path(earlier.model.folder)}, device=0)
+    elif earlier.model.is_pretrained and "downloads" not in policy.allow:
+        raise refusal("allow", "the model of an earlier run uses downloads")
+
+
+def with_allowed_columns(policy: SitePolicy, experiment: Experiment) -> Experiment:
+    """Return the experiment whose tables are read without the columns that the policy does not list."""
+    if policy.columns is None or experiment.data.kind != "table":
+        return experiment
+    data = RestrictedData(**dict(experiment.data), allowed_columns=tuple(policy.columns))
+    return experiment.model_copy(update={"data": data})

@@ -1,0 +1,86 @@
+"""The file in which a site states its terms."""
+# See docs/decisions/0160-a-site-enforces-its-own-policy.md
+
+from pathlib import Path
+from typing import Annotated, Literal
+
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
+
+from protocol.errors import BadInput, PolicyRefusal, nearest
+from protocol.experiment.files.toml_text import read_toml
+from protocol.experiment.sections.learning import Data
+from protocol.experiment.site_policy.requirements import as_text, read_requirements
+
+_Name = Annotated[str, Field(pattern=r"^[^\x00]+$")]
+
+
+class SitePolicy(BaseModel):
+    """The rules of a site. Each description says what a valid value looks like."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid", strict=True, ser_json_inf_nan="strings")
+
+    files: list[_Name] | None = Field(default=None, description='a list of paths, such as ["site-0.csv"]')
+    """The files and folders that may be read; None allows all."""
+    columns: list[_Name] | None = Field(default=None, description='a list of names, such as ["age"]')
+    """The columns of a table that may be used; None allows all."""
+    components: dict[str, Annotated[str, Field(pattern=r"^sha256:[0-9a-fA-F]{64}$")]] = Field(
+        default={},
+        description='quoted file names with the output of sha256sum, as in "net.py" = "sha256:..."',
+    )
+    """The custom code that may be imported."""
+    min_count: int = Field(default=1, ge=1, description="a whole number of at least 1")
+    """The fewest rows behind a statistic that leaves the site."""
+    messages: Literal["coordinator", "local"] = Field(
+        default="coordinator", description='"coordinator" or "local"'
+    )
+    """Who gets the texts of errors, warnings and notes."""
+    adopt: Literal["auto", "manual"] = Field(default="auto", description='"auto" or "manual"')
+    """Whether a new model waits for `hearsay approve`."""
+    allow: list[Literal["attack", "fault", "downloads", "log.max_site_bytes"]] = Field(
+        default=[], description='a list of "attack", "fault", "downloads" or "log.max_site_bytes"'
+    )
+    """Features that any policy forbids unless it lists them."""
+    require: dict[str, object] = Field(default={}, description="a table of settings")
+    """The values that settings must have."""
+
+
+class RestrictedData(Data):
+    """The data settings of a site whose policy lists columns, for the reader of its tables."""
+
+    allowed_columns: tuple[str, ...] = ()
+    """The columns of the site policy. This is no setting, so a stored experiment does not have it."""
+
+
+def read_site_policy(file: Path) -> SitePolicy:
+    """Read a site policy, whose paths start in the folder of its file; raises BadInput."""
+    table = read_toml(file)
+    rules = SitePolicy.model_fields
+    for name, value in table.items():
+        if name not in rules:
+            raise BadInput(f"{file}: a site policy has no rule {name!r}; {nearest(name, rules)}")
+        if isinstance(value, dict) and (misplaced := value.keys() & rules.keys()):
+            raise BadInput(f"{file}: {min(misplaced)} is inside [{name}]; move it to the top of the file")
+    try:
+        policy = SitePolicy.model_validate(table)
+        read_requirements(policy.require)
+    except ValidationError as error:
+        rule = str(error.errors()[0]["loc"][0])
+        value = as_text(table[rule])[:200]
+        raise BadInput(f"{file}: {rule} = {value}: expected {rules[rule].description}") from error
+    except BadInput as error:
+        raise BadInput(f"{file}: {error}") from error
+    if policy.files is None:
+        return policy
+    return policy.model_copy(update={"files": [str(file.absolute().parent / name) for name in policy.files]})
+
+
+def refusal(rule: str, reason: str, private: str = "") -> PolicyRefusal:
+    """Return the error with which a site refuses a run.
+
+    Args:
+        rule: The name of the rule.
+        reason: The text for the coordinator. It may quote only the experiment and the rule.
+        private: An addition that only the site's own output has.
+    """
+    shared = f"refused by the site policy, rule {rule}: {reason}"
+    return PolicyRefusal(f"{shared}; {private}" if private else shared, shared)
