@@ -11,7 +11,8 @@ from safetensors.torch import save_file
 
 from coordinator.sweep.points.axes import parse_axes
 from coordinator.sweep.points.grid import lay_out_grid
-from node.assembly import prepare_custom_components, with_custom_components_from_disk
+from node.assembly import prepare_custom_components
+from node.custom_components import with_custom_components_from_disk
 from node.learning.trained import build_model, load_trained
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment

@@ -264,8 +264,7 @@ def rehearse(experiment, *, seed=0, lets_through=None, script=None, checkpoint_e
 
         patch.setattr("node.connecting.ZmqTransport.open", opened)
         # Custom components stay in their files: there is no run folder with copies.
-        patch.setattr("node.assembly.with_custom_components_from_disk", lambda welcome, _: welcome)
-        patch.setattr("node.script.device.with_custom_components_from_disk", lambda welcome, _: welcome)
+        patch.setattr("node.life_cycle.with_custom_components_from_disk", lambda welcome, _: welcome)
         # Devices share a process, and so the data; any other count of operations only feeds a warning.
         patch.setattr("node.assembly.forget_data", lambda: None)
         patch.setattr("node.assembly.return_free_memory", lambda: None)
