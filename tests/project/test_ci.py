@@ -1,0 +1,75 @@
+"""`.ci/run` runs all stages or one, and prints their times. The programs that it calls are mocks."""
+
+import os
+import re
+import shutil
+import subprocess
+
+import pytest
+
+from tests.support import ROOT
+from tests.support.runs import RUN_WALL_S
+
+STAGES = ["programs", "install", "check", "computing", "containers", "readme", "long", "leftovers"]
+SILENT = ("ip", "tc", "nft", "unshare", "nsenter", "mount", "hostname", "git", "python")
+pytestmark = pytest.mark.skipif(not shutil.which("flock"), reason="needs Linux with flock")
+
+
+@pytest.fixture
+def ci(tmp_path):
+    """Return a function that runs a copy of the script. Its keyword arguments replace the code of mocks."""
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    (tmp_path / "Makefile").touch()
+    (tmp_path / "README.md").write_text("```sh\nmake demo\nmake test\n```\n")
+    folder = tmp_path / ".venv/bin"
+    folder.mkdir(parents=True)
+    variables = {
+        "PATH": f"{folder}:{os.environ['PATH']}",
+        "DOCKER_BOX": folder / "box",
+        "HEARSAY_CHROMIUM": "true",
+    }
+
+    def run(*arguments, **replaced):
+        mocks = dict.fromkeys(SILENT, "") | {"make": "echo ran $1", "box": "echo ran box", "pgrep": "false"}
+        for name, code in (mocks | replaced).items():
+            (folder / name).write_text(f"#!/bin/sh\n{code}\n")
+            (folder / name).chmod(0o755)
+        command = [tmp_path / ".ci/run", *arguments]
+        return subprocess.run(command, env=variables, capture_output=True, text=True, timeout=RUN_WALL_S)
+
+    return run
+
+
+def timed(result):
+    return re.findall(r"^(\w+) +\d+ s wall-clock +\d+ s CPU", result.stdout, re.MULTILINE)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "stages", "calls"),
+    [
+        ([], STAGES, ["check", "test-long", "box", "demo", "test", "test-long"]),
+        (["check"], ["install", "check"], ["check"]),
+        (["containers"], ["programs", "install", "containers"], ["box"]),
+    ],
+)
+def test_stages_run_and_are_timed(ci, arguments, stages, calls):
+    result = ci(*arguments)
+    assert result.returncode == 0, result.stderr
+    assert timed(result) == stages
+    assert re.findall(r"^ran (.+)", result.stdout, re.MULTILINE) == [".venv/dev.installed", *calls]
+
+
+@pytest.mark.parametrize(("program", "stage"), [("make", "install"), ("box", "containers")])
+def test_failure_ends_the_run_with_its_code_and_output(ci, program, stage):
+    result = ci(**{program: "echo broken; exit 7"})
+    assert result.returncode == 7
+    assert timed(result)[-1] == stage
+    assert "broken" in result.stdout
+    assert result.stdout.endswith(", failed\n")
+
+
+@pytest.mark.parametrize("arguments", [["chek"], ["check", "long"], [""]])
+def test_unknown_stage_is_refused(ci, arguments):
+    result = ci(*arguments)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert re.findall(r"^(\w+)  ", result.stderr, re.MULTILINE) == STAGES
