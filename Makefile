@@ -1,5 +1,7 @@
 # make demo       install, then run the quickstart: eight devices learn together over a radio
 # make test       all tests but the long ones
+# make test-quick  the tests that are not recorded as slow, and all in files that differ from SINCE=HEAD
+# make test-durations  make test, which also records the slow tests; FILES=tests/node for only those
 # make test-long  the long tests: statistics of many runs, benchmarks, whole pages
 # make test-gpu   the tests that need GPUs, and the benchmark of large models; MILLIONS=20 for a smaller one
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
@@ -20,6 +22,8 @@ CONDA ?= micromamba
 ENVS ?= $(VENV)
 LONG ?= long
 MILLIONS ?= 100
+SINCE ?= HEAD
+FILES ?=
 # Options of pytest that select files for test-long.
 LONG_FILES ?=
 # One worker more than cores: tests that start processes often wait.
@@ -30,10 +34,11 @@ PEERS := $(VENV)/peers
 PIP := $(BIN)/pip install --constraint constraints.txt
 # pytest would rewrite the assertions of every package that has a plugin, such as huggingface_hub.
 PYTEST := $(BIN)/pytest --disable-plugin-autoload -p xdist -p timeout -p hypothesispytest
+TEST := $(PYTEST) -m "not long" -rfEs --dist worksteal
 PRINT_PACKAGES := import sysconfig; print(sysconfig.get_path("purelib"))
 PRINT_METHODS := from protocol.experiment.files.methods import METHODS; print(*METHODS, sep=",")
 
-.PHONY: demo test test-long test-gpu test-versions check simulate chaos reproduce methods picture docs bench flower peers clean
+.PHONY: demo test test-quick test-durations test-long test-gpu test-versions check simulate chaos reproduce methods picture docs bench flower peers clean
 
 demo: $(VENV)/node.installed
 	$(BIN)/hearsay run experiments/quickstart.toml
@@ -42,7 +47,15 @@ demo: $(VENV)/node.installed
 unexport PYTHONDONTWRITEBYTECODE
 
 test: $(VENV)/dev.installed
-	$(PYTEST) -m "not long" -rfEs --numprocesses $(TEST_WORKERS) --dist worksteal
+	$(TEST) --numprocesses $(TEST_WORKERS)
+
+# These tests seldom wait, so a further worker would only repeat the collection.
+test-quick: TEST_WORKERS = logical
+test-quick: $(VENV)/dev.installed
+	$(TEST) --numprocesses $(TEST_WORKERS) -p tests.tools.quick --quick=$(SINCE)
+
+test-durations: $(VENV)/dev.installed
+	$(TEST) --numprocesses $(TEST_WORKERS) -p tests.tools.quick --record-slow $(FILES)
 
 test-long: $(VENV)/dev.installed
 	$(PYTEST) -m "$(LONG)" --numprocesses $(TEST_WORKERS) --dist worksteal --durations 20 $(LONG_FILES)
