@@ -44,7 +44,6 @@ from node.site.comparison import judge_model
 from node.site.statistics import (
     check_schema,
     describe_statistics,
-    has_own_table,
     header_of,
     released_summary,
     require_enough_rows,
@@ -241,7 +240,7 @@ def _summary_to_send(session: Session[Supervisor], data: DeviceData) -> DataSumm
         return data.summary
     fixed = None
     own_status().update(state="waiting", detail="for the data of the other sites")
-    if has_own_table(data):
+    if experiment.data.kind == "table":
         fixed = session.coordinator.offer_header(header_of(data), experiment.runtime.join_wall_s)
     if fixed and session.place.policy:
         check_schema(session.place.policy, data, fixed)

@@ -42,6 +42,7 @@ from coordinator.results.folder.resume_point import ResumePoint
 from coordinator.results.history.energy_totals import joules_of
 from coordinator.results.history.history import History
 from coordinator.results.log.events import Scheduled
+from protocol.data.header import Header
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput, DevicesLost, HearsayError, RunError
 from protocol.experiment.cycles import with_flops
@@ -348,10 +349,8 @@ class Roster:
             return self._promote(member, message, now_s)
         if self.phase is RunPhase.GATHERING and member.was_terminated:  # sent before its refusal arrived
             return []
-        if isinstance(message, HeaderRead):  # an error here is the experiment's, and refuses the whole run
-            member.has_sent_header = True
-            devices = self._data.add_header(member.device, message.header)
-            return self._answer_data(member, devices, HeaderAccepted(encoding=self._data.schema))
+        if isinstance(message, HeaderRead):
+            return self._check_header(member, message.header)
         try:
             if isinstance(message, DataRead):
                 member.has_summarised = not message.pieces_left
@@ -381,6 +380,17 @@ class Roster:
                 raise
             return [self._refuse(self.of(device), str(error)) for device in error.devices]
         return requests or (self._start(starters, now_s) if starters else [])
+
+    def _check_header(self, member: Member, header: Header) -> list[OutgoingMessage]:
+        """Let devices send their statistics; raises BadInput for an error of the experiment itself."""
+        member.has_sent_header = True
+        if header.common_fingerprint and self.phase is not RunPhase.GATHERING:
+            try:
+                self._data.check(member.device, header.common_fingerprint)
+            except BadInput as error:
+                return [self._refuse(member, str(error))]
+        devices = self._data.add_header(member.device, header)
+        return self._answer_data(member, devices, HeaderAccepted(encoding=self._data.schema))
 
     def _answer_data(
         self, sender: Member, devices: Sequence[int], answer: HeaderAccepted | DataAgreed | None

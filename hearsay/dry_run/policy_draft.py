@@ -52,21 +52,27 @@ def _columns(preview: Preview) -> list[str] | None:
 
 
 def _min_count(preview: Preview) -> int | None:
-    """Return the usual limit, or 1 if that would refuse this experiment; None if it cannot be enforced."""
+    """Return the usual limit, or less if that could refuse this experiment; None if it cannot be enforced."""
     if preview.experiment.has_script:
         return None
+    if preview.data is None:
+        return MIN_COUNT
     try:
-        if preview.data:
-            with_min_count(preview.data.summary, preview.experiment, MIN_COUNT)
+        with_min_count(preview.data.summary, preview.experiment, MIN_COUNT)
     except PolicyRefusal:
         return 1
-    return MIN_COUNT
+    if preview.summary is None or preview.welcome.start_schema or preview.experiment.data.classes:
+        return MIN_COUNT
+    # The run is refused if all sites withhold the same class.
+    return min([MIN_COUNT, *(size for _, size in preview.data.summary.labels.values)])
 
 
 def _requirements(experiment: Experiment) -> dict[str, object]:
     required: dict[str, object] = {}
     if experiment.data.label:
         required["data.label"] = experiment.data.label
+    if experiment.data.kind == "table":  # this setting can release identifiers
+        required["data.categories"] = experiment.data.categories
     if experiment.data.columns:
         required["data.columns"] = experiment.data.columns
     if experiment.model.local:

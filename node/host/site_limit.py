@@ -9,7 +9,15 @@ from protocol.host.notes import say, warn
 from protocol.host.storage.files import holding_lock
 from protocol.host.storage.run_files import CHECKPOINTS
 from protocol.stored.site import SITE_LOG
-from protocol.stored.site_models import FINISHED, earlier_runs, model_in_use, read_finished, snapshots
+from protocol.stored.site_models import (
+    FINISHED,
+    earlier_runs,
+    held_models,
+    model_in_use,
+    read_finished,
+    read_held,
+    snapshots,
+)
 
 
 def prune(folder: Path, max_bytes: int) -> None:
@@ -19,7 +27,7 @@ def prune(folder: Path, max_bytes: int) -> None:
     if (folder / SITE_LOG).is_dir():
         max_bytes //= 2  # the other half is for the growing log
     in_use = model_in_use(folder)
-    kept = {in_use, _last_good_model(folder)}
+    kept = {in_use, _last_good_model(folder), _last_good_candidate(folder)}
     places = [*earlier_runs(folder), *snapshots(folder).values()]
     places = [place for place in places if place not in kept and not place.is_symlink()]
     # A model of release 0.4 may be that of a stopped run, and an older one the last that was finished.
@@ -45,6 +53,16 @@ def _last_good_model(folder: Path) -> Path | None:
         with suppress(BadInput):
             finished = read_finished(place)
             if finished is None or not finished.is_poor:
+                return place
+    return None
+
+
+def _last_good_candidate(folder: Path) -> Path | None:
+    """Return the newest finished model that the site's owner may yet approve, unless it is poor."""
+    for place in held_models(folder):
+        with suppress(BadInput):
+            held = read_held(place)
+            if held and held.finished and not held.finished.is_poor:
                 return place
     return None
 

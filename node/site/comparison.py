@@ -27,7 +27,7 @@ from protocol.host.own_code import locate_error
 from protocol.host.progress import advanced
 from protocol.host.status import own_status
 from protocol.stored.reading import stored_experiment
-from protocol.stored.site_models import site_models, snapshots
+from protocol.stored.site_models import held_models, site_models, snapshots
 from protocol.wire.messages.from_coordinator import Welcome
 
 
@@ -41,15 +41,15 @@ def judge_model(
     if not has_score or schema.labels.kind not in ("classes", "numbers") or experiment.is_evaluation:
         return Verdict()
     in_use, site = next(iter(site_models(place.folder).items()), (None, None))
-    if site is None or in_use is None or in_use not in snapshots(place.folder).values():
+    if in_use is None and not held_models(place.folder):
         return Verdict()
     is_poor = False
     line = f"the model of run {welcome.run_id} is no better than a constant"
     try:
         new = _predict(model.module, test, schema, schema)
         is_poor = new.is_poor(has_class_weights=experiment.task.class_weights != "none")
-        if not is_poor:
-            return Verdict()
+        if not is_poor or site is None or in_use is None or in_use not in snapshots(place.folder).values():
+            return Verdict(is_poor)
         new, old = _predict_with_both(in_use, site.device, welcome, schema, model, place.policy)
         if new.is_clearly_worse_than(old):
             scores = f"{new} on {len(new.true):,} test rows, against {old}"

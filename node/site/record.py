@@ -53,6 +53,7 @@ class DisclosureRecord:
         with suppress(OSError, ValueError):
             record._totals = _TOTALS.validate_json((folder / TOTALS).read_bytes())
         record._write(SETTINGS, settings.encode(errors="replace"))
+        record.save()
         return record
 
     def add(self, event: str, content: object) -> None:

@@ -28,7 +28,9 @@ def sends_summary(experiment: Experiment, device: int, summary: DataSummary) -> 
 
 
 def header_of(data: DeviceData) -> Header:
-    """Return the column names of a device's table."""
+    """Return the column names of a device's table, or the fingerprint of a common one."""
+    if not data.summary.is_local:
+        return Header(common_fingerprint=data.summary.fingerprint)
     features = dict.fromkeys(list_name(column.name) or column.name for column in data.summary.columns)
     header = Header(features=tuple(features), unmatched_ignores=data.found.unmatched_ignores)
     if len(header.model_dump_json().encode()) > MAX_PART_BYTES // 2:
@@ -57,7 +59,14 @@ def released_summary(data: DeviceData, fixed: Schema | None) -> DataSummary:
     wanted = [column.name for column in fixed.columns if column.num_features]
     used = set(match_names(wanted, [column.name for column in summary.columns]).values())
     columns = tuple(one if k in used else one.withheld() for k, one in enumerate(summary.columns))
-    return summary.model_copy(update={"columns": columns})
+    warnings = summary.warnings
+    texts = [one for k, one in enumerate(columns) if k in used and one.kind == "categories"]
+    if inherited := [one.name for one in texts if one.num_filled and not one.categories]:
+        warnings += (
+            f"all sites get the values that the run's schema already has of {listed(inherited)}; if they are "
+            "identifiers, start a new run without model.start_from and data.schema_from",
+        )
+    return summary.model_copy(update={"columns": columns, "warnings": warnings})
 
 
 def with_min_count(summary: DataSummary, experiment: Experiment, min_count: int) -> DataSummary:

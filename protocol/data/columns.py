@@ -4,7 +4,7 @@
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from math import hypot, sqrt
+from math import hypot, isclose, sqrt
 from typing import Annotated, Literal, TypeAlias
 
 from pydantic import FailFast, Field, FiniteFloat, NonNegativeInt, PositiveInt
@@ -65,9 +65,18 @@ class ColumnCounts(Record):
     def without_rare(self, min_rows: int) -> "ColumnCounts":
         """Return the counts without a category or mean of fewer rows; the same object if they have none."""
         if self.kind != "categories":
-            return self.withheld() if 0 < self.num_filled < min_rows else self
+            return self.withheld() if 0 < self._smallest_group < min_rows else self
         frequent = tuple((text, size) for text, size in self.categories if size >= min_rows)
         return self if frequent == self.categories else self.model_copy(update={"categories": frequent})
+
+    @property
+    def _smallest_group(self) -> float:
+        """The fewest rows that the mean describes. That of zeros and ones is a count of each."""
+        ones = self.total
+        zeros = self.num_filled - ones
+        if min(ones, zeros) > 0 and isclose(self.squares, ones * zeros / self.num_filled, rel_tol=1e-6):
+            return min(ones, zeros)
+        return self.num_filled
 
     @property
     def is_empty(self) -> bool:

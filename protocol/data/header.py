@@ -1,5 +1,6 @@
 """The names of a device's columns, which are checked before it sends any of their values."""
 
+import re
 from collections.abc import Collection
 from difflib import SequenceMatcher
 from typing import Annotated
@@ -22,6 +23,8 @@ class Header(Record):
     """The columns that give features; empty if they are too many for one message."""
     unmatched_ignores: Annotated[tuple[str, ...], FailFast()] = ()
     """The names in `data.ignore` that the table lacks."""
+    common_fingerprint: str = ""
+    """Replaces the names for a table that all devices should have. If theirs differ, each is a site's own."""
 
 
 def check_ignored(headers: Collection[Header], *, are_all: bool) -> None:
@@ -44,6 +47,8 @@ def check_ignored(headers: Collection[Header], *, are_all: bool) -> None:
 def _is_near_miss(name: str, other: str) -> bool:
     shorter, longer = sorted((name_key(name), name_key(other)), key=len)
     if len(shorter) >= MIN_PART_CHARACTERS and shorter in longer:
+        return True
+    if shorter in re.split(r"[\W_]+", longer):
         return True
     return (
         sorted(shorter) == sorted(longer) or SequenceMatcher(None, shorter, longer).ratio() >= MIN_SIMILARITY

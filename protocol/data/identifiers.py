@@ -13,10 +13,14 @@ from protocol.experiment.sections.learning import Data
 
 IDENTIFIER = re.compile(r"(?i:(^|[\W_])(id|uuid|guid)$|^id[\W_])|[a-z]I[dD]$")
 """Names such as `id`, `patient_id` and `PassengerId`."""
-_PERSON = "(patient|person|subject|participant|customer|client|user|member|employee|student|doctor|physician)"
+_PERSON = (
+    "(patient|person|subject|participant|customer|client|user|member|employee|student|doctor|physician"
+    "|(pat|pt|cust|emp)(?=.))"
+)
 _NUMBER = "(id|no|nr|number)"
 _PERSONAL_NUMBER = re.compile(
-    rf"{_PERSON}{_NUMBER}|(account|case|record|insurance|passport|phone){_NUMBER}|patient|mrn|ssn|iban"
+    rf"{_PERSON}{_NUMBER}|(account|case|(medical)?record|insurance|passport|phone|nhs|socialsecurity){_NUMBER}"
+    r"|patient|mrn|ssn|iban"
 )
 _PERSONAL_TEXT = re.compile(
     rf"{_PERSON}|{_PERSON}?((first|last|full|given|family|middle|sur|fore)?name|initials|phone|email"
@@ -25,6 +29,13 @@ _PERSONAL_TEXT = re.compile(
 _EMAIL = re.compile(r"\S@\S+\.\w")
 _FLAGS = {"yes", "no", "y", "n", "true", "false", 0, 1}
 """Values that identify nobody, whatever their column is called."""
+_CALENDAR = re.compile(
+    r"jan(uary)?|feb(ruary)?|mar(ch)?|apr(il)?|may|june?|july?|aug(ust)?|sep(t|tember)?|oct(ober)?"
+    r"|(nov|dec)(ember)?|(mon|tues?|wed(nes)?|thu(rs)?|fri|sat(ur)?|sun)(day)?",
+    re.IGNORECASE,
+)
+_CLASS_CODE = re.compile(r"-?\d{1,3}|\w")
+"""The index of a class, or a letter."""
 FREQUENT_CATEGORY_ROWS = 50
 FREQUENT_CLASS_ROWS = 10
 MAX_RARE_CATEGORIES = 5
@@ -66,9 +77,14 @@ def with_released_labels(
     new = [(label, size) for label, size in labels.values if value_key(label) not in released]
     if match_names(names, data.categories) or (labels.values and not new):
         return summary
-    is_named = any(_is_named_like_identifier(name, [label for label, _ in new]) for name in names)
+    are_codes = bool(new) and all(_CLASS_CODE.fullmatch(str(label)) for label, _ in new)
+    if are_codes:  # as in a column class_id
+        is_named = len(new) > 2 and any(_PERSONAL_NUMBER.fullmatch(_letters(name)) for name in names)
+    else:
+        is_named = any(_is_named_like_identifier(name, [label for label, _ in new]) for name in names)
+    frequent_rows = FREQUENT_CLASS_ROWS if are_codes else FREQUENT_CATEGORY_ROWS
     sizes = [size for _, size in new]
-    is_scattered = _are_scattered(sizes, sum(sizes), FREQUENT_CLASS_ROWS, MAX_RARE_CLASSES)
+    is_scattered = _are_scattered(sizes, sum(sizes), frequent_rows, MAX_RARE_CLASSES)
     if is_scattered and not is_named and summary.label_kind == "auto" and not labels.is_text:
         numbers = labels.model_copy(update={"values": (), "least": 0, "largest": 0})
         return summary.model_copy(update={"labels": numbers})
@@ -95,16 +111,18 @@ def _without_identifiers(column: ColumnCounts) -> ColumnCounts:
         is_flag = 0 <= column.total <= column.num_filled
         is_identifier = not is_flag and _is_named_like_identifier(column.name, ())
         return column.withheld() if is_identifier else column
-    if not column.categories:
-        return column
     texts = [text for text, _ in column.categories]
+    if all(map(_CALENDAR.fullmatch, texts)):
+        return column
     sizes = [size for _, size in column.categories]
     sizes += [1] * min(column.num_filled - sum(sizes), MAX_TAIL_CATEGORIES + 1)  # withheld already
     is_scattered = _are_scattered(sizes, column.num_filled, FREQUENT_CATEGORY_ROWS, MAX_RARE_CATEGORIES)
     if is_scattered or _is_named_like_identifier(column.name, texts):
         return column.withheld()
     # A frequent placeholder, such as "unknown", must not release the names beside it.
-    if sum(size < FREQUENT_CLASS_ROWS for size in sizes) > MAX_TAIL_CATEGORIES:
+    others = sorted(sizes)[:-1]
+    rare = [size for size in others if size < FREQUENT_CLASS_ROWS]
+    if len(rare) > (MAX_RARE_CLASSES if 2 * sum(rare) > sum(others) else MAX_TAIL_CATEGORIES):
         return column.without_rare(FREQUENT_CLASS_ROWS)
     return column
 
@@ -113,11 +131,15 @@ def _is_named_like_identifier(name: str, values: Sequence[Class]) -> bool:
     """Return whether a column's name, or an email address among its values, marks it as personal."""
     if values and all(value_key(value) in _FLAGS for value in values):
         return False
-    letters = re.sub(r"[\W_\d]", "", name.casefold())
+    letters = _letters(name)
     if IDENTIFIER.search(name) or _PERSONAL_NUMBER.fullmatch(letters):
         return True
     texts = [value for value in values if isinstance(value, str)]
     return bool(texts) and bool(_PERSONAL_TEXT.fullmatch(letters) or any(map(_EMAIL.search, texts)))
+
+
+def _letters(name: str) -> str:
+    return re.sub(r"[\W_\d]", "", name.casefold())
 
 
 def _are_scattered(sizes: Sequence[int], num_rows: int, frequent_rows: int, max_rare: int) -> bool:

@@ -8,7 +8,11 @@ from protocol.data.schema import Schema
 from protocol.data.stored import DATA, read_schema
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.host.notes import warn
 from protocol.stored.evaluated_run import start_folder
+
+MAX_SHIFT = 0.1
+"""A change of the scaling that a model hardly notices, in standard deviations."""
 
 
 def fixed_schema(experiment: Experiment) -> Schema | None:
@@ -41,11 +45,27 @@ def require_same_encoding(experiment: Experiment, schema: Schema, folder: Path) 
     That can happen if only the sites have `model.start_from`, so that the coordinator lacks its schema.
     """
     earlier = read_schema(folder) if schema.columns and not experiment.data.schema_from else None
-    if earlier and earlier.columns and _layout(earlier) != _layout(schema):
+    if earlier is None or not earlier.columns:
+        return
+    where = f"model.start_from = {experiment.model.start_from}"
+    remedy = f"name the {DATA} of its run in data.schema_from"
+    if _layout(earlier) != _layout(schema):
         raise BadInput(
-            f"model.start_from = {experiment.model.start_from}: its model has other columns, categories or "
-            f"classes, or another order of them; name the {DATA} of its run in data.schema_from"
+            f"{where}: its model has other columns, categories or classes, or another order of them; {remedy}"
         )
+    for (old_mean, old_scale), (mean, scale) in zip(_scaling(earlier), _scaling(schema), strict=False):
+        if max(abs(mean - old_mean), abs(scale - old_scale)) > MAX_SHIFT * old_scale:
+            warn(
+                f"{where}: its model was trained with another scaling of the numbers; to keep that, {remedy}"
+            )
+            return
+
+
+def _scaling(schema: Schema) -> list[tuple[float, float]]:
+    """Return the centre and the scale of each input and output."""
+    offsets = schema.labels.offsets or (0.0,)
+    inputs = [(one.mean, one.deviation) for one in schema.columns if one.num_features]
+    return [*inputs, *((offset, 1.0) for offset in offsets)]
 
 
 def _layout(schema: Schema) -> object:

@@ -206,6 +206,47 @@ def test_a_model_that_only_the_sites_have_is_not_given_other_columns(hospitals):
     assert "data.schema_from" in fleet.output(COORDINATOR)
 
 
+def test_a_model_that_only_the_sites_have_warns_of_another_scaling(hospitals):
+    hospitals.run("first")
+    hospitals.write(0, [row | {"age": row["age"] + 15} for row in patients(0)])
+    assert "another scaling" in str(hospitals.run(model={"start_from": "model"}).summary.warnings)
+
+
+def with_names(site):
+    return [row | {"who": f"MarkName{site}x{k // 5}"} for k, row in enumerate(patients(site))]
+
+
+def test_tables_without_a_device_number_are_compared_before_any_value_leaves(hospitals):
+    for site in range(2):
+        hospitals.write(site, with_names(site), "patients.csv")
+    fleet = hospitals.run(data={"file": "patients.csv"})
+    assert "write {device} in data.file" in fleet.output(COORDINATOR)
+    assert b"MarkName" not in b"".join(fleet.sent[0] + fleet.sent[1])
+
+
+def test_identifiers_in_an_earlier_schema_are_named(hospitals):
+    for site in range(2):
+        hospitals.write(site, with_names(site))
+    hospitals.run("first", data={"categories": ["who"]})
+    assert "schema already has of who" in hospitals.run(model={"start_from": "first"}).output(0)
+
+
+def test_a_drafted_policy_accepts_a_rare_class_and_keeps_identifiers(hospitals):
+    for site in range(2):
+        rows = with_names(site)
+        hospitals.write(site, rows + [row | {"outcome": "dead"} for row in rows[:3]])
+    hospitals.run("dry", options={"dry_run": True, "write_policy": True})
+    assert hospitals.run().exit_codes == [0, 0]
+    assert hospitals.run("released", data={"categories": ["who"]}).exit_codes == [5, 5]
+
+
+def test_the_size_limit_spares_a_good_model_that_awaits_approval(hospitals):
+    hospitals.set_policy(adopt="manual", allow=["log.max_site_bytes", "attack"])
+    good = hospitals.run("good").summary.run_id
+    train_useless_model(hospitals, "bad", log={"max_site_bytes": 1})
+    assert choose_model(hospitals.folders[0], good).is_dir()
+
+
 def test_an_evaluation_needs_no_training_file(hospitals):
     hospitals.run("first")
     for site in range(2):

@@ -93,6 +93,8 @@ class DataAgreement:
         self._unanswered.add(device)
         if len(self._headers) < self.experiment.start_devices:
             return []
+        if not self._have_same_common_table():
+            return []
         check_ignored(self._headers.values(), are_all=not self.experiment.has_late_devices)
         try:
             self._compare_headers(self._headers)
@@ -104,6 +106,18 @@ class DataAgreement:
         accepted = sorted(self._unanswered)
         self._unanswered.clear()
         return accepted
+
+    def _have_same_common_table(self) -> bool:
+        """Return False after refusing the sites whose common table differs, or raise BadInput for them."""
+        first = next(iter(self._headers)) if self.experiment.has_late_devices else 0
+        expected = self._headers[first].common_fingerprint
+        others = sorted(one for one, header in self._headers.items() if header.common_fingerprint != expected)
+        for device in others:
+            error = _different_data(self.experiment, device)
+            if not self.spares_others:
+                raise error
+            self.refused[device] = str(error)
+        return not others
 
     def _compare_headers(self, headers: dict[int, Header]) -> None:
         """Raise BadInput if a device has a column that others lack, and would send its values in vain."""
@@ -214,7 +228,7 @@ class DataAgreement:
         except BadInput as error:
             reason = f"{_setting(self.experiment, device)}: device {device}: {error}"
             if schema is self._given and not self.experiment.data.schema_from:
-                reason += " (the run keeps the columns and classes of model.start_from)"
+                reason += " (model.start_from fixes the columns and classes; remove it to change them)"
             raise SiteRefused(reason) from error
         return tuple(f"device {device}: {line}" for line in (*summary.warnings, *warnings))
 
@@ -235,18 +249,7 @@ class DataAgreement:
         elif fingerprint != self.agreed.fingerprint(device):
             if self.has_begun or self.agreed.is_local:
                 raise changed_data(self.experiment, device)
-            is_function = is_own(self.experiment.data.kind)
-            first = "the first device" if self.experiment.has_late_devices else "devices 0"
-            raise BadInput(
-                f"{_setting(self.experiment, device)}: {first} and {device} have different data; "
-                + (
-                    "seed the function with its parameter `seed`, or add the parameter `device` if each "
-                    "device has its own data"
-                    if is_function
-                    else "use the same data on all hosts, or write {device} in data.file if each device has "
-                    "its own"
-                )
-            )
+            raise _different_data(self.experiment, device)
         elif not self.agreed.is_local:
             self._common[device] = fingerprint
 
@@ -273,6 +276,18 @@ def _find_misfit(told: dict[int, _Told], compare: Callable[[dict[int, _Told]], o
                 compare({device: told[device] for device in sorted(told) if device != suspect})
                 return suspect
     return suspects[0]
+
+
+def _different_data(experiment: Experiment, device: int) -> BadInput:
+    """Return the error for a device whose common data are not those of the others."""
+    first = "the first device" if experiment.has_late_devices else "devices 0"
+    remedy = "use the same data on all hosts, or write {device} in data.file if each device has its own"
+    if is_own(experiment.data.kind):
+        remedy = (
+            "seed the function with its parameter `seed`, or add the parameter `device` if each device has "
+            "its own data"
+        )
+    return BadInput(f"{_setting(experiment, device)}: {first} and {device} have different data; {remedy}")
 
 
 def changed_data(experiment: Experiment, device: int) -> BadInput:

@@ -53,7 +53,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
     """Return what only the rounds have shown to be wrong with a run that is valid."""
     if experiment.is_evaluation:
         unscored = [device for device, one in enumerate(run.devices) if not one.metrics]
-        line = "no scores of {}: absent, refused, lost or stopped"
+        line = "no scores of {}: absent, refused, lost or stopped, or withheld by a site policy"
         return (line.format(name_devices(unscored)),) if unscored else ()
     return (
         *(reach_warnings(run, experiment) if of_scores else ()),

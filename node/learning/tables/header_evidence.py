@@ -1,5 +1,6 @@
 """Whether the supposed header of a table may be a row of data, whose cells must not leave the device."""
 
+import re
 from itertools import islice
 
 from node.learning.tables.cells import Cells
@@ -8,6 +9,8 @@ from node.learning.tables.notation import NO_NUMBER
 
 _MAX_COLUMNS = 200
 _HEAD_ROWS = 20
+_PLACEHOLDER = re.compile(r"\W*$|(unk|unknown|missing|none|not|pending|refused|tbd)\b|[<>~]", re.IGNORECASE)
+"""What people write in place of a number."""
 
 
 def has_certain_header(cells: Cells) -> bool:
@@ -20,7 +23,8 @@ def has_certain_header(cells: Cells) -> bool:
     names = list(islice(cells.columns, _MAX_COLUMNS))
     if any(_looks_like_cell(cells, name) for name in names):
         return False
-    return any(name.lower() not in NO_NUMBER and _has_numbers(cells, name) for name in names)
+    words = [name for name in names if name.lower() not in NO_NUMBER and not _PLACEHOLDER.match(name)]
+    return any(_has_numbers(cells, name) for name in words)
 
 
 def has_row_as_header(cells: Cells, label: str) -> bool:

@@ -20,11 +20,12 @@ from node.learning.tables.values import MAX_GUESSED_CATEGORIES, Values
 from protocol.data.columns import Column
 from protocol.data.identifiers import IDENTIFIER
 from protocol.data.labels import FEW_NUMBERS
-from protocol.data.spelling import as_setting, list_name, list_pattern, listed, match_names, shown
+from protocol.data.spelling import as_setting, list_name, list_pattern, listed, match_names, name_key, shown
 from protocol.errors import BadInput, PrivateInput, nearest
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.sections.learning import Data
 from protocol.experiment.site_policy.policy import RestrictedData, refusal
+from protocol.host.notes import say
 from protocol.host.progress import advanced
 
 T = TypeVar("T")
@@ -237,6 +238,8 @@ class Reader:
         self._dropped = [name for name in cells.columns if not kept & {name, list_name(name)}]
         for name in self._dropped:
             del cells.columns[name]
+        if absent := [name for name in allowed if not match_names([name], written)]:
+            say(f"warning: {cells.source} has no column {listed(absent)}, which the site policy lists")
 
     def _not_dropped(self, names: Sequence[str]) -> list[str]:
         dropped = match_names(names, self._dropped).keys() - match_names(names, list(self.cells.columns))
@@ -289,7 +292,10 @@ class Reader:
             self.cells.warnings.append(f"has no column {listed(lacking)}, which data.ignore names")
         ignored = self._find("data.ignore", list(places))
         if self._is_private:
-            ignored += [name for name, written in self.cells.repeats.items() if written in ignored]
+            keys = set(map(name_key, ignored))
+            named = {*self.data.label_columns, *self.data.text_columns, *self.data.categories, *ignored}
+            others = [name for name in self.cells.columns if name not in named]
+            ignored += [name for name in others if name_key(self.cells.repeats.get(name, name)) in keys]
         return ignored
 
     def _label_names(self, *, numeric: bool) -> list[str]:

@@ -1,5 +1,7 @@
 """Which columns and labels of a device's own table count as identifiers."""
 
+from calendar import month_name
+
 import pytest
 
 from protocol.data.columns import ColumnCounts
@@ -22,6 +24,8 @@ def counted(sizes, text="text {}"):
         ("who", counted([4] * 8), True),
         ("Last Name", counted([200] * 3), True),
         ("contact", counted([200] * 3, "a{}@example.org"), True),
+        ("pat_name", counted([20] * 15), True),
+        ("month", tuple((name, 10) for name in month_name[1:]), False),
         ("ward", counted([2, 2, 3]), False),
         ("month", counted([15] * 12), False),
         ("state", counted([60] * 100), False),
@@ -40,17 +44,33 @@ def test_columns(name, categories, is_withheld):
     assert without_identifiers([column], Data(categories=(name,))) == ((column,), [])
 
 
-def test_settings_and_a_stored_schema_release_labels():
-    labels = LabelCounts(num_samples=90, shape=(), values=counted([3] * 30))
+def test_a_placeholder_does_not_release_the_names_beside_it():
+    column = ColumnCounts(name="kin", kind="categories", num_filled=300, categories=counted([200] + [5] * 20))
+    assert without_identifiers([column], Data())[0][0].categories == (("text 0", 200),)
+
+
+@pytest.mark.parametrize(("ones", "is_withheld"), [(0, False), (1, True), (10, False), (95, True)])
+def test_the_mean_of_a_flag_is_a_count(ones, is_withheld):
+    column = ColumnCounts(
+        name="hiv", kind="numbers", num_filled=100, total=ones, squares=ones - ones**2 / 100
+    )
+    assert column.without_rare(10).is_withheld == is_withheld
+
+
+def test_class_indices_settings_and_a_stored_schema_release_labels():
+    labels = LabelCounts(num_samples=800, shape=(), values=counted([10] * 80))
     summary = DataSummary(
         is_local=True,
         fingerprint="",
-        num_train=72,
-        num_test=18,
+        num_train=640,
+        num_test=160,
         form=SampleForm(),
         label_kind="classes",
         labels=labels,
     )
+    indices = labels.model_copy(update={"values": tuple(enumerate([10] * 80))})
+    numbered = summary.model_copy(update={"labels": indices})
+    assert with_released_labels(numbered, ["class_id"], Data()) == numbered
     classes = tuple(dict(labels.values))
     with pytest.raises(BadInput, match=r"look like identifiers.*data\.classes"):
         with_released_labels(summary, ["species"], Data())
