@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Sequence
 from math import isfinite, sqrt
 
+from hearsay.dry_run.policy_draft import MIN_COUNT
 from hearsay.dry_run.preview import Preview
 from node.site.gate import MIN_TEST_ROWS, cautions
 from protocol.data.columns import ColumnCounts
@@ -147,6 +148,23 @@ def _warnings(preview: Preview) -> Iterator[str]:
         yield f"log.max_site_bytes deletes this site's earlier models and logs beyond {max_bytes:,} bytes"
     if preview.data:
         yield from (preview.summary or preview.data.summary).warnings
+    yield from _rare_values(preview)
+
+
+def _rare_values(preview: Preview) -> Iterator[str]:
+    """Warn of values of very few rows that would leave, and of withheld classes that may stop the run."""
+    summary = preview.summary
+    if summary is None or preview.data is None:
+        return
+    if rare := [one.name for one in summary.columns if one.without_rare(MIN_COUNT) is not one]:
+        yield f"values of fewer than {MIN_COUNT} rows would leave in: {listed(rare)}; see the rule min_count"
+    sent = dict(summary.labels.values)
+    withheld = [str(label) for label, _ in preview.data.summary.labels.values if label not in sent]
+    if sent and withheld and not (preview.experiment.data.classes or preview.welcome.start_schema):
+        yield (
+            f"min_count withholds the classes {listed(withheld)}; this site refuses the run unless another "
+            "site or data.classes names them, or their rows are removed"
+        )
 
 
 def _keeps_texts(preview: Preview) -> bool:

@@ -66,6 +66,10 @@ class RunFiles(Protocol):
         """Complete the exchange of files, after the last one is written."""
         return
 
+    def withdraw_checkpoint(self, name: str) -> bool:
+        """Keep resumes from choosing a damaged checkpoint that only this site has; True if that worked."""
+        return False
+
     def writing(self, name: str, *, is_checkpoint: bool = False) -> AbstractContextManager[Path]:
         """Yield a temporary file that is in the run folder afterwards, complete; raises OSError.
 

@@ -131,6 +131,8 @@ class LocalFiles(RunFiles):
             (self.path / HELD).unlink(missing_ok=True)  # of this run before it got more rounds
         self.lacks_model = False
         what = "a shard of the model" if has_shard(self.path) else "the model"
+        if self._gate and self._gate.record:
+            say(f"the record of what has left this site is in {self._gate.record.folder}")
         say(f"{what} of device {self._device} is in {self.path}")
 
     @contextmanager
@@ -234,6 +236,14 @@ class SiteFiles(LocalFiles):
                     raise RunError(f"{own}: cannot be written ({error.strerror})") from error
         self._has_compared_privacy = True
         yield own
+
+    def withdraw_checkpoint(self, name: str) -> bool:
+        """Invalidate the coordinator's placeholder of a checkpoint, and return whether that worked."""
+        if not self.mirror:
+            with suppress(OSError):
+                self.remote.send(name, BytesIO(b"damaged"), waits=True)
+                return True
+        return False
 
     def finish(self) -> None:
         """With local files, wait a limited time for a coordinator, and tell it what it has missed."""

@@ -1,14 +1,11 @@
 """When a device writes checkpoints, and what it takes from them; node/host/checkpoint.py has their format."""
 
-from contextlib import suppress
 from dataclasses import dataclass, field
-from io import BytesIO
 from shutil import disk_usage
 
 import torch
 
 from node.control.run_files import RunFiles
-from node.control.site_files import SiteFiles
 from node.control.supervisor import NewsFeed
 from node.host.checkpoint import DamagedCheckpoint, State, Stateful, read_checkpoint, write_checkpoint
 from node.host.stopwatch import Stopwatch
@@ -104,7 +101,7 @@ class Checkpoints:
                 remedy = "restore it, or start the device again while a neighbour runs"
                 if self.welcome.device < self.welcome.experiment.aggregation.num_servers:
                     remedy = "restore it, or start a new run"
-                    if self._report_damage(start.checkpoint):
+                    if self.files.withdraw_checkpoint(start.checkpoint):
                         remedy = "resume the run again, and the server takes the global model from a client"
                 raise DamagedCheckpoint(f"{error}; {remedy}") from error
             warn(f"{error}; the device continues without its earlier state")
@@ -116,17 +113,6 @@ class Checkpoints:
         if start.parameters and self.welcome.experiment.runtime.site_files != "local":
             of_another = self._read(start.parameters)["model"]
             self.parts["model"].load_state_dict(of_another | {"local": {}})
-
-    def _report_damage(self, checkpoint: str) -> bool:
-        """Invalidate the coordinator's placeholder of a checkpoint at this site; say whether that worked.
-
-        The run ends with its server, so every resume would otherwise choose the same checkpoint.
-        """
-        if isinstance(self.files, SiteFiles) and not self.files.mirror:
-            with suppress(OSError):
-                self.files.remote.send(checkpoint, BytesIO(b"damaged"), waits=True)
-                return True
-        return False
 
     def _read(self, checkpoint: str) -> State:
         with self.files.reading(checkpoint) as file:

@@ -19,7 +19,7 @@ from node.site.verdict import Labels, Predictions, Verdict
 from protocol.data.schema import Schema
 from protocol.data.spelling import value_key
 from protocol.data.stored import as_decoded
-from protocol.errors import BadInput
+from protocol.errors import BadInput, PolicyRefusal
 from protocol.experiment.site_policy.checks import check_model
 from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.host.notes import say
@@ -55,6 +55,8 @@ def judge_model(
             scores = f"{new} on {len(new.true):,} test rows, against {old}"
             return Verdict(is_poor, f"it is no better than a constant, and worse than the old one ({scores})")
         line += ", but not clearly worse than the old one, which it replaces"
+    except PolicyRefusal:
+        return Verdict(is_poor, "it is no better than a constant, and the site policy forbids a comparison")
     except Exception as error:  # noqa: BLE001  # of a user's code; the new model must be stored in any case
         if not is_poor:
             return Verdict()

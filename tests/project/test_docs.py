@@ -28,6 +28,7 @@ from protocol.experiment.files.former import RENAMED_KEYS
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.stages import stages_of, with_stage
 from protocol.experiment.files.toml_file import load_stages
+from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.wire.codecs.codec import Chunk, Layout
 from protocol.wire.device_stats import STATS_BYTES, DeviceStats
 from protocol.wire.frame import (
@@ -117,6 +118,9 @@ def test_named_keys_exist(page):
 def test_example_experiments_are_valid(page):
     for block in re.findall(r"^```toml\n(.+?)^```", PAGES[page], re.MULTILINE | re.DOTALL):
         table, source = tomllib.loads(block), str(page)
+        if "require" in table:
+            SitePolicy.model_validate(table)
+            continue
         for stage in stages_of(table, source) or [""]:
             with_overrides(with_stage(table, stage, source), (), source=source)
 

@@ -238,6 +238,17 @@ def test_a_drafted_policy_accepts_a_rare_class_and_keeps_identifiers(hospitals):
     hospitals.run("dry", options={"dry_run": True, "write_policy": True})
     assert hospitals.run().exit_codes == [0, 0]
     assert hospitals.run("released", data={"categories": ["who"]}).exit_codes == [5, 5]
+    hospitals.set_policy(min_count=5, columns=["age", "wrad", "outcome"])
+    output = hospitals.run("strict", options={"dry_run": True}).output(0)
+    assert "withholds the classes dead" in output
+    assert "has no column wrad" in output
+
+
+def test_a_useless_model_is_held_if_the_policy_forbids_the_old_one(hospitals):
+    hospitals.run("good")
+    hospitals.set_policy(columns=["age", "outcome"], allow=["attack"])
+    train_useless_model(hospitals, "bad")
+    assert run_in_use(hospitals) == "good"
 
 
 def test_the_size_limit_spares_a_good_model_that_awaits_approval(hospitals):

@@ -40,6 +40,7 @@ from protocol.host.network.peer_invitations import (
     Revocations,
 )
 from protocol.host.network.relay_tickets import issue_ticket
+from protocol.host.notes import say
 from protocol.wire.messages.base import Message
 
 
@@ -187,4 +188,6 @@ def _find_schema(experiment: Experiment) -> Schema | None:
         return None
     if schema := read_given_schema(data.schema_from) if data.schema_from else schema_of_sites(experiment):
         class_weights(experiment, schema)  # refuses here what each site would refuse
+        if schema.columns:
+            say("each invitation has the categories, classes and means of these tables, even of single rows")
     return schema

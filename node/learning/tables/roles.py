@@ -238,6 +238,8 @@ class Reader:
         self._dropped = [name for name in cells.columns if not kept & {name, list_name(name)}]
         for name in self._dropped:
             del cells.columns[name]
+        if self._dropped:
+            say(f"the site policy drops these columns of {cells.source}: {listed(self._dropped)}")
         if absent := [name for name in allowed if not match_names([name], written)]:
             say(f"warning: {cells.source} has no column {listed(absent)}, which the site policy lists")
 

@@ -49,7 +49,7 @@ def test_the_last_error_survives_a_restart_and_stays_out_of_the_metrics(tmp_path
         status, metrics = status_of(tmp_path), scrape(port)
     assert (status["last_error"]["message"], status["last_warning"]["message"]) == ("secret cell", "odd cell")
     assert metrics["hearsay_last_error_timestamp_seconds"] == status["last_error"]["time_s"]
-    assert [metrics[f"hearsay_{name}"] for name in ("healthy", "round", "state starting")] == [1, 3, 1]
+    assert [metrics[f"hearsay_{name}"] for name in ("healthy", "round", "state starting")] == [0, 3, 1]
     assert "cell" not in str(metrics)
 
 

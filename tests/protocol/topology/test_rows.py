@@ -14,8 +14,9 @@ from coordinator.network.mixing_matrix import mixing_matrix
 from coordinator.network.network import lay_out
 from hearsay.testing import check_graph
 from protocol.errors import BadInput
-from protocol.experiment.files.overrides import parse_toml, with_overrides
+from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.toml_file import load
+from protocol.experiment.files.toml_text import parse_toml
 from protocol.radio.mobility import Walk
 from protocol.topology.sources import Fixed
 from protocol.topology.topology import Topology
