@@ -44,56 +44,70 @@ class Agent:
     rounds_done: int = 0
 
     def run(self) -> None:
-        """Run all rounds that are left: plan, train, average, report.
-
-        Raises Leave when the coordinator ends the run.
-        """
-        averager, planner = self.averager, self.averager.planner
+        """Run all rounds that are left. Raises Leave when the coordinator ends the run."""
+        averager = self.averager
         shared = of_worker(SharedArrays)
         averager.signs.begin(self.rounds_done)
         if self.experiment.is_evaluation:
             self.report_scores()
-        while self.rounds_done < self.experiment.rounds and not planner.leave_reason:
-            round_ = self.rounds_done
-            if not averager.begin_round(round_):
+        for round_ in range(self.rounds_done, self.experiment.rounds):
+            if averager.planner.leave_reason or not averager.begin_round(round_):
                 break
             learned = self.train(round_)
-            with self.exchanging():
-                outcome = averager.end_round(round_, learned)
-                if self.slowdown:
-                    self.slowdown.end_round(round_)
-                if self.final_average and self.is_last(round_):
-                    self.final_average.average_()
-                    averager.watch.lap("wait")
-            metrics = self.evaluate(round_) if self.is_evaluated(round_, learned) else {}
-            if self.mean_model:
-                self.mean_model.end_round(round_)
-                averager.watch.skip()
-            self.checkpoints.save_if_due(round_ + 1)
-            is_last = self.is_last(round_)
-            if is_last and not metrics:
-                metrics = self.evaluate(round_)  # after the checkpoint: a longer run would not draw for it
-            self.rounds_done += 1  # only now, since a stop may break off the evaluation
-            report = self.reporter.prepare(round_, learned, outcome, averager.faults_met, is_last=is_last)
-            self.reporter.send(report, metrics)
-        if planner.leave_reason and self.experiment.runtime.checkpoint_every:
-            # The others continue without this device, also after an interruption.
-            self.checkpoints.save(self.rounds_done)
+            outcome = self._average(round_, learned)
+            self._record(round_, learned, outcome)
         if shared:
             shared.warn_of_changes()
-        averager.end(self.rounds_done, leaves=bool(planner.leave_reason))
-        if planner.leave_reason and self.mean_model:
+        self._end()
+
+    def _average(self, round_: int, learned: LocalUpdate) -> Outcome:
+        """Exchange, mix and correct the parameters. The last round may add an exact average."""
+        with self.exchanging():
+            outcome = self.averager.end_round(round_, learned)
+            if self.slowdown:
+                self.slowdown.end_round(round_)
+            if self.final_average and self.is_last(round_):
+                self.final_average.average_()
+                self.averager.watch.lap("wait")
+        return outcome
+
+    def _record(self, round_: int, learned: LocalUpdate, outcome: Outcome) -> None:
+        """Evaluate the model and save a checkpoint if these are due, and report the round."""
+        metrics = self.evaluate(round_) if self.is_evaluated(round_, learned) else {}
+        if self.mean_model:
+            self.mean_model.end_round(round_)
+            self.averager.watch.skip()
+        self.checkpoints.save_if_due(round_ + 1)
+        is_last = self.is_last(round_)
+        if is_last and not metrics:
+            metrics = self.evaluate(round_)  # after the checkpoint: a longer run would not draw for it
+        self.rounds_done += 1  # only now, since a stop may break off the evaluation
+        report = self.reporter.prepare(round_, learned, outcome, self.averager.faults_met, is_last=is_last)
+        self.reporter.send(report, metrics)
+
+    def _end(self) -> None:
+        """Tell the other devices that this one has done its last round."""
+        leaves = bool(self.averager.planner.leave_reason)
+        if leaves and self.experiment.runtime.checkpoint_every:
+            # The others continue without this device, also after an interruption.
+            self.checkpoints.save(self.rounds_done)
+        self.averager.end(self.rounds_done, leaves=leaves)
+        if leaves and self.mean_model:
             self.mean_model.leave(self.rounds_done)
 
     def report_scores(self) -> None:
         """Evaluate the model as it is, and report that as a round without steps or exchange."""
-        metrics, unchanged = self.evaluate(0), LocalUpdate(None, None, finite=True)
+        metrics = self.evaluate(0)
+        unchanged = LocalUpdate(None, None, finite=True)
         self.reporter.send(self.reporter.prepare(0, unchanged, Outcome(), (), is_last=True), metrics)
 
     def train(self, round_: int) -> LocalUpdate:
         """Take the local steps of a round; charge their time and energy to simulated clock and ledger."""
-        averager, trainer = self.averager, self.trainer
-        planner, radio, model = averager.planner, averager.radio, averager.model
+        averager = self.averager
+        trainer = self.trainer
+        planner = averager.planner
+        radio = averager.radio
+        model = averager.model
         if planner.num_skipped_steps:
             trainer.sit_out(planner.num_skipped_steps)
         if averager.sits_out or not (radio.row.is_awake and self.duties.trains(round_)):
@@ -102,7 +116,8 @@ class Agent:
         calibration = trainer.calibrate(round_) if calibrates else None
         # A device that was stopped for a while skips its local steps, since its neighbours wait for it.
         catches_up = averager.peers.can_catch_up(round_)
-        num_local_steps, mean_local_steps = planner.num_local_steps, planner.mean_local_steps
+        num_local_steps = planner.num_local_steps
+        mean_local_steps = planner.mean_local_steps
         if self.slowdown and planner.measures and not catches_up:
             slowdown, took = self.slowdown.begin_round(round_, mean_local_steps)
             planner.record_slowdown(slowdown)
@@ -121,7 +136,7 @@ class Agent:
         return LocalUpdate(trained, calibration.calibration if calibration else None, finite)
 
     def is_evaluated(self, round_: int, learned: LocalUpdate) -> bool:
-        """Say whether an evaluation is due after a round."""
+        """Return whether an evaluation is due after a round."""
         every = self.experiment.training.evaluate_every if self.evaluates_throughout else 0
         return every > 0 and (round_ + 1) % every == 0 and learned.trained is not None
 
@@ -133,5 +148,5 @@ class Agent:
         return metrics
 
     def is_last(self, round_: int) -> bool:
-        """Say whether a round is this device's last one."""
+        """Return whether a round is this device's last one."""
         return bool(self.averager.planner.leave_reason) or round_ == self.experiment.rounds - 1

@@ -1,7 +1,11 @@
 """One round of a device, apart from its local steps: `Averager.begin_round` and `Averager.end_round`.
 
-The model is one parameter vector x. Between the two calls, the built-in trainer or a user's script updates x.
-Then `aggregator.average` sends x to the neighbours, receives theirs over the radio, and mixes them into x.
+The model is one parameter vector x. A round of device i in D-PSGD is:
+
+    training      y_i = x_i after the local steps     the built-in trainer or a script, between the two calls
+    exchange      send y_i, receive each y_j          `aggregator.average`
+    mixing        x_i = sum_j W_ij y_j                `aggregator.average`
+    correction    x_i += a term against drift         `corrector.correct_`, if the experiment has one
 """
 
 from dataclasses import dataclass
@@ -72,24 +76,16 @@ class Averager:
     """A copy of them, if a policy may read the norm of the update."""
     _unmixed: int = 0
     """Checksum of the model that this round would leave without any other device."""
+    _mixed: int = 0
+    """Checksum of the model after this round's mixing, before its correction."""
 
     def begin_round(self, round_: int) -> bool:
         """Prepare the local steps of a round; return False if the budgets do not cover its exchange.
 
         Raises Leave when the coordinator ends the run.
         """
-        if round_ != self.collective.reducer.position.round:
-            self.collective.reducer.move_to(Position(round_))
-        if self.outages:
-            donate = partial(self.membership.send_parameters, self.model.whole, round_, self.radio.air_s)
-            self.outages.begin_round(round_, self.radio.air_s, donate)
-        self.watch.restart()
-        self.control.check()
-        if current_turn():  # or each device of a worker would train before it notices a stop
-            self.membership.handle_news()
-        self.faults_met = self.faults.meet(round_)
-        self.membership.send_parameters(self.model.whole, round_, self.radio.air_s)
-        if self.membership.begin_epoch():
+        self._follow_news(round_)
+        if self.membership.begin_epoch():  # a device has left or joined
             self.corrector.begin_anew()
         if self.radio.sources.has_server:
             self._unmixed = self.radio.sources.checksum(self.model.x)
@@ -101,6 +97,31 @@ class Averager:
             self.model.keep_variances_positive_()
         self._keep_start()
         return True
+
+    def end_round(self, round_: int, learned: LocalUpdate) -> Outcome:
+        """Mix the trained parameters with those of other devices, and correct them for drift.
+
+        Raises Leave when the coordinator ends the run.
+        """
+        assert self._before is not None
+        self._finish_training(round_, learned)
+        trained = self.corrector.copy(self.model.parameters)
+        outcome = self._exchange_and_mix_(round_, learned)
+        self._repair_model_(round_)
+        if self.radio.row.is_awake:
+            self.corrector.correct_(self.model.parameters, self._before, trained)
+        self._finish_round(round_, outcome)
+        return outcome
+
+    def _exchange_and_mix_(self, round_: int, learned: LocalUpdate) -> Outcome:
+        """Send the part of x that is due, receive that of the neighbours, and mix them into x."""
+        stats = self.planner.plan_next_round(round_, learned.trained, self.aggregator.max_energy_j)
+        is_last = not self.planner.can_continue_after(round_, self.aggregator.max_energy_j)
+        contributes = learned.finite and not self.planner.relays
+        values = self.part.read_(self.model.x, round_)
+        outcome = self.aggregator.average(values, round_, stats, contributes=contributes, is_last=is_last)
+        self.part.write_(self.model.x)
+        return outcome
 
     def restart_round(self, round_: int) -> None:
         """Start a round from an exact average; corrections and outer steps must not take it for an update."""
@@ -131,46 +152,65 @@ class Averager:
             return self.corrector.bias
         return method.bias[: len(self.model.parameters)]  # running statistics have no gradient
 
-    def end_round(self, round_: int, learned: LocalUpdate) -> Outcome:
-        """Average the parameters after the local steps, and correct them; raises as `begin_round`."""
-        planner, aggregator, model = self.planner, self.aggregator, self.model
-        before, self._before = self._before, None  # frees the copy before the next training
-        assert before is not None
+    def _follow_news(self, round_: int) -> None:
+        """Handle what has happened since the last round: outages, a stop, planned faults, new neighbours."""
+        if round_ != self.collective.reducer.position.round:
+            self.collective.reducer.move_to(Position(round_))
+        if self.outages:
+            donate = partial(self.membership.send_parameters, self.model.whole, round_, self.radio.air_s)
+            self.outages.begin_round(round_, self.radio.air_s, donate)
+        self.watch.restart()
+        self.control.check()
+        if current_turn():  # or each device of a worker would train before it notices a stop
+            self.membership.handle_news()
+        self.faults_met = self.faults.meet(round_)
+        self.membership.send_parameters(self.model.whole, round_, self.radio.air_s)
+
+    def _finish_training(self, round_: int, learned: LocalUpdate) -> None:
+        """Tell the other components of the local steps, and let the next device of this worker train."""
         self._tell_policy(learned)
         self._tell_method(learned)
         self.collective.reducer.move_to(Position(round_ + 1, RESYNC_CALL if self.resync else 0))
         self.watch.set_aside("wait", pass_turn())
-        trained = self.corrector.copy(model.parameters)
-        stats = planner.plan_next_round(round_, learned.trained, aggregator.max_energy_j)
-        is_last = not planner.can_continue_after(round_, aggregator.max_energy_j)
-        contributes = learned.finite and not planner.relays
-        if not (sources := self.radio.sources).has_server:
-            self._unmixed = sources.checksum(model.x)
+        sources = self.radio.sources
+        if not sources.has_server:
+            self._unmixed = sources.checksum(self.model.x)
             if learned.trained and learned.trained.local_steps:
                 sources.add_training()
-        exchanged = self.part.read_(model.x, round_)
-        outcome = aggregator.average(exchanged, round_, stats, contributes=contributes, is_last=is_last)
-        self.part.write_(model.x)
+
+    def _repair_model_(self, round_: int) -> None:
+        """Reunite models that a fault has separated, and keep running variances positive after the mixing."""
         if self.resync:
             self.resync.end_round(round_)
             self.watch.lap("wait")
-        model.keep_variances_positive_()
-        mixed = sources.checksum(model.x)
-        if self.radio.row.is_awake:
-            self.corrector.correct_(model.parameters, before, trained)
-        if not sources.has_effect:  # a correction may undo the mixing, and a method may act by its bias alone
-            has_bias = aggregator.method is not None and aggregator.method.bias is not None
-            sources.observe(has_changed=has_bias or self._unmixed not in (mixed, sources.checksum(model.x)))
+        self.model.keep_variances_positive_()
+        self._mixed = self.radio.sources.checksum(self.model.x)
+
+    def _finish_round(self, round_: int, outcome: Outcome) -> None:
+        """Tell the reach check, the heartbeats, the planner and the outage watch how the round has gone."""
+        self._before = None  # frees the copy before the next training
+        if not self.radio.sources.has_effect:
+            self._observe_effect()
         self.watch.set_aside("wait", pass_turn())
         self.signs.begin(round_ + 1)
-        planner.record_exchange(round_, outcome.mean_stats)
-        planner.end_server_round(round_, aggregator.max_energy_j, server_has_left=outcome.server_has_left)
+        self.planner.record_exchange(round_, outcome.mean_stats)
+        self.planner.end_server_round(
+            round_, self.aggregator.max_energy_j, server_has_left=outcome.server_has_left
+        )
         if self.outages:
             self.outages.end_round(round_, {n: one.missing for n, one in self.radio.tally().counters.items()})
-        return outcome
+
+    def _observe_effect(self) -> None:
+        """Record whether other devices have changed the model, so that a run can warn if they never do."""
+        sources = self.radio.sources
+        method = self.aggregator.method
+        # A method may act by its bias alone, and a correction may undo the mixing.
+        has_bias = method is not None and method.bias is not None
+        has_changed = has_bias or self._unmixed not in (self._mixed, sources.checksum(self.model.x))
+        sources.observe(has_changed=has_changed)
 
     def alone_after(self, rounds_done: int) -> int | None:
-        """Return `Done.alone_after`."""
+        """Return the rounds up to the last exchange of a site that has ended alone; otherwise None."""
         return self.outages.outage.alone_after(rounds_done) if self.outages else None
 
     @property
@@ -179,7 +219,9 @@ class Averager:
 
     def _tell_method(self, learned: LocalUpdate) -> None:
         """Give a custom method the loss and the decisions of this round."""
-        method, radio, trained = self.aggregator.method, self.radio, learned.trained
+        method = self.aggregator.method
+        radio = self.radio
+        trained = learned.trained
         if isinstance(method, OwnMethod):
             method.loss = nan if trained is None or trained.loss is None else trained.loss
             if radio.policy and radio.choice:
@@ -187,20 +229,23 @@ class Averager:
 
     def _tell_policy(self, learned: LocalUpdate) -> None:
         """Keep loss and update norm of this round's local steps, if there were any."""
-        untrained, self._untrained = self._untrained, None
-        policy, trained = self.radio.policy, learned.trained
+        untrained = self._untrained
+        self._untrained = None
+        policy = self.radio.policy
+        trained = learned.trained
         if policy and untrained is not None and trained and trained.local_steps:
             norm = float(untrained.sub_(self.model.parameters.detach()).norm())
             policy.trained = Private(loss=nan if trained.loss is None else trained.loss, update_norm=norm)
 
     def end(self, num_rounds: int, *, leaves: bool) -> None:
-        """Serve the neighbours that still wait for this device; leaves: whether they continue without it."""
+        """Serve the neighbours that still wait for this device. If it `leaves`, they continue without it."""
         self.membership.send_parameters(self.model.whole, num_rounds, self.radio.air_s)
         self.aggregator.end(num_rounds, leaves=leaves)
 
     def resume(self, start: Resume) -> int:
         """Continue an interrupted run, or join one from which this device was lost; return the next round."""
-        round_, self.faults.first_round = start.rounds, start.faults_from
+        round_ = start.rounds
+        self.faults.first_round = start.faults_from
         if start.parameters:
             self.radio.catch_up(start.air_s, start.spent_j)
             self.radio.sources.add_donor(device_of_checkpoint(start.parameters))
@@ -244,11 +289,13 @@ def create_averager(
 ) -> Averager:
     """Return the averager of a device with so many samples and this weight, connected to its neighbours.
 
-    on_connected: as in `create_aggregator`.
+    `on_connected` may still change the model, before codecs and methods start from it.
     """
-    experiment, device = welcome.experiment, welcome.device
+    experiment = welcome.experiment
+    device = welcome.device
     layout = frame_layout(experiment, len(part.values), part.num_statistics)
-    radio, watch = RadioState(experiment, start, layout, device), Stopwatch()
+    radio = RadioState(experiment, start, layout, device)
+    watch = Stopwatch()
     planner = Planner(experiment, radio, start.cost_estimate)
     scaffold = create_scaffold(experiment, device, model.parameters, num_samples=num_samples, weight=weight)
     aggregator, peers, membership = create_aggregator(
@@ -274,7 +321,8 @@ def create_averager(
         corrector = create_corrector(experiment, start.correction_step, part.interval_rounds, num_samples)
         if type(aggregator) is Gossip and part.values is model.x and len(model.x) == len(model.parameters):
             aggregator.correct_while_mixing(corrector)
-    reducer, share = Reducer(experiment, start.ranked_edges, peers, membership, control), 1
+    reducer = Reducer(experiment, start.ranked_edges, peers, membership, control)
+    share = 1
     if num_servers := experiment.aggregation.num_servers:  # other weights have scaled the updates already
         share = weight_in_mean(experiment, device, start.num_samples) if device < num_servers else 0
     outage = Outage(experiment, device) if is_site else None

@@ -1,12 +1,11 @@
 """Creates the aggregator that the experiment asks for, and connects the device to its neighbours."""
 
-from collections.abc import Callable
-from dataclasses import replace
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
 from math import inf
 from typing import NamedTuple, TypeAlias
 
 import torch
-from torch.nn.functional import pad
 
 from node.aggregation.aggregator import Aggregator
 from node.aggregation.allreduce.scheduled import Scheduled
@@ -14,13 +13,10 @@ from node.aggregation.exchange_loop import ExchangeLoop
 from node.aggregation.gossip.analog import AnalogExchange
 from node.aggregation.gossip.announcements import AnnouncingGossip
 from node.aggregation.gossip.asynchronous.create import meet_asynchronously
-from node.aggregation.gossip.bucketed import BucketExchange
-from node.aggregation.gossip.compressed import CompressedExchange
 from node.aggregation.gossip.digital import DigitalExchange
 from node.aggregation.gossip.gossip import Gossip, GossipExchange
-from node.aggregation.gossip.ideal import IdealExchange
-from node.aggregation.gossip.link_memories import LinkMemoryExchange
-from node.aggregation.gossip.sparse import SparseBuckets, SparseExchange
+from node.aggregation.gossip.mixers import InPlaceMixer, Mixer
+from node.aggregation.gossip.sparse import SparseCodec, SparseMixer
 from node.aggregation.methods.choice import create_method
 from node.aggregation.methods.method import Method, create_accumulator
 from node.aggregation.methods.sparse_loco import SparseLoCo
@@ -41,20 +37,24 @@ from node.peers.frame_filter import FrameSpec, PartFormat
 from node.peers.inbox import Inbox, SyncInbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
-from node.radio.link_layer import LinkLayer
-from node.radio.phy import Phy
+from node.radio.buckets import cut_frame
+from node.radio.codecs.codec import Codec
+from node.radio.create import allreduce_codec, create_link, gossip_codec, server_codecs
+from node.radio.phy import FrameFormat
 from node.radio.radio import RadioState
 from node.radio.real_time_clock import RealTimeClock
 from node.transport.transport import Transport
-from protocol.experiment.checks.changing import has_link_memories
 from protocol.experiment.participation import server_above
-from protocol.link.buckets import gossip_buckets, needs_link_layer
-from protocol.wire.codecs.codec import Layout
-from protocol.wire.codecs.differences import DifferenceLayout
+from protocol.link.buckets import gossip_buckets, needs_buckets, reduces_in_buckets
+from protocol.link.channel import frame_layout
+from protocol.wire.codecs.codec import Chunk, Layout
+from protocol.wire.device_stats import STATS_BYTES
 from protocol.wire.messages.from_coordinator import Start, Welcome
 
 OnConnected: TypeAlias = Callable[[Membership], object]
-PATIENCE = 1.0, 1.25, 1.5
+SERVER_PATIENCE = 1.0
+EDGE_SERVER_PATIENCE = 1.25
+CLIENT_PATIENCE = 1.5
 """Liveness timeouts for which a server, an edge server below it, and a client wait. Each outlasts the one
 above it, which may wait for another device; after two the coordinator takes a device for lost."""
 
@@ -84,120 +84,221 @@ def create_aggregator(
     weight: float = 1.0,
     on_connected: OnConnected = lambda _: None,
 ) -> Connected:
-    """Return the aggregator for the parameters x, shape (num_values,); all neighbours are connected.
+    """Connect a device to all its neighbours, and return its aggregator.
 
-    can_gossip: whether the budget allows gossip of the given energy [J] after a tree or a ring has broken.
-    num_statistics: running statistics at the end of x. on_connected: may still change x, on which
-    memories and methods then begin. num_parameters, scaffold, weight: with a server, as in `Learner`.
+    Args:
+        welcome: The run, and the number of this device.
+        start: Its neighbours, and the first schedule.
+        transport: Carries its frames.
+        radio: Its radio.
+        layout: The layout of its frames.
+        x: Its parameters, of shape (num_values,).
+        control: Its supervisor.
+        watch: Times the phases of its rounds.
+        can_gossip: Returns whether the budget allows gossip of so many joules after a tree or ring breaks.
+        num_statistics: The number of running statistics at the end of x.
+        num_parameters: With a server, as in `Learner`.
+        scaffold: With a server, as in `Learner`.
+        weight: With a server, as in `Learner`.
+        on_connected: May still change x, before codecs and methods start from it.
     """
-    experiment = welcome.experiment
-    aggregation, runtime, adaptive = (
-        experiment.aggregation,
-        experiment.runtime,
-        experiment.training.is_adaptive,
+    builder = _Builder(
+        welcome, start, transport, radio, layout, x, control, watch, num_statistics, on_connected
     )
+    experiment = welcome.experiment
+    if experiment.aggregation.kind == "server":
+        return builder.server(num_parameters, scaffold, weight)
+    if experiment.aggregation.staleness_rounds:
+        return builder.asynchronous()
+    if experiment.radio.kind == "analog":
+        return builder.analog()
+    return builder.digital(can_gossip)
 
-    def connect(peers: Peers[Inbox], patience: float = 1.0) -> tuple[Membership, ExchangeLoop]:
-        membership = Membership(welcome, peers, transport, control)
-        on_connected(membership)
-        pacer = RealTimeClock(runtime, start.resume.air_s if start.resume else 0.0)
+
+@dataclass
+class _Builder:
+    """Builds each kind of aggregator from the arguments of `create_aggregator`."""
+
+    welcome: Welcome
+    start: Start
+    transport: Transport
+    radio: RadioState
+    layout: Layout
+    x: torch.Tensor
+    control: Supervisor
+    watch: Stopwatch
+    num_statistics: int
+    on_connected: OnConnected
+
+    def __post_init__(self) -> None:
+        self.experiment = self.welcome.experiment
+        self.aggregation = self.experiment.aggregation
+
+    def server(self, num_parameters: int, scaffold: Scaffold | None, weight: float) -> Connected:
+        """Return the role of a server or a client."""
+        experiment = self.experiment
+        device = self.welcome.device
+        server = server_above(experiment, device)
+        if server is None:
+            patience = SERVER_PATIENCE
+        elif device < self.aggregation.num_servers:
+            patience = EDGE_SERVER_PATIENCE
+        else:
+            patience = CLIENT_PATIENCE
+        peers = self._meet(PartFormat({}, self.layout))
+        membership, loop = self._connect(peers, patience)
+        layout = frame_layout(experiment, len(self.x), self.num_statistics)
+        uplink, downlink = server_codecs(peers, self.radio, experiment, layout, self.x)
+        streams = reduces_in_buckets(experiment) and needs_buckets(experiment, layout)
+        link = create_link(peers, self.radio, experiment, uplink, streams=streams)
+        has_policy = experiment.policy.is_active
+        links = ServerLinks(link, server, has_policy=has_policy, needs_acks=uplink.needs_acks)
+        learner = Learner(
+            experiment,
+            device,
+            self.x,
+            num_parameters,
+            self.num_statistics,
+            scaffold,
+            self.start.num_samples,
+            weight,
+            uplink,
+            downlink,
+        )
+        if has_policy:
+            scheduled_type = SchedulingServer if server is None else ScheduledClient
+            return Connected(scheduled_type(learner, links, loop), peers, membership)
+        role_type = StragglerRole if self.aggregation.server_skips_stragglers else Role
+        role = role_type(experiment, links, loop, self.x, scaffold, create_phases(learner, links))
+        return Connected(role, peers, membership)
+
+    def asynchronous(self) -> Connected:
+        """Return gossip that mixes the newest model of each neighbour."""
+        peers, create_exchange = meet_asynchronously(
+            self.welcome, self.start, self.transport, self.radio, self.layout
+        )
+        membership, loop = self._connect(peers)
+        method, arrived = self._method()
+        return Connected(
+            self._gossip(peers, loop, create_exchange(arrived), arrived, method), peers, membership
+        )
+
+    def analog(self) -> Connected:
+        """Return gossip over the analog radio."""
+        peers = self._meet(AnalogExchange.frames(self.radio, self.layout))
+        membership, loop = self._connect(peers)
+        method, arrived = self._method()
+        exchange = AnalogExchange(peers, self.radio, self.layout, arrived, self.x, self.aggregation)
+        return Connected(self._gossip(peers, loop, exchange, arrived, method), peers, membership)
+
+    def digital(self, can_gossip: Callable[[float], bool]) -> Connected:
+        """Return synchronous digital gossip, or a tree or a ring that falls back on it."""
+        experiment = self.experiment
+        layout = self.layout
+        sizes = DigitalExchange.payload_bytes(layout, adaptive=experiment.training.is_adaptive)
+        chunks = gossip_buckets(experiment, layout, self.start.max_degree)
+        bucket_bytes = tuple(chunk.layout.payload_bytes for chunk in chunks)
+        peers = self._meet(PartFormat(sizes, layout, self.radio.grid.access.modulations, bucket_bytes))
+        membership, loop = self._connect(peers)
+        method, arrived = self._method()
+        exchange = self._digital_exchange(peers, loop, method, arrived, chunks)
+        gossip = self._gossip(peers, loop, exchange, arrived, method)
+        if not self.aggregation.is_scheduled:
+            return Connected(gossip, peers, membership)
+        codec = allreduce_codec(peers, self.radio, experiment, layout, self.x)
+        scheduled = Scheduled(
+            gossip, peers, self.radio, codec, loop, layout, self.x, experiment, can_gossip=can_gossip
+        )
+        scheduled.follow(self.start.schedule)
+        return Connected(scheduled, peers, membership)
+
+    def _digital_exchange(
+        self,
+        peers: Peers[SyncInbox],
+        loop: ExchangeLoop,
+        method: Method,
+        arrived: WeightedSum,
+        chunks: Sequence[Chunk],
+    ) -> DigitalExchange:
+        """Choose the codec, the link and the mixer of gossip. Without chunks, a frame is one bucket."""
+        experiment = self.experiment
+        side_bits = 8 * STATS_BYTES if experiment.training.is_adaptive else 0
+        buckets = cut_frame(FrameFormat(0, self.layout, side_bits), chunks)
+        codec: Codec
+        if isinstance(method, SparseLoCo):
+            codec = SparseCodec(peers, self.radio, experiment, method)
+        else:
+            codec = gossip_codec(peers, self.radio, experiment, self.layout, self.x)
+        link = create_link(peers, self.radio, experiment, codec, streams=bool(chunks))
+        mixer: Mixer
+        if isinstance(codec, SparseCodec):
+            mixer = SparseMixer(arrived, codec, link, self.aggregation)
+        elif link.streams and type(method) is WeightedMean:
+            mixer = InPlaceMixer(arrived, buckets, self.x, self.aggregation)
+        else:
+            mixer = Mixer(arrived)
+        return DigitalExchange(
+            link,
+            codec,
+            mixer,
+            buckets,
+            self.aggregation,
+            grid=self.radio.grid,
+            is_stalled=lambda: loop.is_stalled,
+        )
+
+    def _gossip(
+        self,
+        peers: Peers[Inbox],
+        loop: ExchangeLoop,
+        exchange: GossipExchange,
+        arrived: WeightedSum,
+        method: Method,
+    ) -> Gossip:
+        gossip_type = AnnouncingGossip if self.experiment.policy.is_active else Gossip
+        return gossip_type(peers, self.radio, loop, exchange, arrived, method, self.x, self.aggregation)
+
+    def _method(self) -> tuple[Method, WeightedSum]:
+        """Return the method of gossip, and the accumulator for the neighbours' messages."""
+        method = create_method(self.experiment, self.welcome.device, self.layout, self.x, self.num_statistics)
+        if type(method) is WeightedMean and mixes_in_pieces(self.experiment, self.layout, self.x):
+            return method, PiecewiseSum(self.layout, self.x)
+        return method, create_accumulator(method, self.layout, self.x, self.radio.row.weights)
+
+    def _meet(self, frames: PartFormat) -> Peers[SyncInbox]:
+        """Connect to the neighbours for synchronous rounds, given the format of gossip frames."""
+        neighbours = self.start.neighbours
+        incarnations = {neighbour.device: neighbour.incarnation for neighbour in neighbours}
+        expected = FrameSpec.of(self.welcome, frames)
+        if self.aggregation.kind == "server":  # its phases declare all parts
+            expected = replace(expected, num_gossip_steps=0)
+        peers: Peers[SyncInbox]
+        if self.start.links_change:
+            inbox = ChangingInbox(expected, incarnations)
+            peers = ChangingPeers(self.welcome, neighbours, self.transport, self.layout, inbox)
+        else:
+            peers = Peers(
+                self.welcome, neighbours, self.transport, self.layout, SyncInbox(expected, incarnations)
+            )
+        self.transport.meet(self.start, peers.inbox.waiting_for)
+        return peers
+
+    def _connect(self, peers: Peers[Inbox], patience: float = 1.0) -> tuple[Membership, ExchangeLoop]:
+        """Join the neighbours, and return a loop that waits for them for `patience` liveness timeouts."""
+        runtime = self.experiment.runtime
+        membership = Membership(self.welcome, peers, self.transport, self.control)
+        self.on_connected(membership)
+        pacer = RealTimeClock(runtime, self.start.resume.air_s if self.start.resume else 0.0)
         # With gloo and nccl no device can continue alone: the transport keeps this deadline and ends the run.
-        wait_wall_s = inf if experiment.transport.in_step else patience * runtime.liveness_wall_s
-        return membership, ExchangeLoop(
+        wait_wall_s = inf if self.experiment.transport.in_step else patience * runtime.liveness_wall_s
+        loop = ExchangeLoop(
             peers,
             membership,
-            radio,
-            control,
-            watch,
+            self.radio,
+            self.control,
+            self.watch,
             pacer,
             wait_wall_s,
             limit_wall_s=runtime.round_deadline_wall_s,
         )
-
-    def begin(peers: Peers[Inbox]) -> tuple[Membership, ExchangeLoop, Method, WeightedSum]:
-        membership, loop = connect(peers)
-        method = create_method(experiment, welcome.device, layout, x, num_statistics)
-        if type(method) is WeightedMean and mixes_in_pieces(experiment, layout, x):
-            return membership, loop, method, PiecewiseSum(layout, x)
-        return membership, loop, method, create_accumulator(method, layout, x, radio.row.weights)
-
-    if aggregation.kind == "server":
-        sync_peers = _meet(welcome, start, transport, layout, PartFormat({}, layout))
-        server = server_above(experiment, welcome.device)
-        tier = (server is not None) + (welcome.device >= aggregation.num_servers)
-        membership, loop = connect(sync_peers, PATIENCE[tier])
-        has_policy = experiment.policy.is_active
-        links = ServerLinks(LinkLayer(sync_peers, Phy(sync_peers, radio)), server, has_policy=has_policy)
-        learner = Learner(
-            experiment, welcome.device, x, num_parameters, num_statistics, scaffold, start.num_samples, weight
-        )
-        if has_policy:
-            scheduled_type = SchedulingServer if server is None else ScheduledClient
-            return Connected(scheduled_type(learner, links, loop), sync_peers, membership)
-        role_type = StragglerRole if aggregation.server_skips_stragglers else Role
-        role = role_type(experiment, links, loop, x, scaffold, create_phases(learner, links))
-        return Connected(role, sync_peers, membership)
-    peers: Peers[Inbox]
-    exchange: GossipExchange
-    link_layer = None
-    if aggregation.staleness_rounds:
-        peers, create_exchange = meet_asynchronously(welcome, start, transport, radio, layout)
-        membership, loop, method, arrived = begin(peers)
-        exchange = create_exchange(arrived)
-    elif experiment.radio.kind == "analog":
-        peers = sync_peers = _meet(welcome, start, transport, layout, AnalogExchange.frames(radio, layout))
-        membership, loop, method, arrived = begin(peers)
-        exchange = AnalogExchange(sync_peers, radio, layout, arrived, x, aggregation)
-    else:
-        sizes = DigitalExchange.payload_bytes(layout, adaptive=adaptive)
-        buckets = gossip_buckets(experiment, layout, start.max_degree)
-        bucket_bytes = tuple(bucket.layout.payload_bytes for bucket in buckets)
-        frames = PartFormat(sizes, layout, radio.grid.access.modulations, bucket_bytes)
-        peers = sync_peers = _meet(welcome, start, transport, layout, frames)
-        membership, loop, method, arrived = begin(peers)
-        link_layer = LinkLayer(sync_peers, Phy(peers, radio))
-        if isinstance(method, SparseLoCo) and buckets:
-            exchange = SparseBuckets(link_layer, loop, buckets, x, method, experiment)
-        elif isinstance(method, SparseLoCo):
-            exchange = SparseExchange(link_layer, layout, arrived, method, experiment)
-        elif isinstance(layout.coded, DifferenceLayout):
-            parameters = x[: len(x) - layout.num_exact]
-            initial = pad(parameters, (0, layout.coded.num_values - len(parameters)))
-            with_memory = LinkMemoryExchange if has_link_memories(experiment) else CompressedExchange
-            exchange = with_memory(link_layer, layout, arrived, initial, experiment)
-        elif buckets:
-            whole = None if type(method) is WeightedMean else arrived
-            exchange = BucketExchange(link_layer, loop, buckets, whole, x, aggregation)
-        else:
-            needs_acks = aggregation.method_spec.sends_shares
-            exchange_type = DigitalExchange if needs_link_layer(experiment) else IdealExchange
-            exchange = exchange_type(
-                link_layer, radio.grid, layout, arrived, aggregation, adaptive=adaptive, needs_acks=needs_acks
-            )
-    gossip_type = AnnouncingGossip if experiment.policy.is_active else Gossip
-    gossip = gossip_type(peers, radio, loop, exchange, arrived, method, x, aggregation)
-    if not aggregation.is_scheduled:
-        return Connected(gossip, peers, membership)
-    assert link_layer is not None  # experiments have schedules only with packets and synchronous rounds
-    scheduled = Scheduled(gossip, link_layer, loop, layout, x, experiment, can_gossip=can_gossip)
-    scheduled.follow(start.schedule)
-    return Connected(scheduled, peers, membership)
-
-
-def _meet(
-    welcome: Welcome, start: Start, transport: Transport, layout: Layout, frames: PartFormat
-) -> Peers[SyncInbox]:
-    """Connect to the neighbours for synchronous rounds."""
-    expected, incarnations = (
-        FrameSpec.of(welcome, frames),
-        {n.device: n.incarnation for n in start.neighbours},
-    )
-    if welcome.experiment.aggregation.kind == "server":  # its phases declare all parts
-        expected = replace(expected, num_gossip_steps=0)
-    peers: Peers[SyncInbox] = (
-        ChangingPeers(welcome, start.neighbours, transport, layout, ChangingInbox(expected, incarnations))
-        if start.links_change
-        else Peers(welcome, start.neighbours, transport, layout, SyncInbox(expected, incarnations))
-    )
-    transport.meet(start, peers.inbox.waiting_for)
-    return peers
+        return membership, loop

@@ -8,9 +8,10 @@ import torch
 
 from node.aggregation.mixing import WeightedSum
 from node.host.processor import bring
+from node.radio.buckets import Bucket
 from node.radio.packets import spread
 from protocol.link.bit_errors import Mask
-from protocol.wire.codecs.codec import Chunk, Layout, Selection
+from protocol.wire.codecs.codec import Layout, Selection
 
 
 @dataclass(frozen=True)
@@ -56,10 +57,8 @@ class _Message(WeightedSum):
     def add_(self, xj: torch.Tensor, weight: float, intact: Mask) -> None:
         super().add_(xj, 1.0, intact)
 
-    def add_bucket_(
-        self, xj: torch.Tensor, weight: float, bucket: Chunk, first_packet: int, intact: Mask | None
-    ) -> None:
-        super().add_bucket_(xj, 1.0, bucket, first_packet, intact)
+    def add_bucket_(self, xj: torch.Tensor, weight: float, bucket: Bucket, intact: Mask) -> None:
+        super().add_bucket_(xj, 1.0, bucket, intact)
 
     def add_selection_(self, xj: torch.Tensor, weight: float, selection: Selection, counted: Mask) -> None:
         super().add_selection_(xj, 1.0, selection, counted)

@@ -13,11 +13,12 @@ import numpy as np
 import torch
 
 from node.host.processor import bring
+from node.radio.buckets import Bucket, Inbound
 from node.radio.packets import packet_rows, spread, take_packets, value_indices
 from protocol.arrays import Float32s
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.link.bit_errors import Counts, Mask
-from protocol.wire.codecs.codec import Chunk, Layout, Selection
+from protocol.wire.codecs.codec import Layout, Selection
 
 
 def mixing_step(aggregation: Aggregation, round_: int) -> float:
@@ -130,17 +131,25 @@ class WeightedSum:
         self.m[packets] += weight
         self._empty = False
 
-    def add_bucket_(
-        self, xj: torch.Tensor, weight: float, bucket: Chunk, first_packet: int, intact: Mask | None
-    ) -> None:
-        """Add a neighbour's bucket; intact: those of its packets that count, None for all."""
+    def add_received_(self, inbound: Inbound, weight: float, wanted: Mask) -> None:
+        """Add the wanted packets of a bucket, each from the attempt in which it has arrived."""
+        for xj, selection, fresh in inbound.pieces:
+            if inbound.bucket.num_buckets > 1:
+                self.add_bucket_(xj, weight, inbound.bucket, wanted)
+            elif selection is None:
+                self.add_(xj, weight, fresh & wanted)
+            elif (counted := fresh & wanted[selection.packets]).any():
+                self.add_selection_(xj, weight, selection, counted)
+
+    def add_bucket_(self, xj: torch.Tensor, weight: float, bucket: Bucket, intact: Mask) -> None:
+        """Add the intact packets of one of a neighbour's buckets."""
         if self._empty:
             self.s.fill_(-0.0)  # unlike 0, it keeps the sign of a zero that is added
-        if intact is not None:
+        if intact is not bucket.all_packets:
             xj = xj.masked_fill(spread(bring(~intact, xj.device), bucket.layout), 0)
         self.s[bucket.values].add_(xj, alpha=weight)
-        m = self.m[first_packet : first_packet + bucket.layout.num_packets]
-        np.add(m, weight, out=m, where=True if intact is None else intact)
+        m = self.m[bucket.packets]
+        np.add(m, weight, out=m, where=intact)
         self._empty = False
 
     def deliver(self) -> tuple[torch.Tensor, Float32s]:

@@ -23,13 +23,15 @@ from coordinator.results.summary.summary import Summary
 from coordinator.sweep.points.axes import parse_axes
 from coordinator.sweep.points.grid import lay_out_grid
 from node.aggregation.allreduce.partial_mean import PartialMean
+from node.radio.buckets import cut_frame
+from node.radio.phy import FrameFormat
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.former import RENAMED_KEYS
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.stages import stages_of, with_stage
 from protocol.experiment.files.toml_file import load_stages
 from protocol.experiment.site_policy.policy import SitePolicy
-from protocol.wire.codecs.codec import Chunk, Layout
+from protocol.wire.codecs.codec import Layout
 from protocol.wire.device_stats import STATS_BYTES, DeviceStats
 from protocol.wire.frame import (
     FLAG_BEHIND,
@@ -228,11 +230,12 @@ def test_side_information_layout():
     scalars = DeviceStats(*np.arange(1.0, 5.0).tolist())
     layout = Layout("float32", 1000, 512, checked=True)
     for adaptive, start in ((True, 16), (False, 0)):
-        partial = PartialMean(Chunk(slice(0, 1000), layout), torch.empty(0), members=9, adaptive=adaptive)
-        partial.scalars, partial.counts = scalars, np.arange(1, 9)
-        frame_format = partial.frame_format(0)
+        [bucket] = cut_frame(FrameFormat(0, layout))
+        partial = PartialMean(None, None, bucket, 9, torch.empty(0), adaptive=adaptive)
+        partial.stats, partial.counts = scalars, np.arange(1, 9)
+        frame_format = partial.bucket
         side = np.zeros(frame_format.side_bytes, dtype=np.uint8)
-        partial.write_side(side)
+        partial._write_side(side)
         written = side.tobytes()
         if adaptive:
             for number, (offset, name) in enumerate(table):

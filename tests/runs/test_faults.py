@@ -69,15 +69,15 @@ def test_planned_faults_happen(hearsay, small):
 
 DIES_BETWEEN_BUCKETS = """
 import os, signal, torch
-from node.aggregation.gossip.bucketed import BucketExchange
+from node.aggregation.gossip.digital import DigitalExchange
 
-def send(exchange, number, send=BucketExchange._send):
-    if (exchange._peers.device, exchange._peers.inbox.round, number) == (0, 2, 6):
+def send(exchange, bucket, send=DigitalExchange._pack):
+    if (exchange._peers.device, exchange._peers.inbox.round, bucket.number) == (0, 2, 6):
         os.kill(os.getpid(), signal.SIGKILL)
-    return send(exchange, number)
+    return send(exchange, bucket)
 
 def model():
-    BucketExchange._send = send
+    DigitalExchange._pack = send
     return torch.nn.Sequential(torch.nn.Linear(16, 10_000), torch.nn.Tanh(), torch.nn.Linear(10_000, 10))
 """
 

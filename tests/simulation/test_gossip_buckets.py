@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.aggregation.gossip.bucketed import BucketExchange
+from node.aggregation.gossip.digital import DigitalExchange
 from node.transport.payloads import MAX_BUCKETS_IN_FLIGHT
 from tests.simulation.drawing import with_buckets
 from tests.simulation.invariants import finishers
@@ -15,12 +15,12 @@ from tests.simulation.runner import simulate
     ("mode", "kind"), [("local", "kill"), ("sites", "power_off"), ("standalone", "kill")]
 )
 def test_a_device_that_dies_between_two_buckets_stops_no_other(mode, kind, monkeypatch):
-    send, end, links = BucketExchange._send, BucketExchange.end, {}
+    send, end, links = DigitalExchange._pack, DigitalExchange.end, {}
 
-    def send_until_the_fault(exchange, number):
-        if (exchange._peers.device, exchange._peers.inbox.round, number) == (0, 1, 3):
+    def send_until_the_fault(exchange, bucket):
+        if (exchange._peers.device, exchange._peers.inbox.round, bucket.number) == (0, 1, 3):
             running.thread.compute(10)
-        return send(exchange, number)
+        return send(exchange, bucket)
 
     def end_and_observe(exchange):
         air_s = end(exchange)
@@ -29,8 +29,8 @@ def test_a_device_that_dies_between_two_buckets_stops_no_other(mode, kind, monke
                 links[exchange._peers.device, device] = link.packets_lost, bool(link.missing)
         return air_s
 
-    monkeypatch.setattr(BucketExchange, "_send", send_until_the_fault)
-    monkeypatch.setattr(BucketExchange, "end", end_and_observe)
+    monkeypatch.setattr(DigitalExchange, "_pack", send_until_the_fault)
+    monkeypatch.setattr(DigitalExchange, "end", end_and_observe)
     settings = {"devices": 4, "rounds": 4, "runtime": {"restarts": 0}}
     with simulate(with_buckets(Plan(mode, (Fault(kind, 0, 1, delay_s=0.9),), settings))) as fleet:
         assert finishers(fleet).keys() == {1, 2, 3}
@@ -39,5 +39,5 @@ def test_a_device_that_dies_between_two_buckets_stops_no_other(mode, kind, monke
 
 def test_links_between_hosts_keep_only_the_buckets_in_flight():
     with simulate(with_buckets(Plan("sites", (), {"devices": 2, "rounds": 2}))) as fleet:
-        pool = fleet.truth.lives[0].averager.aggregator._exchange._frames._pools[64]
+        pool = fleet.truth.lives[0].averager.aggregator._exchange._link._pools[0, 64]
         assert len(pool._buffers) == MAX_BUCKETS_IN_FLIGHT + 1

@@ -41,6 +41,12 @@ NUM_VALUES = 300
 RUN_ID, EPOCH = "a-run", 2
 
 
+def use_link_layer(monkeypatch):
+    """Send whole frames through the simulated radio, even if it is ideal."""
+    for module in ("node.radio.create", "protocol.link.buckets"):
+        monkeypatch.setattr(f"{module}.needs_link_layer", lambda _: True)
+
+
 def incarnation_of(device):
     return device + 3
 

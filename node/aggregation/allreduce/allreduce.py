@@ -1,192 +1,221 @@
-"""Exact averaging over all devices: the code that trees and rings have in common.
+"""Exact averaging over all devices, along the hops that a tree or a ring prescribes.
 
-Each device runs programs side by side (`_programs`); a program lists in order what the device waits for and
-sends. The mean is exact only if every packet arrives. A packet lost on the way in removes devices from the
-mean. A packet lost on the way back leaves the devices behind it with their own values. If a device that is
-waited for is gone, the exchange is broken, and nothing received in it is used.
+The mean is exact only if every packet arrives. A packet lost on the way in removes devices from the mean. A
+packet lost on the way back leaves the devices behind it with their own values. If a device that is waited for
+is gone, the exchange is broken.
 """
 
-from abc import ABC, abstractmethod
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain
 from math import inf
 from typing import Literal
 
-import numpy as np
 import torch
 
 from node.aggregation.aggregator import Outcome
-from node.aggregation.allreduce.partial_mean import PartialFrames, PartialMean
+from node.aggregation.allreduce.mean import Contribution, Mean
 from node.aggregation.programs import Program, ProgramRunner
 from node.host.stopwatch import Stopwatch
 from node.peers.frame_filter import SCHEDULED, PartFormat
-from node.radio.link_layer import Inbound, LinkLayer
-from node.radio.packets import rounding_stream
-from node.transport.payloads import SendBuffer
-from protocol.experiment.sections.aggregation import Aggregation
-from protocol.experiment.sections.radio import Modulation
-from protocol.link.access.medium_access import Turns
+from node.radio.buckets import Bucket, Inbound, Outbound
+from node.radio.link import Link
+from node.radio.radio import SlotTiming
+from protocol.wire.codecs.codec import Layout
 from protocol.wire.device_stats import DeviceStats
 from protocol.wire.frame import Kind
 from protocol.wire.messages.from_device import Averaged
 from protocol.wire.sources import EXCHANGE
 
 
-class Allreduce(ProgramRunner, ABC):
-    """One device's part in exact averaging, for as long as its schedule lasts."""
+@dataclass(frozen=True, kw_only=True)
+class Hop:
+    """One step of a device: it receives a mean from some neighbours, and passes it on to others."""
 
-    def __init__(
-        self,
-        link_layer: LinkLayer,
-        partials: Sequence[PartialMean],
-        aggregation: Aggregation,
-        *,
-        links: Iterable[int],
-        turns: Turns,
-        slowest: Modulation,
-    ) -> None:
-        super().__init__(link_layer, has_small_frames=self.kind == "tree")
-        self._radio = link_layer.radio
-        self._peers = link_layer.peers
-        self._inbox = link_layer.peers.inbox
-        self._device = link_layer.peers.device
-        self._broadcast = link_layer.radio.config.cast == "broadcast"
-        self._partials = partials
-        self._frames = PartialFrames(link_layer.peers.buffer_pool)
-        largest = max((partial.chunk.layout for partial in partials), key=lambda one: one.payload_bytes)
-        self._grid = self._radio.scheduled_grid(largest, links, turns, slowest)
-        self._first_part = aggregation.gossip_steps
-        self._deadline_s = aggregation.round_deadline_air_s
-        """Simulated time allowed for each hop of a partial mean [s]. The complete mean has no deadline."""
-        self._x = torch.empty(0)
-        self._round = 0
-        self._stats = DeviceStats()
-        self._contributes = True
+    mean: Mean
+    reduces: bool
+    """Whether the device adds its own values. Otherwise it passes the mean on unchanged."""
+    is_complete: bool
+    """Whether the mean covers all devices after this hop."""
+    incoming: Bucket
+    senders: Mapping[int, int]
+    """Each sender with the turn in its slot of the radio."""
+    outgoing: Bucket
+    receivers: Mapping[int, int]
+    """Each receiver with the turn in this device's slot."""
+    source_steps: Sequence[int]
+    """The steps of the exchange under which the `SourceLog` records the senders."""
+    deadline_s: float = inf
+    """The simulated time from the start of the exchange after which the senders no longer count."""
+    num_earlier: int = 0
+    """The means that were sent before this one. All but a window of them must be complete first."""
+
+
+@dataclass(frozen=True)
+class Route:
+    """The part of one device in a tree or a ring."""
+
+    kind: Literal["tree", "ring"]
+    programs: Sequence[Sequence[Hop]]
+    """Sequences of hops, which run side by side."""
+    grid: SlotTiming
+    num_links: int
+    """How often the device decodes each chunk."""
+    max_radio_j: float
+    """The most energy that its transmissions and receptions can cost in one exchange."""
+
+
+def largest_frame(chunks: Iterable[Sequence[Mean]]) -> Layout:
+    """Return the layout of the largest chunk, which sets the length of a turn."""
+    return max((means[0].bucket.frame for means in chunks), key=lambda frame: frame.payload_bytes)
+
+
+class Allreduce(ProgramRunner):
+    """Follows the route of one device in each round, for as long as its schedule lasts."""
+
+    def __init__(self, link: Link, means: Sequence[Mean], route: Route) -> None:
+        super().__init__(link, has_small_frames=route.kind == "tree")
+        self._radio = link.radio
+        self._inbox = link.peers.inbox
+        self._means = means
+        self._route = route
+        self._codecs = {mean.codec for mean in means}
+        self._cycles = sum(mean.codec.cycles(mean.bucket.layout, route.num_links) for mean in means)
+        self._num_complete = 0
 
     @property
-    @abstractmethod
-    def kind(self) -> Literal["tree", "ring"]:
-        """Topology along which the devices average."""
-
-    @property
-    @abstractmethod
     def max_energy_j(self) -> float:
-        """Maximum energy that one exchange can cost this device, idling excluded [J]."""
+        """The most energy that one exchange can cost this device, without idling."""
+        if not self._cycles:
+            return self._route.max_radio_j
+        return self._route.max_radio_j + self._radio.hardware.compute_j(self._cycles)
 
     @property
-    @abstractmethod
     def part_formats(self) -> dict[int, PartFormat]:
-        """Formats of the frames that this device receives, by part number."""
+        """The formats of the frames that this device receives, and of the ACKs for those that it sends."""
+        received: dict[int, list[Bucket]] = {}
+        sent: dict[int, list[Bucket]] = {}
+        for hop in chain(*self._route.programs):
+            if hop.senders:
+                received.setdefault(hop.incoming.part, []).append(hop.incoming)
+            if hop.receivers:
+                sent.setdefault(hop.outgoing.part, []).append(hop.outgoing)
+        formats = {}
+        modulations = self._route.grid.access.modulations
+        for part, buckets in (sent | received).items():
+            num_acknowledged = sent.get(part, buckets)[0].num_packets
+            sizes = {Kind.PARAMETERS: buckets[0].num_bytes, Kind.ACK: (num_acknowledged + 7) // 8}
+            formats[part] = PartFormat(sizes, buckets[0].frame, modulations, self.link.bucket_bytes(buckets))
+        return formats
 
-    @abstractmethod
-    def _programs(self) -> Iterable[Program]:
-        """Return this device's programs for a round; they run side by side."""
-
-    def begin(self, x: torch.Tensor, round_: int, stats: DeviceStats, *, contributes: bool) -> None:
-        """Start a round with the parameters x, shape (num_values,), and send what can be sent at once."""
-        self._x, self._round, self.broken = x, round_, False
-        self._stats, self._contributes = stats, contributes
-        self.link_layer.begin(round_, SCHEDULED, self._grid, acknowledged=self.acknowledged)
-        for partial in self._partials:
-            partial.clear_()
-        with self._sharing_messages():
-            self._start(self._programs())
+    def begin(self, contribution: Contribution, round_: int) -> None:
+        """Start the exchange of a round, and send what can be sent at once."""
+        self.broken = False
+        self._num_complete = 0
+        for codec in self._codecs:
+            codec.begin(round_)
+        if self._cycles:
+            self._radio.charge_coding(self._cycles)
+        self.link.begin(round_, SCHEDULED, self._route.grid, acknowledged=self.acknowledged)
+        for mean in self._means:
+            mean.begin_(contribution)
+        self._start([self._run(self._listen(hops, contribution.x)) for hops in self._route.programs])
 
     def advance(self, watch: Stopwatch) -> bool:
-        """Run the programs as far as frames allow; True once all have ended or the exchange is broken."""
-        self.link_layer.process_frames(watch)
+        """Take all hops whose frames have arrived, and return whether the exchange has ended or is broken."""
+        self.link.process_frames(watch)
         if self._inbox.is_schedule_abandoned() or self._radio.is_out_of_time:
             self.broken = True
-        with self._sharing_messages():
-            self._resume()
-            watch.lap("decode")
-        watch.lap("send")
+        self._resume()
+        watch.lap("mix" if self.link.streams else "decode")
         return self.broken or not self._waits
 
-    def settle_(self, x: torch.Tensor, step: float) -> Outcome:
-        """Move x, shape (num_values,), to the mean wherever there is one: x += step (mean - x)."""
-        counts, mean_stats = np.concatenate([partial.counts for partial in self._partials]), DeviceStats()
-        if self.broken:
-            counts.fill(0)
-        else:
-            for partial in self._partials:
-                partial.settle_(x, step)
-            heard = [partial.scalars for partial in self._partials if partial.scalars.devices > 0]
-            mean_stats = heard[0] if heard else mean_stats
-        there = counts[counts > 0]
+    def settle_(self) -> Outcome:
+        """Move the model to the mean wherever there is one, and return how many devices are in it."""
+        self._waits = []
+        num_packets = Counter[int]()
+        stats = DeviceStats()
+        for mean in self._means:
+            mean.settle_(num_packets, is_broken=self.broken)
+            if mean.stats.devices and not stats.devices:
+                stats = mean.stats
+        num_blocks = num_packets.total()
+        num_kept = num_packets[0]
+        num_terms = sum(num_devices * number for num_devices, number in num_packets.items())
         averaged = Averaged(
-            kind=self.kind,
+            kind=self._route.kind,
             broken=self.broken,
-            blocks=len(counts),
-            blocks_kept=len(counts) - len(there),
-            contributors_min=int(counts.min()),
-            contributors_mean=float(there.mean()) if len(there) else 0.0,
+            blocks=num_blocks,
+            blocks_kept=num_kept,
+            contributors_min=min(num_packets),
+            contributors_mean=num_terms / max(num_blocks - num_kept, 1),
         )
-        return Outcome(mean_stats, averaged)
+        return Outcome(stats, averaged)
+
+    def _listen(self, hops: Sequence[Hop], x: torch.Tensor) -> list[tuple[Hop, list[Inbound]]]:
+        """Listen for the senders of all hops, since the radio answers frames in the order of arrival."""
+        awaited = []
+        for hop in hops:
+            inbounds = []
+            for device, turn in hop.senders.items():
+                inbound = self.link.listen(
+                    hop.incoming,
+                    device,
+                    hop.mean.codec,
+                    x[hop.incoming.values],
+                    turn=turn,
+                    deadline_air_s=self._radio.air_s + hop.deadline_s,
+                )
+                inbounds.append(inbound)
+            awaited.append((hop, inbounds))
+        return awaited
+
+    def _run(self, hops: Iterable[tuple[Hop, list[Inbound]]]) -> Program:
+        """Take the hops in their order: wait for the senders, pass the mean on, and wait for any ACKs."""
+        for hop, inbounds in hops:
+            if hop.num_earlier and self._is_window_full(hop):
+                yield partial(self._is_window_full, hop)
+            for inbound in inbounds:
+                yield inbound
+                if hop.mean.has_devices(inbound):
+                    for step in hop.source_steps:
+                        self._radio.sources.add(inbound.device, EXCHANGE + step)
+            outbound = self._pass_on(hop, inbounds)
+            if hop.is_complete:
+                hop.mean.complete_()
+                self._num_complete += 1
+            for inbound in inbounds:
+                inbound.release()
+            if outbound and self.acknowledged:
+                yield outbound
+
+    def _pass_on(self, hop: Hop, inbounds: list[Inbound]) -> Outbound | None:
+        """Update the mean of a hop from what has arrived, and send it to the receivers, if there are any."""
+        mean = hop.mean
+        buffer = None
+        if hop.reduces:
+            buffer = mean.reduce_(inbounds, hop.outgoing, is_complete=hop.is_complete)
+            ready_air_s = max([self._radio.air_s] + [inbound.end_air_s for inbound in inbounds])
+        else:
+            mean.take_(inbounds[0])
+            ready_air_s = inbounds[0].end_air_s
+        if not hop.receivers:
+            return None
+        if buffer is None:
+            buffer = mean.forward(inbounds[0], hop.outgoing)
+        outbound = self.link.send(
+            hop.outgoing, buffer, hop.receivers, ready_air_s=ready_air_s, num_devices=mean.num_devices
+        )
+        self._note_missed(hop.receivers.keys() - outbound.reached)
+        return outbound
+
+    def _is_window_full(self, hop: Hop) -> bool:
+        return hop.num_earlier >= self._num_complete + 2 * self.link.window  # one for each direction
 
     def _note_missed(self, receivers: Iterable[int]) -> None:
-        """Break off if the queue of a living receiver was full: it would wait in vain."""
+        """Break off if the queue of a living receiver was full, since it would wait in vain."""
         for device in receivers:
-            self.broken = self.broken or not self._inbox.is_dead(device)
-
-    def _listen(
-        self, partial: PartialMean, device: int, *, part: int, turn: int, deadline_s: float = inf
-    ) -> Inbound:
-        """Await the frame of a mean that a device sends in a turn of its slot."""
-        return self.link_layer.expect_frame(
-            partial.frame_format(part),
-            device,
-            self._x[partial.chunk.values],
-            turn=turn,
-            deadline_air_s=self._radio.air_s + deadline_s,
-        )
-
-    def _note_source(self, partial: PartialMean, inbound: Inbound, *steps: int) -> None:
-        """Record the sender of a frame, unless it has no usable mean; steps: counted within the exchange."""
-        for step in steps if partial.has_devices(inbound) else ():
-            self._radio.sources.add(inbound.device, EXCHANGE + step)
-
-    def _add_own_(self, partial: PartialMean) -> None:
-        """Add this device's statistics, and its parameters if it contributes."""
-        if self._contributes:
-            partial.add_own_(self._x)
-        partial.scalars = partial.scalars.joined(self._stats)
-
-    def _pack(self, partial: PartialMean, *, part: int) -> SendBuffer:
-        """Encode a partial mean as a frame."""
-        layout, seed = partial.chunk.layout, self._radio.seed
-        rounding = rounding_stream(layout, seed, self._round, part=part, device=self._device)
-        outgoing, out_of_range = self._frames.pack(partial, part, rounding)
-        self._radio.values_out_of_range += out_of_range
-        return outgoing
-
-    def _forward(self, partial: PartialMean, inbound: Inbound, *, part: int) -> SendBuffer:
-        """Return the received frame of a mean unchanged, so that values are not rounded twice.
-
-        Missing packets are marked with 0 devices. If packets with bit errors were accepted, the frame is
-        encoded anew.
-        """
-        if inbound.accepted:
-            return self._pack(partial, part=part)
-        return self._frames.copy(inbound.whole, partial, part)
-
-    def _send(
-        self,
-        outgoing: SendBuffer,
-        partial: PartialMean,
-        turns: Mapping[int, int],
-        *,
-        part: int,
-        ready_air_s: float,
-    ) -> Program:
-        """Send a frame, each receiver in its turn; then wait for the ACKs, if there are any."""
-        outbound = self.link_layer.send(partial.frame_format(part), outgoing, turns, ready_air_s=ready_air_s)
-        self._note_missed(turns.keys() - outbound.reached)
-        if self.acknowledged:
-            yield outbound
-
-    def _part_format(self, comes: PartialMean, goes: PartialMean) -> PartFormat:
-        """Return the format of received frames, which carry `comes`, and of ACKs, which cover `goes`."""
-        frame_format = comes.frame_format(0)
-        frame = frame_format.side_bytes + frame_format.layout.payload_bytes
-        sizes = {Kind.PARAMETERS: frame, Kind.ACK: -(-goes.chunk.layout.num_packets // 8)}
-        return PartFormat(sizes, frame_format.layout, self._grid.access.modulations)
+            if not self._inbox.is_dead(device):
+                self.broken = True

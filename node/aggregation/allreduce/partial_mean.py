@@ -1,188 +1,148 @@
-"""Partial means: what frames carry along trees and rings, and how they are combined.
+"""The mean of a chunk over a radio that can lose packets.
 
-A frame carries the mean of one chunk of the parameters over some devices, and for every packet the number of
-devices in it. A packet that stays lost removes the devices behind it from the mean, and the counts show that.
-With adaptive local steps the mean statistics of the devices come first.
+A frame carries the mean over some devices, and for every packet the number of devices in it. A packet that
+stays lost removes the devices behind it from the mean, and the counts show that. With adaptive local steps,
+the mean statistics of the devices come first.
 """
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
 
 import numpy as np
 import numpy.typing as npt
 import torch
 
+from node.aggregation.allreduce.mean import Contribution, Mean
 from node.aggregation.mixing import WeightedSum
 from node.host.processor import bring
-from node.radio.link_layer import Inbound, accumulate_
-from node.radio.packets import decode_packets, encode_packets, spans, spread
-from node.radio.phy import FrameFormat
-from node.transport.payloads import BufferPool, SendBuffer
+from node.radio.buckets import Bucket, Inbound
+from node.radio.codecs.codec import Codec
+from node.radio.link import Link
+from node.radio.packets import spans, spread
+from node.transport.payloads import SendBuffer
 from protocol.arrays import Bytes
 from protocol.link.access.medium_access import COUNT_BITS, partial_mean_bits
 from protocol.link.bit_errors import Counts
-from protocol.wire.codecs.codec import Chunk
 from protocol.wire.device_stats import STATS_BYTES, DeviceStats
 
 
-class PartialMean:
-    """The mean of one chunk over some devices, built up frame by frame; it is kept as long as its schedule.
+class PartialMean(Mean):
+    """A mean with a count for each packet. It changes the model only at the end of an unbroken exchange."""
 
-    Its values are where the parameters x are (host or GPU).
-    """
+    has_stamps = False
+    """Whether its frames have room for the stamps of a compressed tree."""
 
     def __init__(
-        self, chunk: Chunk, x: torch.Tensor, *, members: int, adaptive: bool, has_stamps: bool = False
+        self, link: Link, codec: Codec, bucket: Bucket, num_members: int, x: torch.Tensor, *, adaptive: bool
     ) -> None:
-        """has_stamps: whether its frames have room for the stamps of a compressed tree."""
-        self.chunk = chunk
-        self.scalars = DeviceStats()
-        self._scalar_bytes = STATS_BYTES if adaptive else 0
-        self.counts: Counts = np.zeros(chunk.layout.num_packets, dtype=np.int64)
-        """Number of devices in each packet, shape (num_packets,)."""
-        self._members = members
-        self._bits_per_packet = partial_mean_bits(has_stamps=has_stamps)
-        self._sum = WeightedSum(chunk.layout, x)
-        self._everything = np.ones(chunk.layout.num_packets, dtype=np.bool_)
-        self._formats: dict[int, FrameFormat] = {}
+        """Create a mean on the processor of x, whose frames carry statistics if `adaptive` is set."""
+        self._stats_bytes = STATS_BYTES if adaptive else 0
+        side_bits = 8 * self._stats_bytes + partial_mean_bits(has_stamps=self.has_stamps) * bucket.num_packets
+        super().__init__(link, codec, replace(bucket, side_bits=side_bits), num_members)
+        self.counts: Counts = np.zeros(bucket.num_packets, dtype=np.int64)
+        """The number of devices in each packet."""
+        self._sum = WeightedSum(bucket.layout, x)
 
-    @property
-    def numbers(self) -> torch.Tensor:
-        """The sum; after `mean_` or `take_` the mean. Shape (num_values,)."""
-        return self._sum.s
-
-    def clear_(self) -> None:
-        """Reset to a mean over no devices."""
-        self._sum.clear_()
-        self.counts.fill(0)
-        self.scalars = DeviceStats()
-
-    def frame_format(self, part: int) -> FrameFormat:
-        """Return the format of its frame."""
-        if part not in self._formats:
-            layout = self.chunk.layout
-            side_bits = 8 * self._scalar_bytes + self._bits_per_packet * layout.num_packets
-            self._formats[part] = FrameFormat(part, layout, side_bits)
-        return self._formats[part]
-
-    def add_own_(self, x: torch.Tensor) -> None:
-        """Add one device: this chunk of its parameters x, shape (num_values,)."""
-        self._sum.add_(x[self.chunk.values], 1.0, self._everything)
-        self.counts += 1
-
-    def add_(self, inbound: Inbound) -> None:
-        """Add the received packets of a partial mean, each weighted by its number of devices."""
-        counts = self._counts_in(inbound)
-        for count in sorted(set(counts.tolist()) - {0}):
-            accumulate_(self._sum, inbound, float(count), counts == count)
-        self.counts += counts
-        self._join_scalars(inbound)
-
-    def take_(self, inbound: Inbound) -> None:
-        """Replace this mean by the received packets of another one."""
-        self.clear_()
-        self.counts = self._counts_in(inbound)
-        self._join_scalars(inbound)
-        accumulate_(self._sum, inbound, 1.0, self.counts > 0)
-
-    def mean_(self) -> None:
-        """Divide the sum by the number of devices; without any device the mean is 0."""
-        s, first = self._sum.s, int(self.counts[0])
-        if np.count_nonzero(self.counts != first):
-            counts = np.maximum(self.counts, 1).astype(np.float32)
-            s.div_(spread(bring(counts, s.device), self.chunk.layout))
-        elif not first:
-            s.zero_()
-        elif first > 1:
-            s.div_(float(first))
-
-    def encode(self, payload: Bytes, rng: np.random.Generator | None) -> int:
-        """Write the mean into a payload; return how many values are out of range of the codec."""
-        return encode_packets(self.numbers, self.chunk.layout, payload, rng)
-
-    def round_(self, frame: Bytes) -> None:
-        """Replace the values by those that other devices decode from a frame."""
-        layout = self.chunk.layout
-        if layout.kind != "float32":
-            payload = frame[self.frame_format(0).side_bytes :]
-            self._sum.s.copy_(decode_packets(payload, layout, like=self._sum.s))
-
-    def settle_(self, x: torch.Tensor, step: float) -> None:
-        """Move x, shape (num_values,), to the mean wherever there is one: x += step (mean - x).
-
-        With a step of 1 all devices end with the same bits, whatever their parameters were.
-        """
-        own, mean = x[self.chunk.values], self._sum.s
-        if step == 1 and np.count_nonzero(self.counts) == len(self.counts):
-            own.copy_(mean)
-            return
-        for span in spans(self.counts > 0, self.chunk.layout):
-            if step == 1:
-                own[span].copy_(mean[span])
-            else:
-                own[span].lerp_(mean[span], step)
+    def begin_(self, contribution: Contribution) -> None:
+        """Start a round with the mean over no devices."""
+        self._contribution = contribution
+        self._own = contribution.x[self.bucket.values]
+        self._clear_()
 
     def has_devices(self, inbound: Inbound) -> bool:
-        """Say whether a usable packet of a frame has the values of any device."""
-        return bool(np.count_nonzero(self._counts_of(inbound.side)[inbound.usable]))
+        """Return whether a usable packet of a frame has the values of any device."""
+        return bool(np.count_nonzero(self._counts_of(inbound.payload)[inbound.usable]))
 
-    def _counts_in(self, inbound: Inbound) -> Counts:
-        """Return the number of devices in each received packet; an impossible number counts as 0."""
-        counts = self._counts_of(inbound.side).astype(np.int64)
-        counts[~inbound.usable | (counts + self.counts > self._members)] = 0
+    def reduce_(self, inbounds: Sequence[Inbound], outgoing: Bucket, *, is_complete: bool) -> SendBuffer:
+        """Average this device's values with the packets of received means, and return the encoded result."""
+        if self._contribution.is_included:
+            self._sum.add_(self._own_term(), 1.0, self.bucket.all_packets)
+            self.counts += 1
+        self.stats = self.stats.joined(self._contribution.stats)
+        for inbound in inbounds:
+            counts = self._usable_counts(inbound)
+            for count in sorted(set(counts.tolist()) - {0}):
+                self._sum.add_received_(inbound, float(count), counts == count)
+            self.counts += counts
+            self._join_stats(inbound)
+        self._divide_()
+        return self._pack(outgoing, rounds=is_complete)
+
+    def take_(self, inbound: Inbound) -> None:
+        """Replace this mean by the received packets of the complete one."""
+        self._clear_()
+        self.counts = self._usable_counts(inbound)
+        self._join_stats(inbound)
+        self._sum.add_received_(inbound, 1.0, self.counts > 0)
+
+    def forward(self, inbound: Inbound, outgoing: Bucket) -> SendBuffer:
+        """Return the received frame with a count of 0 for each lost packet, and with accepted bit errors."""
+        if inbound.has_bit_errors:
+            return self._pack(outgoing, rounds=False)
+        buffer = super().forward(inbound, outgoing)
+        if np.count_nonzero(self.counts) < len(self.counts):
+            self._write_side(buffer.payload)
+        return buffer
+
+    def settle_(self, num_packets: Counter[int], *, is_broken: bool) -> None:
+        """Move the model to the mean in all packets that have one, unless the exchange is broken."""
+        if is_broken:
+            self._clear_()
+        step_size = self._contribution.step_size
+        for span in spans(self.counts > 0, self.bucket.layout):
+            if step_size == 1:  # all devices must end with the same bits, whatever they had
+                self._own[span].copy_(self._sum.s[span])
+            else:
+                self._own[span].lerp_(self._sum.s[span], step_size)
+        num_packets.update(self.counts.tolist())
+
+    def _clear_(self) -> None:
+        self._sum.clear_()
+        self.counts.fill(0)
+        self.stats = DeviceStats()
+
+    def _own_term(self) -> torch.Tensor:
+        """Return what this device adds to the sum."""
+        return self._own
+
+    def _divide_(self) -> None:
+        """Divide each packet of the sum by its number of devices. Without any device, the mean is 0."""
+        total = self._sum.s
+        first = int(self.counts[0])
+        if np.count_nonzero(self.counts != first):
+            counts = np.maximum(self.counts, 1).astype(np.float32)
+            total.div_(spread(bring(counts, total.device), self.bucket.layout))
+        elif first == 0:
+            total.zero_()
+        elif first > 1:
+            total.div_(float(first))
+
+    def _pack(self, outgoing: Bucket, *, rounds: bool) -> SendBuffer:
+        """Encode the mean as a frame. If `rounds` is set, replace it by the values that receivers decode."""
+        buffer, decoded = self._encode(self._sum.s, outgoing, decodes=rounds)
+        self._write_side(buffer.payload)
+        if decoded is not None:
+            self._sum.s.copy_(decoded)
+        return buffer
+
+    def _usable_counts(self, inbound: Inbound) -> Counts:
+        """Return the number of devices in each packet of a frame; 0 if it is lost or impossible."""
+        counts = self._counts_of(inbound.payload).astype(np.int64)
+        counts[~inbound.usable | (counts + self.counts > self._num_members)] = 0
         return counts
 
-    def _counts_of(self, side: Bytes) -> npt.NDArray[np.uint16]:
-        """View the device counts in the side information of a frame."""
-        start = self._scalar_bytes
-        return side[start : start + COUNT_BITS // 8 * self.chunk.layout.num_packets].view("<u2")
+    def _counts_of(self, frame: Bytes) -> npt.NDArray[np.uint16]:
+        """Return a view of the device counts in the side information of a frame."""
+        start = self._stats_bytes
+        return frame[start : start + COUNT_BITS // 8 * self.bucket.num_packets].view("<u2")
 
-    @staticmethod
-    def _has_side(inbound: Inbound) -> bool:
-        """Say whether the side information of a frame has arrived in time."""
-        return not (inbound.receiving.late and inbound.receiving.attempt == 0)
+    def _join_stats(self, inbound: Inbound) -> None:
+        if self._stats_bytes and not inbound.missed_deadline:
+            self.stats = self.stats.joined(DeviceStats.read(inbound.payload))
 
-    def _join_scalars(self, inbound: Inbound) -> None:
-        if self._scalar_bytes and self._has_side(inbound):
-            self.scalars = self.scalars.joined(DeviceStats.read(inbound.side))
-
-    def write_side(self, frame: Bytes) -> None:
-        """Write statistics and device counts to the front of a frame."""
-        if self._scalar_bytes:
-            self.scalars.write(frame)
+    def _write_side(self, frame: Bytes) -> None:
+        """Write the statistics and the device counts to the front of a frame."""
+        if self._stats_bytes:
+            self.stats.write(frame)
         self._counts_of(frame)[:] = self.counts
-
-
-class PartialFrames:
-    """Buffers for the frames of partial means; each part has its own, for retransmissions."""
-
-    def __init__(self, buffer_pool: Callable[[int], BufferPool]) -> None:
-        """buffer_pool: returns a pool of buffers of a size [bytes]."""
-        self._buffer_pool = buffer_pool
-        self._buffers: dict[int, BufferPool] = {}
-
-    def pack(
-        self, partial: PartialMean, part: int, rng: np.random.Generator | None
-    ) -> tuple[SendBuffer, int]:
-        """Encode a partial mean as a frame; also return how many values are out of range of the codec."""
-        frame_format = partial.frame_format(part)
-        num_bytes = frame_format.side_bytes + frame_format.layout.payload_bytes
-        outgoing = self._take(part, num_bytes)
-        partial.write_side(outgoing.payload)
-        payload = outgoing.payload[frame_format.side_bytes :]
-        return outgoing, partial.encode(payload, rng)
-
-    def copy(self, frame: Bytes, partial: PartialMean, part: int) -> SendBuffer:
-        """Copy a received frame for forwarding; if packets are missing, with new device counts.
-
-        Only this device's own buffers can be read in shared memory, which is faster than sending.
-        """
-        outgoing = self._take(part, len(frame))
-        outgoing.payload[:] = frame
-        if np.count_nonzero(partial.counts) < len(partial.counts):
-            partial.write_side(outgoing.payload)
-        return outgoing
-
-    def _take(self, part: int, num_bytes: int) -> SendBuffer:
-        if part not in self._buffers:
-            self._buffers[part] = self._buffer_pool(num_bytes)
-        return self._buffers[part].take(1)[0]

@@ -6,23 +6,21 @@ import torch
 
 from node.aggregation.aggregator import Aggregator, Outcome
 from node.aggregation.allreduce.allreduce import Allreduce
-from node.aggregation.allreduce.compressed_tree import CompressedTree, TreeMemories
-from node.aggregation.allreduce.in_buckets import BucketAllreduce
-from node.aggregation.allreduce.partial_mean import PartialMean
-from node.aggregation.allreduce.ring import Ring
-from node.aggregation.allreduce.tree import Tree
+from node.aggregation.allreduce.create import create_allreduce
+from node.aggregation.allreduce.mean import Contribution
 from node.aggregation.exchange_loop import ExchangeLoop
 from node.aggregation.gossip.gossip import Gossip
 from node.aggregation.mixing import mixing_step
 from node.host.checkpoint import State
-from node.radio.link_layer import LinkLayer
+from node.peers.inbox import SyncInbox
+from node.peers.neighbours import Peers
+from node.radio.codecs.codec import Codec
+from node.radio.radio import RadioState
 from protocol.experiment.experiment import Experiment
-from protocol.link.buckets import needs_buckets, reduces_in_buckets
 from protocol.link.budgets.step_rule import starts_epoch
-from protocol.link.channel import tree_chunks
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.device_stats import DeviceStats
-from protocol.wire.messages.from_coordinator import RingPosition, Schedule, TreePosition
+from protocol.wire.messages.from_coordinator import Schedule
 from protocol.wire.messages.from_device import Gains
 
 
@@ -32,7 +30,9 @@ class Scheduled(Aggregator):
     def __init__(
         self,
         gossip: Gossip,
-        link_layer: LinkLayer,
+        peers: Peers[SyncInbox],
+        radio: RadioState,
+        codec: Codec,
         loop: ExchangeLoop,
         layout: Layout,
         x: torch.Tensor,
@@ -40,33 +40,40 @@ class Scheduled(Aggregator):
         *,
         can_gossip: Callable[[float], bool],
     ) -> None:
-        """gossip: for rounds without a tree or a ring.
+        """Start without a schedule.
 
-        can_gossip: whether the budget allows gossip of the given energy [J].
+        Args:
+            gossip: Averages in the rounds without a tree or a ring.
+            peers: The neighbours.
+            radio: The radio of this device.
+            codec: The codec of trees and rings.
+            loop: Waits for frames.
+            layout: The layout of x.
+            x: The parameters.
+            experiment: The experiment.
+            can_gossip: Returns whether the budget allows gossip that costs so many joules.
         """
         self.gossip = gossip
-        self._peers = link_layer.peers
-        self._link_layer = link_layer
-        self._radio = link_layer.radio
+        self._peers = peers
+        self._radio = radio
+        self._codec = codec
         self._loop = loop
         self._layout = layout
         self._x = x
         self._can_gossip = can_gossip
-        self._experiment, self._aggregation = experiment, experiment.aggregation
-        self._adaptive = experiment.training.is_adaptive
-        self._chunks = tree_chunks(experiment, layout)
-        self._memories = TreeMemories(experiment, self._chunks, x) if experiment.codec.has_memory else None
+        self._experiment = experiment
+        self._aggregation = experiment.aggregation
         self._schedule: Schedule | None = None
-        self._allreduce: Allreduce | BucketAllreduce | None = None
+        self._allreduce: Allreduce | None = None
         """Tree or ring of this epoch, even if broken: neighbours may still wait for this device's gossip."""
 
     def state_dict(self) -> State:
-        """Return the schedule of this epoch, whether it is broken, and the memories of a compressed tree."""
+        """Return the schedule of this epoch, whether it is broken, and the state of the codec."""
         allreduce = self._allreduce
         return {
             "schedule": self._schedule.model_dump_json() if self._schedule else None,
             "broken": allreduce is not None and allreduce.broken,
-            **(self._memories.state_dict() if self._memories else {}),
+            **self._codec.state_dict(),
         }
 
     def load_state_dict(self, state: State) -> None:
@@ -74,8 +81,7 @@ class Scheduled(Aggregator):
         self.follow(Schedule.model_validate_json(state["schedule"]) if state["schedule"] else None)
         if self._allreduce is not None:
             self._allreduce.broken = state["broken"]
-        if self._memories:
-            self._memories.load_state_dict(state)
+        self._codec.load_state_dict(state)
 
     @property
     def max_energy_j(self) -> float:
@@ -94,40 +100,23 @@ class Scheduled(Aggregator):
 
     def restart_round(self, round_: int) -> None:
         """Keep the model from which a compressed tree measures the change."""
-        if self._memories:
-            self._memories.begin_round(self._x)
+        self._codec.observe_start(self._x)
 
     def follow(self, schedule: Schedule | None) -> None:
         """Average by a schedule from its round on; without one, gossip."""
-        before, self._schedule = self._schedule, schedule
-        match schedule.place if schedule else None:
-            case same if self._allreduce is not None and before is not None and same == before.place:
-                self._allreduce.broken = False  # its buffers stay: neighbours have opened them
-            case TreePosition() | RingPosition() as place if self._has_buckets(place):
-                self._allreduce = BucketAllreduce(self._link_layer, place, self._layout, self._experiment)
-            case TreePosition() as place if self._memories:
-                self._allreduce = CompressedTree(self._link_layer, place, self._memories)
-            case TreePosition() as place:
-                partials = [
-                    PartialMean(chunk, self._x, members=place.members, adaptive=self._adaptive)
-                    for chunk in self._chunks
-                ]
-                self._allreduce = Tree(self._link_layer, place, partials, self._aggregation)
-            case RingPosition() as place:
-                self._allreduce = Ring(
-                    self._link_layer, place, self._layout, self._x, self._aggregation, adaptive=self._adaptive
-                )
-            case None:
-                self._allreduce = None
+        old_place = self._schedule.place if self._schedule else None
+        place = schedule.place if schedule else None
+        self._schedule = schedule
+        if place is None:
+            self._allreduce = None
+        elif self._allreduce is not None and place == old_place:
+            self._allreduce.broken = False  # its buffers stay, since neighbours have opened them
+        else:
+            self._allreduce = create_allreduce(
+                self._peers, self._radio, self._codec, place, self._layout, self._x, self._experiment
+            )
         self._peers.inbox.expect(
             self._allreduce.part_formats if self._allreduce else {}, since=schedule.round if schedule else 0
-        )
-
-    def _has_buckets(self, place: TreePosition | RingPosition) -> bool:
-        """Say whether to leave out the link layer; for a tree in float32 that is faster at any size."""
-        is_faster = isinstance(place, TreePosition) and self._layout.kind == "float32"
-        return reduces_in_buckets(self._experiment) and (
-            is_faster or needs_buckets(self._experiment, self._layout)
         )
 
     def average(
@@ -146,11 +135,11 @@ class Scheduled(Aggregator):
             return self.gossip.average(x, round_, stats, contributes=contributes, is_last=is_last)
         self._loop.pace()
         self._radio.reserve(allreduce.max_energy_j)
-        allreduce.begin(x, round_, stats, contributes=contributes)
+        allreduce.begin(Contribution(x, mixing_step(self._aggregation, round_), contributes, stats), round_)
         # A silent device is identified only in the gossip that follows: here a device also waits for others
         # that wait themselves.
         self._loop.run(allreduce, allreduce.break_off)
-        outcome = allreduce.settle_(x, mixing_step(self._aggregation, round_))
+        outcome = allreduce.settle_()
         self._loop.watch.lap("mix")
         if allreduce.broken and self._can_gossip(self.gossip.max_energy_j):
             gossiped = self.gossip.average(x, round_, stats, contributes=contributes, is_last=is_last)

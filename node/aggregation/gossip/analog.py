@@ -9,7 +9,6 @@ from collections.abc import Mapping
 
 import torch
 
-from node.aggregation.gossip.gossip import Encoded
 from node.aggregation.gossip.neighbour_copies import Copies
 from node.aggregation.gossip.refresh import Refresh
 from node.aggregation.mixing import WeightedSum
@@ -19,8 +18,8 @@ from node.peers.frame_filter import PartFormat
 from node.peers.inbox import SyncInbox
 from node.peers.neighbours import Peers
 from node.radio.analog_link import AnalogLink
+from node.radio.buckets import Encoded
 from node.radio.link_layer import LinkLayer
-from node.radio.phy import Phy
 from node.radio.radio import RadioState
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.link.budgets import max_energy
@@ -54,7 +53,7 @@ class AnalogExchange:
         self._copies = Copies(radio.row.weights, layout, x) if differences else None
         self._refresh: Refresh | None = None
         if self._copies is not None and radio.refresh_grid is not None:
-            link_layer = LinkLayer(peers, Phy(peers, radio))
+            link_layer = LinkLayer(peers, radio)
             self._refresh = Refresh(link_layer, radio.refresh_grid, layout, arrived, self._copies)
         self._round = 0
         self._x = x

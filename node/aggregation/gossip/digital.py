@@ -1,310 +1,353 @@
-"""Gossip over the digital radio: each device sends one frame to all neighbours, and receives one from each.
+"""Synchronous digital gossip: each device sends a frame to its neighbours, and receives one from each.
 
-Received frames are accumulated in the order of neighbours, so the sum does not depend on the order of
-arrival. On a link that goes one way the receiver sends a void frame back, which the sender awaits: otherwise
-it could run ahead without limit. That is no radio transmission.
+Received buckets are mixed in the order of the neighbours, so the sum does not depend on the order of arrival.
+A device sends a further bucket once it has finished an earlier one with all neighbours, which bounds the
+buffers at both ends. On a link that goes one way, the receiver sends void frames back for the same purpose.
 
 A device may send a neighbour nothing in a gossip step. It still receives and acknowledges that neighbour's
 frame, which counts as on a link that goes one way.
 """
 
-from collections.abc import Mapping
-from math import isinf
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from math import inf, isinf
+from typing import NamedTuple
 
 import numpy as np
 import torch
 
-from node.aggregation.gossip.gossip import Encoded
-from node.aggregation.mixing import WeightedSum
+from node.aggregation.gossip.mixers import Mixer
 from node.host.checkpoint import State
 from node.host.stopwatch import Stopwatch
-from node.peers.neighbours import Stamp
-from node.radio.link_layer import Inbound, LinkLayer, Outbound, Reader, accumulate_
-from node.radio.packets import decoded_copy, encode_packets, quantised, rounding_stream
-from node.radio.phy import FrameFormat
+from node.radio.buckets import Bucket, Encoded, Inbound, Outbound
+from node.radio.codecs.codec import Codec
+from node.radio.link import Link
 from node.radio.radio import SlotTiming
-from protocol.arrays import Bytes
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.link.bit_errors import Mask
 from protocol.link.budgets import max_energy
-from protocol.random_streams import Purpose, stream
 from protocol.topology.links import MixingRow
-from protocol.wire.choice import FULL_BITS
 from protocol.wire.codecs.codec import Layout, side_bytes
-from protocol.wire.device_stats import STATS_BITS, STATS_BYTES, DeviceStats
+from protocol.wire.device_stats import STATS_BYTES, DeviceStats
 from protocol.wire.frame import Kind
+
+_NO_VALUES = torch.empty(0)
+
+
+@dataclass
+class _InFlight:
+    """A bucket that this device has sent, and whose counterparts it has not all mixed."""
+
+    bucket: Bucket
+    decoded: torch.Tensor | None
+    """Its values as the neighbours decode them; None if they are exact."""
+    outbounds: dict[int, Outbound]
+    inbounds: list[Inbound]
+    """The neighbours' buckets that are left, in the order of mixing."""
+
+
+class _Cost(NamedTuple):
+    row: MixingRow
+    cycles: float
+    """The processor cycles of coding in one gossip step."""
+    max_energy_j: float
 
 
 class DigitalExchange:
-    """Exchanges parameters with the neighbours as digital frames, throughout the run."""
+    """Carries out the gossip steps of one device, with any link, codec and mixer."""
 
     def __init__(
         self,
-        link_layer: LinkLayer,
-        grid: SlotTiming,
-        layout: Layout,
-        arrived: WeightedSum,
+        link: Link,
+        codec: Codec,
+        mixer: Mixer,
+        buckets: Sequence[Bucket],
         aggregation: Aggregation,
         *,
-        adaptive: bool,
-        needs_acks: bool = False,
+        grid: SlotTiming,
+        is_stalled: Callable[[], bool] = bool,
     ) -> None:
-        """grid: when and how frames are sent.
+        """Prepare the gossip steps of a run.
 
-        adaptive: whether frames carry the statistics for adaptive local steps. needs_acks: whether even an
-        ideal radio acknowledges frames, since the host may lose them.
+        Args:
+            link: The link to the neighbours.
+            codec: The codec of the messages.
+            mixer: Takes the buckets that arrive.
+            buckets: The buckets of a message. Any side information is the statistics for adaptive steps.
+            aggregation: The settings.
+            grid: The slots of the radio, unless links change.
+            is_stalled: Returns whether the present wait has had no progress for half of its time.
         """
-        self._peers = link_layer.peers
-        self._radio = link_layer.radio
-        self._link_layer = link_layer
-        self._fixed_grid = grid
+        self._link = link
+        self._peers = link.peers
+        self._radio = link.radio
+        self.codec = codec
+        self._mixer = mixer
+        self._aggregation = aggregation
+        self._grid = grid
+        self._is_stalled = is_stalled
         self._config = grid.access.radio
+        needs_acks = codec.needs_acks or aggregation.method_spec.sends_shares
         self._acknowledged = self._config.acknowledged or needs_acks
         self._is_lossless = self._config.kind == "ideal" and isinf(aggregation.round_deadline_air_s)
-        self._layout = layout
-        self._arrived = arrived
-        self._aggregation = aggregation
-        self.mixed: dict[int, Mask] = {}
-        """Packets of each neighbour that were mixed in this gossip step."""
-        self._adaptive = adaptive
-        payload_bytes = self.payload_bytes(layout, adaptive=adaptive)[Kind.PARAMETERS]
-        self._buffers = self._peers.buffer_pool(payload_bytes)
-        self._frame_formats: dict[int, FrameFormat] = {}
-        self._own = torch.empty(0)
-        """This device's parameters as its neighbours decode them."""
-        self.mean_stats = DeviceStats()
+        self._buckets_by_step = {0: buckets}
+        self._buckets = buckets
+        self._num_buckets = len(buckets)
+        self._cost: _Cost | None = None
+        self._own = _NO_VALUES
+        """The common message of this gossip step, or what stands for it."""
+        self._messages: Mapping[int, torch.Tensor] | None = None
+        """The message for each neighbour, unless they have a common one."""
+        self._first_decoded: torch.Tensor | None = None
+        self._in_flight: deque[_InFlight] = deque()
+        self._num_sent = 0
         self._stats = DeviceStats()
-        self._gossip_step = 0
-        self._inbounds: list[Inbound] = []
-        self._outbounds: dict[int, Outbound] = {}
-        """By receiver."""
-        self._only_sent_to: list[int] = []
-        """Receivers on links that go one way, until they have answered."""
-        self._priced: tuple[MixingRow, float] | None = None
-
-    @property
-    def _grid(self) -> SlotTiming:
-        return self._radio.grid if self._radio.links_change else self._fixed_grid
-
-    @property
-    def max_energy_j(self) -> float:
-        """Maximum energy that all gossip steps of a round can cost this device, idling excluded [J]."""
-        row = self._radio.row
-        if self._priced is None or self._priced[0] is not row:
-            access, own, steps = self._grid.access, self._radio.hardware, self._aggregation.gossip_steps
-            step_j = max_energy.digital_step_j(access, own, len(row.shares), receives=len(row.weights))
-            self._priced = row, steps * step_j + own.compute_j(steps * self._coding_cycles())
-        return self._priced[1]
-
-    def state_dict(self) -> State:
-        """Return nothing: every round begins anew."""
-        return {}
-
-    def load_state_dict(self, state: State) -> None:
-        """Do nothing."""
+        self.mean_stats = DeviceStats()
+        self.mixed: dict[int, Mask] = {}
+        """The packets of each neighbour's last bucket that were mixed in this gossip step."""
 
     @staticmethod
     def payload_bytes(layout: Layout, *, adaptive: bool) -> dict[Kind, int]:
-        """Return the payload size of each kind of frame [bytes]."""
+        """Return the payload size of each kind of frame."""
         side = side_bytes(STATS_BYTES) if adaptive else 0
         return {Kind.PARAMETERS: side + layout.payload_bytes, Kind.ACK: -(-layout.num_packets // 8)}
 
+    @property
+    def max_energy_j(self) -> float:
+        """The most energy that the gossip steps of this round can cost the device, without idling."""
+        return self._current_cost().max_energy_j
+
+    def state_dict(self) -> State:
+        """Return the state of the codec."""
+        return self.codec.state_dict()
+
+    def load_state_dict(self, state: State) -> None:
+        """Continue from a checkpoint."""
+        self.codec.load_state_dict(state)
+
     def encode(self, x: torch.Tensor, round_: int, gossip_step: int, stats: DeviceStats) -> Encoded:
-        """Encode the parameters x, shape (num_values,), as radio packets for the neighbours."""
-        sent = Encoded({}, None)
-        if self._radio.row.shares or not self._radio.links_change:
-            sent = self._encode(x, round_, gossip_step, self._frame_format(gossip_step).side_bytes)
-        return self._with_stats(sent, x, stats)
+        """Take the message for all neighbours, and encode its first bucket."""
+        has_no_receiver = self._radio.links_change and not self._radio.row.shares
+        return self.encode_each({} if has_no_receiver else None, x, round_, gossip_step, stats)
 
     def encode_each(
         self,
-        messages: Mapping[int, torch.Tensor],
+        messages: Mapping[int, torch.Tensor] | None,
         own: torch.Tensor,
         round_: int,
         gossip_step: int,
         stats: DeviceStats,
     ) -> Encoded:
-        """Encode a message for each of some neighbours; own replaces impossible values that are received."""
-        side_bytes = self._frame_format(gossip_step).side_bytes
-        outgoing = dict(zip(messages, self._buffers.take(len(messages)), strict=True))
-        for device, buffer in outgoing.items():
-            self._write(messages[device], round_, gossip_step, buffer.payload[side_bytes:])
-        return self._with_stats(Encoded(outgoing, None), own, stats)
+        """Take the messages of a gossip step, and encode their first bucket.
+
+        Args:
+            messages: A message for each of some neighbours; None if all get `own`.
+            own: The values that replace impossible ones in received packets.
+            round_: The round.
+            gossip_step: The number of the step in its round.
+            stats: The statistics of this device, for adaptive local steps.
+
+        Returns:
+            The buffers of the first bucket. Its `xhat` has the whole message once the exchange is over.
+        """
+        if gossip_step not in self._buckets_by_step:
+            self._buckets_by_step[gossip_step] = [replace(one, part=gossip_step) for one in self._buckets]
+        self._buckets = self._buckets_by_step[gossip_step]
+        self._messages = messages
+        self._own = own
+        self._stats = stats
+        self.codec.begin(round_, gossip_step)
+        if cycles := self._current_cost().cycles:
+            self._radio.charge_coding(cycles)
+        first = self._pack(self._buckets[0])
+        self._first_decoded = first.xhat
+        return Encoded(first.outgoing, self._mixer.begin(own, round_, first.xhat))
 
     def begin(self, sent: Encoded, round_: int, gossip_step: int) -> None:
-        """Send the neighbours their frames, or silence, and await the neighbours' frames and ACKs."""
-        link_layer, grid, row = self._link_layer, self._grid, self._radio.row
-        self._clear_for(gossip_step)
-        link_layer.begin(
-            round_, gossip_step, grid, acknowledged=self._acknowledged, waives_acks=self._waives_acks
+        """Send the first bucket, and listen for those of the neighbours."""
+        if self._radio.links_change:
+            self._grid = self._radio.grid
+        waives_acks = self.codec.waives_acks and isinf(self._radio.until_air_s)
+        self._link.begin(
+            round_, gossip_step, self._grid, acknowledged=self._acknowledged, waives_acks=waives_acks
         )
-        self._inbounds, self._outbounds, self._only_sent_to = [], {}, list(row.only_sent_to)
-        broadcast, frame_format = self._config.cast == "broadcast", self._frame_format(gossip_step)
-        ready_air_s, starts_air_s = self._radio.air_s, []
-        for outgoing, devices in sent.receivers().items():
-            turns = {device: 0 if broadcast else grid.turns[device] for device in devices}
-            outbound = link_layer.send(frame_format, outgoing, turns, ready_air_s=ready_air_s)
-            self._outbounds |= dict.fromkeys(turns, outbound)
-            starts_air_s.append(outbound.start_air_s)
-        if unused := {d: 0 if broadcast else grid.turns[d] for d in row.shares if d not in sent.outgoing}:
-            starts_air_s.append(link_layer.send_silence(frame_format, unused, ready_air_s=ready_air_s))
-        if row.only_heard or row.only_sent_to:
-            self._peers.send_void(row.only_heard, Kind.PARAMETERS, Stamp(ready_air_s, gossip_step))
-            self._peers.inbox.await_(row.only_sent_to, Kind.PARAMETERS, part=gossip_step)
-        deadline_air_s = min(starts_air_s or [ready_air_s]) + self._aggregation.round_deadline_air_s
-        for device in row.weights:
-            turn = 0 if broadcast else grid.turns_there[device]
-            self._inbounds.append(
-                link_layer.expect_frame(
-                    frame_format,
-                    device,
-                    self._own,
-                    turn=turn,
-                    deadline_air_s=deadline_air_s,
-                    reader=self._reader,
-                )
-            )
+        first = self._buckets[0]
+        if first.side_bits and gossip_step == 0:
+            own_weight = max(1 - sum(self._radio.row.weights.values()), 0.0)
+            self.mean_stats = DeviceStats().joined(self._stats, own_weight)
+        self.mixed = {}
+        self._in_flight = deque([self._send(first, sent, self._first_decoded)])
+        self._first_decoded = None
+        self._num_sent = 1
 
     def advance(self, watch: Stopwatch) -> bool:
-        """Receive frames, and accumulate complete ones in neighbour order; True once no more can come."""
-        if not (self._inbounds or self._outbounds or self._only_sent_to):
-            return True
-        self._link_layer.process_frames(watch)
-        while self._inbounds and self._is_over(device := self._inbounds[0].device):
-            self._close(self._inbounds.pop(0), self._outbounds.get(device))
-        while self._only_sent_to and self._is_over(self._only_sent_to[0]):
-            self._close_one_way(self._only_sent_to.pop(0))
-        watch.lap("decode")
-        return not (self._inbounds or self._only_sent_to)
+        """Send the buckets that are due, mix those that have arrived, and return whether all are done."""
+        link = self._link
+        link.process_frames(watch)
+        while self._in_flight:
+            if self._num_sent < self._num_buckets:
+                self._fill_window(watch)
+            oldest = self._in_flight[0]
+            while oldest.inbounds:
+                inbound = oldest.inbounds[0]
+                outbound = oldest.outbounds.get(inbound.device) if self._acknowledged else None
+                if link.is_pending(inbound) or (outbound and link.awaits_ack(outbound, inbound.device)):
+                    watch.lap("decode")
+                    return False
+                self._mix(inbound, outbound)
+                del oldest.inbounds[0]
+            self._finish_oldest(watch)
+        return True
 
     def end(self) -> float:
-        """Return the simulated time at which the last frame sent or awaited here has ended [s]."""
-        return self._link_layer.end_air_s
+        """Let go of the messages, and return the simulated time at which the gossip step has ended."""
+        self._messages = None
+        self._own = _NO_VALUES
+        return self._link.end_air_s
 
-    def _clear_for(self, gossip_step: int) -> None:
+    def _current_cost(self) -> _Cost:
+        """Return the costs of gossip with the neighbours of this round."""
         row = self._radio.row
-        self._arrived.clear_()
-        self.mixed = {}
-        self._gossip_step = gossip_step
-        if gossip_step == 0:
-            self.mean_stats = DeviceStats().joined(self._stats, max(1 - sum(row.weights.values()), 0.0))
+        if self._cost is None or self._cost.row is not row:
+            grid = self._radio.grid if self._radio.links_change else self._grid
+            hardware = self._radio.hardware
+            num_steps = self._aggregation.gossip_steps
+            cycles = sum(self.codec.cycles(bucket.layout, len(row.shares)) for bucket in self._buckets)
+            step_j = max_energy.digital_step_j(
+                grid.access, hardware, len(row.shares), receives=len(row.weights)
+            )
+            self._cost = _Cost(row, cycles, num_steps * step_j + hardware.compute_j(num_steps * cycles))
+        return self._cost
 
-    def _frame_format(self, gossip_step: int) -> FrameFormat:
-        if gossip_step not in self._frame_formats:
-            side_bits = STATS_BITS if self._adaptive else 0
-            self._frame_formats[gossip_step] = FrameFormat(gossip_step, self._layout, side_bits)
-        return self._frame_formats[gossip_step]
+    def _pack(self, bucket: Bucket) -> Encoded:
+        """Encode a bucket of this step's messages, with the statistics if frames carry any."""
+        if self._messages is None:
+            values = self._own[bucket.values]
+            receivers = self._radio.row.shares
+            encoded = self._link.pack(self.codec, values, bucket, receivers, decodes=True, in_place=True)
+        else:
+            each = {device: message[bucket.values] for device, message in self._messages.items()}
+            encoded = self._link.pack_each(self.codec, each, bucket)
+        if bucket.side_bits:
+            for outgoing in set(encoded.outgoing.values()):
+                self._stats.write(outgoing.payload)
+        return encoded
 
-    def _with_stats(self, sent: Encoded, x: torch.Tensor, stats: DeviceStats) -> Encoded:
-        """Complete the frames with the statistics, and keep what the gossip step needs of this device."""
-        self._stats = stats
-        for outgoing in set(sent.outgoing.values()) if self._adaptive else ():
-            stats.write(outgoing.payload)
-        self._own = x if sent.xhat is None else sent.xhat
-        return sent
+    def _fill_window(self, watch: Stopwatch) -> None:
+        """Send as many further buckets as the link allows."""
+        self._link.note_stall(is_stalled=self._is_stalled())
+        while self._num_sent < self._num_buckets and len(self._in_flight) < self._link.window:
+            bucket = self._buckets[self._num_sent]
+            encoded = self._pack(bucket)
+            self._in_flight.append(self._send(bucket, encoded, encoded.xhat))
+            self._num_sent += 1
+        watch.lap("encode")
 
-    def _is_over(self, device: int) -> bool:
-        """Say whether no more frames can pass between this device and a neighbour in this gossip step."""
-        if self._peers.inbox.may_come(device, Kind.PARAMETERS, self._gossip_step):
-            return False
-        outbound = self._outbounds.get(device)
-        return outbound is None or not self._link_layer.awaits_ack(outbound, device)
+    def _send(self, bucket: Bucket, encoded: Encoded, decoded: torch.Tensor | None) -> _InFlight:
+        """Send each neighbour a bucket or silence, and listen for its bucket of the same number."""
+        link = self._link
+        row = self._radio.row
+        now_air_s = self._radio.air_s
+        is_broadcast = self._config.cast == "broadcast"
+        outbounds: dict[int, Outbound] = {}
+        start_air_s = inf if row.shares else now_air_s
+        for outgoing, devices in encoded.receivers().items():
+            turns = {device: 0 if is_broadcast else self._grid.turns[device] for device in devices}
+            outbound = link.send(bucket, outgoing, turns, ready_air_s=now_air_s)
+            outbounds |= dict.fromkeys(devices, outbound)
+            start_air_s = min(start_air_s, outbound.start_air_s)
+        if self._messages is not None:
+            unused = {d: 0 if is_broadcast else self._grid.turns[d] for d in row.shares if d not in outbounds}
+            start_air_s = min(start_air_s, link.send_silence(bucket, unused, ready_air_s=now_air_s))
+        if row.only_heard:
+            link.send_void(bucket, row.only_heard, now_air_s)
+        deadline_air_s = start_air_s + self._aggregation.round_deadline_air_s
+        own = self._own if decoded is None else decoded
+        inbounds = []
+        for device in (*row.weights, *row.only_sent_to):
+            turn = 0 if is_broadcast or device not in row.weights else self._grid.turns_there[device]
+            inbounds.append(
+                link.listen(bucket, device, self.codec, own, turn=turn, deadline_air_s=deadline_air_s)
+            )
+        return _InFlight(bucket, decoded, outbounds, inbounds)
 
-    @property
-    def _waives_acks(self) -> bool:
-        """Whether this device can do without ACKs in this gossip step."""
-        return False
+    def _finish_oldest(self, watch: Stopwatch) -> None:
+        """Finish the oldest bucket in flight, once no neighbour's counterpart is left."""
+        oldest = self._in_flight.popleft()
+        if self._link.streams:
+            self._link.finish_sending(oldest.bucket)
+        if self._acknowledged:
+            self.codec.acknowledge(oldest.outbounds)
+        self._mixer.finish_(oldest.bucket, oldest.decoded)
+        watch.lap("mix" if self._link.streams else "decode")
 
-    def _coding_cycles(self) -> float:
-        """Return the processor cycles of compression in a gossip step of this round."""
-        return 0.0
+    def _mix(self, inbound: Inbound, outbound: Outbound | None) -> None:
+        """Give the mixer those packets of a neighbour's bucket that count, and record what is missing.
 
-    def _encode(self, x: torch.Tensor, round_: int, gossip_step: int, side_bytes: int) -> Encoded:
-        """Write x behind the side information of one buffer for all receivers."""
-        [outgoing] = self._buffers.take(1)
-        xhat = self._write(x, round_, gossip_step, outgoing.payload[side_bytes:])
-        return Encoded(dict.fromkeys(self._radio.row.shares, outgoing), xhat)
-
-    def _write(self, x: torch.Tensor, round_: int, gossip_step: int, payload: Bytes) -> torch.Tensor | None:
-        """Write x into packets; return it as the neighbours decode it, None if that is x itself."""
-        seed, me = self._radio.seed, self._peers.device
-        if (bits := self._radio.tuning.bits) < FULL_BITS:
-            rng = stream(seed, Purpose.POLICY_ROUNDING, round_=round_, attempt=gossip_step, a=me)
-            x = quantised(x, self._layout, bits, rng)
-            encode_packets(x, self._layout, payload, None)
-            return x
-        rounding = rounding_stream(self._layout, seed, round_, part=gossip_step, device=me)
-        self._radio.values_out_of_range += encode_packets(x, self._layout, payload, rounding)
-        return decoded_copy(x, payload, self._layout)
-
-    @property
-    def _reader(self) -> Reader | None:
-        """What reads the neighbours' packets; None if they can be decoded by themselves."""
-        return None
-
-    def _close(self, inbound: Inbound, outbound: Outbound | None) -> None:
-        """Finish a neighbour's frame: add the packets that count, and record the losses."""
-        if inbound.is_silent:
-            self._close_one_way(inbound.device)
+        Args:
+            inbound: The neighbour's bucket.
+            outbound: This device's bucket for the neighbour; None if there is none, or if it has no ACKs.
+        """
+        device = inbound.device
+        weights = self._radio.row.weights
+        inbound.is_open = False
+        if inbound.header is None:
+            self._link.record_missing(device)
             return
-        device, counted = inbound.device, self._counted(inbound, outbound)
-        if counted is None:
-            inbound.is_open = False
-            self._link_layer.record_missing(device, is_late=self._is_late(inbound, outbound))
+        # The terms of corrections must sum to zero, so a link is unused while only one end has reset them.
+        shares_epoch = inbound.header.correction_epoch == self._peers.epoch.number
+        is_usable = shares_epoch or not self._mixer.needs_common_epoch
+        delivered = outbound.sending.got(device) if outbound else None
+        if inbound.is_silent or device not in weights:
+            if is_usable:
+                self._mixer.arrived.record_delivery(device, delivered)
             return
-        self.mixed[device] = self._link_layer.close(inbound, counted, is_lossless=self._is_lossless)
-        weight = self._radio.row.weights[device]
-        if outbound is not None:
-            self._arrived.record_delivery(device, self._delivered(device, counted, outbound))
-        accumulate_(self._arrived.of(device), inbound, weight, self.mixed[device])
-        if np.count_nonzero(self.mixed[device]):
+        is_symmetric = outbound is not None and self._config.symmetric
+        if not inbound.has_arrived or (is_usable and is_symmetric and delivered is None):
+            self._link.record_missing(device, is_late=self._is_late(inbound, outbound))
+            return
+        counted = inbound.intact if is_usable else np.zeros_like(inbound.intact)
+        if self._acknowledged:
+            counted = self._agree_on_packets(
+                inbound, counted, delivered, is_mutual=is_symmetric or not is_usable
+            )
+        usable = self._link.close(inbound, counted, is_lossless=self._is_lossless)
+        self.mixed[device] = usable
+        self._mixer.add_(inbound, weights[device], usable)
+        if usable is inbound.bucket.all_packets or np.count_nonzero(usable):
             self._radio.sources.add_gossip(device)
-        inbound.pieces.clear()  # frees the neighbour's parameters before the next training
-        if self._adaptive and self._gossip_step == 0:
-            self.mean_stats = self.mean_stats.joined(DeviceStats.read(inbound.whole), weight)
-        # If only a retransmission was late, the packets of earlier attempts count.
-        if inbound.receiving.late and inbound.receiving.attempt == 0:
-            self._link_layer.record_missing(device, is_late=True)
+        if inbound.bucket.side_bits and inbound.bucket.part == 0:
+            self.mean_stats = self.mean_stats.joined(DeviceStats.read(inbound.payload), weights[device])
+        if inbound.missed_deadline:
+            self._link.record_missing(device, is_late=True)
+        inbound.release()
 
-    def _close_one_way(self, device: int) -> None:
-        """Finish a frame to a neighbour that sends none."""
-        self._radio.counters(device)  # the link is in the report even if nothing was sent
-        if self._peers.inbox.get(device, Kind.PARAMETERS, part=self._gossip_step) is None:
-            self._link_layer.record_missing(device)
-        elif device in self._outbounds and self._shares_epoch(device):
-            self._arrived.record_delivery(device, self._outbounds[device].sending.got(device))
+    def _agree_on_packets(
+        self, inbound: Inbound, received: Mask, delivered: Mask | None, *, is_mutual: bool
+    ) -> Mask:
+        """Return which packets of a neighbour count here, and record which of this device's count there.
 
-    def _delivered(self, device: int, counted: Mask, outbound: Outbound) -> Mask | None:
-        """Return which packets of this device count at a neighbour; None without its ACK."""
-        theirs = outbound.sending.got(device)
-        is_mutual = self._config.symmetric or not self._shares_epoch(device)
-        return counted if theirs is not None and is_mutual else theirs
-
-    def _shares_epoch(self, device: int) -> bool:
-        """Say whether a neighbour's frame has come, and is of this device's correction epoch."""
-        frame = self._peers.inbox.get(device, Kind.PARAMETERS, part=self._gossip_step)
-        return frame is not None and frame.header.correction_epoch == self._peers.epoch.number
+        Args:
+            inbound: The neighbour's bucket.
+            received: Its packets that have arrived here.
+            delivered: This device's packets that the neighbour has acknowledged; None without an ACK.
+            is_mutual: Whether a packet counts only if it has arrived in both directions.
+        """
+        if is_mutual and delivered is not None:
+            counted = self.codec.mixable(inbound, received & delivered)
+            delivered = counted
+        else:
+            counted = self.codec.mixable(inbound, received)
+            if self.codec.hides_delivery:
+                delivered = None
+        self._mixer.arrived.record_delivery(inbound.device, delivered)
+        return counted
 
     def _is_late(self, inbound: Inbound, outbound: Outbound | None) -> bool:
-        """Say whether no packet of a neighbour is mixed because one end had no time left."""
-        kept_back = refused = False
-        if outbound is not None:
-            kept_back = self._radio.is_out_of_time and inbound.device not in outbound.reached
-            refused = outbound.sending.unacknowledged(inbound.device) is None
-        return inbound.receiving.late or (inbound.has_arrived and (kept_back or refused))
-
-    def _counted(self, inbound: Inbound, outbound: Outbound | None) -> Mask | None:
-        """Return which packets of a neighbour count; None if its frame or its ACK is missing.
-
-        With symmetric losses a packet counts only if it arrived in both directions, unless the link goes one
-        way. None counts if only one end has begun anew with its correction, since biases must sum to zero.
-        """
-        frame = self._peers.inbox.get(inbound.device, Kind.PARAMETERS, part=self._gossip_step)
-        if frame is None or not inbound.has_arrived:
-            return None
-        if not self._shares_epoch(inbound.device):
-            return np.zeros_like(inbound.receiving.intact)
-        if outbound is None or not (self._acknowledged and self._config.symmetric):
-            return inbound.receiving.intact
-        theirs = outbound.sending.got(inbound.device)
-        return None if theirs is None else inbound.receiving.intact & theirs
+        """Return whether no packet of a neighbour is mixed because one end had no simulated time left."""
+        if inbound.is_late or outbound is None or not inbound.has_arrived:
+            return inbound.is_late
+        was_not_sent = self._radio.is_out_of_time and inbound.device not in outbound.reached
+        has_void_ack = outbound.sending.unacknowledged(inbound.device) is None
+        return was_not_sent or has_void_ack

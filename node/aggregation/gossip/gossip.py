@@ -4,7 +4,7 @@ The method (node/aggregation/methods/) makes the message and the update; the exc
 """
 
 from collections.abc import Mapping
-from typing import NamedTuple, Protocol, cast
+from typing import Protocol, cast
 
 import torch
 
@@ -17,27 +17,10 @@ from node.aggregation.piecewise import PiecewiseSum
 from node.host.checkpoint import State, Stateful
 from node.peers.inbox import Inbox
 from node.peers.neighbours import Peers
+from node.radio.buckets import Encoded
 from node.radio.radio import RadioState
-from node.transport.payloads import SendBuffer
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.wire.device_stats import DeviceStats
-
-
-class Encoded(NamedTuple):
-    """The encoded parameters of this device, one buffer for each neighbour (often the same for all).
-
-    `xhat`: the parameters as the neighbours decode them; None if that is x itself.
-    """
-
-    outgoing: dict[int, SendBuffer]
-    xhat: torch.Tensor | None
-
-    def receivers(self) -> dict[SendBuffer, list[int]]:
-        """Return the neighbours that get each buffer."""
-        found: dict[SendBuffer, list[int]] = {}
-        for device, buffer in self.outgoing.items():
-            found.setdefault(buffer, []).append(device)
-        return found
 
 
 class GossipExchange(Exchange, Stateful, Protocol):
@@ -147,7 +130,8 @@ class Gossip(Aggregator):
         contributes is ignored: only exact means leave out a device that did not train.
         """
         self._peers.leaves = is_last
-        size, row = mixing_step(self._aggregation, round_), self._radio.row
+        size = mixing_step(self._aggregation, round_)
+        row = self._radio.row
         for number in range(self._aggregation.gossip_steps):
             step = GossipStep(self._peers.device, round_, number, size, row.weights, row.shares)
             message = self.method.message(x, step)
@@ -177,10 +161,8 @@ class Gossip(Aggregator):
         if isinstance(message, torch.Tensor):
             sent = self._exchange.encode(message, round_, gossip_step, stats)
         else:  # methods with such messages are refused with other exchanges
-            exchange, own = (
-                cast("AddressedExchange", self._exchange),
-                placeholder(self._x, len(self._arrived.s)),
-            )
+            exchange = cast("AddressedExchange", self._exchange)
+            own = placeholder(self._x, len(self._arrived.s))
             sent = exchange.encode_each(message or {}, own, round_, gossip_step, stats)
         self._loop.watch.lap("encode")
         self._loop.pace()

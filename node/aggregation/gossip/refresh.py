@@ -13,13 +13,16 @@ import numpy as np
 import torch
 
 from node.aggregation.gossip.digital import DigitalExchange
-from node.aggregation.gossip.gossip import Encoded
+from node.aggregation.gossip.mixers import Mixer
 from node.aggregation.gossip.neighbour_copies import Copies
 from node.aggregation.mixing import WeightedSum
 from node.host.stopwatch import Stopwatch
 from node.peers.neighbours import Stamp
+from node.radio.buckets import Encoded, cut_frame
+from node.radio.codecs.codec import Codec
 from node.radio.link_layer import LinkLayer
 from node.radio.packets import spans
+from node.radio.phy import FrameFormat
 from node.radio.radio import SlotTiming
 from node.transport.payloads import SendBuffer
 from protocol.experiment.sections.aggregation import Aggregation
@@ -42,7 +45,9 @@ class Refresh:
         self._copies = copies
         # The round deadline is meant for analog sums, which take a fraction of the time.
         one_step = Aggregation(gossip_steps=1, round_deadline_air_s=inf)
-        self._gossip = DigitalExchange(link_layer, grid, layout, arrived, one_step, adaptive=False)
+        codec = Codec(self._peers, self._radio)
+        buckets = cut_frame(FrameFormat(0, layout))
+        self._gossip = DigitalExchange(link_layer, codec, Mixer(arrived), buckets, one_step, grid=grid)
         self._x = torch.empty(0)
         self._gossip_step = 0
         self._end_air_s = 0.0
@@ -58,7 +63,9 @@ class Refresh:
 
     def encode(self, x: torch.Tensor, round_: int, gossip_step: int, stats: DeviceStats) -> Encoded:
         """Encode the parameters x, shape (num_values,), as radio packets, once for all neighbours."""
-        self._x, self._gossip_step, self._awaited = x, gossip_step, None
+        self._x = x
+        self._gossip_step = gossip_step
+        self._awaited = None
         return self._gossip.encode(x, round_, gossip_step, stats)
 
     def begin(self, sent: Encoded, round_: int, gossip_step: int) -> None:
@@ -85,7 +92,8 @@ class Refresh:
 
     def _replace(self) -> None:
         """Replace the packets that arrived from all remaining neighbours, and tell these which ones."""
-        inbox, neighbours = self._peers.inbox, self._peers.neighbours
+        inbox = self._peers.inbox
+        neighbours = self._peers.neighbours
         if not neighbours:
             return
         replaced = np.ones(self._layout.num_packets, dtype=np.bool_)

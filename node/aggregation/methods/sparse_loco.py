@@ -34,7 +34,7 @@ class Update(NamedTuple):
 
 
 class SparseLoCo(Method):
-    """Keeps x and e on the host. Its exchange calls `write` and `apply_` for each frame or bucket."""
+    """Keeps x and e on the host. For each bucket, its codec calls `write`, and its mixer `apply_`."""
 
     reads_each = False
 
@@ -62,9 +62,9 @@ class SparseLoCo(Method):
         """Do nothing: `apply_` has updated x during the exchange."""
 
     def write(self, y: torch.Tensor, chunk: Chunk, payload: Bytes) -> Update:
-        """Compress a chunk of this round's update into a payload; y: all values after the local steps."""
+        """Compress a chunk of this round's update into a payload, given its trained values y."""
         for section in chunk.layout.sections:
-            layout, values, into = section.layout, y[chunk.values][section.values], payload[section.payload]
+            layout, values, into = section.layout, y[section.values], payload[section.payload]
             if isinstance(layout, SignLayout):
                 self._compress(values, self._start[chunk.values], self._error[chunk.values], layout, into)
             else:

@@ -33,7 +33,7 @@ class AnalogUpload(RoundPhase):
     def __init__(self, route: Route, vector: Callable[[Round], torch.Tensor | None], x: torch.Tensor) -> None:
         """vector: returns what to send; None: nothing."""
         super().__init__(route)
-        self._vector, self._link = vector, AnalogLink(self._peers, self._radio, self.layout, x)
+        self._vector, self._analog = vector, AnalogLink(self._peers, self._radio, self.layout, x)
 
     @property
     def max_energy_j(self) -> float:
@@ -47,7 +47,7 @@ class AnalogUpload(RoundPhase):
 
     def begin(self, round_: Round) -> Program:
         """Send the update, and charge the power that the server has assigned to it."""
-        star, link = self._star(round_.number), self._link
+        star, link = self._star(round_.number), self._analog
         if self._peers.device not in star.uplinks or (vector := self._vector(round_)) is None:
             self._peers.send_void([star.server], Kind.AMPLITUDES, Stamp(0.0, self.part))
             return
@@ -56,7 +56,7 @@ class AnalogUpload(RoundPhase):
         # The answer precedes the downlink. A server that had given up this client sends none.
         yield partial(self._may_answer, star.server)
         link.receive_scale(star.server)
-        self._links.link_layer.end_air_s = max(self._links.link_layer.end_air_s, link.end_air_s)
+        self._link.end_air_s = max(self._link.end_air_s, link.end_air_s)
 
 
 class AnalogGather(Gather):
@@ -66,7 +66,7 @@ class AnalogGather(Gather):
         """weights: of all devices; each has scaled its update by its own."""
         super().__init__(route, model)
         self._model, self._weights = model, dict(enumerate(weights))
-        self._link = AnalogLink(self._peers, self._radio, self.layout, x)
+        self._analog = AnalogLink(self._peers, self._radio, self.layout, x)
         self._received = WeightedSum(self.layout, x)
 
     @property
@@ -83,11 +83,11 @@ class AnalogGather(Gather):
         """Listen to all clients."""
         star = self._star(round_.number)
         self._peers.inbox.await_(star.clients, Kind.AMPLITUDES, part=self.part)
-        self._link.begin(round_.number, self.part, _uplink_grid(self._radio, star))
+        self._analog.begin(round_.number, self.part, _uplink_grid(self._radio, star))
         return self._sum(round_, star)
 
     def _sum(self, round_: Round, star: Star) -> Program:
-        inbox, link = self._peers.inbox, self._link
+        inbox, link = self._peers.inbox, self._analog
         senders = {}
         for device in star.clients:
             self._radio.counters(device)  # a client that stays silent is in the report, too
@@ -98,7 +98,7 @@ class AnalogGather(Gather):
         s, m = self._received.deliver()
         link.receive_sum_(s, m, link.arrivals(senders, self._weights), wait_air_s=inf)
         round_.ready_air_s = max(round_.ready_air_s, link.end_air_s)
-        self._links.link_layer.end_air_s = max(self._links.link_layer.end_air_s, link.end_air_s)
+        self._link.end_air_s = max(self._link.end_air_s, link.end_air_s)
         self._model.begin(round_)
         self._model.add_sum_(s, m)
         self._model.step_(round_.number)

@@ -8,7 +8,7 @@ the model again after the step that takes its update from the queue.
 Source: Nguyen et al., "Federated learning with buffered asynchronous aggregation", AISTATS 2022.
 """
 
-from collections.abc import Sequence
+from functools import partial
 from math import inf, sqrt
 
 import numpy as np
@@ -19,7 +19,7 @@ from node.aggregation.programs import Program
 from node.aggregation.server.global_model import GlobalModel
 from node.aggregation.server.phases import Gather, Round, Route, overwrite_
 from node.host.checkpoint import State
-from node.radio.link_layer import Inbound
+from node.radio.buckets import Inbound
 from protocol.experiment.experiment import Experiment
 from protocol.link.access.update_queue import Arrival, fill_buffer
 from protocol.link.bit_errors import Mask
@@ -30,7 +30,9 @@ class BufferedGather(Gather):
 
     def __init__(self, route: Route, model: GlobalModel, experiment: Experiment, x: torch.Tensor) -> None:
         super().__init__(route, model)
-        self._model, self._experiment, self._x = model, experiment, x
+        self._model = model
+        self._experiment = experiment
+        self._x = x
         self._scratch = WeightedSum(self.layout, x)
         self._queue: dict[int, Arrival] = {}
         self._updates: dict[int, tuple[torch.Tensor, Mask]] = {}
@@ -48,27 +50,29 @@ class BufferedGather(Gather):
             self._queue[device] = Arrival(air_s, round_)
             self._updates[device] = torch.empty_like(self._x).copy_(values), usable.copy()
 
-    def _combine(self, round_: Round, inbounds: Sequence[Inbound]) -> Program:
+    def _combine(self, round_: Round, inbounds: list[Inbound]) -> Program:
         if round_.update is not None:
             self._queue[self._peers.device] = Arrival(round_.ready_air_s, round_.number)
             everything = np.ones(self.layout.num_packets, np.bool_)
             self._updates[self._peers.device] = round_.update.clone(), everything
-        for inbound in inbounds:
-            yield inbound
-            if inbound.has_arrived:
-                values = torch.zeros_like(self._x)
-                overwrite_(values, inbound, self._scratch)
-                self._queue[inbound.device] = Arrival(inbound.arrival_air_s, round_.number)
-                self._updates[inbound.device] = values, inbound.usable
-            inbound.pieces.clear()
+        yield from self._receive(round_, inbounds, partial(self._enqueue, round_.number))
         # The link layer has seen frames that arrive in later rounds.
         full_air_s = self._step_(round_.number)
-        round_.ready_air_s = self._links.link_layer.end_air_s = max(self._radio.air_s, full_air_s)
+        round_.ready_air_s = max(self._radio.air_s, full_air_s)
+        self._links.link.end_air_s = round_.ready_air_s
         round_.busy_until_air_s = dict.fromkeys(self._queue, inf)
+
+    def _enqueue(self, round_: int, inbound: Inbound) -> None:
+        """Keep a copy of a client's update, with the simulated time of its arrival."""
+        values = torch.zeros_like(self._x)
+        overwrite_(values, inbound, self._scratch)
+        self._queue[inbound.device] = Arrival(inbound.arrival_air_s, round_)
+        self._updates[inbound.device] = values, inbound.usable
 
     def _step_(self, round_: int) -> float:
         """Apply the first updates of the queue; return when the last of them arrives [s]."""
-        filling, me = fill_buffer(self._experiment, self._queue, round_), self._peers.device
+        filling = fill_buffer(self._experiment, self._queue, round_)
+        me = self._peers.device
         self._model.expect(list(filling.staleness_rounds))
         for device, staleness in filling.staleness_rounds.items():
             values, usable = self._updates[device]
@@ -80,7 +84,7 @@ class BufferedGather(Gather):
         self._model.step_(round_)
         for device in filling.too_stale:
             if device != me:
-                self._links.link_layer.record_missing(device, is_late=True)
+                self._links.link.record_missing(device, is_late=True)
         for device in (*filling.staleness_rounds, *filling.too_stale):
             del self._queue[device], self._updates[device]
         return filling.air_s

@@ -17,12 +17,12 @@ from node.aggregation.mixing import mixing_step, weight_of_values
 from node.aggregation.mixing_rule import create_rule
 from node.aggregation.server.phases import Combiner, Round
 from node.host.checkpoint import State
-from node.radio.link_layer import Inbound, accumulate_
+from node.radio.buckets import Inbound
 from protocol.arrays import Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, chosen
 from protocol.link.bit_errors import Mask
-from protocol.wire.codecs.codec import Chunk, Layout
+from protocol.wire.codecs.codec import Layout
 
 
 class GlobalModel(Combiner):
@@ -39,14 +39,23 @@ class GlobalModel(Combiner):
         num_statistics: int,
         server: int = SERVER,
     ) -> None:
-        """x: the global model. weights: of all devices; each has scaled its update by its own.
+        """Prepare the updates of a server's model.
 
-        num_parameters: the part of x that has gradients. num_statistics: as in `Robust`.
-        server: its device.
+        Args:
+            experiment: The experiment.
+            layout: The layout of an update.
+            x: The global model.
+            weights: The weights of all devices. Each has scaled its update by its own.
+            num_parameters: The part of x that has gradients.
+            num_statistics: The number of running statistics at the end of x.
+            server: The device of the server.
         """
-        self._experiment, self._layout, self._weights = experiment, layout, weights
+        self._experiment = experiment
+        self._layout = layout
+        self._weights = weights
         self._server = server
-        self._x, self._parameters = x, x[:num_parameters]
+        self._x = x
+        self._parameters = x[:num_parameters]
         self._no_update = x.new_zeros(()).expand_as(x)
         self._rule = create_rule(experiment.aggregation, num_statistics)
         self._arrived = create_accumulator(self._rule, layout, x, {})
@@ -88,15 +97,10 @@ class GlobalModel(Combiner):
         self._mass[usable] += self._weights[device]
 
     def add_(self, inbound: Inbound) -> None:
-        """Add the packets of a client's update that have arrived."""
-        if inbound.has_arrived:
-            accumulate_(self._arrived.of(inbound.device), inbound, 1.0, inbound.usable)
-            self._mass[inbound.usable] += self._weights[inbound.device]
-
-    def add_bucket_(self, device: int, values: torch.Tensor, bucket: Chunk, first_packet: int) -> None:
-        """Add a bucket of a client's update."""
-        self._arrived.of(device).add_bucket_(values, 1.0, bucket, first_packet, None)
-        self._mass[first_packet : first_packet + bucket.layout.num_packets] += self._weights[device]
+        """Add the usable packets of a bucket of a client's update."""
+        usable = inbound.usable
+        self._arrived.of(inbound.device).add_received_(inbound, 1.0, usable)
+        self._mass[inbound.bucket.packets][usable] += self._weights[inbound.device]
 
     def add_sum_(self, updates: torch.Tensor, mass: Float32s) -> None:
         """Add a sum of updates, shape (num_values,), with the sum of their weights for each packet."""
@@ -108,7 +112,9 @@ class GlobalModel(Combiner):
         """Apply the updates; without any, the model and the outer optimiser stay as they are."""
         if not self._mass.any():
             return
-        size, arrived, x = mixing_step(self._experiment.aggregation, round_), self._arrived, self._x
+        size = mixing_step(self._experiment.aggregation, round_)
+        arrived = self._arrived
+        x = self._x
         if self._rule.reads_each:
             for device in self._shares:  # or a rule would take a device with many samples for an outlier
                 arrived.of(device).s.div_(self._weights[device])

@@ -10,46 +10,47 @@ from node.aggregation.exchange_loop import ExchangeLoop
 from node.aggregation.programs import Program, ProgramRunner
 from node.host.stopwatch import Stopwatch
 from node.peers.frame_filter import SCHEDULED
-from node.radio.link_layer import Inbound, LinkLayer
+from node.radio.buckets import Inbound
+from node.radio.link import Link
 from protocol.wire.frame import FLAG_LEAVES, Kind
 
 
 class ServerLinks(ProgramRunner):
     """The links of one device; unlike a tree, its exchange continues without a missing frame."""
 
-    def __init__(self, link_layer: LinkLayer, server: int | None, *, has_policy: bool) -> None:
-        """server: the device whose client this one is, if any."""
-        super().__init__(link_layer, has_small_frames=has_policy)
-        self.peers, self.radio = link_layer.peers, link_layer.radio
+    def __init__(self, link: Link, server: int | None, *, has_policy: bool, needs_acks: bool) -> None:
+        """Prepare the rounds of a device.
+
+        Args:
+            link: The link to its server and its clients.
+            server: The device whose client this one is, if any.
+            has_policy: Whether a policy schedules the rounds, which adds small frames.
+            needs_acks: Whether the codec needs ACKs even without retransmissions.
+        """
+        super().__init__(link, has_small_frames=has_policy, needs_acks=needs_acks)
+        self.peers = link.peers
+        self.radio = link.radio
         self._server = server
-        self._is_overdue = self._has_given_up_server = False
+        self._is_overdue = False
 
     def run(self, loop: ExchangeLoop, round_: int, ack_turns: dict[int, int], program: Program) -> None:
-        """Run the exchange of a round; ack_turns: in which this device acknowledges each sender."""
-        self._has_given_up_server = False
+        """Run the program of a round, in which this device acknowledges each sender in its `ack_turns`."""
         grid = replace(self.radio.grid, turns=ack_turns)
-        self.link_layer.begin(round_, SCHEDULED, grid, acknowledged=self.acknowledged)
-        with self._sharing_messages():
-            self._start([program])  # it listens before any frame is processed
+        self.link.begin(round_, SCHEDULED, grid, acknowledged=self.acknowledged)
+        self._start([program])  # it listens before any frame is processed
         while self._waits:  # after a silent client, the others get new time for their ACKs
             self._is_overdue = False
             loop.run(self, self._give_up)
 
     def advance(self, watch: Stopwatch) -> bool:
-        """Run the program as far as frames allow; True once it has ended, or a wait was given up."""
-        self.link_layer.process_frames(watch)
-        with self._sharing_messages():
-            self._resume()
+        """Run the program as far as frames allow, and return whether it has ended or a wait was given up."""
+        self.link.process_frames(watch)
+        self._resume()
         watch.lap("mix")
         return not self._waits or self._is_overdue
 
-    def await_bucket(self, device: int, part: int, bucket: int) -> bool:
-        """Await a bucket; False once it has arrived, or can no longer come."""
-        is_given_up = self._has_given_up_server and device == self._server
-        return not is_given_up and self.peers.inbox.await_bucket(device, part=part, bucket=bucket)
-
     def has_server_left(self, part: int) -> bool:
-        """Say whether the server's frame of this round announces that it leaves, or it has left before."""
+        """Return whether the server's frame of this round announces that it leaves, or it has left before."""
         if self._server is None:
             return False
         # Whether it has left since it sent a frame depends on the host.
@@ -60,14 +61,7 @@ class ServerLinks(ProgramRunner):
         self._is_overdue = True
         # A client never marks its server as silent: it would run ahead, and not be heard again.
         if not self.peers.inbox.mark_silent(but=self._server) and self._server is not None:
-            self.peers.inbox.give_up_round(self._server)
-            self._has_given_up_server = True
+            self.link.give_up(self._server)
 
     def _close_missing(self, inbound: Inbound) -> None:
         inbound.is_open = False
-        frame = self.peers.inbox.get(inbound.device, Kind.PARAMETERS, part=inbound.frame_format.part)
-        if frame is not None and frame.is_void:
-            void_air_s = min(frame.header.air_s, inbound.deadline_air_s)
-            self.link_layer.end_air_s = max(self.link_layer.end_air_s, void_air_s)
-        else:
-            self.link_layer.record_missing(inbound.device)

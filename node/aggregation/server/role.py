@@ -19,6 +19,7 @@ from node.peers.frame_filter import PartFormat
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, chosen
 from protocol.wire.device_stats import DeviceStats
+from protocol.wire.frame import Kind
 
 
 class Role(Aggregator):
@@ -33,8 +34,13 @@ class Role(Aggregator):
         scaffold: Scaffold | None,
         phases: Sequence[RoundPhase],
     ) -> None:
-        self._experiment, self._links, self._peers, self._loop = experiment, links, links.peers, loop
-        self._x, self._scaffold, self._phases = x, scaffold, phases
+        self._experiment = experiment
+        self._links = links
+        self._peers = links.peers
+        self._loop = loop
+        self._x = x
+        self._scaffold = scaffold
+        self._phases = phases
         self.method = next((phase.method for phase in phases if isinstance(phase, CustomMessage)), None)
         self._before = torch.empty_like(x)
         """x before the local steps; during the exchange, their update."""
@@ -75,7 +81,8 @@ class Role(Aggregator):
         """Replace x, shape (num_values,), by the newest global model that this device gets."""
         update = None
         if self._trains:
-            update, self.start = self._before, None
+            update = self._before
+            self.start = None
             for trained, before in in_pieces(x, update):
                 change = trained - before
                 trained.copy_(before)
@@ -116,10 +123,19 @@ class Role(Aggregator):
         yield from chain(*[phase.begin(round_) for phase in self._phases])
 
     def _part_formats(self) -> dict[int, PartFormat]:
-        whole = {phase.part: self._part_format(phase) for phase in self._phases if not phase.sends}
-        return whole | {part: one for phase in self._phases for part, one in phase.part_formats.items()}
-
-    def _part_format(self, receiving: RoundPhase) -> PartFormat:
-        """Return the format of all frames that this device receives in the part of a phase."""
-        sizes = {k: n for p in self._phases if p.part == receiving.part for k, n in p.expected_bytes.items()}
-        return PartFormat(sizes, receiving.layout, self._links.radio.grid.access.modulations)
+        """Return the formats of all frames that this device receives, by their part of the round."""
+        link = self._links.link
+        formats: dict[int, PartFormat] = {}
+        for phase in self._phases:
+            if phase.sends:
+                formats |= link.credit_formats(phase.buckets)
+                continue
+            sizes: dict[Kind, int] = {}
+            for other in self._phases:
+                if other.part == phase.part:  # the opposite direction adds its ACKs
+                    sizes.update(other.expected_bytes)
+            modulations = link.radio.grid.access.modulations
+            formats[phase.part] = PartFormat(
+                sizes, phase.layout, modulations, link.bucket_bytes(phase.buckets)
+            )
+        return formats

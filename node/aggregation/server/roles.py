@@ -23,10 +23,8 @@ from node.aggregation.methods.method import GossipStep
 from node.aggregation.robust.methods import Attacker
 from node.aggregation.server.analog import AnalogGather, AnalogUpload
 from node.aggregation.server.buffered import BufferedGather
-from node.aggregation.server.compressed import client_phases, server_phases
 from node.aggregation.server.custom import CustomMessage, CustomModel
 from node.aggregation.server.global_model import GlobalModel
-from node.aggregation.server.in_buckets import phase_types
 from node.aggregation.server.links import ServerLinks
 from node.aggregation.server.phases import (
     Broadcast,
@@ -36,10 +34,10 @@ from node.aggregation.server.phases import (
     RoundPhase,
     Route,
     Upload,
-    downlink_route,
 )
 from node.aggregation.server.scaffold import ControlMean, Scaffold
 from node.aggregation.server.tiers import backhaul_phases
+from node.radio.codecs.codec import Codec
 from node.radio.phy import FrameFormat
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.attacks import attackers
@@ -47,10 +45,11 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import learners, max_clients, max_links, server_of
 from protocol.link.access.server_turns import uplink_layout
 from protocol.link.access.star import Star, star_of
-from protocol.link.buckets import needs_buckets, reduces_in_buckets
 from protocol.link.channel import frame_layout
+from protocol.wire.codecs.codec import Layout
 
-MODEL, CONTROL = 0, 1
+MODEL = 0
+CONTROL = 1
 """Parts of a round: updates and the model, then with SCAFFOLD the control variates."""
 
 
@@ -67,8 +66,10 @@ class Learner:
     scaffold: Scaffold | None
     num_samples: tuple[int, ...]
     """Of each device; only a server has them."""
-    weight: float = 1.0
+    weight: float
     """Of this device, 1 on average."""
+    uplink_codec: Codec
+    downlink_codec: Codec
 
 
 def create_phases(
@@ -80,19 +81,23 @@ def create_phases(
 ) -> list[RoundPhase]:
     """Return the phases of a device in their order.
 
-    star, answer_part: as in `Route`; by default the links are drawn from the seed.
+    Args:
+        learner: The vectors and codecs of the device.
+        links: The runner of its rounds.
+        star: Returns the links of a round. By default they are drawn from the seed.
+        answer_part: As in `Route`.
     """
     experiment = learner.experiment
     server = server_of(experiment, learner.device)
     layout = frame_layout(experiment, len(learner.x), learner.num_statistics)
-    has_buckets = reduces_in_buckets(experiment) and needs_buckets(experiment, layout)
     model = Route(
         links,
         star or lru_cache(1)(partial(star_of, experiment, server=server)),
         FrameFormat(MODEL, layout),
+        learner.uplink_codec,
         max_links(experiment, learner.device),
         answer_part,
-        experiment.transport.bucket_bytes if has_buckets else 0,
+        experiment.transport.bucket_bytes,
         max_clients(experiment),
     )
     if is_own(experiment.aggregation.method):
@@ -100,25 +105,41 @@ def create_phases(
     control = replace(
         model, frame_format=FrameFormat(CONTROL, frame_layout(experiment, learner.num_parameters))
     )
-    return (_server if learner.device == server else _client)(learner, model, control)
+    if learner.device == server:
+        return _server(learner, model, control)
+    return _client(learner, model, control)
+
+
+def _downlink(learner: Learner, uplink: Route) -> Route:
+    """Return the route of a vector back to the clients. An ideal downlink has float32, whatever the codec."""
+    experiment = learner.experiment
+    frame = uplink.frame_format
+    if experiment.aggregation.has_ideal_downlink:
+        layout = Layout("float32", frame.layout.num_values, experiment.codec.packet_bytes, checked=False)
+        frame = replace(frame, layout=layout)
+    return replace(uplink, frame_format=frame, codec=learner.downlink_codec)
 
 
 def _client(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
-    update, is_analog = partial(_update, learner), learner.experiment.radio.kind == "analog"
-    if learner.experiment.codec.has_memory:
-        return client_phases(learner.experiment, model, update, learner.x)
-    upload, _, _, overwrite = phase_types(model.bucket_bytes)
-    up = AnalogUpload(model, update, learner.x) if is_analog else upload(model, update)
-    down = overwrite(downlink_route(learner.experiment, model), learner.x)
-    if not (scaffold := learner.scaffold):
+    """Return the phases in which a client sends its update, and receives the model."""
+    update = partial(_update, learner)
+    is_analog = learner.experiment.radio.kind == "analog"
+    up = AnalogUpload(model, update, learner.x) if is_analog else Upload(model, update)
+    down = Overwrite(_downlink(learner, model), learner.x)
+    scaffold = learner.scaffold
+    if scaffold is None:
         return [up, down]
-    own = upload(control, lambda round_: None if round_.update is None else scaffold.own)
-    middle = (down, own) if model.bucket_bytes else (own, down)  # buckets need the server's order
-    return [up, *middle, overwrite(downlink_route(learner.experiment, control), scaffold.mean)]
+    control_up = Upload(control, lambda round_: None if round_.update is None else scaffold.own)
+    control_down = Overwrite(_downlink(learner, control), scaffold.mean)
+    if model.links.link.streams:  # in another order than the server's, each would wait for the other's credit
+        return [up, down, control_up, control_down]
+    return [up, control_up, down, control_down]
 
 
 def _server(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
-    scaffold, weights = learner.scaffold, _weights(learner)
+    """Return the phases in which a server applies the updates to the model, and sends it."""
+    scaffold = learner.scaffold
+    weights = _weights(learner)
     method = GlobalModel(
         learner.experiment,
         model.frame_format.layout,
@@ -128,24 +149,26 @@ def _server(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
         num_statistics=learner.num_statistics,
         server=learner.device,
     )
-    if learner.experiment.codec.has_memory:
-        return server_phases(learner.experiment, model, method, learner.x)
-    is_analog = learner.experiment.radio.kind == "analog"
-    _, gather, broadcast, _ = phase_types(model.bucket_bytes)
-    up = AnalogGather(model, method, learner.x, weights) if is_analog else gather(model, method)
+    up: Gather
     if learner.experiment.aggregation.staleness_rounds:
         up = BufferedGather(model, method, learner.experiment, learner.x)
-    down = broadcast(downlink_route(learner.experiment, model), learner.x, is_last=not scaffold)
+    elif learner.experiment.radio.kind == "analog":
+        up = AnalogGather(model, method, learner.x, weights)
+    else:
+        up = Gather(model, method)
+    down = Broadcast(_downlink(learner, model), learner.x, is_last=not scaffold)
     if not scaffold:
         return [up, *backhaul_phases(learner.experiment, model, learner.x, weights), down]
     mean = ControlMean(scaffold, control.frame_format.layout, weights, control.links.peers.inbox.has_ended)
-    last = broadcast(downlink_route(learner.experiment, control), scaffold.mean, is_last=True)
-    return [up, down, gather(control, mean), last]
+    last = Broadcast(_downlink(learner, control), scaffold.mean, is_last=True)
+    return [up, down, Gather(control, mean), last]
 
 
 def _custom(learner: Learner, model: Route, *, is_server: bool) -> list[RoundPhase]:
     """Return the phases of a custom method, whose uplinks may have another size than the model."""
-    experiment, x, is_analog = learner.experiment, learner.x, learner.experiment.radio.kind == "analog"
+    experiment = learner.experiment
+    x = learner.x
+    is_analog = learner.experiment.radio.kind == "analog"
     layout = uplink_layout(experiment, model.frame_format.layout)
     uplink = replace(model, frame_format=FrameFormat(MODEL, layout))
     message = CustomMessage(uplink, experiment, x, learner.weight, partial(_update, learner))
@@ -154,17 +177,18 @@ def _custom(learner: Learner, model: Route, *, is_server: bool) -> list[RoundPha
         return [
             message,
             AnalogUpload(uplink, vector, x) if is_analog else Upload(uplink, vector),
-            Overwrite(downlink_route(experiment, model), x),
+            Overwrite(_downlink(learner, model), x),
         ]
     weights = _weights(learner)
     method = CustomModel(experiment, layout, x, weights, message.method)
     up = AnalogGather(uplink, method, x, weights) if is_analog else Gather(uplink, method)
-    return [message, up, Broadcast(downlink_route(experiment, model), x, is_last=True)]
+    return [message, up, Broadcast(_downlink(learner, model), x, is_last=True)]
 
 
 def _update(learner: Learner, round_: Round) -> torch.Tensor | None:
     """Return the update that a client sends: its own, or as an attacker a malicious one."""
-    experiment, me = learner.experiment, learner.device
+    experiment = learner.experiment
+    me = learner.device
     if round_.update is None or not ((attack := attackers(experiment).get(me)) and attack.lies):
         return round_.update
     # A client receives no other update, so its own stands for the honest ones.
@@ -173,7 +197,8 @@ def _update(learner: Learner, round_: Round) -> torch.Tensor | None:
 
 def _weights(learner: Learner) -> list[float]:
     """Return the weight of each device, 1 on average over those with data."""
-    training, total = learners(learner.experiment), sum(learner.num_samples)
+    training = learners(learner.experiment)
+    total = sum(learner.num_samples)
     if learner.experiment.training.device_weights == "equal":
         return [0.0] * training.start + [1.0] * len(training)
     return [own * len(training) / total for own in learner.num_samples]

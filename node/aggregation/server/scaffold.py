@@ -20,10 +20,10 @@ import torch
 from node.aggregation.correction import Correction
 from node.aggregation.mixing import WeightedSum
 from node.aggregation.server.phases import Combiner, Round, overwrite_
-from node.radio.link_layer import Inbound
+from node.radio.buckets import Inbound
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
-from protocol.wire.codecs.codec import Chunk, Layout
+from protocol.wire.codecs.codec import Layout
 
 
 class Scaffold(Correction):
@@ -33,7 +33,13 @@ class Scaffold(Correction):
     _works_in_u = True
 
     def __init__(self, parameters: torch.Tensor, scale: float, *, num_copies: int) -> None:
-        """scale: K eta, times the device's weight, since its update is. num_copies: of c_i; 0 on a client."""
+        """Start all control variates at zero.
+
+        Args:
+            parameters: The parameters of the model.
+            scale: Local steps times learning rate, and times the device's weight, as its update is.
+            num_copies: The number of clients whose control variate a server keeps; 0 on a client.
+        """
         self._scale = scale
         self.own = torch.zeros_like(parameters)
         self.mean = torch.zeros_like(parameters)
@@ -72,7 +78,9 @@ class ControlMean(Combiner):
     def __init__(
         self, scaffold: Scaffold, layout: Layout, weights: Sequence[float], is_dead: Callable[[int], bool]
     ) -> None:
-        self._scaffold, self._weights, self._is_dead = scaffold, weights, is_dead
+        self._scaffold = scaffold
+        self._weights = weights
+        self._is_dead = is_dead
         self._scratch = WeightedSum(layout, scaffold.own)
 
     def fallback(self, device: int) -> torch.Tensor:
@@ -87,14 +95,11 @@ class ControlMean(Combiner):
         """Renew the copy of a client's control variate."""
         overwrite_(self._scaffold.copies[inbound.device], inbound, self._scratch)
 
-    def add_bucket_(self, device: int, values: torch.Tensor, bucket: Chunk, first_packet: int) -> None:
-        """Renew a bucket of that copy."""
-        self._scaffold.copies[device, bucket.values] = values
-
     def step_(self, round_: int) -> None:
         """Compute the mean."""
         living = [d for d in range(len(self._weights)) if d == SERVER or not self._is_dead(d)]
-        total, mean = sum(self._weights[device] for device in living), self._scaffold.mean.zero_()
+        total = sum(self._weights[device] for device in living)
+        mean = self._scaffold.mean.zero_()
         for device in living if total else ():  # a server without data may be the only one
             mean.add_(self._scaffold.copies[device], alpha=self._weights[device] / total)
 

@@ -41,10 +41,13 @@ from protocol.radio.hardware import hardware
 from protocol.wire.choice import VALUES_BYTES, Choice, pack_values, unpack_values
 from protocol.wire.frame import Kind
 
-SCHEDULE, TRAINING, END = 2, 3, 4
+SCHEDULE = 2
+TRAINING = 3
+END = 4
 """Further parts of a round. The frames of the last two are void, and carry a simulated time: when local steps
 begin (from the server) and end (from a client), and when the round ends."""
-_STATE_BYTES, _SCHEDULE_BYTES = 8 * len(Private._fields[1:]), 8 * (len(Choice._fields[1:]) + 2)
+_STATE_BYTES = 8 * len(Private._fields[1:])
+_SCHEDULE_BYTES = 8 * (len(Choice._fields[1:]) + 2)
 """Numbers are float64, and leave out the first field, which the receiver can infer. A client's choice is
 followed by the number of clients that train, by whether they have to report, and by values for its method."""
 
@@ -53,7 +56,8 @@ class ScheduledRole(Role, ABC):
     """What the server and its clients have in common; the downlinks come before the local steps."""
 
     def __init__(self, learner: Learner, links: ServerLinks, loop: ExchangeLoop) -> None:
-        self._radio = radio = links.radio
+        radio = links.radio
+        self._radio = radio
         assert radio.policy is not None
         self._policy = radio.policy
         radio.grid = replace(radio.grid, access=_without_slots(radio.grid.access))
@@ -65,7 +69,8 @@ class ScheduledRole(Role, ABC):
         self._uplinks = [phase for phase in phases if phase not in self._downlinks]
         most = Signalling.at_most(learner.experiment, radio.grid.access)
         self._signalling_j = sum(most.tx_rx_j(radio.hardware, learner.device))
-        self._signalling, self._has_reports = most, False
+        self._signalling = most
+        self._has_reports = False
 
     @property
     def max_energy_j(self) -> float:
@@ -147,15 +152,14 @@ class SchedulingServer(ScheduledRole):
     _deadline_air_s = inf
 
     def _opening(self, round_: int) -> Program:
-        clients, radio = tuple(self._peers.neighbours), self._radio
+        clients = tuple(self._peers.neighbours)
+        radio = self._radio
         self._deadline_air_s = radio.air_s + self._experiment.aggregation.round_deadline_air_s
         yield from self._await(clients, Kind.STATE, SCHEDULE)
         self._announce(round_, self._frames(clients, Kind.STATE, SCHEDULE))
         # All devices begin with the same model. A codec begins the memories of all clients in each round.
-        receivers, is_broadcast = (
-            self._training if round_ else (),
-            radio.grid.access.radio.cast == "broadcast",
-        )
+        receivers = self._training if round_ else ()
+        is_broadcast = radio.grid.access.radio.cast == "broadcast"
         downlinks = dict.fromkeys(receivers, Turn()) if is_broadcast else _turns(receivers)
         has_memory = self._experiment.codec.has_memory and not self._experiment.aggregation.has_ideal_downlink
         self._star = Star(SERVER, clients if has_memory else (*downlinks,), {}, downlinks)
@@ -165,16 +169,18 @@ class SchedulingServer(ScheduledRole):
         if radio.config.access == "tdma":
             end_air_s = radio.air_s + sum(self._airtimes_s().values())
         self._send_time(self._training, TRAINING, end_air_s)
-        self._links.link_layer.end_air_s = end_air_s
+        self._links.link.end_air_s = end_air_s
 
     def _announce(self, round_: int, states: Mapping[int, Frame]) -> None:
         """Decide for the devices that are present, and send the schedule."""
-        radio, policy = self._radio, self._policy
+        radio = self._radio
+        policy = self._policy
         private = {device: self._private(device, *_numbers(frame)) for device, frame in states.items()}
         absent = sorted(self._peers.neighbours.keys() - states.keys())
-        decided = policy.decided = policy.decider.decide(
+        decided = policy.decider.decide(
             policy.state(round_, {SERVER: radio.private, **private}, absent=absent)
         )
+        policy.decided = decided
         self._training = tuple(device for device in states if decided.trains[device])
         self._sending = tuple(np.flatnonzero(decided.sends).tolist())
         self._signalling = Signalling.of(radio.grid.access, len(self._training))
@@ -191,7 +197,7 @@ class SchedulingServer(ScheduledRole):
         silent = [device for device in self._peers.neighbours if device not in self._training]
         self._peers.send_void(silent, Kind.SCHEDULE, Stamp(radio.air_s, SCHEDULE))
         for device in absent:
-            self._links.link_layer.record_missing(device)
+            self._links.link.record_missing(device)
         own = decided.of(SERVER)  # the downlink keeps the configured power, band and bits
         radio.choice = policy.limits.default(SERVER)._replace(
             trains=own.trains, sends=own.sends, local_steps=own.local_steps, cpu_hz=own.cpu_hz
@@ -201,12 +207,15 @@ class SchedulingServer(ScheduledRole):
         return Private(hardware(self._experiment, device).budget_j - spent_j, loss, update_norm, spent_j)
 
     def _program(self, round_: Round) -> Program:
-        radio, before_s = self._radio, self._airtimes_s()
+        radio = self._radio
+        before_s = self._airtimes_s()
         if SERVER not in self._sending:
             round_.update = None
         uplinks = _turns(device for device in self._sending if device != SERVER)
-        self._star, round_.chosen = Star(SERVER, (*uplinks,), uplinks, {}), self._sending
-        waits, combining = self._await(self._training, Kind.PARAMETERS, TRAINING), _run(self._uplinks, round_)
+        self._star = Star(SERVER, (*uplinks,), uplinks, {})
+        round_.chosen = self._sending
+        waits = self._await(self._training, Kind.PARAMETERS, TRAINING)
+        combining = _run(self._uplinks, round_)
         yield from waits
         if self._deadline_air_s == inf:
             yield from combining
@@ -218,18 +227,18 @@ class SchedulingServer(ScheduledRole):
             yield from combining
         end_air_s = max(radio.air_s, min(max(ends_s.values(), default=0.0), self._deadline_air_s))
         self._send_time((*self._peers.neighbours,), END, end_air_s)
-        self._links.link_layer.end_air_s = end_air_s
+        self._links.link.end_air_s = end_air_s
 
     def _drop_late(self, round_: Round, ends_s: Mapping[int, float]) -> None:
         """Discard updates whose turns end after the deadline, at which a policy may aim exactly."""
         latest_s = max(self._deadline_air_s, self._radio.air_s) + TOLERANCE
         for inbound in round_.uplinks:
             if inbound.has_arrived and ends_s.get(inbound.device, 0.0) > latest_s:
-                inbound.receiving.intact = np.zeros_like(inbound.receiving.intact)
-                self._links.link_layer.record_missing(inbound.device, is_late=True)
+                inbound.intact = np.zeros_like(inbound.intact)
+                self._links.link.record_missing(inbound.device, is_late=True)
 
     def _end_turns(self, before_s: Mapping[int, float]) -> dict[int, float]:
-        """Charge the reports, and return when each client's turn ends; before_s: earlier airtimes."""
+        """Charge the reports, and return when each client's turn ends, given its airtime before it."""
         radio = self._radio
         trained = self._frames(self._training, Kind.PARAMETERS, TRAINING)
         for device in trained if self._has_reports else ():
@@ -240,12 +249,15 @@ class SchedulingServer(ScheduledRole):
             d: max(frame.header.air_s, sent.get(d, frame).header.air_s) for d, frame in trained.items()
         }
         busy_s = {device: total_s - before_s[device] for device, total_s in self._airtimes_s().items()}
-        config, end_s, ends_s = radio.config, 0.0, {}
+        config = radio.config
+        end_s = 0.0
+        ends_s = {}
         if config.kind == "analog" and config.analog.superposition == "over_the_air":
             return dict.fromkeys(busy_s, max(ready_s.values(), default=0.0) + sum(busy_s.values()))
         for device in sorted(ready_s, key=ready_s.__getitem__):
             start_s = max(end_s, ready_s[device]) if config.access == "tdma" else ready_s[device]
-            end_s = ends_s[device] = start_s + busy_s[device]
+            end_s = start_s + busy_s[device]
+            ends_s[device] = end_s
         return ends_s
 
     def _airtimes_s(self) -> dict[int, float]:
@@ -261,14 +273,15 @@ class ScheduledClient(ScheduledRole):
     """Whether the server has sent a schedule in this round, void or not."""
 
     def _opening(self, round_: int) -> Program:
-        radio, silent = self._radio, self._policy.limits.default(self._peers.device)
+        radio = self._radio
+        silent = self._policy.limits.default(self._peers.device)
         radio.choice = silent._replace(trains=False, sends=False, local_steps=0)
         self._send_numbers((SERVER,), Kind.STATE, radio.private[1:])
         yield from self._await((SERVER,), Kind.SCHEDULE, SCHEDULE)
         schedule = self._peers.inbox.get(SERVER, Kind.SCHEDULE, part=SCHEDULE)
         self._is_answered = schedule is not None
         if schedule is None:
-            self._links.link_layer.record_missing(SERVER)
+            self._links.link.record_missing(SERVER)
         if schedule is None or schedule.is_void:
             return
         sends, power_dbm, share, bits, steps, cpu_hz, num_clients, has_reports = _numbers(schedule)
@@ -280,14 +293,15 @@ class ScheduledClient(ScheduledRole):
         radio.ledger.receive(SERVER, self._signalling.schedule_s)
         self._star = Star(SERVER, (), {}, _turns([self._peers.device]))
         downlinks = _run(self._downlinks if round_ else (), Round(round_, None, radio.air_s))
-        self._links.link_layer.process_frames(self._loop.watch)  # the model may have come with the schedule
+        self._links.link.process_frames(self._loop.watch)  # the model may have come with the schedule
         yield from chain(downlinks, self._await((SERVER,), Kind.PARAMETERS, TRAINING))
         self._follow_clock(TRAINING)
 
     def _program(self, round_: Round) -> Program:
-        radio, choice = self._radio, self._radio.choice
+        radio = self._radio
+        choice = self._radio.choice
         assert choice is not None
-        ending = self._await((SERVER,) * self._is_answered, Kind.PARAMETERS, END)
+        ending = self._await((SERVER,) if self._is_answered else (), Kind.PARAMETERS, END)
         if choice.trains:
             self._send_time((SERVER,), TRAINING, radio.air_s)
             if self._has_reports:
@@ -300,7 +314,7 @@ class ScheduledClient(ScheduledRole):
         """End the exchange at the time that the server has sent."""
         if frame := self._peers.inbox.get(SERVER, Kind.PARAMETERS, part=part):
             is_cut = part == END and self._experiment.aggregation.server_skips_stragglers
-            self._links.link_layer.end_air_s = max(0.0 if is_cut else self._radio.air_s, frame.header.air_s)
+            self._links.link.end_air_s = max(0.0 if is_cut else self._radio.air_s, frame.header.air_s)
 
 
 def _without_slots(access: Access) -> Access:

@@ -18,13 +18,20 @@ import numpy as np
 import torch
 
 from node.aggregation.mixing import WeightedSum, weight_of_values
-from node.aggregation.server.in_buckets import phase_types
-from node.aggregation.server.phases import Combiner, Round, RoundPhase, Route
-from node.radio.link_layer import Inbound, accumulate_
+from node.aggregation.server.phases import (
+    Broadcast,
+    Combiner,
+    Gather,
+    Overwrite,
+    Round,
+    RoundPhase,
+    Route,
+    Upload,
+)
+from node.radio.buckets import Inbound
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, clusters_of
 from protocol.link.access.star import backhaul_of
-from protocol.wire.codecs.codec import Chunk
 
 BACKHAUL = 1
 """Part of a round in which edge servers exchange their models."""
@@ -34,7 +41,9 @@ class ClusterMix(Combiner):
     """Mixes the models of other edge servers into x."""
 
     def __init__(self, route: Route, x: torch.Tensor, weights: Mapping[int, float]) -> None:
-        self._layout, self._x, self._weights = route.frame_format.layout, x, weights
+        self._layout = route.frame_format.layout
+        self._x = x
+        self._weights = weights
         self._arrived = WeightedSum(self._layout, x)
         self._accepts_errors = route.links.radio.config.bad_packets == "accept"
 
@@ -48,11 +57,7 @@ class ClusterMix(Combiner):
 
     def add_(self, inbound: Inbound) -> None:
         """Add the packets of a model that have arrived."""
-        accumulate_(self._arrived, inbound, self._weights[inbound.device], inbound.usable)
-
-    def add_bucket_(self, device: int, values: torch.Tensor, bucket: Chunk, first_packet: int) -> None:
-        """Add a bucket of a model."""
-        self._arrived.add_bucket_(values, self._weights[device], bucket, first_packet, None)
+        self._arrived.add_received_(inbound, self._weights[inbound.device], inbound.usable)
 
     def step_(self, round_: int) -> None:
         """Mix; the weight of a lost packet stays with x."""
@@ -73,25 +78,29 @@ class ClusterMean(ClusterMix):
 def backhaul_phases(
     experiment: Experiment, cluster: Route, x: torch.Tensor, weights: Sequence[float]
 ) -> list[RoundPhase]:
-    """Return the phases between an edge server's uplinks and downlinks; weights: of all devices."""
-    me, totals = cluster.links.peers.device, [sum(weights[d] for d in one) for one in clusters_of(experiment)]
+    """Return the phases between an edge server's uplinks and downlinks, given the weights of all devices."""
+    me = cluster.links.peers.device
+    totals = [sum(weights[d] for d in one) for one in clusters_of(experiment)]
     others = {d: link for d, link in cluster.links.peers.neighbours.items() if d < len(totals)}
     if not others:
         return []
     is_client = experiment.graph.kind == "star" and me != SERVER
     indices = {d: (index, link.turn) for index, (d, link) in enumerate(others.items())}
-    centre, indices = (SERVER, {me: (others[SERVER].turn, 0)}) if is_client else (me, indices)
+    centre = me
+    if is_client:
+        centre = SERVER
+        indices = {me: (others[SERVER].turn, 0)}
     route = replace(
         cluster,
         star=partial(backhaul_of, experiment, centre, indices),
         frame_format=replace(cluster.frame_format, part=BACKHAUL),
         num_uplinks=len(totals) - 1,
     )
-    upload, gather, broadcast, overwrite = phase_types(route.bucket_bytes)
     if is_client:
-        return [upload(route, lambda _: x), overwrite(route, x)]
-    send, ratios = broadcast(route, x, is_last=False), {d: totals[d] / totals[me] for d in others}
+        return [Upload(route, lambda _: x), Overwrite(route, x)]
+    send = Broadcast(route, x, is_last=False)
+    ratios = {d: totals[d] / totals[me] for d in others}
     if experiment.graph.kind == "star":
-        return [gather(route, ClusterMean(route, x, ratios)), send]
+        return [Gather(route, ClusterMean(route, x, ratios)), send]
     shares = {d: link.weight * min(1.0, ratios[d]) for d, link in others.items()}
-    return [send, gather(route, ClusterMix(route, x, shares))]
+    return [send, Gather(route, ClusterMix(route, x, shares))]

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from node.peers.inbox import Frame
-from node.radio.link_layer import Inbound, Outbound
+from node.radio.buckets import Inbound, Outbound
 from node.transport.payloads import SendBuffer
 from protocol.experiment.sections.aggregation import Codec
 from protocol.experiment.sections.radio import Radio
@@ -219,7 +219,7 @@ def test_tree_keeps_its_buffers_while_it_is_the_same():
 
 @KINDS
 def test_part_numbers_follow_gossip_steps(kind, monkeypatch):
-    monkeypatch.setattr("node.aggregation.allreduce.in_buckets.ONE_CHUNK_BYTES", 0)
+    monkeypatch.setattr("node.aggregation.allreduce.create.ONE_CHUNK_BYTES", 0)
     experiment = experiment_of(IDEAL, devices=3, kind=kind, chunks=2, gossip_steps=4)
     ether = Ether(3)
     ports = [Port(ether, number) for number in range(3)]
@@ -235,7 +235,7 @@ def test_chunks_have_different_fades(kind):
     averaging, link = device.aggregator._allreduce, device.radio.links[1]
     layout = frame_layout(experiment, NUM_VALUES).cut(6)[0].layout
     gains = [
-        link.gains(TransmissionKey(0, 1, 1, 0, part=part), layout, averaging._grid.access)[0]
+        link.gains(TransmissionKey(0, 1, 1, 0, part=part), layout, averaging._route.grid.access)[0]
         for part in averaging.part_formats
     ]
     assert len(set(gains)) == len(gains) > 7
@@ -287,7 +287,7 @@ def test_used_buffers_are_not_overwritten(kind, codec, releases):
 def alive():
     gc.collect()
     kinds = (SendBuffer, Frame, Inbound, Outbound)
-    return sum(type(thing) in kinds for thing in gc.get_objects())
+    return sum(issubclass(type(thing), kinds) for thing in gc.get_objects())
 
 
 @pytest.mark.parametrize("radio", [IDEAL, PERSISTENT], ids=["ideal", "retransmissions"])

@@ -24,6 +24,7 @@ from tests.support.devices import (
     header_of,
     incarnation_of,
     learned,
+    use_link_layer,
 )
 from tests.support.ether import Ether, Gone, Port, frames_in
 from tests.support.schedules import average, ring_places, scheduled, tree_places
@@ -52,7 +53,7 @@ FRAMES = {
 @pytest.fixture(autouse=True)
 def in_chunks(monkeypatch):
     """Keep the chunks of a small model, so that faults can strike between them."""
-    monkeypatch.setattr("node.aggregation.allreduce.in_buckets.ONE_CHUNK_BYTES", 0)
+    monkeypatch.setattr("node.aggregation.allreduce.create.ONE_CHUNK_BYTES", 0)
 
 
 class FakeControl:
@@ -327,7 +328,8 @@ def test_slightly_late_device_in_ring():
 
 @pytest.fixture(params=[False, True], ids=["link layer", "buckets"])
 def either_tree(request, monkeypatch):
-    monkeypatch.setattr("node.aggregation.allreduce.scheduled.reduces_in_buckets", lambda _: request.param)
+    if not request.param:
+        use_link_layer(monkeypatch)
 
 
 class FalseCounts(Port):

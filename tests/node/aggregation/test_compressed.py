@@ -104,8 +104,8 @@ def test_memories_agree_and_mean_is_kept(witness, seed):
     witness.assert_agreement()
     assert sum(len(of_rounds) for of_rounds in witness.heard.values()) > 14
     for one in members:
-        for sender, copy in one.gossip._exchange.copies.items():
-            original = members[sender].gossip._exchange.sender.copy
+        for sender, copy in one.gossip._exchange.codec.copies.items():
+            original = members[sender].gossip._exchange.codec.sender.copy
             same = copy.stamps == original.stamps
             assert np.array_equal(copy.memory[same], original.memory[same])
     for (one, other), of_rounds in list(witness.heard.items()):

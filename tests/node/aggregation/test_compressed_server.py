@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from node.aggregation.server.compressed import CompressedOverwrite
+from node.aggregation.server.phases import Overwrite
 from node.radio.phy import Phy
 from protocol.experiment.participation import chosen
 from protocol.link.memory import Copy
@@ -64,16 +64,16 @@ def test_models_are_those_of_a_plain_loop(monkeypatch, radio):
 
 
 def test_a_client_with_another_memory_keeps_its_model_until_a_new_memory_has_settled(monkeypatch):
-    listen, held = CompressedOverwrite._listen, []
+    listen, held = Overwrite._listen, []
 
     def spoiling(self, round_, *arguments):
         if self._peers.device == 1:
             held.append(self._vector.numpy().copy())
             if round_.number == 1:
-                self._copy = Copy(self.layout, np.ones(NUM_VALUES, np.float32))
+                self._codec._copy = Copy(self.layout, np.ones(NUM_VALUES, np.float32))
         return listen(self, round_, *arguments)
 
-    monkeypatch.setattr(CompressedOverwrite, "_listen", spoiling)
+    monkeypatch.setattr(Overwrite, "_listen", spoiling)
     models = models_of(rehearse(quadratic(rounds=7, codec={"kind": "rotated", "bits": 4}, training=ONE_STEP)))
     assert np.diff(held, axis=0).any(axis=1).tolist() == [True, False, False, False, False, True]
     np.testing.assert_allclose(models[1], models[0], atol=0.01)

@@ -42,7 +42,7 @@ def live(codec, schedules, *, epoch_rounds, radio=IDEAL, snr_db=40.0, restarts=N
 
         def begin_round(round_):
             if restarts == (device.number, round_):
-                device.aggregator._memories.of_chunks = []
+                device.aggregator._codec.memories = {}
                 device.x += 1
             device.aggregator.begin_round(round_)
 
@@ -93,7 +93,9 @@ def test_model_and_residuals_add_up_to_the_exact_mean_in_any_tree(codec):
     pasts, devices = live(codec, [FIRST, SECOND], epoch_rounds=2)
     assert all(agree(pasts, round_) for round_ in range(4))
     pending = sum(
-        np.concatenate([m.residual.values * m.num_devices / 4 for m in device.aggregator._memories.of_chunks])
+        np.concatenate(
+            [m.residual.values * m.num_devices / 4 for m in device.aggregator._codec.memories.values()]
+        )
         for device in devices
     )
     assert np.abs(pending).max() > 0.1

@@ -11,8 +11,8 @@ import torch
 import zmq
 from scipy.stats import norm
 
+from node.aggregation.mixing import WeightedSum
 from node.control.control import SLICE_WALL_S, Leave
-from node.radio.link_layer import accumulate_
 from protocol.experiment.sections.radio import Radio
 from protocol.experiment.sections.runtime import Runtime
 from protocol.link.channel import frame_layout
@@ -218,12 +218,13 @@ def test_bytes_sent(radio):
 
 def test_received_frames_are_released(monkeypatch):
     added = []
+    add_ = WeightedSum.add_received_
 
     def note(arrived, inbound, *args):
         added.append((inbound, len(inbound.pieces)))
-        accumulate_(arrived, inbound, *args)
+        add_(arrived, inbound, *args)
 
-    monkeypatch.setattr("node.aggregation.gossip.digital.accumulate_", note)
+    monkeypatch.setattr(WeightedSum, "add_received_", note)
     live_together(Ether(4), experiment_of(SYMMETRIC), ring(4), num_rounds=1)
     assert [num_pieces for _, num_pieces in added] == [1] * 8
     assert all(inbound.pieces == [] for inbound, _ in added)

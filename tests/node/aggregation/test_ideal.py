@@ -1,14 +1,15 @@
-"""The exchange of the ideal radio, against the link layer that it leaves out."""
+"""The direct link, against the link layer that it leaves out."""
 
 import weakref
+from random import Random
 
 import numpy as np
 import pytest
 
 from protocol.experiment.sections.radio import Radio
 from protocol.link.buckets import needs_link_layer
-from tests.support import ROOT
-from tests.support.devices import EPOCH, Device, complete, experiment_of, frame_from
+from tests.support import ROOT, rehearsal
+from tests.support.devices import EPOCH, Device, complete, experiment_of, frame_from, use_link_layer
 from tests.support.ether import Script
 from tests.support.rehearsal import rehearse
 from tests.support.server_runs import quadratic
@@ -19,7 +20,7 @@ PAIRS, IDEAL = {"kind": "random_pairs"}, Radio(kind="ideal")
 
 def both_ways(monkeypatch, run):
     short = run()
-    monkeypatch.setattr("node.aggregation.create.needs_link_layer", lambda _: True)
+    use_link_layer(monkeypatch)
     return short, run()
 
 
@@ -53,6 +54,30 @@ def test_runs_have_the_bits_frames_and_reports_of_the_link_layer(aggregation, se
     np.testing.assert_equal(short.parameters, full.parameters)
     assert short.ledgers() == full.ledgers()
     assert frames(short) == frames(full)
+
+
+@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("kind", ["gossip", "tree", "ring", "server"])
+def test_each_algorithm_has_the_same_results_on_both_links(kind, seed, monkeypatch):
+    draw = Random(f"{kind} {seed}").choice  # noqa: S311
+    speeds = [draw([1e7, 1e9]) for _ in range(draw([2, 3, 5]))]
+    experiment = rehearsal.experiment_of(
+        devices=len(speeds),
+        rounds=2,
+        device={"cpu_hz": speeds},
+        model={"hidden": [draw([4, 30])]},
+        radio={"kind": "ideal"},
+        codec={"kind": draw(["float32", "float16", "int8"])},
+        aggregation={"kind": kind, "step": draw([1, 0.7])},
+        transport={"bucket_bytes": [128, 2**23][seed % 2]},
+    )
+
+    def results():
+        run = rehearse(experiment, seed=seed)
+        reports = [one.model_dump(exclude={"bytes_sent"}) for some in run.ledgers().values() for one in some]
+        return run.parameters, reports
+
+    np.testing.assert_equal(*both_ways(monkeypatch, results))
 
 
 def test_diverged_restarted_and_silent_neighbours_count_as_in_the_link_layer(monkeypatch):

@@ -6,26 +6,30 @@ import numpy as np
 import pytest
 import torch
 
-from node.aggregation.allreduce.partial_mean import Chunk, PartialMean
-from node.radio.link_layer import Inbound
-from protocol.link.arq import Receiving
+from node.aggregation.allreduce.partial_mean import PartialMean
+from node.radio.buckets import Inbound, cut_frame
+from node.radio.phy import FrameFormat
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.device_stats import DeviceStats
 
 LAYOUT = Layout("float32", 10, 512, checked=True)
 
 
-def received(scalars):
+def empty_mean():
+    [bucket] = cut_frame(FrameFormat(0, LAYOUT))
+    return PartialMean(None, None, bucket, 3, torch.empty(0), adaptive=True)
+
+
+def received(stats):
     """Return a complete frame that was received in time, with a mean over 2 devices."""
-    partial = PartialMean(Chunk(slice(0, 10), LAYOUT), torch.empty(0), members=3, adaptive=True)
-    partial.scalars, partial.counts = scalars, np.full(LAYOUT.num_packets, 2)
-    frame_format = partial.frame_format(0)
-    whole = np.zeros(frame_format.side_bytes + LAYOUT.payload_bytes, dtype=np.uint8)
-    partial.write_side(whole)
-    receiving = Receiving(LAYOUT.num_packets, max_attempts=1)
-    intact = receiving.take(0, slice(None), np.ones(LAYOUT.num_packets, dtype=np.bool_), on_time=True)
-    inbound = Inbound(frame_format, 1, 0, 1.0, torch.zeros(10), receiving, 0.5, whole=whole)
-    inbound.pieces.append((torch.ones(10), None, intact))
+    partial = empty_mean()
+    partial.stats = stats
+    partial.counts.fill(2)
+    bucket = partial.bucket
+    frame = np.zeros(bucket.num_bytes, dtype=np.uint8)
+    partial._write_side(frame)
+    inbound = Inbound(bucket, 1, torch.zeros(10), 0.5, bucket.all_packets, frame)
+    inbound.pieces.append((torch.ones(10), None, inbound.intact))
     return inbound
 
 
@@ -38,7 +42,7 @@ def received(scalars):
     ],
 )
 def test_statistics_with_nan_are_ignored(said, taken):
-    partial = PartialMean(Chunk(slice(0, 10), LAYOUT), torch.empty(0), members=3, adaptive=True)
+    partial = empty_mean()
     partial.take_(received(said))
-    assert partial.scalars == taken
+    assert partial.stats == taken
     assert partial.counts.tolist() == [2] * LAYOUT.num_packets

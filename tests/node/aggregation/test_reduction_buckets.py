@@ -7,6 +7,7 @@ import pytest
 
 from node.peers.inbox import Sender
 from protocol.wire.frame import Kind
+from tests.support.devices import use_link_layer
 from tests.support.rehearsal import NUM_VALUES, experiment_of, rehearse
 
 TREE, RING, SERVER = {"kind": "tree", "chunks": 2}, {"kind": "ring"}, {"kind": "server"}
@@ -38,7 +39,7 @@ def results(run):
 
 def in_whole_frames(experiment):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("node.aggregation.allreduce.scheduled.reduces_in_buckets", lambda _: False)
+        use_link_layer(patch)
         return rehearse(experiment)
 
 
@@ -77,7 +78,7 @@ def test_few_buckets_wait_at_a_device(aggregation, devices, monkeypatch):
             waiting_bytes.append(sum(len(one.payload) for one in sender.frames.values()))
 
     monkeypatch.setattr(Sender, "keep", measure)
-    monkeypatch.setattr("node.aggregation.server.in_buckets.MIN_UPLINK_BYTES", 64)
+    monkeypatch.setattr("node.aggregation.server.phases.MIN_UPLINK_BYTES", 64)
     rehearse(ideal(512, devices=devices, rounds=1, aggregation=aggregation, model={"hidden": [100]}))
     assert max(waiting_bytes) <= (4 * 520 if aggregation is TREE else 2 * 512 / (devices - 1))
 

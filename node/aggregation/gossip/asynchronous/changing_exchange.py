@@ -15,9 +15,9 @@ import torch
 
 from node.aggregation.gossip.asynchronous.changing_inbox import AsyncChangingInbox
 from node.aggregation.gossip.asynchronous.exchange import AsyncExchange, NeighbourModel
-from node.aggregation.gossip.gossip import Encoded
 from node.host.stopwatch import Stopwatch
 from node.peers.neighbours import Stamp
+from node.radio.buckets import Encoded
 from protocol.link.access.rhythm import training_s
 from protocol.topology.topology import awake_in
 from protocol.wire.device_stats import DeviceStats

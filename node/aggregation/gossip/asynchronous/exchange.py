@@ -11,11 +11,11 @@ import torch
 
 from node.aggregation.gossip.asynchronous.inbox import AsyncInbox
 from node.aggregation.gossip.asynchronous.link import AsyncLink
-from node.aggregation.gossip.gossip import Encoded
 from node.aggregation.mixing import WeightedSum
 from node.host.checkpoint import State
 from node.host.stopwatch import Stopwatch
 from node.peers.neighbours import Peers
+from node.radio.buckets import Encoded
 from node.radio.packets import decoded_copy, encode_packets, rounding_stream
 from node.radio.radio import RadioState
 from protocol.experiment.experiment import Experiment

@@ -16,7 +16,8 @@ from node.aggregation.gossip.asynchronous.inbox import WholeFrame
 from node.host.stopwatch import Stopwatch
 from node.peers.inbox import Inbox
 from node.peers.neighbours import Peers, Stamp
-from node.radio.link_layer import ReceivedAttempt, select_packets
+from node.radio.buckets import ReceivedAttempt
+from node.radio.link_layer import select_packets
 from node.radio.packets import decode_packets, finite
 from node.radio.phy import FrameFormat, Phy, Transmission, Transmitted
 from node.radio.radio import RadioState

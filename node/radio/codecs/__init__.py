@@ -1,0 +1,1 @@
+"""Codecs: the objects with which an algorithm turns values into packets, and packets into values."""
