@@ -18,6 +18,7 @@ from torch.nn.parallel import DistributedDataParallel
 from node.learning.model.roles import named_tensors
 from node.script.local_shards import is_sharded
 from protocol.errors import BadInput
+from protocol.experiment.base.codec_specs import codec_kinds
 from protocol.experiment.experiment import Experiment
 
 
@@ -109,7 +110,7 @@ def require_separable(experiment: Experiment) -> None:
     aggregation, runtime = experiment.aggregation, experiment.runtime
     supported: dict[str, tuple[object, ...]] = {  # the value, and then those that are allowed
         "radio.kind": (experiment.radio.kind, "ideal"),
-        "codec.kind": (experiment.codec.kind, "float32", "float16"),
+        "codec.kind": (experiment.codec.kind, *codec_kinds(lambda spec: spec.is_elementwise)),
         "codec.parameters": (experiment.codec.parameters, "all"),
         "aggregation.kind": (aggregation.kind, "gossip", "tree", "none"),
         "aggregation.method": (aggregation.method, "mixing"),

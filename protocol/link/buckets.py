@@ -6,12 +6,10 @@ from math import isinf
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.compression import has_compressed_tree
 from protocol.experiment.experiment import Experiment
-from protocol.wire.codecs.codec import BODY_DTYPE, Chunk, Layout
+from protocol.wire.codecs.codec import Chunk, Layout
 
 MAX_DIVISOR = 16
 """With more neighbours, buckets shrink no further, since each has a fixed cost."""
-SPARSE_FACTOR = 8
-"""Buckets of sparse signs cover more values; with tiny payloads, the latency would limit a link."""
 
 
 def needs_link_layer(experiment: Experiment) -> bool:
@@ -32,7 +30,8 @@ def gossips_in_buckets(experiment: Experiment) -> bool:
     return not (
         needs_link_layer(experiment)
         or experiment.aggregation.staleness_rounds
-        or not (experiment.codec.kind in (*BODY_DTYPE, "sparse_signs") or has_compressed_tree(experiment))
+        or not experiment.codec.spec.allows_buckets
+        or (experiment.codec.has_memory and not has_compressed_tree(experiment))
         # Buckets advance at the pace of the slowest neighbour, so a straggler would make all devices late.
         or not isinf(experiment.runtime.round_deadline_wall_s)
     )
@@ -69,8 +68,7 @@ def gossip_buckets(experiment: Experiment, layout: Layout, max_degree: int) -> t
     bucket_bytes = experiment.transport.bucket_bytes
     if not gossips_in_buckets(experiment):
         return ()
-    if experiment.codec.kind == "sparse_signs":
-        bucket_bytes *= SPARSE_FACTOR
+    bucket_bytes *= experiment.codec.spec.bucket_factor
     if len(buckets := layout.buckets(bucket_bytes)) == 1:
         return buckets if stays_on_gpu(experiment) else ()
     return layout.buckets(bucket_bytes // min(max(max_degree, 1), MAX_DIVISOR))

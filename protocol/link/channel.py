@@ -7,12 +7,14 @@ same bit errors, wherever they run and in whatever order frames arrive.
 
 from dataclasses import replace
 from math import ceil, dist, isinf, log10
+from pkgutil import resolve_name
 from typing import NamedTuple
 
 import numpy as np
 
 from protocol.arrays import Floats, Int64s
 from protocol.errors import BadInput
+from protocol.experiment.base.codec_specs import codec_spec
 from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.compression import has_compressed_tree
 from protocol.experiment.experiment import Experiment
@@ -33,9 +35,6 @@ from protocol.radio.packet_errors import PacketErrorTable, packet_loss, residual
 from protocol.random_streams import Purpose, link_stream, stream
 from protocol.topology.places import Places, lag_rounds
 from protocol.wire.codecs.codec import MAX_PAYLOAD_BYTES, Chunk, Layout
-from protocol.wire.codecs.rotated import RotatedLayout, least_packet_bytes
-from protocol.wire.codecs.signs import SignLayout
-from protocol.wire.codecs.sparse import SparseLayout
 from protocol.wire.codecs.split import SplitLayout
 
 _ROUNDING = 1e-9
@@ -90,16 +89,13 @@ def _coded_layout(experiment: Experiment, kind: str, num_values: int) -> Layout:
     codec, radio = experiment.codec, experiment.radio
     checked = radio.kind == "digital" or radio.refresh is not None
     num_values *= experiment.aggregation.method_spec.num_vectors
-    if kind == "rotated":
-        packet_bytes = codec.packet_bytes
-        if radio.is_real and packet_bytes >= radio.phy.max_payload_bytes:  # it sends a block in fragments
-            packet_bytes = max(packet_bytes, least_packet_bytes(codec.bits, checked=checked))
-        return RotatedLayout(kind, num_values, packet_bytes, checked, bits=codec.bits)
-    if kind == "sparse_signs":
-        return SignLayout(kind, num_values, codec.packet_bytes, checked, share=codec.share)
-    if kind in ("top_k", "random_k"):
-        return SparseLayout(kind, num_values, codec.packet_bytes, checked, share=codec.share)
-    layout = Layout(kind, num_values, codec.packet_bytes, checked=checked, options=codec.options)
+    spec = codec_spec(kind)
+    layout_class: type[Layout] = resolve_name(spec.layout)
+    packet_bytes = codec.packet_bytes
+    if radio.is_real and packet_bytes >= radio.phy.max_payload_bytes:  # it sends a block in fragments
+        packet_bytes = max(packet_bytes, layout_class.least_packet_bytes(codec.bits, checked=checked))
+    settings = {name: getattr(codec, name) for name in spec.settings}
+    layout = layout_class(kind, num_values, packet_bytes, checked, codec.options, **settings)
     return _with_scalars(layout, experiment)
 
 

@@ -2,19 +2,18 @@
 
 from collections.abc import Iterable
 
+from protocol.experiment.base.codec_specs import COMPRESSING_KINDS
 from protocol.experiment.checks.changing import has_link_memories
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import max_clients
 from protocol.wire.codecs.codec import Chunk, Layout
-from protocol.wire.codecs.differences import DifferenceLayout
-from protocol.wire.codecs.signs import SignLayout
 from protocol.wire.messages.from_coordinator import TreePosition
 
 
 def coding_cycles(experiment: Experiment, layout: Layout, num_neighbours: int) -> float:
     """Return the cycles of a gossip step or a server's round; they count even if no frame arrives."""
     layout = layout.coded
-    if not num_neighbours or not isinstance(layout, DifferenceLayout | SignLayout):
+    if not num_neighbours or layout.kind not in COMPRESSING_KINDS:
         return 0.0
     has_server = experiment.aggregation.kind == "server"
     if has_server:

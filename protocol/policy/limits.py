@@ -7,13 +7,11 @@ from typing import Self
 import numpy as np
 
 from protocol.arrays import Floats, Int64s
-from protocol.experiment.base.custom_component import is_own
 from protocol.experiment.checks.traits import DECISIONS, breaking
 from protocol.experiment.experiment import Experiment
 from protocol.link.access.medium_access import shares_band
 from protocol.radio.hardware import fleet
 from protocol.wire.choice import FULL_BITS, Choice, Tuning
-from protocol.wire.codecs.codec import BODY_DTYPE
 
 MIN_TX_POWER_DBM = -200.0
 
@@ -40,13 +38,12 @@ class Limits:
         steps = np.array([one.local_steps for one in devices])
         cpu_hz = np.array([one.cpu_hz for one in devices], dtype=np.float64)
         powers_dbm.flags.writeable = cpu_hz.flags.writeable = steps.flags.writeable = False
-        bits = 8 * BODY_DTYPE[codec.kind].itemsize if codec.kind in BODY_DTYPE else FULL_BITS
         return cls(
             max_tx_power_dbm=powers_dbm,
             max_local_steps=steps,
             max_cpu_hz=cpu_hz,
             min_band_share=bandwidth_hz / radio.bandwidth_hz if isfinite(bandwidth_hz) else 1.0,
-            max_bits=codec.bits if codec.kind == "rotated" else 8 if is_own(codec.kind) else bits,
+            max_bits=codec.bits if "bits" in codec.spec.settings else codec.spec.bits,
             is_band_shared=radio.kind == "digital" and shares_band(radio),
             fixed=_fixed_fields(experiment),
         )

@@ -14,6 +14,7 @@ from math import inf
 from typing import NamedTuple
 
 from protocol.errors import FrameError
+from protocol.experiment.base.codec_specs import codec_spec
 from protocol.experiment.sections.radio import Modulation
 from protocol.wire.choice import FULL_BITS, MIN_POWER_DB, UNTUNED, Tuning
 from protocol.wire.codecs.codec import Layout
@@ -36,18 +37,6 @@ _EXTENSIONS = {
 MAX_HEADER_BYTES = 96
 """Room that transports keep for a header with all three."""
 
-CODEC_NUMBER = {
-    "float32": 1,
-    "float16": 2,
-    "int8": 3,
-    "fp8": 5,
-    "rotated": 6,
-    "top_k": 7,
-    "random_k": 8,
-    "sparse_signs": 9,
-}
-OWN_CODEC = 4
-"""Number of all own formats; devices compare the files of these when they join."""
 MODULATION_NUMBER: dict[Modulation, int] = {
     "bpsk": 1,
     "qpsk": 2,
@@ -235,7 +224,7 @@ def _unpack_adaptation(data: bytes | memoryview) -> Adaptation:
 def codec_fields(layout: Layout) -> tuple[int, int, int, int]:
     """Return (codec, flags, num_values, packet_bytes) for the header of a frame with this layout."""
     flags = _FLAG_CHECKED if layout.checked else 0
-    return CODEC_NUMBER.get(layout.kind, OWN_CODEC), flags, layout.num_values % 2**32, layout.packet_bytes
+    return codec_spec(layout.kind).number, flags, layout.num_values % 2**32, layout.packet_bytes
 
 
 def run_number(run_id: str) -> int:

@@ -248,8 +248,9 @@ def num_kept_vectors(experiment: Experiment, degree: int) -> int:
     length = specs[0].num_vectors
     if has_compressed_tree(experiment):
         rows += 5
-    elif experiment.codec.has_memory:
-        rows += 2 * length * (1 + degree)
+    else:
+        common, per_neighbour = experiment.codec.spec.state_vectors
+        rows += length * (common + per_neighbour * degree)
     rows += 2 * length * degree if has_link_memories(experiment) else 0
     return 2 + state + declared + rows + (1 + degree if differs else 0)
 
@@ -261,7 +262,7 @@ def _num_vectors(experiment: Experiment, device: int, degree: int, *, in_buckets
     the frame itself is that vector, and with a memory its proposal. Buckets need neither these nor the sum.
     """
     aggregation, codec = experiment.aggregation, experiment.codec
-    decoded = 0 if codec.kind in ("float32", "sparse_signs") or codec.has_memory or in_buckets else degree
+    decoded = 0 if codec.kind == "float32" or codec.compresses or in_buckets else degree
     is_plain = aggregation.method in ("mixing", "sparseloco") and aggregation.rule == "weighted_mean"
     is_lossless = experiment.radio.kind == "ideal" and aggregation.kind == "gossip"
     in_pieces = is_plain and codec.has_memory and is_lossless and not experiment.links_change

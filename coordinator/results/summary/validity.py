@@ -153,7 +153,10 @@ def _values_out_of_range(run: History, experiment: Experiment) -> tuple[str, ...
     if not count:
         return ()
     kind = experiment.codec.kind
-    fate = "were clipped at 65,504" if kind == "float16" else "were lost next to much larger ones"
+    clips_at = experiment.codec.spec.clips_at
+    fate = "were lost next to much larger ones"
+    if clips_at is not None:
+        fate = f"were clipped at {clips_at:,g}"
     return (
         f"codec.kind = {short(kind)} could not represent {count:,} of the values sent: they {fate}; use "
         'codec.kind = "float32", keep tensors with large values in model.local, or standardise the data',

@@ -1,19 +1,14 @@
 """Step sizes that compression with a memory allows.
 
 The memory follows the parameters with a delay, which long steps turn into growing oscillations. The factors
-were found on quadratic losses: for gossip on rings and complete graphs of 8 devices, and for servers and
-trees with 4 devices. docs/compression.md has the limits.
+in codec_specs.py were found on quadratic losses: for gossip on rings and complete graphs of 8 devices, and
+for servers and trees with 4 devices. docs/compression.md has the limits.
 """
 
 from collections.abc import Iterator
-from math import inf
 
+from protocol.experiment.base.codec_specs import StepLimits, StepSettings, codec_kinds
 from protocol.experiment.unchecked import UncheckedExperiment
-
-_STEP_OVER_SHARE = {"top_k": (2.0, 6.0), "random_k": (0.5, 1.5)}
-"""`aggregation.step` over `codec.share`: a good value, and that above which plain gossip diverges."""
-_MAX_ROTATED_STEP = {1: 1.4, 2: 12.0, 4: inf}
-"""By `codec.bits`: the limit of compressed updates, before it is reduced for outer momentum."""
 
 
 def has_compressed_gossip(experiment: UncheckedExperiment) -> bool:
@@ -28,15 +23,20 @@ def has_compressed_tree(experiment: UncheckedExperiment) -> bool:
 
 def check_mixing_step(experiment: UncheckedExperiment) -> Iterator[str]:
     """Yield an error message if gossip diverges with this step size."""
-    codec, step = experiment.codec, experiment.aggregation.step
-    is_checked = has_compressed_gossip(experiment) and not experiment.training.allow_divergence
-    if is_checked and codec.kind in _STEP_OVER_SHARE:
-        good, most = (round(factor * codec.share, 6) for factor in _STEP_OVER_SHARE[codec.kind])
-        if step > most:
-            yield (
-                f"aggregation.step = {step:g}: diverges above {most:g} with codec.kind = {codec.kind} and "
-                f"codec.share = {codec.share:g}, since error feedback lags behind; set it to {good:g}"
-            )
+    if not has_compressed_gossip(experiment) or experiment.training.allow_divergence:
+        return
+    codec = experiment.codec
+    step = experiment.aggregation.step
+    limits = _step_limits(experiment)
+    good = round(limits.good_gossip_step, 6)
+    most = round(limits.max_gossip_step, 6)
+    if step > most:
+        settings = [f"codec.kind = {codec.kind}"]
+        settings += [f"codec.{name} = {getattr(codec, name):g}" for name in codec.spec.settings]
+        yield (
+            f"aggregation.step = {step:g}: diverges above {most:g} with {' and '.join(settings)}, "
+            f"since error feedback lags behind; set it to {good:g}"
+        )
 
 
 def compressed_update_warnings(experiment: UncheckedExperiment) -> Iterator[str]:
@@ -50,10 +50,11 @@ def compressed_update_warnings(experiment: UncheckedExperiment) -> Iterator[str]
             f"above {most:.2g} if the local steps of a round go far, since error feedback lags behind; if "
             f"the loss oscillates, lower it"
         )
-    if codec.kind == "top_k" and aggregation.rule in ("median", "trimmed_mean"):
+    if codec.spec.chooses_coordinates and aggregation.rule in ("median", "trimmed_mean"):
+        others = codec_kinds(lambda spec: spec.sends == "differences" and not spec.chooses_coordinates)
         yield (
-            f"aggregation.rule = {aggregation.rule}: discards much of the updates of codec.kind = top_k, "
-            f"since clients send different coordinates; use codec.kind = rotated or random_k"
+            f"aggregation.rule = {aggregation.rule}: discards much of the updates of codec.kind = "
+            f"{codec.kind}, since clients send different coordinates; use codec.kind = {' or '.join(others)}"
         )
 
 
@@ -63,10 +64,10 @@ def _max_update_step(experiment: UncheckedExperiment) -> float:
     Here the step scales learning itself, so the limit only binds if the local steps of one round come close
     to a minimum. A shorter step would needlessly slow down all other runs.
     """
-    codec, aggregation = experiment.codec, experiment.aggregation
-    is_sparse = codec.kind in _STEP_OVER_SHARE
-    most = _STEP_OVER_SHARE[codec.kind][1] * codec.share if is_sparse else _MAX_ROTATED_STEP[codec.bits]
-    if aggregation.kind == "server" and (is_sparse or codec.bits == 1):
+    aggregation = experiment.aggregation
+    limits = _step_limits(experiment)
+    most = limits.max_update_step
+    if aggregation.kind == "server" and limits.shrinks_with_participation:
         most *= aggregation.participation  # a client's memories only advance when it takes part
     if aggregation.correction == "outer" and not aggregation.outer_adam:
         exponent = 1 if aggregation.outer_nesterov else 1.5
@@ -76,13 +77,12 @@ def _max_update_step(experiment: UncheckedExperiment) -> float:
 
 def max_correction_step(experiment: UncheckedExperiment) -> float:
     """Return the largest step size beta of exact diffusion that `auto` takes with this codec."""
+    return _step_limits(experiment).max_correction_step
+
+
+def _step_limits(experiment: UncheckedExperiment) -> StepLimits:
+    """Return the step sizes that the codec of an experiment allows."""
     codec = experiment.codec
-    match codec.kind:
-        case "rotated" if codec.bits == 1:
-            return 0.1 / experiment.aggregation.step
-        case "top_k":
-            return codec.share
-        case "random_k":
-            return codec.share / 5
-        case _:
-            return 1.0
+    if codec.spec.step_limits is None:
+        return StepLimits()
+    return codec.spec.step_limits(StepSettings(codec.bits, codec.share, experiment.aggregation.step))

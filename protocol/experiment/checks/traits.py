@@ -7,6 +7,7 @@ exceptions to other parts. docs/combinations.md is generated from it.
 
 from collections.abc import Iterator, Mapping
 
+from protocol.experiment.base.codec_specs import CODEC_SPECS, MEMORY_KINDS, VALUE_KINDS, codec_kinds
 from protocol.experiment.base.custom_component import OWN
 from protocol.experiment.base.method_specs import CORRECTION_SPECS, METHOD_SPECS, DeclaredMethod, MethodSpec
 from protocol.experiment.base.refusal import Refusal
@@ -14,7 +15,7 @@ from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.base.trait import Reason, Trait
 from protocol.experiment.checks.changing import has_link_memories
 from protocol.experiment.checks.part import Case, Part
-from protocol.experiment.sections.aggregation import IS_ROBUST, MEMORY_KINDS
+from protocol.experiment.sections.aggregation import IS_ROBUST
 from protocol.experiment.sections.attacks import STRENGTHS
 from protocol.experiment.sections.budget import Budget
 from protocol.experiment.sections.graph import DIRECTED_KINDS
@@ -47,6 +48,18 @@ def _rows(key: str, specs: Mapping[str, MethodSpec], plain: str) -> dict[str, Pa
     }
 
 
+def _codec_rows() -> Iterator[Part]:
+    """Yield the rows for what single codecs declare: the delay of their error feedback, and their needs."""
+    lagging = codec_kinds(lambda spec: spec.sends == "differences" and spec.bits_without_lag is None)
+    yield Part(f"codec.kind = {'|'.join(lagging)} and {_GOSSIP}", "float32", breaks=(T.NO_LAG,))
+    for kind, spec in CODEC_SPECS.items():
+        if spec.bits_without_lag is not None:
+            when = f"codec.kind = {kind} and codec.bits != {spec.bits_without_lag} and {_GOSSIP}"
+            yield Part(when, "float32", breaks=(T.NO_LAG,))
+        if spec.needs:
+            yield Part(f"codec.kind = {kind}", "float32", needs=spec.needs)
+
+
 T = Trait
 _RATE_CHANGES = dict.fromkeys((T.STEADY_SGD, T.PLAIN_SGD), Reason.NO_PROOF)
 _ONLY_DIGITAL = {T.PACKETS: Reason.NOT_IMPLEMENTED}
@@ -65,6 +78,8 @@ _LATE = Case("below `devices`", lambda e: e.has_late_devices)
 
 _DEADLINE = "aggregation.round_deadline_air_s"
 _FEEDBACK = f"codec.kind = {'|'.join(MEMORY_KINDS)}"
+_ROUNDING_KINDS = "|".join(kind for kind in VALUE_KINDS if kind != "float32")
+_UPDATE_KINDS = codec_kinds(lambda spec: spec.sends == "updates")
 _GOSSIP = "aggregation.kind = gossip"
 _PROBLEMS = "solutions|grpo|distillation"
 _CORRECTIONS = _rows("aggregation.correction", CORRECTION_SPECS, "none")
@@ -226,7 +241,7 @@ PARTS: tuple[Part, ...] = (
     # Codecs
     Part("codec.kind = float32"),
     Part("codec.kind != float32", "float32", breaks=(T.FULL_PRECISION,)),
-    Part("codec.kind = float16|int8|fp8|custom", "float32", needs=(T.PACKETS,)),
+    Part(f"codec.kind = {_ROUNDING_KINDS}|custom", "float32", needs=(T.PACKETS,)),
     # Each place of a frame has a memory, which must be equal at both ends.
     Part(_FEEDBACK, "float32", needs=(T.PACKETS, T.MEMORIES, T.SAME_ROUND, T.WHOLE_MODEL, T.INTACT)),
     Part(_FEEDBACK, "float32", needs=(T.ONE_SERVER, T.TWO_WAY), breaks=(T.PLAIN_UPLINKS,)),
@@ -240,10 +255,8 @@ PARTS: tuple[Part, ...] = (
         only=_SERVER,
     ),
     Part(f"{_FEEDBACK} and {_GOSSIP}", "float32", needs=(T.ACKS,)),
-    Part(f"codec.kind = top_k|random_k and {_GOSSIP}", "float32", breaks=(T.NO_LAG,)),
-    Part(f"codec.kind = rotated and codec.bits != 4 and {_GOSSIP}", "float32", breaks=(T.NO_LAG,)),
-    Part("codec.kind = sparse_signs", "float32", needs=(T.COMMON_MODEL,)),
-    Part("codec.kind != sparse_signs", "sparse_signs", breaks=(T.SIGNS,)),
+    *_codec_rows(),
+    Part(f"codec.kind != {'|'.join(_UPDATE_KINDS)}", _UPDATE_KINDS[0], breaks=(T.SIGNS,)),
     Part("aggregation.method != sparseloco", "sparseloco", breaks=(T.COMMON_MODEL,)),
     Part("codec.parameters = all"),
     Part("codec.parameters = turns|custom", "all", needs=(T.SAME_ROUND,), breaks=(T.WHOLE_MODEL,)),

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from protocol.errors import BadInput, nearest
+from protocol.experiment.base.codec_specs import codec_spec
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import defaults, flat, implied_by, value_of
 from protocol.experiment.files.own_options import Table, Value
@@ -189,4 +190,5 @@ def _is_sparse(table: Table, name: object) -> bool:
     """Say whether a file, with the method that it names, has a codec that needs a short mixing step."""
     codec, method = table.get("codec"), METHODS.get(str(name))
     of_name = method.defining.get("codec.kind") if method else None
-    return (codec.get("kind", of_name) if isinstance(codec, dict) else of_name) in ("top_k", "random_k")
+    kind = codec.get("kind", of_name) if isinstance(codec, dict) else of_name
+    return codec_spec(str(kind)).needs_short_step

@@ -5,6 +5,14 @@ from typing import TYPE_CHECKING, Annotated, Literal, TypeAlias, get_args
 
 from pydantic import Field
 
+from protocol.experiment.base.codec_specs import (
+    CODEC_SPECS,
+    COMPRESSING_KINDS,
+    MEMORY_KINDS,
+    CodecSpec,
+    codec_kinds,
+    codec_spec,
+)
 from protocol.experiment.base.condition import When
 from protocol.experiment.base.custom_component import OWN, Options, OrOwn
 from protocol.experiment.base.limits import MAX_DEVICES
@@ -26,11 +34,17 @@ def neighbours_needed(rule: str, tolerated: int) -> int:
 if TYPE_CHECKING:
     MethodName = str
     CorrectionName = str
+    CodecKind = str
 else:
     MethodName = Literal[*(name for name in METHOD_SPECS if name != OWN)]
     CorrectionName = Literal["auto", *(name for name in CORRECTION_SPECS if name != OWN)]
-CodecKind = Literal["float32", "float16", "int8", "fp8", "rotated", "top_k", "random_k", "sparse_signs"]
-MEMORY_KINDS = ("rotated", "top_k", "random_k")
+    CodecKind = Literal[*CODEC_SPECS]
+
+
+def _when_codec_reads(setting: str) -> When:
+    """Return the condition that `codec.kind` is one of the codecs that read a setting."""
+    kinds = codec_kinds(lambda spec: setting in spec.settings)
+    return When(f"kind = {'|'.join(kinds)}")
 
 
 class Codec(Section):
@@ -41,9 +55,9 @@ class Codec(Section):
     (E4M3) quantise with unbiased stochastic rounding, with one scale per packet or per 128 values,
     respectively. `rotated` (quantisation after a random rotation), `top_k` and `random_k` (sparsification)
     use difference compression with error feedback. `sparse_signs` is the format of SparseLoCo."""
-    bits: Annotated[Literal[1, 2, 4], When("kind = rotated")] = 2
+    bits: Annotated[Literal[1, 2, 4], _when_codec_reads("bits")] = 2
     """Bits per parameter."""
-    share: Annotated[float, Field(ge=0.001, le=1), When("kind = top_k|random_k|sparse_signs")] = 0.1
+    share: Annotated[float, Field(ge=0.001, le=1), _when_codec_reads("share")] = 0.1
     """Fraction of the parameters that a frame carries."""
     packet_bytes: Annotated[int, Field(ge=16, le=65_536)] = 512
     """Size of a radio packet, including its checksum and scale."""
@@ -58,6 +72,11 @@ class Codec(Section):
     """Options of custom components; a file has them beside the components' names."""
 
     @property
+    def spec(self) -> CodecSpec:
+        """Its row in the table of codecs."""
+        return codec_spec(self.kind)
+
+    @property
     def has_memory(self) -> bool:
         """Whether frames carry differences to a memory."""
         return self.kind in MEMORY_KINDS
@@ -65,7 +84,7 @@ class Codec(Section):
     @property
     def compresses(self) -> bool:
         """Whether frames carry compressed differences or updates, and not the parameters themselves."""
-        return self.has_memory or self.kind == "sparse_signs"
+        return self.kind in COMPRESSING_KINDS
 
 
 class Aggregation(Section):

@@ -21,12 +21,14 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import pairwise
 from math import isfinite
+from typing import ClassVar
 
 import numpy as np
 import numpy.typing as npt
 
 from protocol.arrays import Bytes, Float32s
 from protocol.errors import BadInput, FrameError
+from protocol.experiment.base.codec_specs import VALUE_KINDS
 from protocol.experiment.base.custom_component import Options
 from protocol.wire.codecs import e4m3
 from protocol.wire.codecs.number_format import own_format
@@ -37,6 +39,8 @@ BODY_DTYPE: dict[str, np.dtype[np.generic]] = {
     "int8": np.dtype("i1"),
     "fp8": np.dtype("u1"),
 }
+_INT8_KINDS = ("int8", *(kind for kind in VALUE_KINDS if kind not in BODY_DTYPE))
+"""Built-in codecs without a number format of their own have that of int8."""
 FLOAT16_MAX = np.float32(65504.0)
 INT8_MAX = 127
 _MANTISSA_BITS = 23
@@ -63,10 +67,26 @@ class Layout:
     """Options of an own number format."""
     scalars_per_packet: int = field(default=0, kw_only=True)
     """Scalars that end each packet. In a vector they are the last of their places, and the others are 0."""
+    step_margin: ClassVar[int] = 1
+    """Quantisation steps count so many times smaller when out_of_range.py looks for lost values."""
 
     def __post_init__(self) -> None:
         if self.values_per_packet < 1:
             raise BadInput(f"codec.packet_bytes = {self.packet_bytes}: too small for one {self.kind} number")
+
+    @staticmethod
+    def least_packet_bytes(bits: int, *, checked: bool) -> int:
+        """Return the size of a packet with one block, or 0 if blocks can shrink to fit any packet.
+
+        Args:
+            bits: The setting `codec.bits`.
+            checked: Whether the packet has a CRC-32.
+        """
+        return 0
+
+    def num_operations(self, num_neighbours: int) -> float:
+        """Return the operations to code a frame and the neighbours' ones. Plain formats count as free."""
+        return 0.0
 
     @property
     def coded(self) -> "Layout":
@@ -95,6 +115,8 @@ class Layout:
     @cached_property
     def body_dtype(self) -> np.dtype[np.generic]:
         """Type of a number on the air; one byte for own formats."""
+        if self.kind in _INT8_KINDS:
+            return BODY_DTYPE["int8"]
         return BODY_DTYPE.get(self.kind, np.dtype("u1"))
 
     @cached_property
@@ -213,7 +235,9 @@ class Layout:
         """
         if not self.has_scales:
             return None
-        per_scale = {"int8": 1.0, "fp8": e4m3.SMALLEST}.get(self.kind, 1 / INT8_MAX)
+        if self.kind in _INT8_KINDS:
+            return self.scales(payload)
+        per_scale = e4m3.SMALLEST if self.kind == "fp8" else 1 / INT8_MAX
         return self.scales(payload) * np.float32(per_scale)
 
     def values(self, packet: int) -> slice:
@@ -388,7 +412,7 @@ def _encode_numbers(x: Float32s, layout: Layout, payload: Bytes, rng: np.random.
             layout.write_scales(payload, scale)
             with np.errstate(invalid="ignore"):  # a diverged model: its scale is not finite
                 values = x / _spread(np.where(scale == 0, 1, scale), layout)
-                if kind == "int8":
+                if kind in _INT8_KINDS:
                     values += rng.random(layout.num_values, dtype=np.float32)
                     np.copyto(body, np.clip(np.floor(values), -INT8_MAX, INT8_MAX), casting="unsafe")
                 elif kind == "fp8":
@@ -414,7 +438,7 @@ def _decode_numbers(body: npt.NDArray[np.generic], layout: Layout, payload: Byte
     match layout.kind:
         case "float32":
             return body  # type: ignore[return-value]  # the view's dtype is this kind's
-        case "float16" | "int8":
+        case kind if kind == "float16" or kind in _INT8_KINDS:
             x = body.astype(np.float32)
         case "fp8":
             x = e4m3.decode(body)  # type: ignore[arg-type]
@@ -428,13 +452,11 @@ def _decode_numbers(body: npt.NDArray[np.generic], layout: Layout, payload: Byte
 
 def scales(peaks: Float32s, kind: str) -> Float32s:
     """Return the scales of an 8-bit format for the largest magnitudes of the numbers that share them."""
-    match kind:
-        case "int8":
-            return peaks / np.float32(INT8_MAX)
-        case "fp8":
-            return e4m3.scales(peaks)
-        case _:
-            return peaks
+    if kind in _INT8_KINDS:
+        return peaks / np.float32(INT8_MAX)
+    if kind == "fp8":
+        return e4m3.scales(peaks)
+    return peaks
 
 
 def _peaks(x: Float32s, layout: Layout) -> Float32s:

@@ -14,9 +14,6 @@ from protocol.wire.codecs.codec import FLOAT16_MAX, Layout
 MAX_STEP = 0.25
 """Largest quantisation step that is not examined. Weights are seldom above 1, so noise of a larger step ruins
 them; a relative limit would also count ordinary rounding, such as that of a bias beside a weight of 1."""
-ROTATED_MARGIN = 8
-"""Steps of `rotated` count so many times smaller: by design they are as large as the typical difference,
-which is the value itself when a memory begins at zero, and later frames correct the error."""
 _FLOAT16_MAX_BITS, _SIGN_BIT = 0x7BFF, 0x8000
 
 
@@ -38,8 +35,8 @@ def count_out_of_range(payload: Bytes, layout: Layout, values: Callable[[], Floa
     steps = layout.quantisation_steps(payload)
     if steps is None:
         return 0
-    if layout.kind == "rotated":
-        steps /= ROTATED_MARGIN
+    if layout.step_margin != 1:
+        steps /= layout.step_margin
     if steps.max() <= MAX_STEP:
         return 0
     blocks, steps = _blocks(np.abs(values()), layout), steps.reshape(-1, 1)

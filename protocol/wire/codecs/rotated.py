@@ -31,25 +31,28 @@ _OPERATIONS = 4 * _SIDE + 6
 """Per number, in either direction: two products with a 16 x 16 matrix, and six passes."""
 
 
-def least_packet_bytes(bits: int, *, checked: bool) -> int:
-    """Return the size of a packet with one block."""
-    return BLOCK_VALUES * bits // 8 + 2 + STAMP_BYTES + 4 * checked
-
-
 @dataclass(frozen=True)
 class RotatedLayout(DifferenceLayout):
     """Packets of whole blocks; the last block of a frame is filled up with zeros."""
 
     bits: int = 2
+    step_margin = 8
+    """By design, steps are as large as the typical difference, which is the value itself when a memory begins
+    at zero. Later frames correct the error."""
 
     def __post_init__(self) -> None:
         if not self.scales_per_packet:
-            least = least_packet_bytes(self.bits, checked=self.checked)
+            least = self.least_packet_bytes(self.bits, checked=self.checked)
             raise BadInput(
                 f"codec.packet_bytes = {self.packet_bytes}: too small for a block of {BLOCK_VALUES} numbers "
                 f"with codec.bits = {self.bits}; use at least {least}"
             )
         super().__post_init__()
+
+    @staticmethod
+    def least_packet_bytes(bits: int, *, checked: bool) -> int:
+        """Return the size of a packet with one block."""
+        return BLOCK_VALUES * bits // 8 + 2 + STAMP_BYTES + 4 * checked
 
     @property
     def _block_bytes(self) -> int:
