@@ -6,8 +6,8 @@ import sys
 from collections.abc import Sequence
 
 from benchmarks.goals import MISSED
-from coordinator.commands.exits import EXIT_SIGNAL
 from coordinator.control.interrupt import Interrupt
+from hearsay.cli.exits import EXIT_SIGNAL
 
 PROGRAMS = (
     *("channel", "rounds", "compose", "flower", "calls", "startup", "arq", "analog", "consensus"),

@@ -19,11 +19,11 @@ import tomli_w
 from benchmarks import call_counter
 from benchmarks.measuring import measuring
 from benchmarks.runs import RUN_WALL_S, TREE
-from coordinator.commands.bench.cases import WARMUP_ROUNDS, Case, settings
-from coordinator.commands.bench.program import output_of
 from coordinator.control.interrupt import Interrupt
+from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, settings
+from hearsay.cli.bench.program import output_of
 from protocol.errors import BadInput, RunError
-from protocol.experiment.files.own_options import Table
+from protocol.experiment.files.custom_options import Table
 
 DEVICES = 8
 CASES: dict[str, Table] = {"ideal": {"radio": {"kind": "ideal"}}, "digital": {}, "tree": TREE}

@@ -16,12 +16,12 @@ from statistics import median
 from benchmarks.goals import Goal, judge
 from benchmarks.measuring import measuring
 from benchmarks.runs import RUN_WALL_S, TREE, environment
-from coordinator.commands.bench.cases import WARMUP_ROUNDS, Case, settings
-from coordinator.commands.bench.measure import measure_run
-from coordinator.commands.bench.program import output_of
-from coordinator.commands.bench.record import Times
-from coordinator.commands.bench.rounds import SHOWN_STAGES
 from coordinator.control.interrupt import Interrupt
+from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, settings
+from hearsay.cli.bench.measure import measure_run
+from hearsay.cli.bench.program import output_of
+from hearsay.cli.bench.record import Times
+from hearsay.cli.bench.rounds import SHOWN_STAGES
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.overrides import with_overrides

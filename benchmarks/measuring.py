@@ -8,14 +8,14 @@ from pathlib import Path
 import typer
 from rich.console import Console
 
-from coordinator.commands.bench.cases import Request
-from coordinator.commands.bench.containers import require_containers
-from coordinator.commands.bench.latency import Bench, measure_all
-from coordinator.commands.bench.measure import run_folder
-from coordinator.commands.bench.record import BenchRecord
-from coordinator.commands.bench.table import WIDTH, bench_tables, heading
-from coordinator.commands.exits import EXIT_SIGNAL, report_errors
 from coordinator.control.interrupt import Interrupt
+from hearsay.cli.bench.cases import Request
+from hearsay.cli.bench.containers import require_containers
+from hearsay.cli.bench.latency import Bench, measure_all
+from hearsay.cli.bench.measure import run_folder
+from hearsay.cli.bench.record import BenchRecord
+from hearsay.cli.bench.table import WIDTH, bench_tables, heading
+from hearsay.cli.exits import EXIT_SIGNAL, report_errors
 from protocol.errors import Interrupted
 
 

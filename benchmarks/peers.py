@@ -20,10 +20,10 @@ from benchmarks.goals import Goal, judge
 from benchmarks.loopback import isolate
 from benchmarks.measuring import measuring
 from benchmarks.runs import RUN_WALL_S, environment
-from coordinator.commands.bench.cases import WARMUP_ROUNDS, Case, settings
-from coordinator.commands.bench.measure import measure_run
-from coordinator.commands.bench.program import output_of
 from coordinator.control.interrupt import Interrupt
+from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, settings
+from hearsay.cli.bench.measure import measure_run
+from hearsay.cli.bench.program import output_of
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.resolve import parse

@@ -8,8 +8,8 @@ from dataclasses import replace
 
 from benchmarks.goals import Goal, judge
 from benchmarks.measuring import latency, measuring
-from coordinator.commands.bench.cases import Case, Options, Request, parse_request
-from coordinator.commands.bench.record import BenchRecord, over_limit
+from hearsay.cli.bench.cases import Case, Options, Request, parse_request
+from hearsay.cli.bench.record import BenchRecord, over_limit
 
 GOALS = {
     ("100k", "zmq", "ideal"): 1.5,

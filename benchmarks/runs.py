@@ -9,7 +9,7 @@ import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
-from protocol.experiment.files.own_options import Table
+from protocol.experiment.files.custom_options import Table
 
 HIDDEN = {"100k": "[126]", "1.6M": "[1000, 800]"}
 """Hidden layers of the multilayer perceptrons 784-126-10 and 784-1000-800-10, as in `node.bench.baseline`."""

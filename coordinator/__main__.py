@@ -28,7 +28,7 @@ def main() -> None:
 
     tolerate_lost_output()
     stand_in_for_account()
-    from coordinator.cli import app
+    from hearsay.cli.app import app
 
     sys.exit(app())
 

@@ -8,14 +8,14 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from coordinator.launch.describe import check, fetch
+from protocol.components.loader import read_parameters, short
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import without_inactive
 from protocol.experiment.files.resolve import parse
 from protocol.experiment.participation import learners, num_training
-from protocol.host.own_code import read_parameters, short
 
 CENTRALIZED = "centralized"
 KEPT = {
@@ -50,7 +50,7 @@ def check_poolable(experiment: Experiment) -> None:
             "remove one of the two"
         )
     if is_per_device(data.file) or _takes_device(experiment):
-        source = f"data.kind = {short(data.kind)}" if is_own(data.kind) else f"data.file = {data.file}"
+        source = f"data.kind = {short(data.kind)}" if is_custom(data.kind) else f"data.file = {data.file}"
         raise BadInput(
             f"{where}: {source} gives each device its own data, which cannot be pooled; use one data set "
             "for all, with data.partition = groups"
@@ -89,7 +89,7 @@ def _steps(experiment: Experiment, num_samples: Sequence[int]) -> dict[str, int]
 
 def _takes_device(experiment: Experiment) -> bool:
     """Say whether the user's function returns other data for each device; only a device can import it."""
-    if not is_own(experiment.data.kind):
+    if not is_custom(experiment.data.kind):
         return False
     parameters = read_parameters(experiment.data.kind, Path(experiment.folder))
     if parameters is not None and "device" not in parameters:
@@ -102,7 +102,7 @@ def _options_of_data(experiment: Experiment) -> dict[str, object]:
     """Return the options of the section `data`, without those of an own partition."""
     data = experiment.data
     options = dict(data.model_dump()["options"])
-    if not (is_own(data.kind) and is_own(data.partition)):
+    if not (is_custom(data.kind) and is_custom(data.partition)):
         return options
     taken = read_parameters(data.kind, Path(experiment.folder))
     return {name: value for name, value in options.items() if taken is None or name in taken}

@@ -49,6 +49,7 @@ from coordinator.results.interim_report import interim_reports
 from coordinator.results.outcome import Outcome, read_outcome, write_report, write_summary
 from coordinator.results.sinks import check_sinks, open_sinks
 from coordinator.results.summary.summary import Summary
+from protocol.components.loader import called_by_coordinator
 from protocol.data.stored import as_decoded, read_data
 from protocol.errors import BadInput, DevicesLost, HearsayError, Interrupted, nearest
 from protocol.experiment.evaluation import evaluates_mean
@@ -58,7 +59,6 @@ from protocol.experiment.files.stages import stage_folders
 from protocol.experiment.participation import learners
 from protocol.experiment.workers import with_worker_size
 from protocol.host.out_of_memory import explaining_out_of_memory
-from protocol.host.own_code import called_by_coordinator
 from protocol.partition import check_split
 from protocol.stored.reading import stored_experiment
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 
 from protocol.experiment.base.condition import Not, Wanted
-from protocol.experiment.base.custom_component import OWN
+from protocol.experiment.base.custom_component import CUSTOM
 
 
 def as_markdown(text: str) -> str:
@@ -25,5 +25,5 @@ def bullets(items: Iterable[str]) -> str:
 def as_comparison(key: str, wanted: Wanted) -> str:
     """Return a comparison as code, such as `kind=tree|ring` or `clusters≠1`."""
     sign, values = ("≠", wanted.values) if isinstance(wanted, Not) else ("=", wanted)
-    words = ("custom" if one == OWN else '""' if one == "" else str(one).lower() for one in values)
+    words = ("custom" if one == CUSTOM else '""' if one == "" else str(one).lower() for one in values)
     return f"`{key}{sign}{'|'.join(words)}`"

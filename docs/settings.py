@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, TypeAlias, get_args
 
 from docs.help_text import as_comparison, as_markdown, bullets
 from protocol.experiment.base.condition import When, comparison, quoted
-from protocol.experiment.base.custom_component import OWN
+from protocol.experiment.base.custom_component import CUSTOM
 from protocol.experiment.base.section import Section
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import schema
@@ -28,7 +28,7 @@ This page lists every setting of an [experiment file](experiment.md) as `name=de
 - "If" and "Needs" give the conditions under which a setting has an effect. All must hold, and their own
   settings must have an effect, too. `|` means "or", and a name without a dot is in the same section.
   Some settings also [exclude each other](combinations.md).
-- `{OWN}` names a [custom component](components.md), whose options are written in the same section.
+- `{CUSTOM}` names a [custom component](components.md), whose options are written in the same section.
 - *Per device* means one number for all devices, a list with a number for each, or a range
   `{{low=1, high=2}}`, from which each device draws uniformly."""
 _UNITS = {"db": "dB", "dbm": "dBm", "dbi": "dBi", "hz": "Hz", "m": "metres", "s": "seconds", "w": "watts"}
@@ -158,7 +158,7 @@ def _values(setting: Schema) -> str:
             kind, items = "non-empty list" if setting.get("minItems") else "list", _values(setting["items"])
             return f"{kind}: {items}" if items != "string" or setting.get("minItems") else "strings"
     pattern = setting.get("pattern", "")
-    return f"`{OWN}`" if ":" in pattern else "`FILE.toml`" if "toml" in pattern else "string"
+    return f"`{CUSTOM}`" if ":" in pattern else "`FILE.toml`" if "toml" in pattern else "string"
 
 
 def _range(setting: Schema) -> str:

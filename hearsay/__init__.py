@@ -10,8 +10,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from coordinator.sweep.analysis.curves_figure import paper_style
-    from coordinator.sweep.points.intervals import Estimate, estimate
     from hearsay.callbacks.lightning import LightningCallback as LightningCallback
     from hearsay.callbacks.trainer import TrainerCallback as TrainerCallback
     from hearsay.comparison import Comparison, compare
@@ -19,6 +17,8 @@ if TYPE_CHECKING:
     from hearsay.results import Run, Runs, Sweep, load, load_sweep
     from hearsay.runs import load_experiment, plan, resume, run, run_all, sweep
     from hearsay.shards.calls import device_seed, shard
+    from hearsay.sweeps.analysis.curves_figure import paper_style
+    from hearsay.sweeps.points.intervals import Estimate, estimate
     from node.aggregation.correction import Correction
     from node.aggregation.methods.method import MessageSpec, Method
     from node.learning.task import Samples, Task
@@ -74,7 +74,7 @@ _MODULES = {
     "Correction": "node.aggregation.correction",
     "Dataset": "protocol.dataset",
     "Decision": "protocol.policy.decision",
-    "Estimate": "coordinator.sweep.points.intervals",
+    "Estimate": "hearsay.sweeps.points.intervals",
     "Experiment": "protocol.experiment.experiment",
     "LightningCallback": "hearsay.callbacks.lightning",
     "MessageSpec": "node.aggregation.methods.method",
@@ -91,12 +91,12 @@ _MODULES = {
     "TrainerCallback": "hearsay.callbacks.trainer",
     "compare": "hearsay.comparison",
     "device_seed": "hearsay.shards.calls",
-    "estimate": "coordinator.sweep.points.intervals",
+    "estimate": "hearsay.sweeps.points.intervals",
     "join": "hearsay.peer",
     "load": "hearsay.results",
     "load_experiment": "hearsay.runs",
     "load_sweep": "hearsay.results",
-    "paper_style": "coordinator.sweep.analysis.curves_figure",
+    "paper_style": "hearsay.sweeps.analysis.curves_figure",
     "plan": "hearsay.runs",
     "resume": "hearsay.runs",
     "run": "hearsay.runs",

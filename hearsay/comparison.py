@@ -5,13 +5,13 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from coordinator.sweep.analysis.target import check_target, costs_to, parse_target
-from coordinator.sweep.points.grid import abbreviated
-from coordinator.sweep.points.intervals import estimate, interval_text
-from coordinator.sweep.points.record import Numbers, ToTarget, numbers_of
 from hearsay.results import Run
 from hearsay.runs import load_experiment, run_all
 from hearsay.settings import Settings, Source
+from hearsay.sweeps.analysis.target import check_target, costs_to, parse_target
+from hearsay.sweeps.points.grid import abbreviated
+from hearsay.sweeps.points.intervals import estimate, interval_text
+from hearsay.sweeps.points.record import Numbers, ToTarget, numbers_of
 from protocol.errors import BadInput, RunError
 from protocol.host.extras import needing_node
 
@@ -73,8 +73,8 @@ class Comparison:
         Raises:
             BadInput: The runs have no such column, or the format is unknown.
         """
-        from coordinator.sweep.analysis.curves import X_COLUMNS, read_curves
-        from coordinator.sweep.analysis.curves_figure import FORMATS, caption, draw
+        from hearsay.sweeps.analysis.curves import X_COLUMNS, read_curves
+        from hearsay.sweeps.analysis.curves_figure import FORMATS, caption, draw
 
         path = Path(file)
         if x not in X_COLUMNS:

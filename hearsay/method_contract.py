@@ -11,7 +11,7 @@ from typing import TypeAlias
 import numpy as np
 import torch
 
-from node.aggregation.methods.custom import OwnMethod
+from node.aggregation.methods.custom import CustomMethod
 from node.aggregation.methods.method import Answers, GossipStep, Message, create_accumulator, placeholder
 from node.host.checkpoint import read_checkpoint, write_checkpoint
 from protocol.errors import BadInput
@@ -79,7 +79,7 @@ class _Trial:
         values: Mapping[str, float],
     ) -> None:
         """trained: the parameters after the local steps, of the first round or with a server of all."""
-        self.methods = [OwnMethod(experiment, options) for _ in range(NUM_DEVICES)]
+        self.methods = [CustomMethod(experiment, options) for _ in range(NUM_DEVICES)]
         decided = {**Limits.of(experiment, inf).default(0)._asdict(), **values}
         for method in self.methods:
             method.loss, method.decisions = 1.0, dict.fromkeys(range(NUM_DEVICES), decided)

@@ -370,7 +370,7 @@ def _find_run(
             from hearsay.standalone.session import open_session
 
             return _as_site(lambda: open_session(read_setup(file, terminated, place, policy=policy)), place)
-        from coordinator.commands.fleet.waiting import wait_for_coordinator
+        from hearsay.waiting import wait_for_coordinator
         from node.script.session import with_coordinator
         from protocol.host.network.invitations import Invitation
 

@@ -17,17 +17,17 @@ from coordinator.results.sites.reader import sites_in
 from coordinator.results.summary.choices import Choices
 from coordinator.results.summary.notebook import as_html
 from coordinator.results.summary.summary import Summary
-from coordinator.sweep.points.folder import POINTS, RECORD, read_record
-from coordinator.sweep.points.record import Numbers, SweepRecord, numbers_of
-from coordinator.sweep.table import problem_lines, results_table, runs_table
 from hearsay.objects.lending import Objects
 from hearsay.settings import Part, Settings, parts
+from hearsay.sweeps.points.folder import POINTS, RECORD, read_record
+from hearsay.sweeps.points.record import Numbers, SweepRecord, numbers_of
+from hearsay.sweeps.table import problem_lines, results_table, runs_table
+from protocol.components.objects import SUFFIX, snapshots_in
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.stages import stage_folders
 from protocol.host.extras import needing_node
 from protocol.host.out_of_memory import explaining_out_of_memory
-from protocol.host.own_objects import SUFFIX, snapshots_in
 from protocol.host.storage.run_files import EXPERIMENT
 from protocol.stored.rank import require_whole_model
 from protocol.stored.reading import stored_experiment
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from matplotlib.figure import Figure
     from torch import nn
 
-    from coordinator.sweep.analysis.frames import Frames
+    from hearsay.sweeps.analysis.frames import Frames
     from node.learning.data.reader import Array
     from node.learning.prediction import Prediction
 
@@ -325,7 +325,7 @@ class Sweep:
     @explaining_out_of_memory()
     def _frames(self) -> "Frames":
         with needing_node():
-            from coordinator.sweep.analysis.frames import read_frames
+            from hearsay.sweeps.analysis.frames import read_frames
         return read_frames([self.folder])
 
 

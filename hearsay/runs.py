@@ -14,9 +14,6 @@ from rich.console import Console
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.scripts.launcher import ScriptLauncher
 from coordinator.launch.scripts.user_script import UserScript, require_command, with_loop
-from coordinator.planning.plan import Plan
-from coordinator.planning.profiles import parse_battery_wh, plan_with_profiles, profiles_named
-from coordinator.planning.script_plan import USUAL_ROUNDS, ScriptSize
 from coordinator.results.folder.run_folder import REPORT, has_run
 from coordinator.results.outcome import differing_choices
 from coordinator.results.summary.choices import Choices
@@ -24,27 +21,30 @@ from coordinator.results.summary.differences import find_differences
 from coordinator.results.summary.summary import Summary
 from coordinator.run import HERE, continue_run, run_and_compare
 from coordinator.stages import run_stages
-from coordinator.sweep.analysis.target import parse_target
-from coordinator.sweep.points.folder import locked_folder
-from coordinator.sweep.points.grid import abbreviated, lay_out_grid
-from coordinator.sweep.points.request import Request
-from coordinator.sweep.points.runner import Point, Result, with_results
-from coordinator.sweep.points.runner import run_all as run_points
-from coordinator.sweep.progress import SweepView
-from coordinator.sweep.sweep import parse_jobs
-from coordinator.sweep.sweep import sweep as sweep_grid
-from coordinator.terminal.console import open_console, plain_console
-from coordinator.terminal.live_view import LiveView
 from hearsay.objects.lending import Objects
+from hearsay.planning.plan import Plan
+from hearsay.planning.profiles import parse_battery_wh, plan_with_profiles, profiles_named
+from hearsay.planning.script_plan import USUAL_ROUNDS, ScriptSize
 from hearsay.results import Run, Runs, Sweep
 from hearsay.results import load as load_run
 from hearsay.settings import Part, Settings, Source, axes, overrides, parts, source
+from hearsay.sweeps.analysis.target import parse_target
+from hearsay.sweeps.points.folder import locked_folder
+from hearsay.sweeps.points.grid import abbreviated, lay_out_grid
+from hearsay.sweeps.points.request import Request
+from hearsay.sweeps.points.runner import Point, Result, with_results
+from hearsay.sweeps.points.runner import run_all as run_points
+from hearsay.sweeps.progress import SweepView
+from hearsay.sweeps.sweep import parse_jobs
+from hearsay.sweeps.sweep import sweep as sweep_grid
+from hearsay.terminal.console import open_console, plain_console
+from hearsay.terminal.live_view import LiveView
+from protocol.components.loader import is_importing
 from protocol.errors import BadInput, Interrupted
 from protocol.experiment.checks.script import FOR_SCRIPT
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load, load_stages
 from protocol.host.out_of_memory import explaining_out_of_memory
-from protocol.host.own_code import is_importing
 from protocol.stored.reading import stored_experiment
 
 

@@ -8,16 +8,16 @@ from numbers import Integral, Real
 from pathlib import Path, PurePath
 from typing import TypeAlias
 
-from coordinator.sweep.points.axes import Axis, parse_axes
+from hearsay.sweeps.points.axes import Axis, parse_axes
+from protocol.components.loader import name_of
+from protocol.components.objects import ARGUMENTS
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import PART_KEYS
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import spread_options
 from protocol.experiment.files.inactive import flat, without_inactive
-from protocol.experiment.files.own_options import spread_options
 from protocol.experiment.files.resolve import settings_in
 from protocol.experiment.files.toml_text import TomlSource, TomlText
-from protocol.host.own_code import name_of
-from protocol.host.own_objects import ARGUMENTS
 
 Part: TypeAlias = object
 """A custom component: "FILE:NAME", a function or class, or an instance such as a module or a data set."""

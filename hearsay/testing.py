@@ -34,25 +34,25 @@ from hearsay.method_contract import Links, check_contract
 from hearsay.objects.lending import Objects
 from hearsay.policy_situations import PolicyTrial
 from hearsay.settings import Part, Source, overrides, source
-from node.aggregation.correction import own_correction
-from node.aggregation.exchanged_part import own_choice
+from node.aggregation.correction import custom_correction
+from node.aggregation.exchanged_part import custom_choice
 from node.learning.data.datasets import forget_data, open_data
 from node.learning.inputs import forward
 from node.learning.model.flat_model import build
 from node.learning.optimiser import Optimiser
 from node.learning.task import Samples, Task, as_numbers
 from node.learning.tasks import create_task
+from protocol.components.loader import call
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.sections.aggregation import Codec
 from protocol.experiment.sections.graph import Graph
 from protocol.experiment.sections.learning import Data, Model, TaskSection, Training
 from protocol.experiment.sections.radio import Radio
-from protocol.host.own_code import call
 from protocol.partition import partition
 from protocol.radio.link_budget import path_loss_db
 from protocol.theory.fading_distributions import equally_likely_gains
-from protocol.wire.codecs.number_format import own_format
+from protocol.wire.codecs.number_format import custom_format
 
 Options = Mapping[str, object] | None
 
@@ -247,7 +247,7 @@ def check_correction(part: Part, options: Options = None) -> None:
         part: The component for `aggregation.correction`.
         options: Its options.
     """
-    correction = own_correction(_name(part, "aggregation.correction"), options or {})
+    correction = custom_correction(_name(part, "aggregation.correction"), options or {})
     x = torch.ones(5)
     for _ in range(3):
         after = correction.after(x.clone(), x.clone(), x.clone(), 0.5)
@@ -264,7 +264,7 @@ def check_compressor(part: Part, options: Options = None) -> None:
         options: Its options.
     """
     codec = Codec(kind=_name(part, "codec.kind"), options=options or {})
-    number_format = own_format(codec.kind, codec.options)
+    number_format = custom_format(codec.kind, codec.options)
     x = np.linspace(-1, 1, 2001, dtype=np.float32)
     codes = number_format.encode(x, np.random.default_rng(SEED))
     assert codes.dtype == np.uint8, f"encode returns {codes.dtype}; return uint8"
@@ -285,7 +285,7 @@ def check_parameters(part: Part, options: Options = None) -> None:
     name = _name(part, "codec.parameters")
     codec, reached, size = Codec(parameters=name, options=options or {}), np.zeros(60, np.bool_), 0
     for round_ in range(1000):
-        chosen, again = (own_choice(name, codec, len(reached), SEED, round_) for _ in range(2))
+        chosen, again = (custom_choice(name, codec, len(reached), SEED, round_) for _ in range(2))
         assert np.array_equal(chosen, again), f"two devices choose different parameters in round {round_}"
         assert len(chosen) == (size := size or len(chosen)), f"{size} indices, then {len(chosen)}"
         reached[chosen] = True

@@ -16,6 +16,7 @@ from pydantic_core import to_json
 
 from node.control.control import Leave
 from node.device_options import add_device_options, check_device_options, find_key
+from protocol.components.loader import explain_custom_error
 from protocol.errors import (
     EXIT_ALONE,
     EXIT_BAD_INPUT,
@@ -35,7 +36,6 @@ from protocol.host.extras import explain_missing
 from protocol.host.notes import name_program, say
 from protocol.host.out_of_memory import explain_out_of_memory
 from protocol.host.output import require_output, tolerate_lost_output
-from protocol.host.own_code import explain_own_error
 from protocol.host.status import keeping_status
 from protocol.host.storage.user_folders import stand_in_for_account
 from protocol.metrics import serving_metrics
@@ -195,7 +195,7 @@ def exit_code_of(run: Callable[[], int], program: str) -> int:
             return EXIT_ALONE
         return EXIT_LEFT if isinstance(error, Leave) else EXIT_FAILED
     except Exception as error:  # any that has no explanation is raised again
-        if not (own := explain_out_of_memory(error) or explain_missing(error) or explain_own_error(error)):
+        if not (own := explain_out_of_memory(error) or explain_missing(error) or explain_custom_error(error)):
             raise
         say(own)
         return EXIT_BAD_INPUT

@@ -47,7 +47,7 @@ class Agent:
         """Run all rounds that are left. Raises Leave when the coordinator ends the run."""
         averager = self.averager
         shared = of_worker(SharedArrays)
-        averager.signs.begin(self.rounds_done)
+        averager.heartbeats.begin(self.rounds_done)
         if self.experiment.is_evaluation:
             self.report_scores()
         for round_ in range(self.rounds_done, self.experiment.rounds):

@@ -57,7 +57,7 @@ from protocol.errors import BadInput
 from protocol.experiment.cycles import with_flops
 from protocol.experiment.evaluation import OWN_TEST_SETS, evaluates_mean, is_evaluated_throughout
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import device_parts
+from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.participation import learners
 from protocol.experiment.sized import with_sizes
 from protocol.host.notes import say, warn
@@ -73,12 +73,12 @@ from protocol.wire.messages.from_coordinator import Welcome
 def run_device(session: Session[Supervisor]) -> None:
     """Run one device of a run: load data and model, complete the rounds, write the parameters, leave."""
     experiment = session.welcome.experiment
-    signs = Heartbeats(session.supervisor, experiment.runtime, always=experiment.links_change)
-    with closing(signs), on_progress(signs.advance):
-        _run_device(session, signs)
+    heartbeats = Heartbeats(session.supervisor, experiment.runtime, always=experiment.links_change)
+    with closing(heartbeats), on_progress(heartbeats.advance):
+        _run_device(session, heartbeats)
 
 
-def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
+def _run_device(session: Session[Supervisor], heartbeats: Heartbeats) -> None:
     control, coordinator, place = session.supervisor, session.coordinator, session.place
     welcome = accept_run(session)
     experiment, device = welcome.experiment, welcome.device
@@ -141,7 +141,7 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
         compute=experiment.device.compute,
     )
     return_free_memory()  # of reading the data, and of the trial
-    signs.advance()  # the devices of a worker load one after the other
+    heartbeats.advance()  # the devices of a worker load one after the other
     with take_part(
         replace(session, welcome=welcome),
         model,
@@ -149,7 +149,7 @@ def _run_device(session: Session[Supervisor], signs: Heartbeats) -> None:
         lambda declared, start: with_sizes(with_flops(declared, start.flops_per_sample), start.num_samples),
         data=StoredData(is_local=summary.is_local, fingerprints=(), encoding=schema),
         weight=lambda _: mine.weight,
-        signs=signs,
+        heartbeats=heartbeats,
         num_samples=len(mine.train) if device in learners(experiment) else 0,
         num_test=len(mine.test),
         fingerprint=summary.fingerprint,

@@ -22,7 +22,7 @@ from node.aggregation.correction import Corrector, create_corrector
 from node.aggregation.create import OnConnected, create_aggregator
 from node.aggregation.exchanged_part import ExchangedPart
 from node.aggregation.gossip.gossip import Gossip
-from node.aggregation.methods.custom import OwnMethod
+from node.aggregation.methods.custom import CustomMethod
 from node.aggregation.server.scaffold import create_scaffold
 from node.control.heartbeats import Heartbeats
 from node.control.supervisor import NewsFeed, Supervisor
@@ -64,7 +64,7 @@ class Averager:
     membership: Membership
     faults: PlannedFaults
     watch: Stopwatch
-    signs: Heartbeats
+    heartbeats: Heartbeats
     outages: OutageWatch | None = None
     """Only a site has one."""
     resync: Resync | None = None
@@ -192,7 +192,7 @@ class Averager:
         if not self.radio.sources.has_effect:
             self._observe_effect()
         self.watch.set_aside("wait", pass_turn())
-        self.signs.begin(round_ + 1)
+        self.heartbeats.begin(round_ + 1)
         self.planner.record_exchange(round_, outcome.mean_stats)
         self.planner.end_server_round(
             round_, self.aggregator.max_energy_j, server_has_left=outcome.server_has_left
@@ -222,7 +222,7 @@ class Averager:
         method = self.aggregator.method
         radio = self.radio
         trained = learned.trained
-        if isinstance(method, OwnMethod):
+        if isinstance(method, CustomMethod):
             method.loss = nan if trained is None or trained.loss is None else trained.loss
             if radio.policy and radio.choice:
                 method.decisions = radio.policy.known(radio.choice, radio.row.partners)
@@ -281,7 +281,7 @@ def create_averager(
     *,
     model: FlatModel,
     part: ExchangedPart,
-    signs: Heartbeats,
+    heartbeats: Heartbeats,
     num_samples: int,
     weight: float,
     is_site: bool,
@@ -341,6 +341,6 @@ def create_averager(
         membership=membership,
         faults=PlannedFaults(experiment.fault, device, membership.wait),
         watch=watch,
-        signs=signs,
+        heartbeats=heartbeats,
         outages=OutageWatch(outage, peers, membership, control) if outage else None,
     )

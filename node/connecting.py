@@ -22,7 +22,7 @@ from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.host.network.addresses import is_local, tcp_url
 from protocol.host.network.connections import Keys
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.host.status import own_status
 from protocol.host.system import network_namespace
 from protocol.link.buckets import uses_buckets
@@ -80,7 +80,7 @@ def get_ready(session: Session[Supervisor], ready: Ready) -> Iterator[tuple[Tran
                 control.begin(welcome, ready)
                 if place.worker:  # all its devices prepare their rounds before the first one trains
                     with suppress(Leave):  # the first round finds the reason again
-                        advanced()
+                        report_progress()
                 yield transport, answer
                 return
         place = place.on_route_to(answer.towards)

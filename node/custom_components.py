@@ -3,18 +3,18 @@
 from pathlib import Path
 
 from node.aggregation.correction import create_corrector
-from node.aggregation.methods.custom import OwnMethod
+from node.aggregation.methods.custom import CustomMethod
 from node.host.run_folder import sees_run_folder
 from node.host.turns import once
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import device_parts
+from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.files.toml_file import load as read_experiment
 from protocol.experiment.files.toml_file import with_parts_in
 from protocol.experiment.workers import with_worker_size, worker_size
 from protocol.host.storage.run_files import EXPERIMENT
 from protocol.policy.decider import load_policy
-from protocol.wire.codecs.number_format import own_format
+from protocol.wire.codecs.number_format import custom_format
 from protocol.wire.messages.from_coordinator import Welcome
 
 
@@ -47,11 +47,11 @@ def try_averaging_parts(experiment: Experiment) -> None:
     if "aggregation.correction" in own:
         create_corrector(experiment, beta=0.5)
     if "aggregation.method" in own:
-        OwnMethod(experiment)
+        CustomMethod(experiment)
     if "policy.kind" in own:
         load_policy(experiment)
     if "codec.kind" in own:
-        own_format(own["codec.kind"], experiment.codec.options)
+        custom_format(own["codec.kind"], experiment.codec.options)
 
 
 def has_custom_exchange(experiment: Experiment) -> bool:

@@ -37,13 +37,13 @@ from node.records.outputs import Reporter, save_parameters, write_parameters
 from node.records.site_status import follow_rounds
 from node.site.verdict import Verdict
 from node.transport.transport import Transport
+from protocol.components.loader import code_hash
 from protocol.data.stored import StoredData
 from protocol.errors import EndedAlone, HearsayError
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import device_parts
+from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.sized import method_of
 from protocol.host.notes import say, take_warnings
-from protocol.host.own_code import code_hash
 from protocol.host.progress import on_progress
 from protocol.host.status import StatusKeeper, own_status
 from protocol.link.channel import frame_layout
@@ -91,14 +91,14 @@ class Participant:
         """Find the routes of links to other hosts before the first round, and report them; raises Leave."""
         if not self.transport.is_between_hosts:
             return
-        self.averager.signs.tell_neighbours = self.transport.send_heartbeat
+        self.averager.heartbeats.tell_neighbours = self.transport.send_heartbeat
         if not (self.start.links_change or has_returned(self.start)):  # else links open as they are needed
-            self.averager.signs.begin(round_)
+            self.averager.heartbeats.begin(round_)
             self.session.supervisor.send(Routes(routes=self.transport.find_routes(self._attend)))
 
     def _attend(self) -> None:
         self.averager.membership.handle_news()
-        self.averager.signs.advance()
+        self.averager.heartbeats.advance()
 
     def finish(
         self,
@@ -188,12 +188,12 @@ def take_part(
     *,
     data: StoredData | None = None,
     weight: Callable[[Start], float] = lambda _: 1.0,
-    signs: Heartbeats | None = None,
+    heartbeats: Heartbeats | None = None,
     **announced: Any,  # noqa: ANN401  # Ready validates them
 ) -> Iterator[Participant]:
     """Send Ready, wait for the start, and yield the device once it is connected to its neighbours.
 
-    agree: returns the experiment with what the start has decided. data: for a site folder. signs: if the
+    agree: returns the experiment with what the start has decided. data: for a site folder. heartbeats: if the
     device sends heartbeats already. announced: the fields of Ready that only the caller knows.
     weight: returns the factor by which the device scales its updates.
     """
@@ -228,14 +228,14 @@ def take_part(
             }
             session.gate.record.add("started", exchange | {"aggregation": experiment.aggregation.kind})
         welcome = welcome.model_copy(update={"experiment": agree(experiment, start)})
-        signs = signs or Heartbeats(control, experiment.runtime, always=experiment.links_change)
+        heartbeats = heartbeats or Heartbeats(control, experiment.runtime, always=experiment.links_change)
 
         def take_first_model(membership: Membership) -> None:
             """Give all devices the weights of the source: a script may have drawn its own without a seed."""
             if not start.handover or has_returned(start):
                 return
-            with on_progress(signs.advance):
-                if transport.broadcast_(model.whole(), signs.advance):
+            with on_progress(heartbeats.advance):
+                if transport.broadcast_(model.whole(), heartbeats.advance):
                     source = 0 if welcome.device else None
                 else:
                     is_source = start.handover.is_source
@@ -252,7 +252,7 @@ def take_part(
             transport,
             model=model,
             part=part,
-            signs=signs,
+            heartbeats=heartbeats,
             num_samples=ready.num_samples,
             weight=weight(start),
             is_site=session.place.is_site,

@@ -22,6 +22,7 @@ from node.host.site_progress import SiteProgress
 from node.host.turns import TurnScheduler
 from node.learning.global_state.device_globals import DeviceGlobals
 from node.transport.zmq import Context, create_context
+from protocol.components.loader import explain_custom_error
 from protocol.errors import EXIT_FAILED, BadInput, CannotJoin, EndedAlone, HearsayError, SiteUnusable
 from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.experiment.workers import num_workers, worker_of, worker_size
@@ -29,7 +30,6 @@ from protocol.host.extras import explain_missing
 from protocol.host.network.keys import JoinKey
 from protocol.host.notes import say
 from protocol.host.out_of_memory import OutOfMemory, explaining_out_of_memory
-from protocol.host.own_code import explain_own_error
 from protocol.host.status import own_status
 from protocol.host.system import raise_descriptor_limit
 from protocol.wire.messages.from_coordinator import Welcome
@@ -187,7 +187,7 @@ def run_and_report(session: Session[Supervisor], *, is_invited: bool = False) ->
         control.send_last(as_failed(error))
         raise
     except Exception as error:  # any failure is reported, and ends the process
-        own = explain_missing(error) or explain_own_error(error)
+        own = explain_missing(error) or explain_custom_error(error)
         if not own:
             traceback.print_exc()
         own_status().fail(reason := own or f"{type(error).__name__}: {error}")

@@ -9,10 +9,10 @@ from collections.abc import Sequence
 import numpy as np
 import numpy.typing as npt
 
+from protocol.components.loader import call, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.sections.learning import Data
-from protocol.host.own_code import call, short
 from protocol.random_streams import Purpose, stream
 
 Indices = npt.NDArray[np.int64]

@@ -153,7 +153,7 @@ def small(tmp_path):
 @pytest.fixture
 def planned(small, monkeypatch):
     """Return a function that plans the small experiment with given settings, without starting a device."""
-    from coordinator.planning.plan import make_plan  # only here, or the workers would start seconds later
+    from hearsay.planning.plan import make_plan  # only here, or the workers would start seconds later
 
     description = Description(
         num_parameters=NUM_PARAMETERS,
@@ -164,7 +164,7 @@ def planned(small, monkeypatch):
         data_found="",
         samples_per_class=((32,) * 10,),
     )
-    monkeypatch.setattr("coordinator.planning.plan.describe", lambda experiment: description)
+    monkeypatch.setattr("hearsay.planning.plan.describe", lambda experiment: description)
     return lambda *settings: make_plan(load(small, settings))
 
 

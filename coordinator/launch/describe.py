@@ -17,13 +17,13 @@ from typing import TypeVar
 from pydantic import TypeAdapter, ValidationError
 
 from coordinator.launch.fork_server import ForkedProcess, become_node, fork, warm_up
+from protocol.components.loader import TRACEBACK_HEADER
 from protocol.data.schema import Schema
 from protocol.errors import EXIT_BAD_INPUT, BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import dump
 from protocol.host.extras import require_torch
 from protocol.host.out_of_memory import SIGKILL_HINT
-from protocol.host.own_code import TRACEBACK_HEADER
 from protocol.host.progress import on_progress
 from protocol.host.running_clock import MAX_GAP_S, RunningClock
 from protocol.host.threads import start_thread

@@ -20,18 +20,18 @@ from coordinator.launch.resources.gpus import Seen, query_gpus, tried
 from coordinator.launch.resources.memory import require_memory, suggest_workers
 from coordinator.launch.resources.placement import candidates, place, without_gpus
 from coordinator.launch.resources.workers import on_this_host, require_descriptors
+from protocol.components.loader import file_of, short
+from protocol.components.objects import require_complete
 from protocol.errors import BadInput
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import custom_components, device_parts, object_files
+from protocol.experiment.files.custom_options import custom_components, device_parts, object_files
 from protocol.experiment.workers import num_workers, with_worker_size, worker_size, workers
 from protocol.host.extras import require_torch
 from protocol.host.loss import Loss
 from protocol.host.network.addresses import tcp_url
 from protocol.host.network.connections import Keys, derive_key_pairs
 from protocol.host.network.keys import JoinKey, key_file, read_secret
-from protocol.host.own_code import file_of, short
-from protocol.host.own_objects import require_complete
 from protocol.host.system import raise_descriptor_limit
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.messages.from_coordinator import GpuAssignment

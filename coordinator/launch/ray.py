@@ -29,7 +29,7 @@ from coordinator.launch.ray_worker import DATA, PARTS, run_device
 from protocol.errors import BadInput
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import device_parts
+from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.files.toml_file import files_imported, files_read
 from protocol.experiment.workers import num_workers, worker_size, workers
 from protocol.host.extras import needs

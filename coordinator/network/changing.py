@@ -21,10 +21,10 @@ from coordinator.network.stability.convergence import (
 )
 from coordinator.network.traces.measured import measured_of
 from protocol.arrays import Floats, Ints
+from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.checks.changing import is_endless
 from protocol.experiment.experiment import Experiment
-from protocol.host.own_code import short
 from protocol.topology.given import GivenEdge
 from protocol.topology.links import Links
 from protocol.topology.topology import Topology

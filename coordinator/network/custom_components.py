@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from protocol.components.loader import called_by_coordinator, check_options
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import by_section, custom_components, options_of
-from protocol.host.own_code import called_by_coordinator, check_options
+from protocol.experiment.files.custom_options import by_section, custom_components, options_of
 
 
 @contextmanager

@@ -13,11 +13,11 @@ from coordinator.network.cells import CellRow, number, read_rows
 from coordinator.network.edge_list import find_ends, read_edges, read_weighted_edges
 from coordinator.network.snr_matrix import square_matrix
 from protocol.arrays import Floats
+from protocol.components.loader import call, load, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.graph import Graph
-from protocol.host.own_code import call, load, short
 from protocol.topology.given import FOR_MATRIX, GivenEdge, check_devices, weighted_edges
 from protocol.topology.unused import note_unused, note_unused_beside_weights
 

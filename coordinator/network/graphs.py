@@ -17,12 +17,12 @@ from coordinator.network.custom_graph import custom_edges
 from coordinator.network.mixing_matrix import spectral_gap
 from coordinator.network.traces.measured import MeasuredNetwork, measured_of
 from protocol.arrays import Floats
+from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import clusters_of
 from protocol.experiment.placement import first_places_m
 from protocol.experiment.sections.graph import Graph
-from protocol.host.own_code import short
 from protocol.radio.replay import Tracks
 from protocol.random_streams import Purpose, sub_seed
 from protocol.topology.given import GivenEdge, splits_weights

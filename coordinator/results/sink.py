@@ -24,12 +24,12 @@ from coordinator.results.log.event_log import read_lines
 from coordinator.results.log.events import Consensus, Event, MeanEvaluated, Started, Thinned
 from coordinator.results.log.former_events import parse_event
 from coordinator.results.log.totals import DeviceTotals
-from protocol.experiment.base.custom_component import is_own, thaw
+from protocol.components.loader import call, change_folder, explain_custom_error
+from protocol.components.loader import load as load_custom
+from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.evaluation import evaluates_mean, next_evaluation
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
-from protocol.host.own_code import call, change_folder, explain_own_error
-from protocol.host.own_code import load as load_own
 from protocol.host.storage.run_files import EXPERIMENT
 from protocol.wire.messages.from_device import Report
 
@@ -164,12 +164,12 @@ def serve(run_dir: Path, run_id: str, number: int) -> str:
         if evaluates_mean(experiment)
         else metrics_by_round(events)
     )
-    if is_own(name):
+    if is_custom(name):
         change_folder(experiment.folder)
         given = dict(zip(GIVEN, (map(json.loads, lines), rounds, settings, run_dir), strict=True))
         result = call("log.sinks", name, given, thaw(experiment.log.options))
         # A class may do all its work when it is created.
-        has_worked = isclass(load_own("log.sinks", name)) and getgeneratorstate(lines) != GEN_CREATED
+        has_worked = isclass(load_custom("log.sinks", name)) and getgeneratorstate(lines) != GEN_CREATED
         if result is not None and not has_worked:
             return (
                 f"returns a {type(result).__name__}, which is not used; a sink loops over rounds or events, "
@@ -196,7 +196,7 @@ def main(run_dir: str, run_id: str, number: str) -> int:
     try:
         reason = serve(Path(run_dir), run_id, int(number))
     except Exception as error:  # noqa: BLE001  # of foreign code, and reported
-        reason = explain_own_error(error) or f"{type(error).__name__}: {error}"
+        reason = explain_custom_error(error) or f"{type(error).__name__}: {error}"
     answer.write(reason)
     answer.close()
     return 1 if reason else 0

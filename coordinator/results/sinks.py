@@ -12,11 +12,11 @@ from time import monotonic
 from coordinator.network.custom_components import custom_components_of
 from coordinator.results.folder.run_folder import RunFolder
 from coordinator.results.sink import GIVEN
+from protocol.components.loader import bind, short
 from protocol.errors import BadInput, Interrupted
-from protocol.experiment.base.custom_component import is_own, thaw
+from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.experiment import Experiment
 from protocol.host.extras import needs
-from protocol.host.own_code import bind, short
 from protocol.host.threads import start_thread
 
 END_WALL_S = 30.0
@@ -30,7 +30,7 @@ def check_sinks(experiment: Experiment) -> None:
     log = experiment.log
     with custom_components_of(experiment, "log"):
         for name in log.sinks:
-            if is_own(name):
+            if is_custom(name):
                 bind("log.sinks", name, dict.fromkeys(GIVEN), thaw(log.options))
             elif find_spec(name) is None:
                 raise BadInput(f"log.sinks = {name}: {needs(name, name)}")

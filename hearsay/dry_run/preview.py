@@ -15,9 +15,9 @@ from node.site.statistics import (
 )
 from protocol.data.schema import DataSummary
 from protocol.data.stored import as_decoded
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import loaded_components
+from protocol.experiment.files.custom_options import loaded_components
 from protocol.experiment.files.toml_file import with_parts_in
 from protocol.experiment.site_policy.checks import (
     code_files,
@@ -61,7 +61,7 @@ class Preview:
         files = files_of_site(experiment, device, has_coordinator=has_coordinator)
         code = code_files(loaded_components(experiment, has_coordinator=has_coordinator))
         preview = cls(welcome, experiment, policy, has_coordinator, files, code)
-        needs_code = is_own(experiment.data.kind) or is_own(experiment.task.kind)
+        needs_code = is_custom(experiment.data.kind) or is_custom(experiment.task.kind)
         if experiment.has_script:
             preview.why_unread = "A script reads what it likes. Hearsay sends no statistics of its data."
         elif not (experiment.data.is_users or experiment.data.file):

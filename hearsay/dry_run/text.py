@@ -8,7 +8,7 @@ from hearsay.dry_run.preview import Preview
 from node.site.gate import MIN_TEST_ROWS, cautions
 from protocol.data.columns import ColumnCounts
 from protocol.data.spelling import listed, shown
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.evaluation import evaluates_mean
 from protocol.experiment.site_policy.checks import file_hash, restricted_features
 from protocol.wire.messages.from_device import CONSENSUS_SAMPLE
@@ -115,7 +115,7 @@ def _reports(preview: Preview) -> Iterator[str]:
             yield "all shared parameters at each evaluation"
         if not experiment.is_evaluation:
             yield "the whole model and its checkpoints, with model.local and the optimiser's state"
-        has_sample = experiment.has_language_model or is_own(experiment.task.kind)
+        has_sample = experiment.has_language_model or is_custom(experiment.task.kind)
         if has_sample and preview.welcome.device == 0 and not preview.policy:
             yield "sample.txt, which may quote test samples"
     if _keeps_texts(preview):

@@ -19,7 +19,7 @@ from coordinator.launch.fork_server import fork, warm_up_early
 from hearsay.objects.identity import identity, parts_of
 from hearsay.objects.origin import is_installed, is_users, modules_imported, nested_code
 from hearsay.objects.pickler import Pickler
-from protocol.host.own_code import find_own, scope_of
+from protocol.components.loader import find_custom, scope_of
 
 
 def current_state(part: object) -> str:
@@ -64,7 +64,7 @@ def _send_state(name: str, key: str, answer: Connection) -> None:
     for stream in (1, 2):
         os.dup2(os.open(os.devnull, os.O_WRONLY), stream)
     sys.argv = ["node", "--device", "0"]  # a file that parses its command line finds that of a device
-    scope = scope_of(find_own(name, Path.cwd(), key))
+    scope = scope_of(find_custom(name, Path.cwd(), key))
     answer.send_bytes(current_state(scope[name.rpartition(":")[2]]).encode())
 
 

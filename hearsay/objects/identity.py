@@ -18,8 +18,8 @@ import numpy as np
 
 from hearsay.objects.origin import globals_read, is_public, is_users_file, modules_imported
 from hearsay.objects.pickler import Pickler
-from protocol.host.own_imports import imported_files
-from protocol.host.public_classes import FIRST_MODULES
+from protocol.components.imports import imported_files
+from protocol.components.public_classes import FIRST_MODULES
 
 _SCALARS = frozenset({type(None), type(...), type(NotImplemented), bool, int, float, complex, str})
 _CACHES = ("__slotnames__", "__annotations__", "__firstlineno__", "__doc__", "_abc_impl")

@@ -12,12 +12,12 @@ from pathlib import Path
 from threading import Lock
 
 from hearsay.objects.origin import is_importable, is_installed
+from protocol.components.loader import file_of, is_importing, name_of
+from protocol.components.objects import ARGUMENTS, LENT, Snapshot, is_object, require_complete, snapshots
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import custom_components, object_files
+from protocol.experiment.files.custom_options import custom_components, object_files
 from protocol.experiment.files.toml_file import with_values
-from protocol.host.own_code import file_of, is_importing, name_of
-from protocol.host.own_objects import ARGUMENTS, LENT, Snapshot, is_object, require_complete, snapshots
 
 _announcing = Lock()
 """Held to change the environment variable: calls may run in several threads."""

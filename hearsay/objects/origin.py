@@ -11,7 +11,7 @@ from pathlib import Path
 from pkgutil import resolve_name
 from types import CodeType, ModuleType
 
-from protocol.host.public_classes import FIRST_MODULES
+from protocol.components.public_classes import FIRST_MODULES
 
 _OURS = ("hearsay", "protocol", "node", "coordinator")
 

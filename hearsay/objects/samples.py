@@ -55,11 +55,11 @@ class WithholdingPickler(Pickler):
         elif _is_module(obj):
             self._weights |= {id(one) for one in (*obj._parameters.values(), *obj._buffers.values())}
             # Other attributes of a library's modules are its masks, caches and configurations.
-            is_own, data = not is_installed(type(obj)), sys.modules["torch"].utils.data
+            is_custom, data = not is_installed(type(obj)), sys.modules["torch"].utils.data
             self._examine(
                 (name, one)
                 for name, one in vars(obj).items()
-                if (is_own and name not in _OF_TORCH) or isinstance(one, data.Dataset | data.DataLoader)
+                if (is_custom and name not in _OF_TORCH) or isinstance(one, data.Dataset | data.DataLoader)
             )
         elif isinstance(obj, FunctionType) and not is_installed(obj):
             self._examine(_captured(obj))

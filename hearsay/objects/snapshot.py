@@ -11,9 +11,9 @@ from typing import Self
 from hearsay.objects.identity import identity
 from hearsay.objects.pickler import Pickler
 from hearsay.objects.samples import WithholdingPickler
+from protocol.components.objects import ARGUMENTS, PYTHON, SUFFIX, Header, Snapshot, snapshots
 from protocol.dataset import Dataset
 from protocol.errors import BadInput
-from protocol.host.own_objects import ARGUMENTS, PYTHON, SUFFIX, Header, Snapshot, snapshots
 
 _BASES = {
     "data.kind": ("protocol.dataset", "Dataset", "a hearsay.Dataset(x, y), a data set of torch, "),

@@ -5,7 +5,7 @@ from contextlib import suppress
 import zmq
 from pydantic import ValidationError
 
-from coordinator.commands.fleet.waiting import ANSWER_WALL_S, wait_for_coordinator
+from hearsay.waiting import ANSWER_WALL_S, wait_for_coordinator
 from node.host.addresses import needs_ipv6
 from protocol.errors import BadInput
 from protocol.experiment.sharding import Sharding

@@ -25,13 +25,13 @@ import torch
 
 from node.host.pieces import in_pieces
 from node.learning.training import step_weights
+from protocol.components.loader import call, short
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_own, thaw
+from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import Aggregation
 from protocol.experiment.sections.learning import Training
 from protocol.experiment.sized import sizes_of
-from protocol.host.own_code import call, short
 
 
 class Correction(ABC):
@@ -266,8 +266,8 @@ def create_corrector(
     scale = steps_scale(training, num_samples, interval_rounds)
     if kind == "none":
         return Corrector(lambda: None, scale)
-    if is_own(kind):
-        return Corrector(lambda: own_correction(kind, thaw(settings.options)), scale)
+    if is_custom(kind):
+        return Corrector(lambda: custom_correction(kind, thaw(settings.options)), scale)
     return Corrector(partial(resolve_name(experiment.correction_spec.factory), settings, beta), scale)
 
 
@@ -288,7 +288,7 @@ def outer_optimiser(settings: Aggregation, beta: float) -> Correction:
     return OuterStep(settings.outer_momentum, settings.outer_rate, nesterov=settings.outer_nesterov)
 
 
-def own_correction(name: str, options: Mapping[str, object]) -> Correction:
+def custom_correction(name: str, options: Mapping[str, object]) -> Correction:
     """Return the correction that the user's function creates; raises BadInput if it creates none."""
     own = call("aggregation.correction", name, {}, options)
     if not isinstance(own, Correction):

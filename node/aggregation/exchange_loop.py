@@ -16,7 +16,7 @@ from node.radio.radio import RadioState
 from node.radio.real_time_clock import RealTimeClock
 from node.transport.transport import Outlook, PeerLost
 from protocol.errors import RunError
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.host.running_clock import RunningClock
 from protocol.wire.messages.from_coordinator import Schedule
 from protocol.wire.messages.from_device import Gains
@@ -112,7 +112,7 @@ class ExchangeLoop:
                 is_slow, outlook = membership.handle_news(), peers.look()
                 if outlook is Outlook.ARRIVING or num_taken > num_seen:
                     num_seen = num_taken
-                    advanced()  # others may wait for this device meanwhile
+                    report_progress()  # others may wait for this device meanwhile
                 if outlook is Outlook.CLOSED and not received:
                     give_up()
                 elif is_slow or outlook in (Outlook.ARRIVING, Outlook.WORKING):

@@ -15,11 +15,11 @@ import torch
 
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.roles import named_tensors
+from protocol.components.loader import call, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import ROBUST_RULES, Codec
-from protocol.host.own_code import call, short
 from protocol.link.channel import distorts_values
 from protocol.partition import Indices
 from protocol.random_streams import Purpose, stream
@@ -81,7 +81,7 @@ def exchanged_part(
             in_turn = partial(_whose_turn, model, codec)
             return ExchangedPart(x, in_turn, codec.turns, num_statistics=int((in_turn(0) >= end).sum()))
         case own:
-            choose = partial(own_choice, own, codec, len(x), seed)
+            choose = partial(custom_choice, own, codec, len(x), seed)
             # Their number may vary by round, and the frame must not: it has room for the most.
             most = min(len(x) - end, len(choose(0)) - 1) if end < len(x) else 0
             return ExchangedPart(x, lambda round_: _statistics_last(choose(round_), end), num_statistics=most)
@@ -120,7 +120,7 @@ def _whose_turn(model: FlatModel, codec: Codec, round_: int) -> Indices:
     return torch.cat(chosen).numpy()
 
 
-def own_choice(name: str, codec: Codec, num_values: int, seed: int, round_: int) -> Indices:
+def custom_choice(name: str, codec: Codec, num_values: int, seed: int, round_: int) -> Indices:
     """Return the indices that the user's function chooses for a round; raises BadInput for anything else."""
     rng = stream(seed, Purpose.EXCHANGED_PART, round_=round_)  # equal on all devices
     given = {"num_values": num_values, "round_number": round_, "rng": rng}

@@ -7,13 +7,13 @@ from node.aggregation.methods.method import Answers, GossipStep, Method, MethodI
 from node.aggregation.methods.weighted_mean import WeightedMean
 from node.aggregation.mixing import WeightedSum
 from node.aggregation.robust.methods import Robust
+from protocol.components.loader import call, short
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_own, thaw
+from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.sections.aggregation import ROBUST_RULES, Aggregation
-from protocol.host.own_code import call, short
 
 
-class OwnRule(Method):
+class CustomRule(Method):
     """A function of the user's that sees the parameters of each neighbour."""
 
     def __init__(self, aggregation: Aggregation) -> None:
@@ -53,7 +53,7 @@ def create_rule(aggregation: Aggregation, num_statistics: int) -> Method:
     """Return the method that `aggregation.rule` names."""
     if aggregation.rule in ROBUST_RULES:
         return Robust(aggregation, num_statistics)
-    return OwnRule(aggregation) if is_own(aggregation.rule) else WeightedMean()
+    return CustomRule(aggregation) if is_custom(aggregation.rule) else WeightedMean()
 
 
 def create_mixing(inputs: MethodInputs) -> Method:

@@ -24,7 +24,7 @@ from protocol.errors import BadInput
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.evaluation import OWN_TEST_SETS, evaluates_mean
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import device_parts
+from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.sized import method_of
 from protocol.host.notes import say
 from protocol.link.channel import frame_layout

@@ -13,12 +13,12 @@ from node.host.site_folder import find_earlier_model
 from node.learning.trained import load_teacher, load_trained, require_whole_teacher, with_global_model_
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import device_parts
+from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.files.toml_file import with_parts_in
 from protocol.experiment.sections.learning import TaskSection
 from protocol.experiment.site_policy.checks import check_model
 from protocol.experiment.site_policy.policy import SitePolicy
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.stored.earlier_run import MISSING_MODEL_REMEDY, ModelFiles, parameters_file, start_files
 from protocol.stored.reading import stored_experiment
 from protocol.stored.site_models import hold_model
@@ -108,7 +108,7 @@ def _hold(welcome: Welcome, files: Iterable[Path]) -> None:
 
 def _download(stack: ExitStack, remote: RemoteFolder, name: str, weights: Sequence[int]) -> ModelFiles:
     """Return copies of the files that the coordinator has offered; they last as long as the stack."""
-    copies = (remote.reading(f"{name}/{index}", attend=advanced) for index in range(len(weights)))
+    copies = (remote.reading(f"{name}/{index}", attend=report_progress) for index in range(len(weights)))
     return dict(zip(map(stack.enter_context, copies), weights, strict=True))
 
 

@@ -21,7 +21,7 @@ class Heartbeats:
     """Turns the progress of one device into messages; short rounds send none."""
 
     def __init__(self, control: Supervisor, runtime: Runtime, *, always: bool = False) -> None:
-        """Let short rounds send signs, too, if always: others may then wait many rounds ahead."""
+        """Let short rounds send heartbeats, too, if always: others may then wait many rounds ahead."""
         self._control, self._interval_s, self._always = control, runtime.heartbeat_wall_s, always
         self._round, self._said_s = 0, monotonic()
         self._polled_s = self._said_s

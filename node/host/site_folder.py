@@ -13,7 +13,7 @@ from node.host.turns import current_turn
 from protocol.data.stored import DATA, StoredData
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import custom_components
+from protocol.experiment.files.custom_options import custom_components
 from protocol.experiment.files.toml_file import dump, files_copied, files_imported, with_files
 from protocol.experiment.sections.learning import Training
 from protocol.host.storage.files import atomic_file

@@ -7,10 +7,10 @@ from typing import Any
 import torch
 
 from node.learning.model.flat_model import FlatModel
+from protocol.components.loader import call, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.sections.learning import Training
-from protocol.host.own_code import call, short
 
 
 class Optimiser:
@@ -108,10 +108,10 @@ def _create(model: FlatModel, training: Training) -> torch.optim.Optimizer:
         case "adamw":  # Loshchilov and Hutter, "Decoupled Weight Decay Regularization", ICLR 2019
             return torch.optim.AdamW(parameters, lr=lr, betas=training.adamw_betas, weight_decay=weight_decay)
         case own:
-            return own_optimiser(own, model, training)
+            return custom_optimiser(own, model, training)
 
 
-def own_optimiser(name: str, model: FlatModel, training: Training) -> torch.optim.Optimizer:
+def custom_optimiser(name: str, model: FlatModel, training: Training) -> torch.optim.Optimizer:
     """Create the optimiser of a user's function, which may name any key of `[training]` as a parameter."""
     options = thaw(training.options)
     given = {"parameters": model.module.parameters(), **dict(training)}

@@ -10,7 +10,7 @@ import torch
 
 from node.learning.data.collate import Collate, Item
 from node.learning.data.integers import for_model
-from node.learning.data.kinds.own import call_own, takes_device
+from node.learning.data.kinds.custom import call_custom, takes_device
 from node.learning.data.raw_rows import read_for_pretrained, read_rows
 from node.learning.data.reader import Array
 from node.learning.inputs import Inputs, forward
@@ -50,7 +50,7 @@ def predict(experiment: Experiment, folder: Path, rows: Item, device: Which = 0)
     model, schema = load_of_run(experiment, folder, device), schema_of_run(experiment, folder)
     data = with_decoding(experiment.data, schema)
     first = min(device) if isinstance(device, Mapping) else device
-    own = _own_collate(experiment, first) if schema.form.is_collated else None
+    own = _custom_collate(experiment, first) if schema.form.is_collated else None
     if experiment.model.is_pretrained and own is None:
         raw = read_for_pretrained(rows, data, schema, pinned(experiment.model, schema))
     else:
@@ -77,11 +77,11 @@ def predict(experiment: Experiment, folder: Path, rows: Item, device: Which = 0)
     return Prediction(labels, probabilities, tuple(map(str, names)), raw.files, warnings)
 
 
-def _own_collate(experiment: Experiment, device: int) -> Collate | None:
+def _custom_collate(experiment: Experiment, device: int) -> Collate | None:
     with chdir("."):
         find_custom_components(experiment)
         data = experiment.data
-        return call_own(
+        return call_custom(
             data, experiment.seed, device if takes_device(data, experiment.seed) else None
         ).collate
 

@@ -7,10 +7,10 @@ from numbers import Real
 import numpy as np
 import torch
 
+from protocol.components.loader import call, load, short
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_own, thaw
+from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.sections.learning import Training
-from protocol.host.own_code import call, load, short
 
 LAST_RATE = 0.1
 """Factor at the end of a linear or cosine decay."""
@@ -25,14 +25,14 @@ class Schedule:
         """Try a custom function once; raises BadInput."""
         self._training, self._num_steps = training, num_steps
         self._given = {"num_steps": num_steps, "num_rounds": num_rounds, "device": device}
-        if is_own(name := training.schedule):
+        if is_custom(name := training.schedule):
             parameters = signature(load(_KEY, name)).parameters
             if not parameters.keys().isdisjoint(("learning_rate", "optimiser", "optimizer")):
                 raise BadInput(
                     f"{_KEY} = {short(name)}: takes a learning rate or an optimiser; take step or round "
                     f"instead, and return {_FACTOR}, as for torch's LambdaLR"
                 )
-            self._own_factor(0, 0)
+            self._custom_factor(0, 0)
 
     def factor(self, step: int, round_: int) -> float:
         """Return the factor in a local step of a round, both counted from 0 over the run; raises BadInput."""
@@ -53,9 +53,9 @@ class Schedule:
             case "inverse_time":
                 return rise / (1 + round_ / training.decay_rounds)
             case _:
-                return rise * self._own_factor(step, round_)
+                return rise * self._custom_factor(step, round_)
 
-    def _own_factor(self, step: int, round_: int) -> float:
+    def _custom_factor(self, step: int, round_: int) -> float:
         name, given = self._training.schedule, {"step": step, "round": round_, **self._given}
         found = call(_KEY, name, given, thaw(self._training.options))
         if isinstance(found, torch.Tensor | np.ndarray) and found.shape == ():

@@ -12,11 +12,11 @@ from node.learning.language.solutions import Distillation, LoadTeacher, Solution
 from node.learning.language.tasks import LanguageModelling, LanguageTask
 from node.learning.supervised import Classification, MultiLabel, Regression
 from node.learning.task import Samples, Task, metric_name
+from protocol.components.loader import call, short
 from protocol.data.labels import LabelKind
 from protocol.errors import BadInput, nearest
-from protocol.experiment.base.custom_component import is_own, thaw
+from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.sections.learning import TaskSection
-from protocol.host.own_code import call, short
 from protocol.wire.messages.from_device import Score
 
 
@@ -60,7 +60,7 @@ def create_task(task: TaskSection, load_teacher: LoadTeacher | None = None) -> T
             return GroupRelativePolicy(task)
         case "distillation":
             return Distillation(task, load_teacher)
-    if not is_own(task.kind):
+    if not is_custom(task.kind):
         return TASKS[task.kind]()
     own = call("task.kind", task.kind, {}, thaw(task.options))
     if not isinstance(own, Task):

@@ -15,15 +15,15 @@ from node.learning.model.flat_model import FlatModel, build
 from node.learning.model.model_file import average_, load_model_
 from node.learning.pretrained.build import build_pretrained
 from node.learning.tasks import create_task
+from protocol.components.loader import change_folder, check_options
 from protocol.data.schema import Schema
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
 from protocol.experiment.checks.script import require_known_model
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import by_section, device_parts, options_of
+from protocol.experiment.files.custom_options import by_section, device_parts, options_of
 from protocol.experiment.sections.learning import TaskSection
 from protocol.host.notes import warn
-from protocol.host.own_code import change_folder, check_options
 from protocol.host.storage import run_files
 from protocol.stored.earlier_run import ModelFiles, start_files
 from protocol.stored.personalised import personalised_tensors, withheld_tensors

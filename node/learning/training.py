@@ -29,7 +29,7 @@ from node.learning.supervised import Classification
 from node.learning.task import Samples, Task, as_numbers, overrides
 from node.learning.update_weights import scale_update_
 from protocol.experiment.sections.learning import Training
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.random_streams import Purpose, stream, sub_seed
 from protocol.wire.messages.from_device import SKETCH_SIZE, Calibration
 
@@ -189,7 +189,7 @@ class Trainer:
             if getattr(task.after_step, "__func__", None) is not Task.after_step:
                 with torch.no_grad():
                     task.after_step(module)
-            advanced()
+            report_progress()
             if not isinstance(batch, PrivateBatch) or batch.shows_loss:
                 pending.append(loss)  # read at the end, since reading waits for the GPU
             num_steps += 1

@@ -12,12 +12,12 @@ from node.learning.privacy.trial import try_privacy
 from node.learning.task import Samples, Task, overrides
 from node.learning.tasks import create_task, introduce
 from node.learning.trained import build_untrained
+from protocol.components.loader import explain_custom_error, locate_error, short
 from protocol.data.schema import Schema
 from protocol.errors import BadInput, HearsayError
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.cycles import needs_flops
 from protocol.experiment.experiment import Experiment
-from protocol.host.own_code import explain_own_error, locate_error, short
 
 
 def try_step(
@@ -35,7 +35,7 @@ def try_step(
         return 0.0
     task, module = create_task(experiment.task), build_untrained(experiment, schema, device).module
     # Among fewer samples, a user's loop that drops incomplete batches may look for one for ever.
-    takes_all = is_own(experiment.task.kind) and overrides(task, "batches")
+    takes_all = is_custom(experiment.task.kind) and overrides(task, "batches")
     size = len(samples) if takes_all else min(len(samples), experiment.training.batch_size)
     batch = samples.batch(torch.arange(size))
     introduce(task, module, Share(InMemory(*batch), InMemory(*batch)))
@@ -85,7 +85,7 @@ def _try_gradient(
     try:
         task.loss(module, batch).backward()  # type: ignore[no-untyped-call]
     except Exception as error:  # of torch; one in a user's file is explained with its lines
-        if explain_own_error(error):
+        if explain_custom_error(error):
             raise
         samples_are = (
             "these inputs" if schema.form.dtype == "other" else f"samples of shape {schema.form.shape}"

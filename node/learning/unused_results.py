@@ -11,17 +11,17 @@ from node.learning.data.source import SampleSource
 from node.learning.global_state.seeded import seeded
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.modes import on_trial
-from node.learning.optimiser import own_optimiser
+from node.learning.optimiser import custom_optimiser
 from node.learning.supervised import Supervised
 from node.learning.task import Task, overrides
 from node.learning.tasks import create_task
 from node.learning.trained import build_untrained
+from protocol.components.loader import call, short
 from protocol.data.schema import Schema
-from protocol.experiment.base.custom_component import is_own, thaw
+from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Training
-from protocol.host.own_code import call, short
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.wire.codecs.number_format import NumberFormat
 
 MAX_BATCHES = 1000
@@ -37,16 +37,18 @@ def unused_results(
     """
     training, lines = experiment.training, list[str]()
     reads_logits = (
-        is_own(experiment.model.kind) and isinstance(task, Supervised) and not is_own(experiment.task.kind)
+        is_custom(experiment.model.kind)
+        and isinstance(task, Supervised)
+        and not is_custom(experiment.task.kind)
     )
-    has_batches = is_own(experiment.task.kind) and overrides(task, "batches") and not training.is_adaptive
+    has_batches = is_custom(experiment.task.kind) and overrides(task, "batches") and not training.is_adaptive
     # The rounds explain errors in a user's code, with their context.
     with seeded(experiment.seed), suppress(Exception):
-        if is_own(experiment.codec.kind):
+        if is_custom(experiment.codec.kind):
             lines += _wide_codes(experiment)
-        if reads_logits or has_batches or is_own(training.optimiser):
+        if reads_logits or has_batches or is_custom(training.optimiser):
             model = build_untrained(experiment, schema)
-            lines += _scheduler(model, training) if is_own(training.optimiser) else ()
+            lines += _scheduler(model, training) if is_custom(training.optimiser) else ()
             with on_trial(model.module):  # a function may return the same layers to the run
                 lines += _other_outputs(experiment, model, samples) if reads_logits else ()
                 lines += _surplus_batches(experiment, model, samples) if has_batches else ()
@@ -66,7 +68,7 @@ def _wide_codes(experiment: Experiment) -> Iterator[str]:
 
 
 def _scheduler(model: FlatModel, training: Training) -> Iterator[str]:
-    optimiser = own_optimiser(training.optimiser, model, training)
+    optimiser = custom_optimiser(training.optimiser, model, training)
     has_scheduler = any("initial_lr" in group for group in optimiser.param_groups)  # each of torch's sets it
     is_of_torch = type(optimiser).__module__.startswith("torch.")
     may_step_it = (
@@ -116,7 +118,7 @@ def _surplus_batches(experiment: Experiment, model: FlatModel, samples: SampleSo
             count = len(batches)
         else:
             for count, _ in enumerate(batches or (), 1):
-                advanced()
+                report_progress()
                 # Counting the batches that the model draws would take too long.
                 if count > max(steps, 0 if passes else min(len(data.y), MAX_BATCHES)):
                     return

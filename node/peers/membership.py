@@ -14,7 +14,7 @@ from node.peers.model_transfer import Download, Signal, Upload, answer
 from node.peers.neighbours import Peers
 from node.transport.transport import Delivery, Outlook, Transport
 from protocol.errors import FrameError, RunError
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.host.running_clock import RunningClock
 from protocol.wire.frame import (
     Header,
@@ -121,7 +121,7 @@ class Membership:
                     self._answer(frame.header)
             upload.send()
             self.handle_news()
-            advanced()
+            report_progress()
             for device in list(upload.requests):
                 is_gone = self._inbox.is_dead(device) or device in self._peers.left
                 if is_gone or clock() > progressed_s[device] + self._liveness_wall_s:
@@ -175,7 +175,7 @@ class Membership:
         clock, download = RunningClock(monotonic), Download(self._peers, model, self._liveness_wall_s)
         while (header := self._advance(download, clock)) is None:
             self.handle_news()
-            advanced()
+            report_progress()
             is_alone = all(map(self._inbox.is_dead, self._peers.neighbours))
             if is_alone and self._has_late_devices and not download.has_written:
                 return None

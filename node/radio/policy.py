@@ -5,9 +5,9 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.host.own_code import short
 from protocol.link.access.medium_access import Access
 from protocol.link.access.rhythm import training_s
 from protocol.link.access.round_slots import Decided

@@ -10,10 +10,10 @@ from node.control.supervisor import NewsFeed
 from node.host.checkpoint import DamagedCheckpoint, State, Stateful, read_checkpoint, write_checkpoint
 from node.host.stopwatch import Stopwatch
 from node.peers.outage import Outage
+from protocol.components.loader import locate_error
 from protocol.errors import BadInput
 from protocol.experiment.horizon import keeps_last_checkpoint
 from protocol.host.notes import warn
-from protocol.host.own_code import locate_error
 from protocol.host.storage.run_files import checkpoint_file
 from protocol.wire.messages.from_coordinator import Resume, Welcome
 

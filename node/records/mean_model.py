@@ -16,7 +16,7 @@ from node.learning.model.flat_model import FlatModel
 from node.learning.training import Trainer
 from protocol.experiment.evaluation import averaged_devices, next_evaluation
 from protocol.experiment.experiment import Experiment
-from protocol.host.progress import advanced, on_progress
+from protocol.host.progress import on_progress, report_progress
 from protocol.host.running_clock import RunningClock
 from protocol.wire.messages.from_coordinator import FromCoordinator
 from protocol.wire.messages.from_device import Waiting
@@ -85,7 +85,7 @@ class MeanModelClient:
         deadline_s = clock() + patience_s
         while not self.control.absent:
             self.wait(max(0.0, deadline_s - clock()))
-            advanced()
+            report_progress()
             receipt, self._receipt = self._receipt, None
             if receipt is not None and receipt.piece == piece:
                 if not receipt.must_wait:

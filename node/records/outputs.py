@@ -21,9 +21,9 @@ from node.peers.neighbours import Peers
 from node.radio.radio import RadioState
 from node.radio.tally import Tally
 from protocol.arrays import Float32s
+from protocol.components.loader import locate_error
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import say, take_warnings, warn
-from protocol.host.own_code import locate_error
 from protocol.host.storage.run_files import SAMPLE, parameters_file
 from protocol.random_streams import Purpose, stream
 from protocol.wire.messages.from_coordinator import Welcome

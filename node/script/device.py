@@ -95,12 +95,12 @@ def _run_script(
         from node.script.sharded_model import ShardedModel
 
         kind = ShardedModel
-    own_optimiser, model = describe(optimisers), adopt(module, experiment.model, state, kind)
+    custom_optimiser, model = describe(optimisers), adopt(module, experiment.model, state, kind)
     if group.is_sharded and not all(group.gather(len(model.parameters))):
         raise BadInput(
             f"hearsay.join: the model has too few rows for {group.size} shards; use smaller groups"
         )
-    with_optimiser(experiment, own_optimiser)  # refuses before any other device depends on this one
+    with_optimiser(experiment, custom_optimiser)  # refuses before any other device depends on this one
     if experiment.transport.kind == "nccl":
         _select_gpu(model)
     size = checked_size(experiment, num_samples, has_state=bool(state.keys))
@@ -111,11 +111,11 @@ def _run_script(
         replace(session, welcome=welcome),
         model,
         model.layout_hash,
-        partial(_as_agreed, model=model, own=own_optimiser, group=group),
+        partial(_as_agreed, model=model, own=custom_optimiser, group=group),
         weight=weight,
         num_samples=size,
         score=score,
-        optimiser=own_optimiser,
+        optimiser=custom_optimiser,
         frozen_hash=model.frozen.hash,
         tensors=model.layout(),
     )

@@ -24,7 +24,7 @@ from node.script.calls import ScriptCalls, require_exact_average
 from node.script.checks.checks import Checks
 from node.script.costs import StepCosts
 from node.script.group import Group
-from node.script.keeper import Keeper
+from node.script.heartbeat_thread import HeartbeatThread
 from node.script.model import ScriptModel
 from node.script.optimisers import BiasHook
 from node.script.snapshot import snapshot
@@ -87,8 +87,8 @@ class ScriptRounds:
             or experiment.aggregation.kind == "server"
             or experiment.policy.is_active
         )
-        self._keeper = Keeper(self._attend, experiment.runtime.heartbeat_wall_s / 2)
-        self._heartbeats = on_progress(averager.signs.advance)
+        self._heartbeat_thread = HeartbeatThread(self._attend, experiment.runtime.heartbeat_wall_s / 2)
+        self._heartbeats = on_progress(averager.heartbeats.advance)
         self._clock = processor_clock(experiment.device.compute)
         self.rounds_done = 0
         self._steps = _Steps(self._clock())
@@ -118,7 +118,7 @@ class ScriptRounds:
 
     def begin(self, round_: int, *, has_returned: bool) -> None:
         """Begin the first round; raises Leave when the run is ended, as all methods do."""
-        with self._keeper, self._heartbeats, plain_torch():
+        with self._heartbeat_thread, self._heartbeats, plain_torch():
             self.rounds_done = round_
             self._received = snapshot([self._model.x])[0] if has_returned else None
             self._begin_round()
@@ -134,9 +134,9 @@ class ScriptRounds:
             steps.losses.append(loss.detach() if isinstance(loss, torch.Tensor) else loss)
         self._checks.step(ends_round=steps.number >= self._num_steps)
         if steps.number < self._num_steps:
-            self._keeper.check()
+            self._heartbeat_thread.check()
             return False
-        with self._keeper, self._heartbeats, plain_torch():
+        with self._heartbeat_thread, self._heartbeats, plain_torch():
             self._end_steps()
             # Neighbours that have stopped waiting for this device are ahead; it follows without steps.
             while self._averager.peers.can_catch_up(self.rounds_done):
@@ -168,7 +168,7 @@ class ScriptRounds:
         """End the round, and wait for all devices; raises BadInput if it cannot be exact."""
         if exact:
             require_exact_average(self._experiment)
-        with self._keeper, self._heartbeats, plain_torch():
+        with self._heartbeat_thread, self._heartbeats, plain_torch():
             self._calls.announce(Activity.COLLECTIVE)
             if self._steps.number:
                 self._end_steps()
@@ -179,7 +179,7 @@ class ScriptRounds:
         """Return the mean of a number over all devices."""
         first, *others = self.group.gather(value)
         value = sum(others, first) / (1 + len(others))
-        with self._keeper, self._heartbeats, plain_torch():
+        with self._heartbeat_thread, self._heartbeats, plain_torch():
             self._calls.announce(Activity.COLLECTIVE)
             return self._calls.call(Call.MEAN, value)
 
@@ -187,11 +187,11 @@ class ScriptRounds:
         """End an unfinished round, and take part in the closing rounds and the calls of other devices."""
         aggregation, peers, reducer = self._experiment.aggregation, self._averager.peers, self._calls.reducer
         if self._closed_at == self.rounds_done and not self._steps.number:
-            self._keeper.check()
+            self._heartbeat_thread.check()
             return
         with plain_torch():
             has_chosen = any(self.group.gather(any(self._checks.find_other_weights())))
-        with self._keeper, self._heartbeats, plain_torch():
+        with self._heartbeat_thread, self._heartbeats, plain_torch():
             stays = self._steps.number or aggregation.final_average
             self._calls.announce(Activity.COLLECTIVE if stays else Activity.FINISHED)
             if reducer.activity is Activity.FINISHED and aggregation.staleness_rounds:
@@ -214,7 +214,7 @@ class ScriptRounds:
     def end_training(self) -> None:
         """Leave the neighbours and fix the final model; the last report still waits for metrics."""
         self.close()
-        with self._keeper, plain_torch():
+        with self._heartbeat_thread, plain_torch():
             self._costs.stop()
             self._check_final_model(is_stopped=False)
             self._averager.end(self.rounds_done, leaves=True)
@@ -223,7 +223,7 @@ class ScriptRounds:
 
     def end(self, *, is_stopped: bool) -> None:
         """Send the last report, and tell the neighbours that this device leaves, unless all are stopped."""
-        self._keeper.stop()
+        self._heartbeat_thread.stop()
         with plain_torch():
             if is_training := self._scored_after is None:
                 self._check_final_model(is_stopped=is_stopped)
@@ -243,7 +243,7 @@ class ScriptRounds:
 
     def abandon(self) -> None:
         """End after an error of the script, of which the supervisor informs the neighbours."""
-        self._keeper.stop()
+        self._heartbeat_thread.stop()
         self._hook.remove()
         self._checks.remove()
         self._send_report()
@@ -268,7 +268,7 @@ class ScriptRounds:
     def load_state_dict(self, plain: Mapping[str, Any]) -> None:
         """Continue from such a state; raises BadInput for one that does not fit."""
         averager, model, state = self._averager, self._model, self._checked(plain)
-        with self._keeper, self._heartbeats, plain_torch():
+        with self._heartbeat_thread, self._heartbeats, plain_torch():
             model.gather_(trained=False)
             if self._received is not None:  # the run has gone on, and the neighbour's model is newer
                 model.x.copy_(self._received)
@@ -339,7 +339,7 @@ class ScriptRounds:
         averager, experiment = self._averager, self._experiment
         if any(fault.holds(self.rounds_done) for fault in experiment.fault):
             self._send_report()  # the fault may kill this process
-        averager.signs.begin(self.rounds_done)
+        averager.heartbeats.begin(self.rounds_done)
         averager.begin_round(self.rounds_done)
         self._keep_start()
         self._hook.begin_round(averager.bias)
@@ -466,7 +466,7 @@ class ScriptRounds:
             self._reporter.send(pending, metrics)
 
     def _attend(self) -> None:
-        self._averager.signs.advance()
+        self._averager.heartbeats.advance()
         self._averager.membership.handle_news()
 
 

@@ -16,6 +16,7 @@ from node.learning.tasks import create_task
 from node.learning.trained import load_of_run, schema_of_run
 from node.site.statistics import check_schema
 from node.site.verdict import Labels, Predictions, Verdict
+from protocol.components.loader import locate_error
 from protocol.data.schema import Schema
 from protocol.data.spelling import value_key
 from protocol.data.stored import as_decoded
@@ -23,8 +24,7 @@ from protocol.errors import BadInput, PolicyRefusal
 from protocol.experiment.site_policy.checks import check_model
 from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.host.notes import say
-from protocol.host.own_code import locate_error
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.host.status import own_status
 from protocol.stored.reading import stored_experiment
 from protocol.stored.site_models import held_models, site_models, snapshots
@@ -102,7 +102,7 @@ def _predict(module: nn.Module, test: SampleSource, of_labels: Schema, of_output
     predicted = []
     with torch.no_grad(), evaluating(module):
         for x, y in test.in_batches():
-            advanced()
+            report_progress()
             outputs = forward(module, x).reshape(len(y), -1)
             if of_outputs.labels.kind == "classes":
                 outputs = outputs[:, : of_outputs.labels.num_outputs].argmax(1)

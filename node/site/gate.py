@@ -12,7 +12,7 @@ from node.host.run_folder import sees_run_folder
 from node.site.record import DisclosureRecord
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import loaded_components
+from protocol.experiment.files.custom_options import loaded_components
 from protocol.experiment.files.site_paths import EARLIER_MODELS
 from protocol.experiment.files.toml_file import dump, files_of_devices
 from protocol.experiment.site_policy.checks import (

@@ -22,7 +22,7 @@ from protocol.data.precision import Moments, pooled
 from protocol.data.record import Record
 from protocol.data.spelling import listed, match_names, value_key
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.sections.learning import Data
 
 LARGE_INTEGERS = "the samples are large integers that reach the model unscaled, so training may diverge"
@@ -223,7 +223,11 @@ def _agree_on_labels(
     is_declared = has_classes or bool(
         first.output_names or match_names(data.label_columns or ("label", "y"), data.categories)
     )
-    if first.label_kind == labels.kind == "classes" and (is_table or is_own(data.kind)) and not is_declared:
+    if (
+        first.label_kind == labels.kind == "classes"
+        and (is_table or is_custom(data.kind))
+        and not is_declared
+    ):
         warnings += measurement_warnings(counts, are_names=is_table)
     warnings += _numbers_beside_names(summaries, devices)
     for device, one in zip(devices, summaries, strict=True):

@@ -6,7 +6,7 @@ every Experiment can be planned.
 
 from collections.abc import Iterator
 
-from protocol.experiment.base.custom_component import OWN
+from protocol.experiment.base.custom_component import CUSTOM
 from protocol.experiment.base.method_specs import CORRECTION_SPECS, MethodSpec
 from protocol.experiment.base.refusal import Refusal
 from protocol.experiment.checks.conflicts import find_conflicts
@@ -31,7 +31,7 @@ class Experiment(UncheckedExperiment):
     @property
     def correction_spec(self) -> MethodSpec:
         """What the correction sends, keeps and needs."""
-        return CORRECTION_SPECS.get(self.correction, CORRECTION_SPECS[OWN])
+        return CORRECTION_SPECS.get(self.correction, CORRECTION_SPECS[CUSTOM])
 
     def _conflicts(self) -> Iterator[Refusal | str]:
         return find_conflicts(self)

@@ -2,11 +2,11 @@
 
 from pathlib import Path
 
-from protocol.experiment.base.custom_component import is_own
+from protocol.components.loader import read_parameters, short
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.changing import is_endless
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
-from protocol.host.own_code import read_parameters, short
 
 
 def keeps_last_checkpoint(experiment: Experiment) -> bool:
@@ -42,7 +42,7 @@ def depends_on_rounds(experiment: Experiment) -> str:
 def _schedule_has_end(experiment: Experiment) -> bool:
     """Say whether the learning rate may depend on the length of the run."""
     schedule = experiment.training.schedule
-    if not is_own(schedule):
+    if not is_custom(schedule):
         return schedule in ("linear", "cosine")
     parameters = read_parameters(schedule, Path(experiment.folder))
     return parameters is None or not parameters.isdisjoint(("num_steps", "num_rounds"))

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from errno import ENOMEM
 from pathlib import Path
 
+from protocol.components.imports import custom_files
 from protocol.errors import BadInput
 from protocol.host.loss import Loss
-from protocol.host.own_imports import own_files
 
 _MODEL = "the model", "use a smaller model (such as a lower model.hidden or model.width), or fewer devices"
 _BATCH = "a batch", "lower training.batch_size, or use smaller samples or a smaller model"
@@ -23,7 +23,7 @@ _ANY = "this work", "use fewer devices, fewer rounds, a smaller model, or less d
 CAUSES = {
     "coordinator.network.traces": _TRACE,
     "coordinator.network": _GRAPH,
-    "coordinator.planning": _PLAN,
+    "hearsay.planning": _PLAN,
     "coordinator.schedule": _PLAN,
     "coordinator.results": ("the results", "use fewer runs, rounds or devices"),
     "node.aggregation": _EXCHANGE,
@@ -84,7 +84,7 @@ def explain_out_of_memory(error: BaseException) -> str:
     for frame, number in (place for one in chain for place in traceback.walk_tb(one.__traceback__)):
         module, file = f"{frame.f_globals.get('__name__')}.", frame.f_code.co_filename
         what, remedy = next((CAUSES[one] for one in CAUSES if module.startswith(f"{one}.")), (what, remedy))
-        if file in own_files:
+        if file in custom_files:
             details = [f"{Path(file).name}, line {number}"]
     if size := _SIZE.search(message):
         amount = size[2].replace(". ", " ") if size[2] else f"{int(size[1]) / 2**30:,.2f} GiB"

@@ -6,7 +6,7 @@ from contextvars import ContextVar
 _listener: ContextVar[Callable[[], object] | None] = ContextVar("_listener", default=None)
 
 
-def advanced() -> None:
+def report_progress() -> None:
     """Say that a piece of work is done, such as a batch; raises if the device has to stop."""
     if listener := _listener.get():
         listener()

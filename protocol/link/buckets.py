@@ -3,7 +3,7 @@
 
 from math import isinf
 
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.compression import has_compressed_tree
 from protocol.experiment.experiment import Experiment
 from protocol.wire.codecs.codec import Chunk, Layout
@@ -42,7 +42,7 @@ def reduces_in_buckets(experiment: Experiment) -> bool:
     aggregation = experiment.aggregation
     if aggregation.kind == "server":  # edge servers that gossip send before they receive
         gossips = aggregation.clusters > 1 and experiment.graph.kind != "star"
-        if gossips or is_own(aggregation.method):
+        if gossips or is_custom(aggregation.method):
             return False
     return gossips_in_buckets(experiment) and not experiment.codec.has_memory
 

@@ -15,7 +15,7 @@ import numpy as np
 from protocol.arrays import Floats, Int64s
 from protocol.errors import BadInput
 from protocol.experiment.base.codec_specs import codec_spec
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.compression import has_compressed_tree
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import MAX_ATTEMPTS, Modulation, Radio
@@ -45,7 +45,7 @@ def distorts_values(experiment: Experiment) -> bool:
     """Say whether values can arrive changed: by rounding, by analog noise or by accepted bit errors."""
     radio = experiment.radio
     accepts = radio.kind == "digital" and radio.bad_packets == "accept"
-    is_rounded = experiment.codec.kind != "float32" or is_own(experiment.policy.kind)
+    is_rounded = experiment.codec.kind != "float32" or is_custom(experiment.policy.kind)
     return is_rounded or radio.kind == "analog" or accepts
 
 

@@ -9,11 +9,11 @@ from typing import Any
 import numpy as np
 
 from protocol.arrays import Floats
+from protocol.components.loader import bind, load, locate_error, short
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_own, thaw
+from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, chosen
-from protocol.host.own_code import bind, load, locate_error, short
 from protocol.policy.baselines import BASELINES, invert_channel
 from protocol.policy.decision import (
     TOLERANCE,
@@ -21,8 +21,8 @@ from protocol.policy.decision import (
     Decisions,
     InvalidDecision,
     complete,
+    custom_values,
     fingerprint,
-    own_values,
 )
 from protocol.policy.limits import Limits
 from protocol.policy.state import RoundState
@@ -35,7 +35,7 @@ NUM_TRIED_ROUNDS = 3
 def load_policy(experiment: Experiment) -> Callable[[RoundState], object]:
     """Return the policy of an experiment, with its options; raises BadInput."""
     kind = experiment.policy.kind
-    if not is_own(kind):
+    if not is_custom(kind):
         return BASELINES.get(kind, lambda _: Decision())
     first = next(iter(inspect.signature(load(_KEY, kind)).parameters.values()), None)
     if first is None or first.kind not in (first.POSITIONAL_OR_KEYWORD, first.KEYWORD_ONLY):
@@ -77,7 +77,7 @@ class Decider:
         if self._experiment.has_script:
             self._before_call = deepcopy(self._state())
         try:
-            is_tried = state.round == 0 and is_own(self._experiment.policy.kind)
+            is_tried = state.round == 0 and is_custom(self._experiment.policy.kind)
             trial = self._call(copy(state), deepcopy(self._memory), device) if is_tried else None
             others = self._imagine_others(state, device)
             found = self._call(state, self._memory, device)
@@ -136,7 +136,7 @@ class Decider:
             raise InvalidDecision(f"returns {type(decision).__name__}; return a hearsay.Decision")
         if self._experiment.radio.kind == "ideal":  # so that any policy can be compared with this baseline
             decision = replace(decision, tx_power_dbm=None, band_share=None)
-        self.values = own_values(decision, state.num_devices)
+        self.values = custom_values(decision, state.num_devices)
         self.is_private |= state.reads_private
         only = device if self.is_private else None
         if state.server is None:

@@ -110,7 +110,7 @@ def complete(decision: Decision, limits: Limits, *, has_server: bool, only: int 
     )
 
 
-def own_values(decision: Decision, num_devices: int) -> dict[str, Floats]:
+def custom_values(decision: Decision, num_devices: int) -> dict[str, Floats]:
     """Return the values that a policy has added, with one number for each device; raises InvalidDecision."""
     given, found = {} if decision.values is None else decision.values, {}
     if not isinstance(given, Mapping) or len(given) > MAX_VALUES:

@@ -11,10 +11,10 @@ from typing import SupportsFloat
 import numpy as np
 
 from protocol.arrays import Floats
+from protocol.components.loader import call, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.sections.radio import Modulation, Radio
-from protocol.host.own_code import call, short
 from protocol.radio.modulation import coded_bit_error_probability
 from protocol.radio.packet_errors import PacketErrorTable, packet_loss
 from protocol.random_streams import Purpose, link_stream

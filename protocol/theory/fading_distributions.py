@@ -29,8 +29,8 @@ import numpy.typing as npt
 import scipy
 
 from protocol.arrays import Floats
+from protocol.components.loader import call, short
 from protocol.errors import BadInput
-from protocol.host.own_code import call, short
 
 Complexes: TypeAlias = npt.NDArray[np.complex128]
 FadingKind: TypeAlias = Literal["none", "rayleigh", "rician", "nakagami"]
@@ -79,7 +79,7 @@ def gains_of(fading: Fading, scatter: Complexes) -> Floats:
                 / fading.shape
             )
         case _:
-            gains = np.interp(power, POWERS, _own_gains(fading))
+            gains = np.interp(power, POWERS, _custom_gains(fading))
     return gains
 
 
@@ -119,7 +119,7 @@ def equally_likely_gains(fading: Fading) -> Floats:
                 np.asarray(scipy.special.gammainccinv(fading.shape, 1 - u), dtype=np.float64) / fading.shape
             )
         case _:
-            gains = np.interp(-np.log1p(-u), POWERS, _own_gains(fading))
+            gains = np.interp(-np.log1p(-u), POWERS, _custom_gains(fading))
     gains.setflags(write=False)
     return gains
 
@@ -145,12 +145,12 @@ def laplace_transform(fading: Fading, s: Floats) -> Floats:
         case "nakagami":
             transform = (1 + s / fading.shape) ** -fading.shape
         case _:
-            transform = np.exp(-np.multiply.outer(s, _own_gains(fading))) @ _SHARES
+            transform = np.exp(-np.multiply.outer(s, _custom_gains(fading))) @ _SHARES
     return transform
 
 
 @cache
-def _own_gains(fading: Fading) -> Floats:
+def _custom_gains(fading: Fading) -> Floats:
     """Return the gain at each of POWERS, from the user's quantile function; raises BadInput."""
     u: Floats = -np.expm1(-POWERS)
     where = f"radio.fading = {short(fading.kind)}"

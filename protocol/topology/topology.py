@@ -8,9 +8,9 @@ from protocol.arrays import Bools, Floats, Ints
 from protocol.experiment.experiment import Experiment
 from protocol.radio.replay import Absences, Contacts, Replay
 from protocol.random_streams import Purpose, stream
+from protocol.topology.custom import CustomSource
 from protocol.topology.given import GivenEdge
 from protocol.topology.links import Links
-from protocol.topology.own import OwnSource
 from protocol.topology.places import Places
 from protocol.topology.sources import (
     Edges,
@@ -125,7 +125,7 @@ def _source(
             assert replay is not None
             return Meetings(n, Contacts(replay), np.array(list(fixed), dtype=np.intp).reshape(-1, 2))
         case _ if graph.has_edges_by_round:
-            return OwnSource(experiment, places)
+            return CustomSource(experiment, places)
         case _:
             ends = np.array(list(fixed), dtype=np.intp).reshape(-1, 2)
             assert not (len(ends) and (graph.weights == "given" or graph.is_directed)), (

@@ -3,9 +3,9 @@
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+from protocol.components.loader import short
 from protocol.experiment.sections.graph import Graph
 from protocol.host.notes import note
-from protocol.host.own_code import short
 
 MAX_NAMES = 4
 """Attributes that a note lists."""

@@ -7,8 +7,8 @@ import pytest
 from benchmarks import rounds
 from benchmarks.__main__ import PROGRAMS, run_all
 from benchmarks.goals import Goal
-from coordinator.commands.bench.cases import Options, parse_request
-from coordinator.commands.bench.record import SizeRecord
+from hearsay.cli.bench.cases import Options, parse_request
+from hearsay.cli.bench.record import SizeRecord
 from tests.support import ROOT
 from tests.support.bench_records import make_case, make_limits, make_measurement, make_record
 

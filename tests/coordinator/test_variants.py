@@ -2,9 +2,9 @@
 
 import pytest
 
-from coordinator.calibration import _calibration_experiment
 from coordinator.control.interrupt import Interrupt
 from coordinator.run import run_and_compare, variant
+from hearsay.planning.calibration import _calibration_experiment
 from protocol.errors import BadInput
 from protocol.experiment.files.methods import METHODS
 from protocol.experiment.files.overrides import with_overrides

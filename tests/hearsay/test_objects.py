@@ -19,9 +19,9 @@ import hearsay
 from coordinator.launch.launcher import ExternalLauncher, LocalLauncher, require_zmq
 from hearsay.objects.lending import Objects
 from hearsay.testing import check_mixing_rule
+from protocol.components.loader import call, check_options, explain_custom_error, load
+from protocol.components.objects import LENT, PYTHON, read_header, snapshots
 from protocol.experiment.files.toml_file import is_same, with_values
-from protocol.host.own_code import call, check_options, explain_own_error, load
-from protocol.host.own_objects import LENT, PYTHON, read_header, snapshots
 from tests.support import ROOT
 from tests.support.pages import get_json
 from tests.support.runs import RUN_WALL_S, end_session, wait_until
@@ -390,7 +390,7 @@ def test_options_and_errors(stored):
         check_options("model", {"model.kind": stored(nn.Linear(1, 1))[1]}, {"width": 2})
     with pytest.raises(IndexError) as error:
         call("model.kind", stored(build)[1], {}, {"hidden": [3], "depth": 1})
-    assert 'in build\n    return hidden[others["depth"]]' in explain_own_error(error.value)
+    assert 'in build\n    return hidden[others["depth"]]' in explain_custom_error(error.value)
 
 
 def test_contract_checks_take_lambdas():
@@ -511,7 +511,7 @@ run.experiment, run.rounds, run.plot(), hearsay.load_sweep("sweep").table
     reader = commands.python(reading, cwd=tmp_path)
     assert (reader.communicate(timeout=RUN_WALL_S)[1], reader.returncode) == ("", 0)
     assert commands.run("report", "run", cwd=tmp_path).returncode == 0
-    server = commands.python("from coordinator.cli import app; app()", "serve", tmp_path, "--port", "0")
+    server = commands.python("from hearsay.cli.app import app; app()", "serve", tmp_path, "--port", "0")
     try:
         url = server.stdout.readline().split()[-1]
         assert all(get_json(f"{url}api/{route}?run=run") for route in ("runs", "run", "frames"))

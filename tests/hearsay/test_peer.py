@@ -56,10 +56,10 @@ def test_run_that_ends_during_the_last_evaluation_is_no_success(error, raised, m
     def script(_):
         with hearsay.join(nn.Linear(1, 1)) as peer:
             assert has_ended.wait(60)
-            peer._rounds._keeper.stop()  # its thread has then noted the error
+            peer._rounds._heartbeat_thread.stop()  # its thread has then noted the error
 
     monkeypatch.setattr("node.script.rounds.ScriptRounds._attend", attend)
-    monkeypatch.setattr("node.script.keeper.MAX_GAP_S", 0.01)
+    monkeypatch.setattr("node.script.heartbeat_thread.MAX_GAP_S", 0.01)
     with pytest.raises(raised, match=r"3|ended"):
         rehearse(scripted(devices=1), script=script)
 

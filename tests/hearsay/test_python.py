@@ -11,8 +11,8 @@ import pytest
 from nbclient import NotebookClient
 
 import hearsay
-from coordinator.sweep.points.axes import Axis
 from hearsay.settings import axes, overrides
+from hearsay.sweeps.points.axes import Axis
 from tests.support.runs import RUN_WALL_S, alive, end_session, events, wait_until
 
 CELLS = [

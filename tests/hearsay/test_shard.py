@@ -11,9 +11,9 @@ import pytest
 import torch
 from torch.utils.data import DataLoader, IterableDataset, TensorDataset
 
-from coordinator.commands.fleet.issuing_peers import invite_peers
 from coordinator.launch.scripts.launcher import variables_of
 from hearsay import BadInput, device_seed, join, shard
+from hearsay.cli.fleet.issuing_peers import invite_peers
 from protocol.experiment.files.toml_file import dump
 from protocol.host.notes import note
 from protocol.partition import partition

@@ -10,12 +10,12 @@ from rich.console import Console
 from typer.testing import CliRunner
 
 import hearsay
-from coordinator.cli import app
 from coordinator.network.network import lay_out
 from coordinator.results.log.event_log import read_events
 from coordinator.results.sites.log_format import has_sample
 from coordinator.results.sites.merge import merge_sites, merged_run
 from coordinator.results.summary.table import print_summary
+from hearsay.cli.app import app
 from hearsay.standalone import site_log
 from hearsay.standalone.site_log import SiteLog
 from protocol.errors import BadInput

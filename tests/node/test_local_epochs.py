@@ -4,7 +4,7 @@ from math import ceil
 
 import pytest
 
-from coordinator.planning.plan import make_plan
+from hearsay.planning.plan import make_plan
 from node.commands.describe import describe
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
@@ -19,7 +19,7 @@ SAMPLE_AIR_S = 2e6 / 1e9
 
 @pytest.mark.parametrize("kind", ["gossip", "tree"])
 def test_run_and_plan_count_the_samples(kind, monkeypatch):
-    monkeypatch.setattr("coordinator.planning.plan.describe", describe)
+    monkeypatch.setattr("hearsay.planning.plan.describe", describe)
     experiment = experiment_of(**UNEQUAL, aggregation={"kind": kind})
     run, plan = rehearse(experiment), make_plan(experiment)
     sizes = run.starts[0].num_samples

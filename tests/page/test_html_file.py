@@ -6,7 +6,7 @@ import shutil
 import pytest
 from typer.testing import CliRunner
 
-from coordinator.cli import app
+from hearsay.cli.app import app
 from tests.support import ROOT
 
 RUN = ROOT / "tests/releases/stored/format2/run"
@@ -21,7 +21,7 @@ def small_library(tmp_path_factory, monkeypatch):
     """Take a packed library, as the images have."""
     file = tmp_path_factory.mktemp("library") / "plotly.min.js.gz"
     file.write_bytes(gzip.compress(b"// charts"))
-    monkeypatch.setattr("coordinator.page.html_file.chart_library", lambda: file)
+    monkeypatch.setattr("hearsay.dashboard.html_file.chart_library", lambda: file)
 
 
 def test_writes_only_the_page(tmp_path, small_library):

@@ -16,12 +16,12 @@ import yaml
 from pydantic import BaseModel
 from typer.main import get_command
 
-from coordinator.cli import app
-from coordinator.planning.plan import Plan
 from coordinator.results.log.events import Event
 from coordinator.results.summary.summary import Summary
-from coordinator.sweep.points.axes import parse_axes
-from coordinator.sweep.points.grid import lay_out_grid
+from hearsay.cli.app import app
+from hearsay.planning.plan import Plan
+from hearsay.sweeps.points.axes import parse_axes
+from hearsay.sweeps.points.grid import lay_out_grid
 from node.aggregation.allreduce.partial_mean import PartialMean
 from node.radio.buckets import cut_frame
 from node.radio.phy import FrameFormat

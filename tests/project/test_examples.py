@@ -98,7 +98,7 @@ ENOUGH = {
     [
         path.relative_to(EXAMPLES)
         for path in sorted(EXAMPLES.rglob("*.toml"))
-        if path.name not in ("channel.toml", "network.toml")  # in test_own_channel.py and test_own_loop.py
+        if path.name not in ("channel.toml", "network.toml")  # in test_custom_channel.py and test_own_loop.py
     ],
     ids=str,
 )

@@ -19,7 +19,7 @@ from tests.support.runs import RUN_WALL_S
 
 FILE_NAME = re.compile(r"# ([\w./-]+\.(?:py|toml))\b")
 SHORTENED = {"run": ["--set=rounds=2"], "sweep": ["--set=rounds=2"], "link": ["--packets=20"]}
-NO_SWEEP_FIGURE = "from unittest.mock import patch; patch('coordinator.sweep.analysis.figure.draw').start()"
+NO_SWEEP_FIGURE = "from unittest.mock import patch; patch('hearsay.sweeps.analysis.figure.draw').start()"
 
 
 def blocks(page):

@@ -9,8 +9,8 @@ import pytest
 from typer.main import get_command
 
 import hearsay
-from coordinator.cli import app
 from docs import api, reference
+from hearsay.cli.app import app
 from protocol.experiment.base.section import Section
 from protocol.experiment.experiment import Experiment
 from tests.support import ROOT

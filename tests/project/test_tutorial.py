@@ -13,7 +13,7 @@ from nbclient import NotebookClient
 from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S
 
-NO_SWEEP_FIGURE = "from unittest.mock import patch; patch('coordinator.sweep.analysis.figure.draw').start()"
+NO_SWEEP_FIGURE = "from unittest.mock import patch; patch('hearsay.sweeps.analysis.figure.draw').start()"
 
 
 def blocks(page):

@@ -11,13 +11,13 @@ from zipfile import ZipFile
 import pytest
 from hatchling.builders.wheel import WheelBuilder
 
-from coordinator.commands.init.examples import examples
+from hearsay.cli.init.examples import examples
 from tests.support import ROOT
 
 BUNDLED = """\
 import experiments.mine
-from coordinator.commands.doctor.doctor import QUICKSTART
-from coordinator.commands.init.examples import examples
+from hearsay.cli.doctor.doctor import QUICKSTART
+from hearsay.cli.init.examples import examples
 from hearsay.papers.papers import PAPERS
 
 files = [one.file for paper in PAPERS.values() for one in paper.quick()]
@@ -53,7 +53,7 @@ def test_example_with_a_wheel(tmp_path):
         wheel.extractall(installed)
     packages = {one.name for one in installed.iterdir() if one.suffix != ".dist-info"}
     assert packages == {"hearsay", "node", "coordinator", "protocol"}
-    static = "coordinator/page/static"
+    static = "hearsay/dashboard/static"
     assert all((installed / static / file.name).is_file() for file in (ROOT / static).iterdir())
     reuse_bytecode(installed)
     (mine / "experiments").mkdir(parents=True)

@@ -25,7 +25,7 @@ NEED_NODE = (
 )
 COMMANDS = """\
 import contextlib, io, sys
-from coordinator.cli import app
+from hearsay.cli.app import app
 for command in sys.argv[1:]:
     try:
         with contextlib.redirect_stdout(io.StringIO()):

@@ -23,7 +23,7 @@ import typer
 from pydantic import BaseModel, TypeAdapter
 
 import coordinator
-from coordinator.cli import app
+from hearsay.cli.app import app
 from node.__main__ import main as node_main
 
 ROOT = Path(coordinator.__file__).parents[1]

@@ -10,7 +10,7 @@ import pandas as pd
 import pytest
 
 import hearsay
-from protocol.host.own_objects import PYTHON, load_object
+from protocol.components.objects import PYTHON, load_object
 from tests.support.stored_study import (
     assert_reports_as_written,
     assert_resumed,

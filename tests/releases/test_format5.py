@@ -7,7 +7,7 @@ import pandas as pd
 import pytest
 
 import hearsay
-from coordinator.commands.results.trained import choose_model
+from hearsay.cli.results.trained import choose_model
 from node.host.addresses import interface_of
 from tests.support.stored_study import (
     assert_reports_as_written,

@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from coordinator.sweep.points.axes import parse_axes
-from coordinator.sweep.points.grid import lay_out_grid
+from hearsay.sweeps.points.axes import parse_axes
+from hearsay.sweeps.points.grid import lay_out_grid
 from protocol.errors import BadInput
+from protocol.experiment.files.custom_options import options_of
 from protocol.experiment.files.former import migrate
-from protocol.experiment.files.own_options import options_of
 from protocol.experiment.files.toml_file import by_content, dump, load
 
 FILES = Path(__file__).parent / "experiments-1911cff"

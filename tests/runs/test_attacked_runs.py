@@ -14,8 +14,8 @@ from coordinator.results.log.event_log import read_events
 from coordinator.results.sink import metrics_by_round
 from coordinator.results.summary.summary import summarise
 from coordinator.results.summary.table import summary_table
-from coordinator.sweep.analysis.curves import read_curves
-from coordinator.terminal.live_view import LiveView
+from hearsay.sweeps.analysis.curves import read_curves
+from hearsay.terminal.live_view import LiveView
 from tests.support.runs import events, parameters
 
 pytestmark = pytest.mark.processes

@@ -9,14 +9,14 @@ import pytest
 import torch
 from safetensors.torch import save_file
 
-from coordinator.sweep.points.axes import parse_axes
-from coordinator.sweep.points.grid import lay_out_grid
+from hearsay.sweeps.points.axes import parse_axes
+from hearsay.sweeps.points.grid import lay_out_grid
 from node.assembly import prepare_custom_components
 from node.custom_components import with_custom_components_from_disk
 from node.learning.trained import build_model, load_trained
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import custom_components
+from protocol.experiment.files.custom_options import custom_components
 from protocol.experiment.files.toml_file import by_content, dump, load
 from protocol.host.storage.run_files import folder_id
 from protocol.wire.messages.from_coordinator import Welcome

@@ -11,10 +11,10 @@ import numpy as np
 import pytest
 from pydantic import BaseModel
 
-from coordinator.commands.doctor import gpu_runs
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.resources.gpus import Gpu, Seen
-from protocol.experiment.base.custom_component import CustomComponent, is_own
+from hearsay.cli.doctor import gpu_runs
+from protocol.experiment.base.custom_component import CustomComponent, is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
 from protocol.experiment.horizon import depends_on_rounds
@@ -229,7 +229,7 @@ def test_every_kind_has_a_case(host):
     for case in (*CASES.values(), TEACHER):
         for key, _, value in settings_of(load(host.folder / "common.toml", case.split())):
             if key in missing:
-                missing[key].discard("own" if isinstance(value, str) and is_own(value) else value)
+                missing[key].discard("own" if isinstance(value, str) and is_custom(value) else value)
     assert {key: left for key, left in missing.items() if left} == {}
 
 

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from coordinator.planning.plan import make_plan
+from hearsay.planning.plan import make_plan
 from protocol.experiment.files.toml_file import load
 from tests.support import ROOT
 from tests.support.runs import end_session

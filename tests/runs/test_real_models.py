@@ -10,7 +10,7 @@ from torch.nn.functional import cross_entropy
 
 import hearsay
 from node.host.checkpoint import read_checkpoint
-from protocol.host.own_imports import import_file
+from protocol.components.imports import import_file
 
 pytestmark = pytest.mark.processes
 

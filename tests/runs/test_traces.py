@@ -11,8 +11,8 @@ from coordinator.launch.resources.memory import require_memory_for_trace
 from coordinator.network.network import lay_out
 from coordinator.network.traces.measured import measured_of
 from coordinator.network.traces.text.names import numbering
-from coordinator.planning.plan import make_plan
 from coordinator.results.folder.trace_record import keep_trace_record, with_stored_trace
+from hearsay.planning.plan import make_plan
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import dump, with_values
 from protocol.wire.node_calls import Description
@@ -146,7 +146,7 @@ def test_plan_prices_the_retransmissions_of_later_rounds(tmp_path, monkeypatch, 
         data_found="",
         samples_per_class=((32,),) * 3,
     )
-    monkeypatch.setattr("coordinator.planning.plan.describe", lambda _: described)
+    monkeypatch.setattr("hearsay.planning.plan.describe", lambda _: described)
     plan = make_plan(experiment)
     assert [one.joules for one in plan.run.devices] == pytest.approx(
         list(map(run.joules, range(3))), rel=0.03

@@ -5,8 +5,8 @@ import json
 import pytest
 from rich.console import Console
 
-from coordinator.planning.overview import plan_tables
-from coordinator.planning.plan import make_plan
+from hearsay.planning.overview import plan_tables
+from hearsay.planning.plan import make_plan
 from protocol.experiment.files.toml_file import load
 from protocol.wire.node_calls import Description
 from tests.support.runs import ACK_AIR_S, FRAME_AIR_S
@@ -95,7 +95,7 @@ def planned(small, monkeypatch):
         num_test=80,
         samples_per_class=((32,) * 10,),
     )
-    monkeypatch.setattr("coordinator.planning.plan.describe", lambda experiment: described)
+    monkeypatch.setattr("hearsay.planning.plan.describe", lambda experiment: described)
     return lambda *settings: make_plan(load(small, settings))
 
 

@@ -12,11 +12,8 @@ from types import SimpleNamespace
 
 import typer
 
-import coordinator.commands.fleet.waiting
 import coordinator.run  # noqa: F401  # commands import these late, and only loaded modules get substitutes
-from coordinator.commands.fleet.issuing import invitation_file, update_invitations
-from coordinator.commands.fleet.join import join
-from coordinator.commands.run import resume, run
+import hearsay.waiting
 from coordinator.control.relay import relay_of_run
 from coordinator.launch import fork_server
 from coordinator.launch.resources.gpus import Seen, query_gpus
@@ -24,7 +21,10 @@ from coordinator.results.folder.run_folder import SUMMARY, has_run, is_unfinishe
 from coordinator.results.log.event_log import read_events
 from coordinator.results.summary.summary import Summary
 from coordinator.results.summary.table import print_summary
-from coordinator.terminal.live_view import LiveView
+from hearsay.cli.fleet.issuing import invitation_file, update_invitations
+from hearsay.cli.fleet.join import join
+from hearsay.cli.run import resume, run
+from hearsay.terminal.live_view import LiveView
 from node.__main__ import main
 from protocol.experiment.files.resolve import parse
 from protocol.experiment.files.toml_file import load

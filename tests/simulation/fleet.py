@@ -9,7 +9,7 @@ from itertools import product
 from math import inf
 
 from coordinator.results.log.event_log import has_log, read_lines
-from protocol.host.own_code import code_hash
+from protocol.components.loader import code_hash
 from protocol.host.storage.run_files import checkpoint_file, find_checkpoints
 from tests.simulation.kernel import running
 from tests.simulation.plan import ALL, COORDINATOR

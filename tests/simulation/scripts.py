@@ -8,7 +8,7 @@ import torch
 
 import hearsay
 import node.script.session  # noqa: F401  # it is imported late, and only loaded modules get substitutes
-from coordinator.commands.fleet.issuing import invitation_file
+from hearsay.cli.fleet.issuing import invitation_file
 from node.__main__ import exit_code_of
 from node.script.device import run_script
 from protocol.experiment.files.resolve import parse

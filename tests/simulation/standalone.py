@@ -9,11 +9,11 @@ from random import Random
 import typer
 
 import hearsay.standalone.invited  # noqa: F401  # it is imported late, and only loaded modules get substitutes
-from coordinator.commands.fleet.issuing_peers import invite_peers, revoke_peers
-from coordinator.commands.fleet.join import join
 from coordinator.results.log.event_log import read_events
 from coordinator.results.outcome import report
 from coordinator.results.sites.merge import merge_sites
+from hearsay.cli.fleet.issuing_peers import invite_peers, revoke_peers
+from hearsay.cli.fleet.join import join
 from hearsay.standalone.__main__ import run_site
 from hearsay.standalone.neighbourhood import MIN_SILENCE_WALL_S
 from node.__main__ import exit_code_of

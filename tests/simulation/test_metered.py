@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from protocol.errors import BadInput
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from tests.simulation.kernel import Thread
 from tests.simulation.plan import COORDINATOR, Fault, Plan
 from tests.simulation.runner import FLEETS, simulate
@@ -24,7 +24,7 @@ def _steps_of_a_second(monkeypatch):
             return compute(thread, duration_s)
         for _ in range(1 if thread.process.name == "device 2" else int(duration_s)):
             compute(thread, duration_s / int(duration_s))
-            advanced()
+            report_progress()
         return None
 
     monkeypatch.setattr(Thread, "compute", in_steps)

@@ -11,10 +11,10 @@ import pytest
 from typer.testing import CliRunner
 
 import hearsay
-from coordinator.cli import app
-from coordinator.commands.fleet.folder_health import read_health
-from coordinator.commands.fleet.issuing import update_invitations
-from coordinator.commands.results.trained import choose_model
+from hearsay.cli.app import app
+from hearsay.cli.fleet.folder_health import read_health
+from hearsay.cli.fleet.issuing import update_invitations
+from hearsay.cli.results.trained import choose_model
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
 from protocol.stored.site_models import snapshots

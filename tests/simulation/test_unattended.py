@@ -4,7 +4,7 @@ from functools import partial
 
 import pytest
 
-from coordinator.commands.run import run
+from hearsay.cli.run import run
 from protocol.errors import EXIT_CANNOT_JOIN
 from protocol.stored.site_models import snapshots
 from tests.simulation.kernel import running

@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 
 from coordinator.network.network import lay_out
-from coordinator.planning.work import plan_work
 from coordinator.schedule.epochs import plan_gossip
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from hearsay.planning.work import plan_work
 from protocol.link.channel import frame_layout
 from tests.support.rehearsal import experiment_of
 

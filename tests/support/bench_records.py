@@ -2,8 +2,8 @@
 
 import numpy as np
 
-from coordinator.commands.bench.cases import Case
-from coordinator.commands.bench.record import (
+from hearsay.cli.bench.cases import Case
+from hearsay.cli.bench.record import (
     BenchRecord,
     CaseRecord,
     Environment,
@@ -13,7 +13,7 @@ from coordinator.commands.bench.record import (
     SizeRecord,
     Times,
 )
-from coordinator.commands.bench.rounds import STAGES
+from hearsay.cli.bench.rounds import STAGES
 
 MACHINE = "a processor, 2 cores; Linux"
 CASES = tuple(

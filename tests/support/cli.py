@@ -6,7 +6,7 @@ from unittest.mock import patch
 from typer.main import get_command
 from typer.testing import CliRunner
 
-from coordinator.cli import app
+from hearsay.cli.app import app
 
 _get_command = cache(get_command)
 

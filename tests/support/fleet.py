@@ -22,7 +22,7 @@ def run_node(_, words):
     sys.argv = words[3:]
     runpy.run_module(words[3], run_name="__main__")
 os.execv = run_node
-from coordinator.cli import app
+from hearsay.cli.app import app
 app()
 """
 """`hearsay` that keeps its loaded modules, and the hold, when it turns into a device."""

@@ -10,7 +10,7 @@ import os
 from contextlib import suppress
 from pathlib import Path
 
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.host.storage.files import atomic_file
 
 VARIABLE = "HEARSAY_TEST_HOLD"
@@ -55,7 +55,7 @@ def install():
     def meet_when_released(faults, round_):
         while who := who_is_held(faults.device, round_):
             if who == "one":
-                advanced()
+                report_progress()
             faults.wait(LOOK_WALL_S)
         return meet(faults, round_)
 

@@ -5,10 +5,10 @@ from contextlib import closing
 from math import inf
 from urllib.request import urlopen
 
-from coordinator.page.documents import encode, frames_document, run_document
-from coordinator.page.follower import Follower
 from coordinator.results.log.events import Consensus, Ended
-from coordinator.sweep.points.record import Numbers, PointRecord, SweepRecord, _cells
+from hearsay.dashboard.documents import encode, frames_document, run_document
+from hearsay.dashboard.follower import Follower
+from hearsay.sweeps.points.record import Numbers, PointRecord, SweepRecord, _cells
 from protocol.experiment.files.resolve import parse
 from protocol.experiment.files.toml_file import dump
 from tests.support.builders import make_link, make_report
@@ -16,9 +16,9 @@ from tests.support.logs import STARTED
 from tests.support.runs import RUN_WALL_S
 
 PATIENT_SERVER = (
-    "from coordinator.page.serving import feed, server; "
+    "from hearsay.dashboard.serving import feed, server; "
     f"feed.CLOSING_WALL_S = server.CLOSING_WALL_S = {RUN_WALL_S}; "
-    "from coordinator.cli import app; app()"
+    "from hearsay.cli.app import app; app()"
 )
 """The `hearsay` command, whose server waits at its end for as long as a test may take."""
 

@@ -42,14 +42,14 @@ PRELOAD = (
     "node.process",
     "node.commands.survey",
     "hearsay.standalone.invited",
-    "coordinator.cli",
+    "hearsay.cli.app",
     "coordinator.run",
     "coordinator.stages",
     "coordinator.launch.ray",
-    "coordinator.planning.plan",
+    "hearsay.planning.plan",
     "coordinator.results.figures.report",
     "coordinator.results.summary.table",
-    "coordinator.terminal.live_view",
+    "hearsay.terminal.live_view",
     "pandas",
     "scipy.signal",  # with scipy.stats, most of the time that a private device needs to import Opacus
     "node.device_options",
@@ -246,7 +246,7 @@ def rehearse_once():
 def build_command_line():
     """Let commands share the parser, which Typer would build from the type hints of all commands again."""
     typer.main.get_command = cache(typer.main.get_command)
-    typer.main.get_command(import_module("coordinator.cli").app)
+    typer.main.get_command(import_module("hearsay.cli.app").app)
 
 
 def main():

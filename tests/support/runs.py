@@ -115,12 +115,12 @@ SHELL = """\
 import contextlib, io, json, sys, traceback
 from unittest.mock import patch
 from typer.main import get_command
-from coordinator.cli import app
+from hearsay.cli.app import app
 command = get_command(app)  # `app()` would build it for each line
 for line in sys.stdin:
     out, err, code = io.StringIO(), io.StringIO(), 0
     arguments, draws = json.loads(line)
-    figures = contextlib.nullcontext() if draws else patch("coordinator.sweep.analysis.figure.draw")
+    figures = contextlib.nullcontext() if draws else patch("hearsay.sweeps.analysis.figure.draw")
     with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err), figures:
         try:
             command(arguments)

@@ -3,10 +3,10 @@
 import numpy as np
 
 from coordinator.network.network import lay_out
-from coordinator.planning.server import plan_server
 from coordinator.results.history.history import History
 from coordinator.results.log.totals import DeviceTotals
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from hearsay.planning.server import plan_server
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import chosen
 from protocol.link.channel import frame_layout

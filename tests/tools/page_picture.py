@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 from PIL import Image
 
-from coordinator.page.html_file import write_html
+from hearsay.dashboard.html_file import write_html
 from tests.support.browser import open_chromium, open_page, plotted, shown
 
 WIDTH_PX = 1280

@@ -6,6 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TypeVar
 
+from protocol.components.loader import short
 from protocol.data.class_weights import with_balanced_weights
 from protocol.data.columns import ColumnCounts, require_same_names
 from protocol.data.header import Header, check_ignored
@@ -13,10 +14,9 @@ from protocol.data.schema import DataSummary, Schema, agree
 from protocol.data.schema_fit import check_fit
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
-from protocol.host.own_code import short
 from protocol.stored.evaluated_run import evaluated_data
 from protocol.stored.fixed_schema import fixed_schema
 from protocol.wire.messages.from_device import DataRead
@@ -215,7 +215,7 @@ class DataAgreement:
                 "the run; use the same file on all devices"
             )
         warnings = self._fit(device, summary, agreed.encoding)
-        if replaces and not (data.test_file or data.test or is_own(data.kind)):
+        if replaces and not (data.test_file or data.test or is_custom(data.kind)):
             warnings += (
                 f"device {device}: its test set is resampled and may contain rows that it has trained on; "
                 "set data.test_file to keep the test set separate",
@@ -282,7 +282,7 @@ def _different_data(experiment: Experiment, device: int) -> BadInput:
     """Return the error for a device whose common data are not those of the others."""
     first = "the first device" if experiment.has_late_devices else "devices 0"
     remedy = "use the same data on all hosts, or write {device} in data.file if each device has its own"
-    if is_own(experiment.data.kind):
+    if is_custom(experiment.data.kind):
         remedy = (
             "seed the function with its parameter `seed`, or add the parameter `device` if each device has "
             "its own data"

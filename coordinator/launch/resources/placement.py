@@ -20,7 +20,7 @@ from coordinator.launch.resources.gpus import Gpu, Seen
 from coordinator.launch.resources.workers import is_open, on_this_host
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import device_parts
+from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.sized import with_method
 from protocol.experiment.workers import with_worker_size, worker_size
 from protocol.wire.node_calls import Survey

@@ -15,10 +15,10 @@ from pathlib import Path
 from pydantic import BaseModel, ValidationError
 
 from coordinator.results.folder.run_folder import write_whole
+from protocol.components.imports import imported_files
 from protocol.errors import BadInput
 from protocol.experiment.checks.script import FOR_SCRIPT
 from protocol.experiment.experiment import Experiment
-from protocol.host.own_imports import imported_files
 
 RECORD = "command.json"
 SOURCES = (".py", ".sh", ".toml", ".yaml", ".yml", ".json", ".ini", ".cfg", ".gin")

@@ -14,11 +14,11 @@ from scipy.sparse.csgraph import connected_components
 
 from coordinator.network.graphs import DeviceGraph
 from coordinator.network.mixing_matrix import SparseFloats
+from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.checks.conflicts import MAX_PAIRED_DEVICES
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import ROBUST_RULES
-from protocol.host.own_code import short
 from protocol.random_streams import Purpose, stream
 from protocol.theory.gossip.contraction import contraction
 from protocol.topology.given import splits_weights

@@ -19,11 +19,11 @@ from coordinator.network.traces.movement.presence import absences_of
 from coordinator.network.traces.text.names import Roll
 from coordinator.network.traces.text.reading import Reading
 from coordinator.network.traces.window import Window
+from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.checks.trace import trace_files, trace_key
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.trace import Trace
-from protocol.host.own_code import short
 from protocol.host.storage.text_file import read_text
 from protocol.radio.delivery import Delivery
 from protocol.radio.replay import LAST_ROUND, Absences, Replay

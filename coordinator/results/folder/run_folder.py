@@ -18,12 +18,13 @@ from coordinator.results.history.history import History
 from coordinator.results.log.event_log import EventLog, drop_events, has_log, is_written, read_events
 from coordinator.results.log.events import Ended, Event, Started
 from coordinator.results.log.undo import restored_if_refused
+from protocol.components.loader import code_hash
 from protocol.data.given_schema import read_given_schema
 from protocol.data.stored import DATA, StoredData, read_data
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import custom_components
 from protocol.experiment.files.inactive import flat
-from protocol.experiment.files.own_options import custom_components
 from protocol.experiment.files.stages import last_stage
 from protocol.experiment.files.toml_file import (
     by_content,
@@ -34,7 +35,6 @@ from protocol.experiment.files.toml_file import (
     with_files,
 )
 from protocol.experiment.sections.trace import TRACE_KINDS
-from protocol.host.own_code import code_hash
 from protocol.host.running_clock import RunningClock
 from protocol.host.storage.files import atomic_file, flush, lock, shared_lock
 from protocol.host.storage.run_files import (

@@ -8,10 +8,10 @@ from coordinator.results.models import Strict
 from coordinator.results.summary.outages import REMEDY, some
 from coordinator.results.summary.separation import MEETINGS, MIN_FAILURES, Cause, Link, Separation
 from coordinator.results.summary.unused_updates import unused_updates_of_run
-from protocol.experiment.base.custom_component import is_own
+from protocol.components.loader import short
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import ROBUST_RULES, neighbours_needed
-from protocol.host.own_code import short
 
 _CAUSES: dict[Cause, str] = {
     "network": "the real network delivered no frames on {links}; " + REMEDY,
@@ -149,7 +149,7 @@ def _why_untrained(run: History, experiment: Experiment, device: int, lost: Coll
         hint = "; a common cause is that state.loss is NaN at first, or state.energy_left_j infinite"
         kind = experiment.policy.kind
         task = "train" if totals.choices.sends else "send"
-        return f"never chosen by policy.kind = {short(kind)} to {task}" + hint * is_own(kind)
+        return f"never chosen by policy.kind = {short(kind)} to {task}" + hint * is_custom(kind)
     if experiment.budget.limited or experiment.privacy.is_on:
         return "the budget allowed no local step; raise it"
     return "no local step was taken"
@@ -202,7 +202,7 @@ def _remedy_for_unused(experiment: Experiment) -> str:
     aggregation = experiment.aggregation
     if experiment.policy.kind != "none":
         return f"check policy.kind = {short(experiment.policy.kind)}"
-    if is_own(aggregation.method):
+    if is_custom(aggregation.method):
         return f"check aggregation.method = {short(aggregation.method)}"
     if aggregation.has_buffer:
         return "faster clients filled the server's buffer, so raise aggregation.participation or rounds"
@@ -238,7 +238,7 @@ def _without_effect(run: History, experiment: Experiment, separation: Separation
         f"aggregation.{name}": getattr(aggregation, name) for name in ("method", "rule", "correction")
     }
     settings["codec.kind"] = experiment.codec.kind
-    if custom := [f"{name} = {short(value)}" for name, value in settings.items() if is_own(value)]:
+    if custom := [f"{name} = {short(value)}" for name, value in settings.items() if is_custom(value)]:
         why = f"check that {' or '.join(custom)} uses them"
     elif aggregation.rule in ROBUST_RULES:
         why = (

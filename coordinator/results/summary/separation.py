@@ -17,7 +17,7 @@ from scipy.sparse.csgraph import connected_components
 from coordinator.results.history.history import History
 from coordinator.results.log.totals import LinkTotals
 from coordinator.results.summary.outages import is_down
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.outages import is_planned, long_outage_rounds
 
@@ -120,7 +120,7 @@ class Separation:
     @property
     def _policy_selects(self) -> bool:
         kind = self._experiment.policy.kind
-        return kind == "best_channel" or is_own(kind)
+        return kind == "best_channel" or is_custom(kind)
 
     @cached_property
     def _expected(self) -> set[Link]:
@@ -210,7 +210,7 @@ class Separation:
             experiment.graph.sleep_share or experiment.policy.is_active
         ):
             return True
-        if not (self._policy_selects or is_own(experiment.aggregation.method)):
+        if not (self._policy_selects or is_custom(experiment.aggregation.method)):
             return False
         unused = LinkTotals()
         links = [self.links.get(ends, unused) for ends in self._expected if self.lost.isdisjoint(ends)]

@@ -15,13 +15,13 @@ from coordinator.results.summary.majority import majority_warnings
 from coordinator.results.summary.outages import ended_exchange, is_only_slow, network_warnings
 from coordinator.results.summary.reach import network_separation, reach_warnings
 from coordinator.results.summary.unspent import unspent_budgets_of_run
+from protocol.components.loader import short
 from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
 from protocol.experiment.sections.learning import EQUAL_REWARDS
-from protocol.host.own_code import short
 from protocol.host.storage.run_files import privacy_file
 from protocol.stored.privacy_spent import PrivacySpent, read_privacy_spent
 

@@ -8,9 +8,9 @@ import numpy as np
 
 from coordinator.network.network import Network
 from protocol.arrays import Floats, Ints
+from protocol.components.loader import called_by_coordinator
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Modulation
-from protocol.host.own_code import called_by_coordinator
 from protocol.link.access.medium_access import Access, Turns, plan_access, plan_scheduled_access
 from protocol.link.access.rhythm import needs_all_slots
 from protocol.link.access.round_slots import SlotsOfRounds

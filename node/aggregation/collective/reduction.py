@@ -19,7 +19,7 @@ from node.peers.membership import Membership
 from node.peers.neighbours import Peers
 from node.transport.transport import Outlook
 from protocol.experiment.experiment import Experiment
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.host.running_clock import RunningClock
 from protocol.wire.notice import MAX_NOTICE_BYTES, NO_VALUES, Activity, Notice, Position, Status
 
@@ -101,7 +101,7 @@ class Reducer:
         is_lockstep = not (self._experiment.links_change or self._experiment.aggregation.staleness_rounds)
         round_ = self.position.round if is_lockstep else 2**32
         heard_s, looked_s, received_s, quiet_s = dict.fromkeys(self._bits, 0.0), 0.0, 0.0, 0.0
-        advanced()  # frequent calls may keep a script's heartbeat thread from running
+        report_progress()  # frequent calls may keep a script's heartbeat thread from running
         self._membership.handle_news()
         peers.drain()
         while (outcome := advance()) is None:
@@ -115,7 +115,7 @@ class Reducer:
                 continue
             is_slow, outlook = self._membership.handle_news(round_), peers.look(round_)
             if is_arriving := outlook is Outlook.ARRIVING and received_s < looked_s:  # of a large frame
-                advanced()
+                report_progress()
             looked_s = now_s
             if is_arriving or (
                 (is_slow or outlook is Outlook.WORKING) and now_s < runtime.round_deadline_wall_s

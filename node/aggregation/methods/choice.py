@@ -5,11 +5,11 @@ from pkgutil import resolve_name
 
 import torch
 
-from node.aggregation.methods.custom import OwnMethod
+from node.aggregation.methods.custom import CustomMethod
 from node.aggregation.methods.method import Method, MethodInputs
 from node.aggregation.robust.custom import CustomAttacker
 from node.aggregation.robust.methods import Attacker
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.wire.codecs.codec import Layout
@@ -23,9 +23,9 @@ def create_method(
     x: its parameters, followed by num_statistics running statistics, shape (num_values,).
     """
     if (attack := attackers(experiment).get(device)) and attack.lies:
-        return (CustomAttacker if is_own(experiment.aggregation.method) else Attacker)(experiment, device)
+        return (CustomAttacker if is_custom(experiment.aggregation.method) else Attacker)(experiment, device)
     aggregation = experiment.aggregation
-    if is_own(aggregation.method):
-        return OwnMethod(experiment)
+    if is_custom(aggregation.method):
+        return CustomMethod(experiment)
     create: Callable[[MethodInputs], Method] = resolve_name(aggregation.method_spec.factory)
     return create(MethodInputs(experiment, device, layout, x, num_statistics))

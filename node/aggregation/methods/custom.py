@@ -10,13 +10,13 @@ import torch
 
 from node.aggregation.methods.method import Answers, GossipStep, Message, MessageSpec, Method
 from node.learning.model.flat_model import FlatModel
+from protocol.components.loader import call, short
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_own, thaw
+from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.base.method_specs import DeclaredMethod
 from protocol.experiment.checks.traits import find_unmet_declarations
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sized import shapes_of, with_method, with_shapes
-from protocol.host.own_code import call, short
 from protocol.link.channel import distorts_values
 
 MAX_MESSAGE_VALUES = 2**30 - 2**20
@@ -30,10 +30,10 @@ def with_declared_method(experiment: Experiment, model: FlatModel, num_statistic
     rule out what the method declares.
     """
     name = experiment.aggregation.method
-    if not is_own(name):
+    if not is_custom(name):
         return experiment
     experiment = with_shapes(experiment, {key: one.shape for key, one in model.named_parts(model.x).items()})
-    declared = OwnMethod(experiment).declare(len(model.x))
+    declared = CustomMethod(experiment).declare(len(model.x))
     if refusal := next(find_unmet_declarations(experiment, declared), None):
         raise BadInput(refusal.replace(name, short(name)))
     if declared.num_values and num_statistics and distorts_values(experiment):
@@ -45,7 +45,7 @@ def with_declared_method(experiment: Experiment, model: FlatModel, num_statistic
     return with_method(experiment, declared)
 
 
-class OwnMethod(Method):
+class CustomMethod(Method):
     """A custom method. It sees messages in its declared shape, and the exchange sees them as vectors."""
 
     def __init__(self, experiment: Experiment, options: Mapping[str, object] | None = None) -> None:

@@ -5,13 +5,13 @@ from typing import Any
 
 import torch
 
-from node.aggregation.methods.custom import OwnMethod
+from node.aggregation.methods.custom import CustomMethod
 from node.aggregation.methods.method import Answers, GossipStep, Message
 from node.aggregation.robust.methods import Attacker
 from protocol.experiment.experiment import Experiment
 
 
-class CustomAttacker(OwnMethod):
+class CustomAttacker(CustomMethod):
     """Runs the method like an honest device, but replaces each of its messages by a malicious one."""
 
     def __init__(self, experiment: Experiment, device: int) -> None:

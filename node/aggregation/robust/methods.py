@@ -9,7 +9,7 @@ import torch
 
 from node.aggregation.heard import Heard
 from node.aggregation.methods.method import Answers, GossipStep, Method
-from node.aggregation.robust.lies import lie
+from node.aggregation.robust.attacks import lie
 from node.aggregation.robust.rules import RULES, median, trimmed_mean
 from node.host.processor import bring
 from protocol.experiment.checks.attacks import attackers

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 import numpy as np
 import torch
 
-from node.aggregation.methods.custom import OwnMethod
+from node.aggregation.methods.custom import CustomMethod
 from node.aggregation.methods.method import Answers, GossipStep, create_accumulator, placeholder
 from node.aggregation.mixing import mixing_step
 from node.aggregation.programs import Program
@@ -40,7 +40,7 @@ class CustomMessage(RoundPhase):
         update: returns the update of a round, which an attacker has replaced.
         """
         super().__init__(route)
-        self.method = OwnMethod(experiment)
+        self.method = CustomMethod(experiment)
         self._experiment, self._x, self._weight, self._update = experiment, x, weight, update
 
     @property
@@ -81,7 +81,7 @@ class CustomModel(GlobalModel):
         layout: Layout,
         x: torch.Tensor,
         weights: Sequence[float],
-        method: OwnMethod,
+        method: CustomMethod,
     ) -> None:
         """layout: of a message. x: the global model. weights: of all devices."""
         super().__init__(experiment, layout, x, weights=weights, num_parameters=len(x), num_statistics=0)

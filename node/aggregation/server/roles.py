@@ -39,7 +39,7 @@ from node.aggregation.server.scaffold import ControlMean, Scaffold
 from node.aggregation.server.tiers import backhaul_phases
 from node.radio.codecs.codec import Codec
 from node.radio.phy import FrameFormat
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import learners, max_clients, max_links, server_of
@@ -100,7 +100,7 @@ def create_phases(
         experiment.transport.bucket_bytes,
         max_clients(experiment),
     )
-    if is_own(experiment.aggregation.method):
+    if is_custom(experiment.aggregation.method):
         return _custom(learner, model, is_server=learner.device == server)
     control = replace(
         model, frame_format=FrameFormat(CONTROL, frame_layout(experiment, learner.num_parameters))

@@ -31,7 +31,7 @@ from node.aggregation.server.scaffold import Scaffold
 from node.peers.frame_filter import Frame, PartFormat
 from node.peers.neighbours import Stamp
 from node.transport.payloads import SendBuffer
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.participation import SERVER
 from protocol.link.access.medium_access import Access
 from protocol.link.access.star import Signalling, Star, Turn
@@ -115,7 +115,7 @@ class ScheduledRole(Role, ABC):
 
     @property
     def _values_bytes(self) -> int:
-        return VALUES_BYTES if self.method and is_own(self._experiment.policy.kind) else 0
+        return VALUES_BYTES if self.method and is_custom(self._experiment.policy.kind) else 0
 
     def _part_formats(self) -> dict[int, PartFormat]:
         formats = super()._part_formats()

@@ -11,7 +11,7 @@ from node.learning.tables.collapse import merged_by_float32
 from protocol.data.labels import LabelKind, add_counts
 from protocol.data.spelling import listed
 from protocol.errors import BadInput
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.partition import Indices
 
 NUM_CHANNELS = (1, 3, 4)
@@ -119,5 +119,5 @@ def _chunks(array: Array) -> Iterator[tuple[int, Array]]:
     """Yield the parts of an array, each with its first row."""
     step = max(1, CHUNK_BYTES // max(1, array[:1].nbytes))
     for start in range(0, len(array), step):
-        advanced()
+        report_progress()
         yield start, np.asarray(array[start : start + step])

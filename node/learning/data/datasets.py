@@ -16,9 +16,9 @@ from node.host.turns import current_turn, once
 from node.learning.data.image_reader import ImageUse, decoded, with_pixel_encoding
 from node.learning.data.integers import for_model, inspect_integers
 from node.learning.data.kinds.built_in import find_built_in
+from node.learning.data.kinds.custom import find_custom, takes_device
 from node.learning.data.kinds.image_folder import find_images
 from node.learning.data.kinds.leaf import find_leaf
-from node.learning.data.kinds.own import find_own, takes_device
 from node.learning.data.kinds.problems import find_problems
 from node.learning.data.kinds.table import find_table
 from node.learning.data.labels import class_sizes, label_encoder
@@ -40,7 +40,7 @@ from protocol.data.labels import LabelKind, add_counts
 from protocol.data.schema import DataSummary, Schema, agree, common_form
 from protocol.data.schema_fit import check_fit
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.evaluation import reads_only_test_file
 from protocol.experiment.experiment import Experiment
@@ -114,7 +114,7 @@ class DeviceData:
         experiment, data, num_train = self.experiment, self.experiment.data, len(self.rows.train)
         if self.summary.is_local:
             return [np.arange(self.summary.num_train)]
-        if is_own(data.partition):
+        if is_custom(data.partition):
             labels = self._labels(schema)
         elif data.partition not in ("shards", "dirichlet"):
             labels = np.zeros(num_train, np.int64)
@@ -176,7 +176,7 @@ class DeviceData:
 def is_local(experiment: Experiment) -> bool:
     """Say whether each device has data of its own; imports the file of a user's function."""
     data = experiment.data
-    return takes_device(data, experiment.seed) if is_own(data.kind) else is_per_device(data.file)
+    return takes_device(data, experiment.seed) if is_custom(data.kind) else is_per_device(data.file)
 
 
 def open_data(
@@ -197,7 +197,7 @@ def open_data(
         experiment.task.has_problems,
         encodes_pixels,
         experiment.privacy.is_on,
-        experiment.model if experiment.data.is_users and not is_own(experiment.task.kind) else None,
+        experiment.model if experiment.data.is_users and not is_custom(experiment.task.kind) else None,
         reads_only_test_file(experiment, device),
     )
     with _opening:
@@ -307,7 +307,7 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
     integers, unscaled = None, list[str]()
     if (
         scans[0].form.dtype == "int64"
-        and (data.kind == "table" or is_own(data.kind))
+        and (data.kind == "table" or is_custom(data.kind))
         and not request.has_problems
     ):
         integers, unscaled = inspect_integers(
@@ -351,10 +351,10 @@ def _find(request: _Request) -> Found:
     data, seed, site, pretrained = request.data, request.seed, request.site, request.pretrained
     takes_floats, has_problems = request.takes_floats, request.has_problems
     of_texts = pretrained if pretrained and not takes_images(pretrained) else None
-    if is_own(data.kind):
+    if is_custom(data.kind):
         use: ImageUse = "pretrained" if pretrained else "built-in" if takes_floats else "own"
         image_use = use if request.encodes_pixels and not (of_texts or has_problems) else None
-        return find_own(data, seed, site, of_texts, has_problems=has_problems, image_use=image_use)
+        return find_custom(data, seed, site, of_texts, has_problems=has_problems, image_use=image_use)
     file, test_file = (of_device(name, site or 0) for name in (data.file, data.test_file))
     if request.is_test_only:
         file = test_file

@@ -12,7 +12,7 @@ from node.learning.model.flat_model import build
 from node.learning.model.modes import on_trial
 from protocol.data.precision import Moments
 from protocol.data.schema import LARGE_INTEGERS, Schema
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.sections.learning import Data, Model
 from protocol.partition import Indices
 
@@ -33,7 +33,7 @@ def inspect_integers(
 ) -> tuple[Moments | None, list[str]]:
     """Return `DataSummary.integers`, and warnings; model: None if a custom task decides how it is called."""
     converts = data.standardise_integers or (
-        model and is_own(model.kind) and _needs_floats(model, samples.read(rows[:2], 0)[0])
+        model and is_custom(model.kind) and _needs_floats(model, samples.read(rows[:2], 0)[0])
     )
     if not (converts or (model and model.takes_floats)):
         return None, []

@@ -24,11 +24,11 @@ from node.learning.data.reader import Array, Reader, Scan, as_numpy, fingerprint
 from node.learning.global_state.seeded import seeded
 from node.learning.inputs import Inputs
 from node.learning.tables.collapse import spread
+from protocol.components.loader import locate_error
 from protocol.data.labels import LabelCounts, LabelKind, add_counts
 from protocol.data.schema import SampleForm
 from protocol.errors import BadInput
-from protocol.host.own_code import locate_error
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.partition import Indices
 
 SCAN_BATCH = 64
@@ -165,7 +165,7 @@ class ItemReader(Reader):
             yield self.read(rows[start : start + SCAN_BATCH], start)
 
     def _item(self, row: int) -> Item:
-        advanced()
+        report_progress()
         try:
             return self._items[row]
         except Exception as error:  # of a user's code, or of a library that it calls

@@ -13,9 +13,9 @@ import torch
 from node.learning.data.collate import LABEL_KEYS, Collate, Item, collate, stack_samples, without_label
 from node.learning.data.image_reader import Inspection, is_pil_image
 from node.learning.data.items import probed_rows
+from node.learning.data.kinds.custom import as_items, in_order
 from node.learning.data.kinds.image_folder import SUFFIXES, files_below
 from node.learning.data.kinds.leaf import leaf_samples, read_leaf
-from node.learning.data.kinds.own import as_items, in_order
 from node.learning.data.reader import Array, form_of
 from node.learning.images.catalogue import IMAGE_SETS
 from node.learning.images.decoding import ImageSource, decode
@@ -29,7 +29,7 @@ from node.learning.task import EVALUATION_BATCH
 from protocol.data.schema import SampleForm, Schema
 from protocol.data.spelling import shown
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.sections.learning import Data, Model
 from protocol.host.storage.decompression import check_size
 from protocol.host.storage.text_file import read_text
@@ -69,7 +69,7 @@ def read_rows(rows: Item, data: Data, schema: Schema, own: Collate | None = None
     form = schema.form
     # Without an encoding, a user's function has passed its PIL images on as they were.
     takes_pixels = (
-        len(form.shape) == 3 and form.shape[0] in (1, 3) and (schema.pixels or not is_own(data.kind))
+        len(form.shape) == 3 and form.shape[0] in (1, 3) and (schema.pixels or not is_custom(data.kind))
     )
     if takes_pixels and is_pil_image(_without_label(items[0], form)):
         inspection = Inspection(schema.pixels, resize=None, grey=form.shape[0] == 1)

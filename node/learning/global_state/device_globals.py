@@ -23,13 +23,13 @@ from node.learning.global_state.module_variables import (
 )
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.roles import named_tensors
+from protocol.components.loader import file_of, scope_of
+from protocol.components.objects import is_object, loaded_classes
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.own_options import device_parts
+from protocol.experiment.files.custom_options import device_parts
 from protocol.host.device_cache import separate_caches
 from protocol.host.notes import warn
-from protocol.host.own_code import file_of, scope_of
-from protocol.host.own_objects import is_object, loaded_classes
 
 MT19937_BYTES = 4 * 625
 """State of numpy's Mersenne Twister: 624 words and a position."""

@@ -21,8 +21,8 @@ from typing import Any, TypeAlias
 import numpy as np
 import torch
 
-from protocol.host.own_imports import PREFIX, own_files
-from protocol.host.own_objects import loaded_classes
+from protocol.components.imports import PREFIX, custom_files
+from protocol.components.objects import loaded_classes
 
 Variables: TypeAlias = dict[int, tuple[Any, dict[str, Any]]]
 """Each owner with its values, by its `id`: the dict of a module, a class, instance, function or cell."""
@@ -191,7 +191,7 @@ def _is_users(kind: type) -> bool:
 
 
 def _is_users_file(file: str) -> bool:
-    return file in own_files and "-packages/" not in file
+    return file in custom_files and "-packages/" not in file
 
 
 def _is_buffer(value: object, max_bytes: int) -> bool:

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from protocol.host.own_code import load
+from protocol.components.loader import load
 
 _drawing = RLock()
 """Held meanwhile: devices may be threads, and share the generators."""

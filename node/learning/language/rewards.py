@@ -10,10 +10,10 @@ from unicodedata import normalize
 
 from node.learning.language import sums
 from node.learning.language.problems import Problem
+from protocol.components.loader import call, load, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.sections.learning import TaskSection
-from protocol.host.own_code import call, load, short
 
 Reward: TypeAlias = Callable[[Problem, str], float]
 

@@ -17,9 +17,9 @@ from node.learning.language.tasks import LanguageTask
 from node.learning.language.token_policy import TokenPolicy, has_tokenizer
 from node.learning.task import Samples
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.sections.learning import TaskSection
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 SAMPLE_PROBLEMS = 3
 
@@ -47,7 +47,7 @@ class Solutions(LanguageTask):
 
     def __init__(self, settings: TaskSection) -> None:
         self._settings, self._reward = settings, create_reward(settings)
-        self.score = "reward" if is_own(settings.reward) else "accuracy"
+        self.score = "reward" if is_custom(settings.reward) else "accuracy"
 
     def meet(self, model: nn.Module, share: Share) -> None:
         """Raise BadInput for a problem that is too long, or lacks what loss or reward need."""
@@ -55,14 +55,14 @@ class Solutions(LanguageTask):
             x = source.whole().x
             policy = policy_of(model, x, self._settings)
             for problem in problems_of(x) if is_packed(x) else ():
-                advanced()
+                report_progress()
                 where = f"data: the problem {problem.prompt[:40]!r}"
                 if imitates and not problem.solution:
                     raise BadInput(f"{where} has no answer to learn from; give one, or use task.kind = grpo")
                 prompt, solution = _pair(policy, problem)
                 if (length := len(prompt) + (len(solution) if imitates else 1)) > policy.context:
                     raise BadInput(f"{where} has {length} tokens; the model takes at most {policy.context}")
-                if not is_own(self._settings.reward):
+                if not is_custom(self._settings.reward):
                     self._reward(problem, "")
 
     def prepare(self, data: Samples, generator: torch.Generator) -> Samples:

@@ -26,10 +26,10 @@ from node.learning.model.networks import Vector, cnn, mlp, vector
 from node.learning.model.resnet import resnet20
 from node.learning.model.roles import Roles, find_roles, is_variance, named_tensors
 from node.learning.model.vit import Positions, vit
+from protocol.components.loader import call, short
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_own, thaw
+from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.sections.learning import Model
-from protocol.host.own_code import call, short
 from protocol.random_streams import Purpose, sub_seed
 
 NETWORKS: dict[str, Callable[[Model, tuple[int, ...], int], nn.Module]] = {
@@ -253,9 +253,9 @@ def build(
 
     example: returns inputs that are no single tensor. Raises BadInput if the model cannot take them.
     """
-    if is_own(model.kind):
+    if is_custom(model.kind):
         example = example or (lambda: torch.ones(2, *sample_shape, dtype=sample_dtype))
-        return _build_own(model, sample_shape, num_outputs, example, seed=seed)
+        return _build_custom(model, sample_shape, num_outputs, example, seed=seed)
     if example:
         raise BadInput(
             f"model.kind = {model.kind}: takes one tensor, and samples have several; use a custom model"
@@ -272,7 +272,7 @@ def build(
     return FlatModel(module, x)
 
 
-def _build_own(
+def _build_custom(
     model: Model, sample_shape: tuple[int, ...], num_outputs: int, example: Callable[[], Inputs], *, seed: int
 ) -> FlatModel:
     """Build the module of a user's function for such samples, with the parameters that it gave itself.

@@ -2,7 +2,7 @@
 
 import torch
 
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 LARGE = 10**7
 """Parameters above which each layer counts; its work then dwarfs a hook."""
@@ -26,4 +26,4 @@ def advance_with(model: torch.nn.Module, *, only_layers: bool = False) -> None:
 def note_progress(*_: object) -> None:
     """Count a pass as progress, unless torch is compiling it; also serves as a hook."""
     if not torch.compiler.is_compiling():
-        advanced()
+        report_progress()

@@ -15,7 +15,7 @@ from protocol.experiment.sections.learning import Model
 from protocol.host.cgroup import free_memory_bytes
 from protocol.host.extras import require_extra
 from protocol.host.notes import say
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 CONFIG = "config.json"
 WEIGHTS = "model.safetensors"
@@ -145,7 +145,7 @@ def _progress(name: str) -> Any:  # noqa: ANN401
             self.counts_bytes, self.said_s = options.get("unit") == "B", monotonic()
 
         def update(self, n: float | None = 1) -> None:
-            advanced()
+            report_progress()
             self.n += n or 0
             if self.counts_bytes and self.total and monotonic() - self.said_s >= PROGRESS_WALL_S:
                 self.said_s = monotonic()

@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 from node.learning.pretrained.hub import first_line, locate, refusal
 from protocol.errors import HearsayError
 from protocol.experiment.sections.learning import Model
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 Config: TypeAlias = Any
 Network: TypeAlias = Any
@@ -44,7 +44,7 @@ def library(model: Model, failure: str = "cannot be loaded") -> Iterator[tuple[A
             raise
         except Exception as error:  # files of strangers fail in any way
             raise refusal(model, f"{failure} ({first_line(error)})") from error
-    advanced()
+    report_progress()
 
 
 def load_config(model: Model) -> Config:

@@ -11,7 +11,7 @@ from node.learning.model.frozen import ALIGNMENT_BYTES
 from node.learning.pretrained.hub import WEIGHTS, locate, require_memory
 from node.learning.tables.store import Arrays, cached
 from protocol.experiment.sections.learning import Model
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 
 def read_weights(model: Model) -> dict[str, torch.Tensor]:
@@ -32,7 +32,7 @@ def read_weights(model: Model) -> dict[str, torch.Tensor]:
         require_memory(model, end * torch.float32.itemsize)
         joined = torch.zeros(end, dtype=torch.float32)
         for name, part in parts(joined).items():
-            advanced()
+            report_progress()
             part.copy_(others[name])
         return {"weights": joined.numpy()}
 

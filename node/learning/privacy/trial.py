@@ -21,10 +21,10 @@ from node.learning.privacy.library import opacus
 from node.learning.privacy.state import State
 from node.learning.privacy.steps import SampleGradients, read_parts, select
 from node.learning.task import Samples, Task, overrides
+from protocol.components.loader import short
 from protocol.data.schema import Schema
 from protocol.errors import BadInput, HearsayError
 from protocol.experiment.experiment import Experiment
-from protocol.host.own_code import short
 
 NUM_SAMPLES = 8
 NUM_CANDIDATES = 32

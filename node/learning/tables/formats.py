@@ -20,7 +20,7 @@ from node.learning.tables.npz_file import read_npz
 from protocol.data.spelling import listed, match_names, shown
 from protocol.errors import BadInput, nearest
 from protocol.experiment.sections.learning import Data
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.host.storage.decompression import check_size, limited
 
 MAX_SHEET_CELLS = 50_000_000
@@ -114,7 +114,7 @@ def _sheet_rows(grid: Sequence[Sequence[object]], decimal: str) -> list[Row]:
 
     rows = []
     for line, cells in enumerate(grid, start=1):
-        advanced()
+        report_progress()
         rows.append(Row(line, list(map(text, cells))))
     for k, column in enumerate(zip(*grid, strict=False)):
         if time in set(map(type, column)):

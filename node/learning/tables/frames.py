@@ -14,7 +14,7 @@ from node.learning.tables.store import Array
 from protocol.data.spelling import list_pattern, listed, match_names, shown
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 from protocol.host.storage.decompression import check_size
 
 MAX_TAGS = 32
@@ -127,7 +127,7 @@ def _parts(column: pa.ChunkedArray, where: str, *, pads: bool) -> dict[str, pa.C
     )
     parts: dict[str, pa.ChunkedArray] = {}
     for k in range(longest):
-        advanced()
+        report_progress()
         places = pa.array(starts + k, mask=lengths <= k)
         parts |= {f"[{k}]{suffix}": part.take(places) for suffix, part in inner.items()}
     return parts
@@ -135,7 +135,7 @@ def _parts(column: pa.ChunkedArray, where: str, *, pads: bool) -> dict[str, pa.C
 
 def _simple(column: pa.ChunkedArray) -> pa.ChunkedArray:
     """Return numbers as they are, durations in hours, and all else as a CSV would have it."""
-    advanced()
+    report_progress()
     if pa.types.is_integer(column.type) or pa.types.is_floating(column.type):
         return column
     if pa.types.is_duration(column.type):

@@ -16,7 +16,7 @@ from protocol.data.dates import is_date
 from protocol.data.spelling import listed, match_names, name_key
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 HEAD_ROWS = 200
 MAX_FOOTER_ROWS = 10
@@ -61,7 +61,7 @@ class Layout:
         body, lines = self._body(rows, skipped), list[int]()
         chunks: list[list[pa.Array]] = [[] for _ in self.names]
         while block := list(islice(body, max(100, _BLOCK_CELLS // len(self.names)))):
-            advanced()
+            report_progress()
             lines += [row.line for row in block]
             for chunk, texts in zip(chunks, zip(*(row.cells for row in block), strict=True), strict=True):
                 chunk.append(pa.array(texts, pa.string()))

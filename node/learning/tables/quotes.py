@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from node.learning.tables.layout import HEAD_ROWS, Row, is_value, usual_width
 from node.learning.tables.notation import NO_NUMBER
 from protocol.data.spelling import listed
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 if TYPE_CHECKING:
     from _csv import Reader
@@ -96,7 +96,7 @@ class _Lines:
         for start, line in enumerate(self.lines):
             if start < end or '"' not in line or not _has_open_quote(line.encode(), self.separator):
                 continue
-            advanced()
+            report_progress()
             end, is_valid = self._record(start)
             is_sound = is_valid and len(self._cells(*self.lines[start:end])) >= self._width
             if not (is_sound and trusts_quotes) and self._is_stray(start, end, is_sound=is_sound):

@@ -26,7 +26,7 @@ from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.sections.learning import Data
 from protocol.experiment.site_policy.policy import RestrictedData, refusal
 from protocol.host.notes import say
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 T = TypeVar("T")
 _NEEDS_NUMBERS = "the task needs numbers as labels: correct it, or list the value in data.missing"
@@ -161,7 +161,7 @@ class Reader:
     def _each(self, names: Iterable[str], read: Callable[[str, ColumnParser], T]) -> list[T]:
         results = []
         for name in names:
-            advanced()
+            report_progress()
             cells, is_declared = self.cells.columns[name], name in self._declared
             parser = ColumnParser(cells, self.data, decimal=self.cells.decimal, is_declared=is_declared)
             try:

@@ -6,7 +6,7 @@ import re
 import pyarrow as pa
 
 from node.learning.tables.notation import MISSING
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 
 def parse_lists(column: pa.ChunkedArray) -> pa.Array | None:
@@ -14,7 +14,7 @@ def parse_lists(column: pa.ChunkedArray) -> pa.Array | None:
     rows: list[object] = []
     try:
         for cell in column:
-            advanced()
+            report_progress()
             text = (cell.as_py() or "").strip()
             if not text or text in MISSING:
                 rows.append(None)

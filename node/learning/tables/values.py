@@ -13,7 +13,7 @@ from protocol.data.identifiers import IDENTIFIER
 from protocol.data.precision import Moments, needs_float64, pooled
 from protocol.data.spelling import listed, name_key, shown
 from protocol.errors import BadInput
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 MAX_GUESSED_CATEGORIES = 1000
 MAX_CATEGORY_CHARACTERS = 100
@@ -46,7 +46,7 @@ class Values:
 
     def count(self, rows: npt.NDArray[np.int64]) -> ColumnCounts:
         """Return the counts and sums of some rows."""
-        advanced()
+        report_progress()
         x = self.array[rows]
         x = x[~np.isnan(x)].astype(np.float64)
         counts = ColumnCounts(
@@ -119,7 +119,7 @@ def encode(
     for start in range(0, num_rows, _BLOCK_ROWS):  # a block stays in the processor's cache
         block = slice(start, start + _BLOCK_ROWS)
         for column, array, out in scaled:
-            advanced()
+            report_progress()
             _scale(column, array[block].astype(np.float64), out[block])
     return features, warnings
 

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from math import inf
 from typing import TypeAlias
 
-from protocol.experiment.base.custom_component import OWN, is_own
+from protocol.experiment.base.custom_component import CUSTOM, is_custom
 
-_VALUES: Mapping[str, str | float] = {"true": True, "false": False, "inf": inf, '""': "", "custom": OWN}
+_VALUES: Mapping[str, str | float] = {"true": True, "false": False, "inf": inf, '""': "", "custom": CUSTOM}
 
 
 @dataclass(frozen=True)
@@ -66,7 +66,7 @@ def comparison(text: str, prefix: str = "") -> tuple[str, Wanted]:
 def is_wanted(value: object, wanted: Wanted) -> bool:
     """Say whether a value is among the wanted ones."""
     if isinstance(wanted, tuple):
-        return value in wanted or (OWN in wanted and is_own(value))
+        return value in wanted or (CUSTOM in wanted and is_custom(value))
     return not is_wanted(value, wanted.values)
 
 
@@ -79,4 +79,4 @@ def in_words(key: str, wanted: Wanted) -> str:
 
 def quoted(value: object) -> str:
     """Return a value of a comparison as Markdown."""
-    return "custom" if value == OWN else "empty" if value == "" else f"`{value}`".lower()
+    return "custom" if value == CUSTOM else "empty" if value == "" else f"`{value}`".lower()

@@ -10,7 +10,7 @@ from typing import Annotated, TypeAlias, TypeVar
 from pydantic import BeforeValidator, Discriminator, Field, PlainSerializer, Tag
 from pydantic_core import PydanticCustomError
 
-OWN = "FILE:FUNCTION"
+CUSTOM = "FILE:FUNCTION"
 """Placeholder for any custom component."""
 
 PARTS = {
@@ -34,14 +34,14 @@ Value: TypeAlias = "str | bool | int | float | tuple[Value, ...]"
 CustomComponent: TypeAlias = Annotated[str, Field(pattern=r"^.+:[A-Za-z_]\w*$"), Tag("own")]
 """Name of a custom component."""
 _BY_COLON = Discriminator(lambda value: "own" if isinstance(value, str) and ":" in value else "built-in")
-OrOwn: TypeAlias = Annotated[Annotated[_BuiltIn, Tag("built-in")] | CustomComponent, _BY_COLON]
+OrCustom: TypeAlias = Annotated[Annotated[_BuiltIn, Tag("built-in")] | CustomComponent, _BY_COLON]
 """A built-in part or an own one, with one error message, not one for each."""
 
 
-def is_own(kind: object) -> bool:
+def is_custom(kind: object) -> bool:
     """Say whether a setting names a custom component; a list does if one of its items does."""
     if isinstance(kind, list | tuple):
-        return any(map(is_own, kind))
+        return any(map(is_custom, kind))
     return isinstance(kind, str) and ":" in kind
 
 

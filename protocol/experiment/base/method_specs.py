@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from pydantic import BaseModel, PositiveInt
 
-from protocol.experiment.base.custom_component import OWN
+from protocol.experiment.base.custom_component import CUSTOM
 from protocol.experiment.base.trait import Reason, Trait
 
 
@@ -71,7 +71,7 @@ METHOD_SPECS: Mapping[str, MethodSpec] = {
         breaks=(T.MIXING, T.ATTACKABLE),
         because=_ONLY_DIGITAL_GOSSIP | dict.fromkeys(_SAME_UPDATES, Reason.MATHEMATICS),
     ),
-    OWN: MethodSpec(  # `DeclaredMethod` has the rest
+    CUSTOM: MethodSpec(  # `DeclaredMethod` has the rest
         state_vectors=(8, 1),
         needs=(T.ONE_HOP, T.WHOLE_MODEL, T.ONE_SERVER, T.FRESH_UPDATES),
         breaks=(T.MIXING,),
@@ -107,7 +107,7 @@ CORRECTION_SPECS: Mapping[str, MethodSpec] = {
         breaks=(T.MEMORIES,),
         because={T.PLAIN_SGD: Reason.DIVERGENCE, T.PACKETS: Reason.NOT_IMPLEMENTED},
     ),
-    OWN: MethodSpec(state_vectors=(3, 0), has_bounds=True, needs=(T.EQUALS, T.MIXING)),
+    CUSTOM: MethodSpec(state_vectors=(3, 0), has_bounds=True, needs=(T.EQUALS, T.MIXING)),
 }
 
 
@@ -125,7 +125,7 @@ class DeclaredMethod(BaseModel, frozen=True, extra="forbid"):
     @property
     def spec(self) -> MethodSpec:
         """Its row in the table of methods."""
-        usual = METHOD_SPECS[OWN]
+        usual = METHOD_SPECS[CUSTOM]
         common, each = usual.state_vectors
         each += 3 * self.per_neighbour  # a message, and two send buffers
         is_irregular = self.per_neighbour or self.optional

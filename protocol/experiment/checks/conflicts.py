@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.base.per_device import PerDevice
 from protocol.experiment.base.refusal import Refusal
 from protocol.experiment.base.site_files import is_per_device
@@ -121,7 +121,7 @@ def _check_fleet_changes(experiment: UncheckedExperiment) -> Iterator[str]:
     if number > experiment.devices:
         yield f"runtime.start_devices = {number}: must be at most the {experiment.devices} devices"
     remedy = "write {device} in data.file, or leave it out"
-    if data.allow_new_rows and not (is_per_device(data.file) or is_own(data.kind)):
+    if data.allow_new_rows and not (is_per_device(data.file) or is_custom(data.kind)):
         yield f"data.allow_new_rows = true: needs data on each device; {remedy}"
     if data.schema_from and not (data.kind == "table" and is_per_device(data.file)):
         yield f"data.schema_from: needs a table on each device; {remedy}"

@@ -7,11 +7,11 @@ from functools import cached_property
 from operator import attrgetter
 from typing import NamedTuple
 
+from protocol.components.loader import short
 from protocol.experiment.base.condition import Not, Wanted, comparison, is_wanted
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.base.trait import Reason, Trait
 from protocol.experiment.unchecked import UncheckedExperiment
-from protocol.host.own_code import short
 
 _DEFAULTS = UncheckedExperiment()
 
@@ -66,7 +66,7 @@ class Part:
             case float():
                 return f"{self.key} = {value:g}"
             case str() | int():
-                return f"{self.key} = {short(str(value)) if is_own(value) else value}"
+                return f"{self.key} = {short(str(value)) if is_custom(value) else value}"
             case tuple():
                 return f"{self.key} = {reprlib.repr(list(value))}"
         return self.key

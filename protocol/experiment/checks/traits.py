@@ -8,7 +8,7 @@ exceptions to other parts. docs/combinations.md is generated from it.
 from collections.abc import Iterator, Mapping
 
 from protocol.experiment.base.codec_specs import CODEC_SPECS, MEMORY_KINDS, VALUE_KINDS, codec_kinds
-from protocol.experiment.base.custom_component import OWN
+from protocol.experiment.base.custom_component import CUSTOM
 from protocol.experiment.base.method_specs import CORRECTION_SPECS, METHOD_SPECS, DeclaredMethod, MethodSpec
 from protocol.experiment.base.refusal import Refusal
 from protocol.experiment.base.site_files import is_per_device
@@ -492,7 +492,7 @@ def find_unmet_declarations(experiment: UncheckedExperiment, declared: DeclaredM
     """Yield a message for each setting of a valid experiment that rules out what its custom method sends."""
     needs_more = declared.reads_each and experiment.radio.kind == "analog"
     instead = "a class with reads_each = False" if needs_more else "mixing"
-    rows = _rows("aggregation.method", {OWN: declared.spec}, instead)
+    rows = _rows("aggregation.method", {CUSTOM: declared.spec}, instead)
     return (refusal.message for refusal in find_unmet_needs(experiment, *rows.values()))
 
 

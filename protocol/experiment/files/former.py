@@ -8,7 +8,7 @@ from copy import deepcopy
 from typing import TypeVar
 
 from protocol.errors import BadInput
-from protocol.experiment.files.own_options import Table, Value, named_parts
+from protocol.experiment.files.custom_options import Table, Value, named_parts
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from typing import TypeAlias
 from pydantic import BaseModel
 
 from protocol.experiment.base.condition import Condition, Not, Unless, Wanted, When, comparison, is_wanted
-from protocol.experiment.base.custom_component import OWN, PART_KEYS, PARTS
+from protocol.experiment.base.custom_component import CUSTOM, PART_KEYS, PARTS
 from protocol.experiment.base.section import Section
 from protocol.experiment.base.trait import Reason
 from protocol.experiment.checks.script import LOOP, SCRIPT, why_replaced
@@ -30,8 +30,8 @@ def _declared(section: type[Section], prefix: str = "") -> Iterator[tuple[str, s
 
 
 NEEDS: Mapping[str, tuple[Condition, ...]] = {
-    "folder": (dict.fromkeys(PART_KEYS, (OWN,)),),
-    **{f"{name}.options": ({f"{name}.{key}": (OWN,) for key in keys},) for name, keys in PARTS.items()},
+    "folder": (dict.fromkeys(PART_KEYS, (CUSTOM,)),),
+    **{f"{name}.options": ({f"{name}.{key}": (CUSTOM,) for key in keys},) for name, keys in PARTS.items()},
     **{prefix + name: when.conditions(prefix) for prefix, name, when in _declared(Experiment)},
 }
 """Key, or section for all its keys -> the conditions that must all hold for it to have an effect."""
@@ -107,8 +107,8 @@ def find_inactive(settings: Settings, key: str) -> Inactive | None:
     causes = _causes(settings, key)
     if not causes:
         return None
-    if all(wanted == (OWN,) for wanted in causes.values()):
-        return Inactive(tuple(causes), f"{key} has no effect without a custom component ({OWN})")
+    if all(wanted == (CUSTOM,) for wanted in causes.values()):
+        return Inactive(tuple(causes), f"{key} has no effect without a custom component ({CUSTOM})")
     so = " and ".join(f"{cause} = {settings[cause]}" for cause in causes)
     remedies = [
         f"{cause} = {' or '.join(str(one) or 'nothing' for one in wanted)}"
@@ -137,7 +137,7 @@ def implied_by(key: str, written: Settings = MappingProxyType({})) -> dict[str, 
         for one in needs
         if len(one) == 1 and key not in one
         for other, wanted in one.items()
-        if isinstance(wanted, tuple) and len(wanted) == 1 and wanted != (OWN,) and other not in NOT_IMPLIED
+        if isinstance(wanted, tuple) and len(wanted) == 1 and wanted != (CUSTOM,) and other not in NOT_IMPLIED
     }
 
 

@@ -6,8 +6,8 @@ from typing import NamedTuple
 from protocol.errors import BadInput, nearest
 from protocol.experiment.base.codec_specs import codec_spec
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import Table, Value
 from protocol.experiment.files.inactive import defaults, flat, implied_by, value_of
-from protocol.experiment.files.own_options import Table, Value
 from protocol.experiment.files.resolve import settings_in
 
 KEY = "method"

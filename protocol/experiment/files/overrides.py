@@ -5,11 +5,13 @@ from copy import deepcopy
 from os.path import isdir, isfile
 from pathlib import Path
 
+from protocol.components.loader import find_custom
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import PART_KEYS, is_own
+from protocol.experiment.base.custom_component import PART_KEYS, is_custom
 from protocol.experiment.checks.script import LOOP, SCRIPT, why_replaced
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import Table, Value, drop_options, gather_options, named_parts
 from protocol.experiment.files.explain import first_few, listed
 from protocol.experiment.files.former import (
     FORMER_DEFAULTS,
@@ -20,7 +22,6 @@ from protocol.experiment.files.former import (
 )
 from protocol.experiment.files.inactive import flat, inactive, value_of
 from protocol.experiment.files.methods import KEY, METHODS, apply_method_, mislabelled, split_method
-from protocol.experiment.files.own_options import Table, Value, drop_options, gather_options, named_parts
 from protocol.experiment.files.profiles.layer import (
     Layered,
     check_effect,
@@ -32,7 +33,6 @@ from protocol.experiment.files.resolve import resolve, resolve_leniently, settin
 from protocol.experiment.files.toml_text import parse_value
 from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.host.notes import note
-from protocol.host.own_code import find_own
 
 FILE_KEYS = (
     "folder",
@@ -77,7 +77,7 @@ def with_overrides(
     own_before, named = named_parts(table), apply_method_(table, chosen, source, overridden)
     if named.note and (named.keys or shows_method):
         tell(f"note: {named.note}")
-    own = _own_sections(table, [*overrides, *swept])
+    own = _custom_sections(table, [*overrides, *swept])
     for one in (*overrides, *swept):
         _apply_override(table, one, (folder,) if renamed else (Path(), folder))
         for phrase in rename_(table, own):
@@ -172,7 +172,7 @@ def names_folder(name: str, beside: Path) -> bool:
     return bool(name) and (name.startswith(("/", ".")) or isdir(beside / name))  # noqa: PTH112
 
 
-def _own_sections(table: Table, overrides: Sequence[str]) -> list[str]:
+def _custom_sections(table: Table, overrides: Sequence[str]) -> list[str]:
     """Return the sections that have custom components after all overrides."""
     table = deepcopy(table)
     for one in overrides:
@@ -211,9 +211,9 @@ def _with_absolute_paths(key: str, value: Value) -> Value:
     match value:
         case str() if value and key in FILE_KEYS:
             return str(Path(value).absolute())
-        case str() if is_own(value) and key in PART_KEYS:
+        case str() if is_custom(value) and key in PART_KEYS:
             try:
-                return find_own(value, Path.cwd(), key)
+                return find_custom(value, Path.cwd(), key)
             except BadInput:  # it lies beside the experiment file
                 return value
         case list() if key in PART_KEYS:

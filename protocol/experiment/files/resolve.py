@@ -9,6 +9,7 @@ from pydantic import ValidationError
 from protocol.errors import BadInput
 from protocol.experiment.base.trait import Trait
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import Table
 from protocol.experiment.files.explain import explain, fields_in, invalid_keys, listed, unmet_traits
 from protocol.experiment.files.inactive import (
     Inactive,
@@ -18,7 +19,6 @@ from protocol.experiment.files.inactive import (
     nested,
     without_inactive,
 )
-from protocol.experiment.files.own_options import Table
 
 _GIVE_WAY = ((Trait.OWN_FRAMES, "radio.cast", "unicast"), (Trait.SAME_ROUND, "radio.symmetric", False))
 """An unmet trait, and the value that a setting then takes unless it is written."""

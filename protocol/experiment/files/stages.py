@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from protocol.errors import BadInput, nearest
-from protocol.experiment.files.own_options import Table
+from protocol.experiment.files.custom_options import Table
 from protocol.host.storage.run_files import EXPERIMENT
 
 KEY = "stage"

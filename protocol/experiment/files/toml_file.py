@@ -7,19 +7,21 @@ from pathlib import Path
 
 import tomli_w
 
+from protocol.components.imports import imported_files
+from protocol.components.loader import content_of, file_of, find_custom, path_of_module
 from protocol.errors import BadInput
 from protocol.experiment.checks.script import why_replaced
 from protocol.experiment.checks.trace import trace_files, trace_key
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files import methods
-from protocol.experiment.files.inactive import value_of, without_inactive
-from protocol.experiment.files.overrides import names_folder, with_overrides
-from protocol.experiment.files.own_options import (
+from protocol.experiment.files.custom_options import (
     custom_components,
     loaded_components,
     object_files,
     spread_options,
 )
+from protocol.experiment.files.inactive import value_of, without_inactive
+from protocol.experiment.files.overrides import names_folder, with_overrides
 from protocol.experiment.files.profiles import catalogue
 from protocol.experiment.files.site_paths import find_code, find_file, require_distinct
 from protocol.experiment.files.stages import KEY, split_stage, stages_of, with_stage
@@ -28,8 +30,6 @@ from protocol.experiment.sections.learning import IN_FILES
 from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.experiment.workers import with_worker_size
 from protocol.host.notes import note
-from protocol.host.own_code import content_of, file_of, find_own, path_of_module
-from protocol.host.own_imports import imported_files
 
 _ON_EVERY_HOST = ("data.file", "data.test_file", "model.name", "model.start_from", "task.teacher")
 """Files that a run folder keeps no copy of."""
@@ -69,7 +69,7 @@ def load(
     files = {key: _beside(path, key, file) for key, file in _files(experiment).items()}
     if names_folder(experiment.model.name, path.parent):
         files["model.name"] = _beside(path, "model.name", experiment.model.name)
-    own = {key: find_own(name, path.parent, key) for key, name in custom_components(experiment).items()}
+    own = {key: find_custom(name, path.parent, key) for key, name in custom_components(experiment).items()}
     if own:
         # File names in objects start where these were made.
         usual = str(Path.cwd()) if own.keys() == object_files(experiment).keys() else "."

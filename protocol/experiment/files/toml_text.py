@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import ClassVar, TypeAlias
 
 from protocol.errors import BadInput
-from protocol.experiment.files.own_options import Table, Value
+from protocol.experiment.files.custom_options import Table, Value
 from protocol.host.storage.text_file import read_text
 
 MAX_KEY_PARTS = 50

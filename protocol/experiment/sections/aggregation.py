@@ -14,7 +14,7 @@ from protocol.experiment.base.codec_specs import (
     codec_spec,
 )
 from protocol.experiment.base.condition import When
-from protocol.experiment.base.custom_component import OWN, Options, OrOwn
+from protocol.experiment.base.custom_component import CUSTOM, Options, OrCustom
 from protocol.experiment.base.limits import MAX_DEVICES
 from protocol.experiment.base.method_specs import CORRECTION_SPECS, METHOD_SPECS, MethodSpec
 from protocol.experiment.base.section import OrAuto, Section
@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     CorrectionName = str
     CodecKind = str
 else:
-    MethodName = Literal[*(name for name in METHOD_SPECS if name != OWN)]
-    CorrectionName = Literal["auto", *(name for name in CORRECTION_SPECS if name != OWN)]
+    MethodName = Literal[*(name for name in METHOD_SPECS if name != CUSTOM)]
+    CorrectionName = Literal["auto", *(name for name in CORRECTION_SPECS if name != CUSTOM)]
     CodecKind = Literal[*CODEC_SPECS]
 
 
@@ -50,7 +50,7 @@ def _when_codec_reads(setting: str) -> When:
 class Codec(Section):
     """Encoding and compression of the parameters as radio packets; see `hearsay docs compression`."""
 
-    kind: OrOwn[CodecKind] = "float32"
+    kind: OrCustom[CodecKind] = "float32"
     """Number format of the packets. `float32` and `float16` are floating-point formats. `int8` and `fp8`
     (E4M3) quantise with unbiased stochastic rounding, with one scale per packet or per 128 values,
     respectively. `rotated` (quantisation after a random rotation), `top_k` and `random_k` (sparsification)
@@ -61,7 +61,7 @@ class Codec(Section):
     """Fraction of the parameters that a frame carries."""
     packet_bytes: Annotated[int, Field(ge=16, le=65_536)] = 512
     """Size of a radio packet, including its checksum and scale."""
-    parameters: OrOwn[Literal["all", "turns"]] = "all"
+    parameters: OrCustom[Literal["all", "turns"]] = "all"
     """Parameters exchanged per round: `all`, or with `turns` a changing subset."""
     turns: Annotated[int, Field(ge=2, le=1000), When("parameters = turns")] = 4
     """Rounds in which each parameter is exchanged once."""
@@ -123,19 +123,19 @@ class Aggregation(Section):
     """Simulated time for which a device accepts a round's frames, from the start of its own transmission. In
     a tree or ring, a partial mean that waited for a chain of n others gets 1 + n times as long. A server
     counts from the round's start, including the clients' local steps."""
-    method: OrOwn[MethodName] = "mixing"
+    method: OrCustom[MethodName] = "mixing"
     """Gossip algorithm. `mixing` sends the parameters, and combines them by `rule`. `gradient_tracking` also
     sends their change in the local steps. `push_sum` sends shares of the parameters and of a mass.
     `sparseloco` sends sparse updates, which all devices apply to a common model."""
     rule: Annotated[
-        OrOwn[Literal["weighted_mean", RobustRule]],
+        OrCustom[Literal["weighted_mean", RobustRule]],
         When("kind = gossip|server", "radio.kind = digital|ideal"),
     ] = "weighted_mean"
     """Rule that combines a device's parameters with its neighbours', or a server's updates. `weighted_mean`
     uses the mixing matrix. The other built-in rules are Byzantine-robust; see `hearsay docs robustness`."""
     tolerated: Annotated[int, Field(ge=0, lt=MAX_DEVICES), When(IS_ROBUST)] = 1
     """Number f of Byzantine neighbours or clients that a robust rule tolerates."""
-    correction: OrOwn[CorrectionName] = "auto"
+    correction: OrCustom[CorrectionName] = "auto"
     """Correction after mixing. `exact_diffusion` removes the bias of gossip under non-IID data (client
     drift). `auto` chooses it where its assumptions hold, and `none` otherwise. `quasi_global`: quasi-global
     momentum. `outer`: an outer optimiser step, as in DiLoCo, or on a server as in FedAvgM. `scaffold`:
@@ -185,7 +185,7 @@ class Aggregation(Section):
     @property
     def method_spec(self) -> MethodSpec:
         """What the method sends, keeps and needs."""
-        return METHOD_SPECS.get(self.method, METHOD_SPECS[OWN])
+        return METHOD_SPECS.get(self.method, METHOD_SPECS[CUSTOM])
 
     @property
     def is_peer_to_peer(self) -> bool:

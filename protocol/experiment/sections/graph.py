@@ -6,7 +6,7 @@ from typing import Annotated, Literal, get_args
 from pydantic import Field
 
 from protocol.experiment.base.condition import When
-from protocol.experiment.base.custom_component import Options, OrOwn, is_own
+from protocol.experiment.base.custom_component import Options, OrCustom, is_custom
 from protocol.experiment.base.section import Section
 
 ChangingKind = Literal["in_range", "random_pairs", "exponential", "random_neighbours", "contacts"]
@@ -33,7 +33,7 @@ class Graph(Section):
     """The communication graph (topology), and the positions of the devices; see `hearsay docs topology`."""
 
     kind: Annotated[
-        OrOwn[Literal[GraphKind, ChangingKind]],
+        OrCustom[Literal[GraphKind, ChangingKind]],
         When("aggregation.kind != server or aggregation.clusters != 1"),
     ] = "ring"
     """Topology. `geometric` links devices within `radius_m`, `edges` reads `file`, and `trace` follows
@@ -81,12 +81,12 @@ class Graph(Section):
     @property
     def has_edges_by_round(self) -> bool:
         """Whether each round has edges of its own, also without sleep."""
-        return self.kind in CHANGING_KINDS or (self.changes and is_own(self.kind))
+        return self.kind in CHANGING_KINDS or (self.changes and is_custom(self.kind))
 
     @property
     def is_custom(self) -> bool:
         """Whether the edges are the user's, from a function or a file."""
-        return self.kind == "edges" or is_own(self.kind)
+        return self.kind == "edges" or is_custom(self.kind)
 
     @property
     def is_directed(self) -> bool:

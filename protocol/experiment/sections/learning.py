@@ -8,7 +8,7 @@ from typing import Annotated, Literal, TypeAlias
 from pydantic import Discriminator, Field, Tag
 
 from protocol.experiment.base.condition import When
-from protocol.experiment.base.custom_component import Options, OrOwn, is_own
+from protocol.experiment.base.custom_component import Options, OrCustom, is_custom
 from protocol.experiment.base.section import NUMBER_OR_WORD, OrAuto, Section
 
 DECODING_VERSION = 2
@@ -31,7 +31,7 @@ Names: TypeAlias = Annotated[
 class Data(Section):
     """The data set, and its partition over the devices; see `hearsay docs data` and `hearsay docs tables`."""
 
-    kind: OrOwn[
+    kind: OrCustom[
         Literal[
             "digits",
             "synthetic",
@@ -148,7 +148,7 @@ class Data(Section):
     """Maximum number of training samples of all devices together, drawn at random. 0 means no limit."""
     max_test_samples: Annotated[int, Field(ge=0)] = 0
     """Maximum number of samples in the common test set, drawn at random. 0 means no limit."""
-    partition: OrOwn[Literal["iid", "dirichlet", "shards", "quantity", "groups"]] = "iid"
+    partition: OrCustom[Literal["iid", "dirichlet", "shards", "quantity", "groups"]] = "iid"
     """Partition of the training samples over the devices. `iid`: equal random shares. The others are non-IID.
     `dirichlet`: label skew. `shards`: shards of the data sorted by label. `quantity`: unequal amounts.
     `groups`: by the groups of the data set, such as persons."""
@@ -184,7 +184,7 @@ class Data(Section):
     @property
     def is_users(self) -> bool:
         """Whether samples and labels come from the user."""
-        return self.kind in IN_FILES or is_own(self.kind)
+        return self.kind in IN_FILES or is_custom(self.kind)
 
     @property
     def is_files(self) -> bool:
@@ -215,7 +215,7 @@ class Data(Section):
 class Model(Section):
     """The neural network that every device trains; see `hearsay docs models`."""
 
-    kind: OrOwn[Literal["cnn", "mlp", "resnet20", "vit", "vector", "deepseek", "pretrained"]] = "cnn"
+    kind: OrCustom[Literal["cnn", "mlp", "resnet20", "vit", "vector", "deepseek", "pretrained"]] = "cnn"
     """Architecture: `cnn` (convolutional network), `mlp` (multilayer perceptron), `resnet20`, `vit` (vision
     transformer), `vector` (plain parameters, for quadratic losses), `deepseek` (byte-level language model),
     or `pretrained` (a model of transformers)."""
@@ -301,7 +301,7 @@ class Model(Section):
 class TaskSection(Section):
     """The loss that devices minimise, and the metrics; for language models, see `hearsay docs language`."""
 
-    kind: OrOwn[
+    kind: OrCustom[
         Literal[
             "classification",
             "multilabel",
@@ -328,7 +328,7 @@ class TaskSection(Section):
     teacher: Annotated[str, When("kind = distillation")] = ""
     """The teacher's run folder, or the name of an earlier stage. Each device learns from the device with the
     same number."""
-    reward: Annotated[OrOwn[Literal["sums", "exact", "number"]], When(_PROBLEMS)] = "sums"
+    reward: Annotated[OrCustom[Literal["sums", "exact", "number"]], When(_PROBLEMS)] = "sums"
     """Reward of a completion, which is at least 1 if it is correct. `exact`: it equals the answer. `number`:
     its last number does. `sums`: 1 for the answer and 0.1 for the format of a sum, otherwise as `exact`. The
     mean of a custom reward becomes the score."""
@@ -387,7 +387,7 @@ class Training(Section):
     batch_size: Annotated[int, Field(ge=1)] = 32
     """Number of samples per local step; a device with fewer samples uses all of them. For a training script,
     it only sets the simulated cost of steps whose samples are not counted."""
-    optimiser: OrOwn[Literal["sgd", "adamw"]] = "sgd"
+    optimiser: OrCustom[Literal["sgd", "adamw"]] = "sgd"
     """Local optimiser: `sgd` or `adamw`. Its state stays on the device; only parameters are exchanged."""
     learning_rate: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 0.1
     """Learning rate eta. AdamW needs a much smaller one than SGD, such as 0.001."""
@@ -406,7 +406,7 @@ class Training(Section):
         When("optimiser = adamw"),
     ] = (0.9, 0.999)
     """Decay rates of the first and second moment."""
-    schedule: OrOwn[Literal["constant", "linear", "cosine", "step", "inverse_time"]] = "constant"
+    schedule: OrCustom[Literal["constant", "linear", "cosine", "step", "inverse_time"]] = "constant"
     """Learning-rate schedule. `linear` and `cosine` decay to a tenth over all local steps of the run. In
     round t, `step` multiplies the rate by decay_factor ^ floor(t / decay_rounds), and `inverse_time` by
     1 / (1 + t / decay_rounds)."""

@@ -5,14 +5,14 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from protocol.experiment.base.condition import When
-from protocol.experiment.base.custom_component import Options, OrOwn
+from protocol.experiment.base.custom_component import Options, OrCustom
 from protocol.experiment.base.section import Section
 
 
 class PolicySection(Section):
     """Who trains and sends in each round, with what power, band and bits; see `hearsay docs policies`."""
 
-    kind: OrOwn[Literal["none", "random", "round_robin", "best_channel", "proportional_fair"]] = "none"
+    kind: OrCustom[Literal["none", "random", "round_robin", "best_channel", "proportional_fair"]] = "none"
     """The policy, which turns a `hearsay.RoundState` into a `hearsay.Decision`. `none` keeps the configured
     values. The others choose `aggregation.participation` of the devices: at `random`, in turn
     (`round_robin`), by the highest SNR (`best_channel`), or by the highest ratio of SNR to mean SNR

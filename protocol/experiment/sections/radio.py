@@ -11,7 +11,7 @@ from typing import Annotated, Literal, TypeAlias
 from pydantic import Field
 
 from protocol.experiment.base.condition import When
-from protocol.experiment.base.custom_component import Options, OrOwn, is_own, thaw
+from protocol.experiment.base.custom_component import Options, OrCustom, is_custom, thaw
 from protocol.experiment.base.per_device import Each, PerDevice, least
 from protocol.experiment.base.section import Section
 from protocol.experiment.sections.contention import Contention
@@ -87,7 +87,7 @@ class Radio(Section):
     snr_file: Annotated[str, When("snr = matrix")] = ""
     """File of mean SNRs (Es/N0) in dB, with a row for each sender and a column for each receiver. The path is
     relative to the experiment file."""
-    path_loss: Annotated[OrOwn[Literal["log_distance", "free_space", "3gpp"]], When("snr = geometry")] = (
+    path_loss: Annotated[OrCustom[Literal["log_distance", "free_space", "3gpp"]], When("snr = geometry")] = (
         "log_distance"
     )
     """Path-loss model. `log_distance`, `free_space` (Friis), or `3gpp`, which is 128.1 + 37.6 log10(d / 1 km)
@@ -101,7 +101,7 @@ class Radio(Section):
     shadowing_std_db: Annotated[float, Field(ge=0, le=30), When("snr = geometry")] = 0.0
     """Standard deviation of log-normal shadowing in dB. Both directions of a link share it."""
 
-    fading: Annotated[OrOwn[FadingKind], When("snr != trace")] = "rayleigh"
+    fading: Annotated[OrCustom[FadingKind], When("snr != trace")] = "rayleigh"
     """Small-scale fading of each link, with a mean power gain of 1."""
     rician_k: Annotated[float, Field(ge=0, le=1e4), When("fading = rician")] = 6.0
     """K-factor, the power of the direct path divided by that of the scattered paths. It is linear (6 is 7.8
@@ -212,7 +212,7 @@ class Radio(Section):
         if self.snr == "trace":
             return Fading("none", 0.0, "")
         shapes = {"rician": self.rician_k, "nakagami": self.nakagami_m}
-        options = json.dumps(thaw(self.options)) if is_own(self.fading) else ""
+        options = json.dumps(thaw(self.options)) if is_custom(self.fading) else ""
         return Fading(self.fading, shapes.get(self.fading, 0.0), options)
 
     @property
@@ -287,7 +287,7 @@ class Radio(Section):
                 yield f"radio.modulation = qam256: with {phy} the fastest one is qam64"
         threshold = self.analog.gain_threshold
         # Settings call no code of users. A network in which own fading silences every link is refused later.
-        known = self.kind == "analog" and not is_own(self.fading)
+        known = self.kind == "analog" and not is_custom(self.fading)
         if known and survival_probability(self.fade, threshold) < MIN_SEND_PROBABILITY:
             yield (
                 f"radio.analog.gain_threshold = {threshold:g}: silences every link: with "

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 from pydantic import Field
 
 from protocol.experiment.base.condition import When
-from protocol.experiment.base.custom_component import Options, OrOwn
+from protocol.experiment.base.custom_component import Options, OrCustom
 from protocol.experiment.base.limits import MAX_DEVICES
 from protocol.experiment.base.section import OrAuto, Section
 
@@ -113,7 +113,7 @@ class Log(Section):
     model in use and the files for a restart stay. 0 means no limit."""
     former_fields: bool = False
     """Whether events also have the field names of the first release, such as `heard` beside `links`."""
-    sinks: tuple[OrOwn[Literal["tensorboard", "wandb", "trackio"]], ...] = ()
+    sinks: tuple[OrCustom[Literal["tensorboard", "wandb", "trackio"]], ...] = ()
     """Destinations of the metrics during the run: `tensorboard`, `wandb` (Weights & Biases), `trackio`, or
     custom functions."""
     options: Options = ()

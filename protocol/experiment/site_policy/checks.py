@@ -5,18 +5,18 @@ from hashlib import sha256
 from os.path import lexists, realpath
 from pathlib import Path
 
+from protocol.components.imports import imported_files
+from protocol.components.loader import file_of, short
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.evaluation import reads_only_test_file
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import custom_components, device_parts
 from protocol.experiment.files.inactive import value_of
-from protocol.experiment.files.own_options import custom_components, device_parts
 from protocol.experiment.files.site_paths import EARLIER_MODELS
 from protocol.experiment.files.toml_file import files_of_devices, files_read
 from protocol.experiment.site_policy.policy import RestrictedData, SitePolicy, refusal
 from protocol.experiment.site_policy.requirements import as_text, read_requirements
-from protocol.host.own_code import file_of, short
-from protocol.host.own_imports import imported_files
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 _BLOCK_BYTES = 2**22
 
@@ -46,7 +46,7 @@ def file_hash(file: Path) -> str:
             return ""
         with file.open("rb") as stream:
             while block := stream.read(_BLOCK_BYTES):
-                advanced()
+                report_progress()
                 digest.update(block)
     except OSError:
         return ""

@@ -9,6 +9,7 @@ from typing import Any
 
 from pydantic import TypeAdapter, ValidationError
 
+from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import PART_KEYS
 from protocol.experiment.experiment import Experiment
@@ -16,7 +17,6 @@ from protocol.experiment.files.explain import fields_in
 from protocol.experiment.files.inactive import defaults
 from protocol.experiment.files.overrides import FILE_KEYS
 from protocol.experiment.files.toml_text import dotted_items
-from protocol.host.own_code import short
 
 
 @dataclass(frozen=True)

@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from math import floor, inf
 
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Modulation, Radio
 from protocol.link.access.rhythm import (
@@ -375,7 +375,7 @@ def shares_band(radio: Radio) -> bool:
 def link_bandwidth_hz(experiment: Experiment, num_colours: int, max_degree: int) -> float:
     """Return the bandwidth of one transmission, unless a policy gives it more."""
     radio, equal_hz = experiment.radio, equal_part_hz(experiment, num_colours, max_degree)
-    if radio.kind == "digital" and is_own(experiment.policy.kind):
+    if radio.kind == "digital" and is_custom(experiment.policy.kind):
         return min(equal_hz, experiment.policy.min_band_share * radio.bandwidth_hz)
     return equal_hz
 

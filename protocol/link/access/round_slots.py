@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from protocol.experiment.base.custom_component import is_own
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.link.access.contention import Attempt, Medium
 from protocol.link.access.medium_access import Access, least_period_s, plan_turns
@@ -95,7 +95,7 @@ class SlotsOfRounds:
             length_s += self._contention_s(medium, round_)
             return RoundSlots(access, slots, start_air_s + length_s, medium)
         announcing_s = 0.0
-        if max_degree and decided is None and is_own(self._experiment.policy.kind):
+        if max_degree and decided is None and is_custom(self._experiment.policy.kind):
             announcing_s = max(access.num_slots, 1) * access.side_airtime_s(0)
             start_air_s += announcing_s
         if access.num_slots:

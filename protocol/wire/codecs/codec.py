@@ -31,7 +31,7 @@ from protocol.errors import BadInput, FrameError
 from protocol.experiment.base.codec_specs import VALUE_KINDS
 from protocol.experiment.base.custom_component import Options
 from protocol.wire.codecs import e4m3
-from protocol.wire.codecs.number_format import own_format
+from protocol.wire.codecs.number_format import custom_format
 
 BODY_DTYPE: dict[str, np.dtype[np.generic]] = {
     "float32": np.dtype("<f4"),
@@ -418,7 +418,7 @@ def _encode_numbers(x: Float32s, layout: Layout, payload: Bytes, rng: np.random.
                 elif kind == "fp8":
                     body[:] = e4m3.encode(values, rng)
                 else:
-                    body[:] = own_format(kind, layout.options).encode(values, rng)
+                    body[:] = custom_format(kind, layout.options).encode(values, rng)
 
 
 def decode(payload: Bytes, layout: Layout) -> Float32s:
@@ -443,7 +443,7 @@ def _decode_numbers(body: npt.NDArray[np.generic], layout: Layout, payload: Byte
         case "fp8":
             x = e4m3.decode(body)  # type: ignore[arg-type]
         case own:
-            x = own_format(own, layout.options).decode(body).astype(np.float32)  # type: ignore[arg-type]
+            x = custom_format(own, layout.options).decode(body).astype(np.float32)  # type: ignore[arg-type]
     if layout.has_scales:
         with np.errstate(over="ignore", invalid="ignore"):  # the scale of a diverged model
             x *= _spread(layout.scales(payload), layout)

@@ -6,10 +6,10 @@ import numpy as np
 import numpy.typing as npt
 
 from protocol.arrays import Bytes, Float32s
+from protocol.components.loader import call, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import Options, thaw
 from protocol.host.device_cache import device_cache
-from protocol.host.own_code import call, short
 
 
 class NumberFormat(ABC):
@@ -38,7 +38,7 @@ class NumberFormat(ABC):
 
 
 @device_cache
-def own_format(name: str, options: Options) -> NumberFormat:
+def custom_format(name: str, options: Options) -> NumberFormat:
     """Return the format that the user's function creates, after a test with one value; raises BadInput."""
     found = call("codec.kind", name, {}, thaw(options))
     if not isinstance(found, NumberFormat):

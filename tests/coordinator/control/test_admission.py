@@ -11,10 +11,6 @@ import pytest
 import typer
 import zmq
 
-from coordinator.calibration import NullView
-from coordinator.commands.fleet import waiting
-from coordinator.commands.fleet.issuing import update_invitations
-from coordinator.commands.fleet.join import join
 from coordinator.control import admission
 from coordinator.control.admission import Admission, InvitedKeys
 from coordinator.control.interrupt import Interrupt
@@ -25,7 +21,10 @@ from coordinator.launch.invited import InvitedLauncher, launcher_to_resume
 from coordinator.launch.launcher import ExternalLauncher, ExternalProcesses, LocalLauncher
 from coordinator.network.network import lay_out
 from coordinator.results.folder.run_folder import RunFolder
-from hearsay import shard
+from hearsay import shard, waiting
+from hearsay.cli.fleet.issuing import update_invitations
+from hearsay.cli.fleet.join import join
+from hearsay.planning.calibration import NullView
 from node.control.control import Control
 from protocol.errors import BadInput, Interrupted
 from protocol.experiment.experiment import Experiment

@@ -6,13 +6,13 @@ from time import monotonic
 import pytest
 import zmq
 
-from coordinator.calibration import NullView
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.membership import connection_watch
 from coordinator.control.membership.connection_watch import PROBE_WALL_S, RECONNECT_WALL_S
 from coordinator.control.roster import CLOSED, RunPhase
 from coordinator.control.server import Server, control_socket
 from coordinator.results.folder.run_folder import RunFolder
+from hearsay.planning.calibration import NullView
 from protocol.host.system import TcpState
 from protocol.wire.messages.base import pack
 from protocol.wire.messages.from_coordinator import Logged, Refuse, Welcome, from_coordinator

@@ -5,7 +5,6 @@ from time import monotonic
 
 import pytest
 
-from coordinator.calibration import NullView
 from coordinator.control.recorder import Recorder
 from coordinator.control.roster import ENDED, Roster, RunPhase
 from coordinator.network.network import lay_out
@@ -13,6 +12,7 @@ from coordinator.results.folder.resume_point import ResumePoint
 from coordinator.results.folder.run_folder import RunFolder
 from coordinator.results.history.history import history
 from coordinator.results.log.event_log import read_events
+from hearsay.planning.calibration import NullView
 from protocol.data.columns import ColumnCounts
 from protocol.data.labels import LabelCounts
 from protocol.data.schema import DataSummary, SampleForm

@@ -6,12 +6,12 @@ from time import monotonic
 import pytest
 import zmq
 
-from coordinator.calibration import NullView
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.roster import Roster
 from coordinator.control.server import Server, control_socket
 from coordinator.network.network import lay_out
 from coordinator.results.folder.run_folder import RunFolder
+from hearsay.planning.calibration import NullView
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.loss import Loss

@@ -15,7 +15,7 @@ from coordinator.launch.resources.footprint import (
     TURN_BYTES,
     footprint,
 )
-from coordinator.planning.plan import make_plan
+from hearsay.planning.plan import make_plan
 from node.commands.describe import describe
 from node.commands.survey import survey
 from protocol.experiment.experiment import Experiment

@@ -25,7 +25,7 @@ from tests.support.runs import SMALL, alive, session, wait_until
 DEVICES, NODES, ROUNDS = 4, 3, 1000
 CLUSTER_WALL_S = 400
 
-OWN_DATA = """\
+CUSTOM_DATA = """\
 from pathlib import Path
 import numpy as np
 import hearsay
@@ -105,7 +105,7 @@ def study(tmp_path):
     """Write the small experiment with data that a custom component reads from a file."""
     folder = tmp_path / "study"
     folder.mkdir()
-    (folder / "lab.py").write_text(OWN_DATA)
+    (folder / "lab.py").write_text(CUSTOM_DATA)
     rng = np.random.default_rng(0)
     x = rng.standard_normal((400, 16)).astype(np.float32)
     np.savez(folder / "numbers.npz", x=x, y=(x[:, 0] > 0).astype(int))

@@ -13,11 +13,11 @@ import yaml
 from coordinator.__main__ import _environment
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.server import new_keys
-from coordinator.launch.render.compose import ComposeInput, render_compose
 from coordinator.launch.resources.gpus import Gpu, Seen
 from coordinator.launch.scripts import script_processes
 from coordinator.launch.scripts.launcher import ScriptLauncher
 from coordinator.launch.scripts.user_script import UserScript
+from hearsay.deploy.compose import ComposeInput, render_compose
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.loss import Loss

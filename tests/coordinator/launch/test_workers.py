@@ -10,13 +10,13 @@ import pytest
 import yaml
 
 from coordinator.launch.ray import RayProcesses, device_needs
-from coordinator.launch.render.kubernetes import Cluster, render_kubernetes
-from coordinator.launch.render.slurm import render_slurm
 from coordinator.launch.resources import workers
 from coordinator.launch.resources.footprint import footprint
 from coordinator.launch.resources.gpus import Gpu
 from coordinator.launch.resources.memory import suggest_workers
 from coordinator.launch.resources.placement import GIB, place
+from hearsay.deploy.kubernetes import Cluster, render_kubernetes
+from hearsay.deploy.slurm import render_slurm
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.workers import worker_size

@@ -5,9 +5,9 @@ import pytest
 
 from coordinator.results.log.event_log import EventLog
 from coordinator.results.log.events import Died
-from coordinator.sweep.analysis.bands import SeedCurve
-from coordinator.sweep.analysis.curves import Curves, read_curves
-from coordinator.sweep.analysis.curves_figure import caption, draw
+from hearsay.sweeps.analysis.bands import SeedCurve
+from hearsay.sweeps.analysis.curves import Curves, read_curves
+from hearsay.sweeps.analysis.curves_figure import caption, draw
 from protocol.errors import BadInput
 from protocol.experiment.sections.runtime import Log
 from tests.support.builders import make_cost, make_report

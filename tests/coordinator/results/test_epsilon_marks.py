@@ -6,9 +6,9 @@ import pytest
 from rich.console import Console
 
 import hearsay
-from coordinator.planning.overview import plan_tables
-from coordinator.planning.plan import make_plan
 from coordinator.results.summary.table import print_summary
+from hearsay.planning.overview import plan_tables
+from hearsay.planning.plan import make_plan
 from protocol.experiment.files.toml_file import load
 from tests.support import ROOT
 from tests.support.pages import shown

@@ -10,8 +10,8 @@ from coordinator.results.history.history import history
 from coordinator.results.log.events import Consensus, Died, Ended
 from coordinator.results.sink import metrics_by_round
 from coordinator.results.summary.summary import summarise
-from coordinator.sweep.analysis.curves import _trace
-from coordinator.terminal.live_view import LiveView
+from hearsay.sweeps.analysis.curves import _trace
+from hearsay.terminal.live_view import LiveView
 from protocol.experiment.experiment import Experiment
 from tests.support.builders import make_report
 from tests.support.logs import STARTED

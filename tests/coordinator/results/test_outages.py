@@ -12,7 +12,7 @@ from coordinator.results.log.former_events import parse_event
 from coordinator.results.log.real_totals import MAX_OUTAGES
 from coordinator.results.log.thinning import thin
 from coordinator.results.summary.summary import summarise
-from coordinator.terminal.live_view import LiveView
+from hearsay.terminal.live_view import LiveView
 from protocol.experiment.experiment import Experiment
 from protocol.wire.traffic import LinkTraffic
 from tests.support.builders import make_link, make_report

@@ -5,14 +5,14 @@ import pandas as pd
 import pytest
 from rich.console import Console
 
-from coordinator.page import timeline
 from coordinator.results.history import frames
 from coordinator.results.history.history import history
 from coordinator.results.log.former_events import parse_event
 from coordinator.results.log.thinning import thin
 from coordinator.results.summary.summary import summarise
 from coordinator.results.summary.table import summary_table
-from coordinator.sweep.analysis.frames import read_frames
+from hearsay.dashboard import timeline
+from hearsay.sweeps.analysis.frames import read_frames
 from protocol.wire.choice import Choice
 from tests.support.builders import make_report
 from tests.support.logs import STARTED, in_turns

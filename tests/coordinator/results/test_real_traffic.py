@@ -6,7 +6,6 @@ from types import SimpleNamespace
 import pytest
 from rich.console import Console
 
-from coordinator.commands.bench.table import bench_tables
 from coordinator.control.traffic_meter import LOG_WALL_S, TrafficMeter
 from coordinator.results.folder.resume_point import ResumePoint
 from coordinator.results.history import frames
@@ -18,6 +17,7 @@ from coordinator.results.log.thinning import thin
 from coordinator.results.summary import traffic_tables
 from coordinator.results.summary.summary import Summary, summarise
 from coordinator.results.summary.table import print_summary
+from hearsay.cli.bench.table import bench_tables
 from protocol.experiment.experiment import Experiment
 from protocol.wire.file_transfer import DEVICE_ID_BYTES
 from protocol.wire.traffic import LinkTraffic

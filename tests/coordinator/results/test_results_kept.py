@@ -7,7 +7,7 @@ import pytest
 import torch
 
 from coordinator.results import interim_report
-from coordinator.sweep.points import runner
+from hearsay.sweeps.points import runner
 from node.control.run_files import SharedRunFolder
 from node.records.outputs import save_parameters
 from protocol.errors import RunError

@@ -14,7 +14,7 @@ from coordinator.results.history.run_state import RunState
 from coordinator.results.history.script_score import score_among
 from coordinator.results.log.events import Ended, Finished
 from coordinator.results.summary.summary import summarise
-from coordinator.sweep.analysis.curves import scores
+from hearsay.sweeps.analysis.curves import scores
 from node.learning.export import export_model
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment

@@ -2,8 +2,8 @@
 
 import pytest
 
-from coordinator.planning.plan import make_plan
 from coordinator.results.summary.unused_updates import unused_updates_of_run
+from hearsay.planning.plan import make_plan
 from node.commands.describe import describe
 from tests.support.rehearsal import rehearse
 from tests.support.server_runs import CLEAR, history_of, plan_of, quadratic

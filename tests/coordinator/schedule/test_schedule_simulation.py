@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 
 from coordinator.network.mixing_matrix import mixing_matrix
-from coordinator.planning.aggregation import gossip_steps_needed
 from coordinator.schedule.routes.energy_tree import min_energy_tree
 from coordinator.schedule.routes.spanning import minimum_spanning_tree
+from hearsay.planning.aggregation import gossip_steps_needed
 from tests.support.closed_forms import gossip, ring_cost, timed, tree_cost
 from tests.support.covering import every_pair
 from tests.support.drops import hub_tree, uneven_links

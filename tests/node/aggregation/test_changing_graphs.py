@@ -8,10 +8,10 @@ import torch
 
 from coordinator.network.changing import mixing_of
 from coordinator.network.network import lay_out
-from coordinator.planning.work import plan_work
 from coordinator.results.history.energy_totals import joules_of
 from coordinator.schedule.epochs import plan_gossip
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from hearsay.planning.work import plan_work
 from node import assembly
 from protocol.experiment.files.toml_file import load
 from protocol.link.channel import frame_layout

@@ -6,8 +6,8 @@ import torch
 
 import hearsay
 from coordinator.launch.resources.footprint import footprint
-from coordinator.planning.plan import make_plan
 from hearsay import testing
+from hearsay.planning.plan import make_plan
 from node.commands.describe import describe
 from node.commands.survey import survey
 from protocol.errors import BadInput

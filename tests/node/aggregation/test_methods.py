@@ -3,8 +3,8 @@
 import numpy as np
 import pytest
 
-from coordinator.planning.plan import make_plan
 from hearsay import testing
+from hearsay.planning.plan import make_plan
 from node.aggregation.methods.push_sum import PushSum
 from node.learning.data.arrays import ArrayReader
 from node.learning.data.kinds import built_in

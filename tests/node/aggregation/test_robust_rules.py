@@ -7,7 +7,7 @@ import pytest
 import torch
 
 from node.aggregation.robust import rules
-from node.aggregation.robust.lies import lie
+from node.aggregation.robust.attacks import lie
 from node.aggregation.robust.rules import RULES, squared_distance
 from protocol.experiment.sections.aggregation import ROBUST_RULES, neighbours_needed
 from protocol.experiment.sections.attacks import Attack

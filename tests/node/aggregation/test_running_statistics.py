@@ -73,7 +73,7 @@ def run(monkeypatch, scales=SCALES, *, prepare=lambda module, device: None, **se
     monkeypatch.setattr(assembly, "try_step", lambda *_, **__: 0.0)
     monkeypatch.setattr(assembly, "prepare_custom_components", lambda _: None)
     monkeypatch.setattr("node.life_cycle.code_hash", lambda _: "")
-    monkeypatch.setattr("protocol.wire.codecs.codec.own_format", lambda *_: Sixteenths())
+    monkeypatch.setattr("protocol.wire.codecs.codec.custom_format", lambda *_: Sixteenths())
     rehearsal = rehearse(three_devices(**sections))
     x = torch.stack([models[device].x for device in range(3)])
     return rehearsal, x[:, :NUM_WEIGHTS], x[:, NUM_WEIGHTS:]
@@ -213,7 +213,7 @@ def test_statistics_end_each_choice_of_parameters(monkeypatch):
     model.x.copy_(torch.arange(len(model.x)))
     in_turns = exchanged_part(model, Codec(parameters="turns", turns=3), seed=0)
     monkeypatch.setattr(
-        "node.aggregation.exchanged_part.own_choice",
+        "node.aggregation.exchanged_part.custom_choice",
         lambda *given: np.random.default_rng(given[-1]).permutation(len(model.x))[:100],
     )
     chosen = exchanged_part(model, Codec(parameters="parts:some"), seed=0)

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from coordinator.network.network import lay_out
-from coordinator.planning.server import plan_server
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from hearsay.planning.server import plan_server
 from node.radio.phy import Phy
 from protocol.experiment.participation import chosen
 from protocol.link.channel import frame_layout

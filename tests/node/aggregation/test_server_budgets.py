@@ -113,7 +113,7 @@ def test_no_budget_is_exceeded_in_any_order_of_arrival(seed, aggregation):
 
 @pytest.mark.long
 def test_plan_of_a_long_run_is_within_a_tenth(monkeypatch):
-    monkeypatch.setattr("coordinator.planning.server.num_replayed_rounds", lambda _: 16)
+    monkeypatch.setattr("hearsay.planning.server.num_replayed_rounds", lambda _: 16)
     experiment = limited("joules", [0.7, 0.3, 0.5, AMPLE], rounds=50, radio=LOSSY, codec={"packet_bytes": 16})
     run, planned = within_budgets(experiment), plan_of(experiment)
     assert [work.rounds for work in planned.devices] == pytest.approx(

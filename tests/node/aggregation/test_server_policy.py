@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 from pydantic import ValidationError
 
-from coordinator.planning.aggregation import policy_warnings
 from coordinator.schedule.pricing.server.replay import ServerReplay
 from hearsay import Decision
+from hearsay.planning.aggregation import policy_warnings
 from tests.support.ether import Port
 from tests.support.policies import POLICIES
 from tests.support.rehearsal import experiment_of, rehearse

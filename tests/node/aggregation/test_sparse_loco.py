@@ -8,8 +8,8 @@ import torch
 from safetensors.torch import save_file
 from torch import nn
 
-from coordinator.planning.plan import make_plan
 from hearsay import join
+from hearsay.planning.plan import make_plan
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from protocol.link.channel import frame_layout

@@ -5,8 +5,8 @@ import numpy as np
 import pytest
 
 from coordinator.network.network import lay_out
-from coordinator.planning.server import plan_server
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from hearsay.planning.server import plan_server
 from protocol.errors import BadInput
 from protocol.experiment.files.resolve import Origins, resolve
 from protocol.experiment.participation import chosen, clusters_of

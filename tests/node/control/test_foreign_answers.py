@@ -6,8 +6,8 @@ from threading import Event
 import pytest
 import zmq
 
-from coordinator.commands.fleet import waiting
 from coordinator.control.server import new_keys
+from hearsay import waiting
 from node.control.control import Control
 from protocol.errors import BadInput
 from protocol.host.network.connections import protected

@@ -31,12 +31,12 @@ from node.learning.global_state.device_globals import (
 from node.learning.global_state.module_variables import MAX_COPIED_ITEMS, copy_variables
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import flatten
+from protocol.components.loader import call, load
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import with_values
 from protocol.experiment.sections.learning import Model
 from protocol.host.notes import take_warnings
-from protocol.host.own_code import call, load
-from protocol.wire.codecs.number_format import own_format
+from protocol.wire.codecs.number_format import custom_format
 
 FOREVER_MS = 600_000
 
@@ -271,7 +271,7 @@ def test_each_device_has_its_own_number_format(tmp_path):
 
     def device():
         separate_variables("imported", hearsay.Experiment())
-        formats.extend(own_format(f"{file}:Format", ()) for _ in range(2))
+        formats.extend(custom_format(f"{file}:Format", ()) for _ in range(2))
 
     in_turns(device, device)
     assert formats[0] is formats[1] is not formats[2]

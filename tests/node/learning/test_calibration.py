@@ -10,9 +10,9 @@ import pytest
 import torch
 from scipy.stats import norm
 
-from coordinator.calibration import calibration_round, run_calibration, with_constants_from
 from coordinator.control.interrupt import Interrupt
 from coordinator.results.folder.run_folder import RunFolder
+from hearsay.planning.calibration import calibration_round, run_calibration, with_constants_from
 from node.learning.model.flat_model import build
 from node.learning.training import Trainer, sketch
 from protocol.errors import BadInput, Interrupted
@@ -249,7 +249,7 @@ def test_interrupted_calibration(small, monkeypatch):
     def stopped(*_):
         interrupt.count += 1
 
-    monkeypatch.setattr("coordinator.calibration.run", stopped)
+    monkeypatch.setattr("hearsay.planning.calibration.run", stopped)
     with pytest.raises(Interrupted):
         run_calibration(load_experiment(small), 3, interrupt)
 
@@ -259,8 +259,10 @@ def test_constants_from_run_with_custom_components(tmp_path, monkeypatch):
     file = Path(shutil.copytree(ROOT / "examples", tmp_path / "examples")) / "har.toml"
     with RunFolder.create(load_experiment(file), tmp_path / "run"):
         pass
-    monkeypatch.setattr("coordinator.calibration._reports", lambda _: [SimpleNamespace(calibration=True)])
-    monkeypatch.setattr("coordinator.calibration._with_constants", lambda experiment, *_: experiment)
+    monkeypatch.setattr(
+        "hearsay.planning.calibration._reports", lambda _: [SimpleNamespace(calibration=True)]
+    )
+    monkeypatch.setattr("hearsay.planning.calibration._with_constants", lambda experiment, *_: experiment)
     assert with_constants_from(load_experiment(file), tmp_path / "run") == load_experiment(file)
     with file.with_suffix(".py").open("a") as code:
         code.write("# changed")

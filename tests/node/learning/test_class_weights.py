@@ -9,7 +9,7 @@ import torch
 from sklearn.utils.class_weight import compute_class_weight
 from torch.nn.functional import cross_entropy
 
-from coordinator.commands.init.table import table_experiment
+from hearsay.cli.init.table import table_experiment
 from node.commands.describe import describe, schema_of_sites
 from node.learning.data.datasets import open_all, open_data
 from node.learning.global_state.seeded import seeded
@@ -116,7 +116,7 @@ def test_only_listed_weights_keep_the_privacy_guarantee():
     ],
 )
 def test_choice_of_init(tmp_path, monkeypatch, sizes, overrides, chosen):
-    monkeypatch.setattr("coordinator.commands.init.table.describe", describe)
+    monkeypatch.setattr("hearsay.cli.init.table.describe", describe)
     text, said = table_experiment(
         write_table(tmp_path / "t.csv", usual=100, **sizes), "", overrides, tmp_path
     )

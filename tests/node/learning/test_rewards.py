@@ -7,8 +7,8 @@ import pytest
 import torch
 
 from node.learning.language.problems import prompts_of
+from protocol.components.loader import call
 from protocol.errors import BadInput
-from protocol.host.own_code import call
 from tests.support import ROOT
 
 DOCS = ROOT / "docs"

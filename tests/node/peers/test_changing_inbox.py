@@ -68,13 +68,13 @@ def test_a_new_process_is_awaited_at_the_first_meeting_once_it_has_answered():
     assert enter(inbox, 7, 1).waiting_for() == [1]
 
 
-@pytest.mark.parametrize(("always", "num_signs"), [(False, 0), (True, 3)])
-def test_short_rounds_send_heartbeats_for_those_far_ahead(monkeypatch, always, num_signs):
+@pytest.mark.parametrize(("always", "num_heartbeats"), [(False, 0), (True, 3)])
+def test_short_rounds_send_heartbeats_for_those_far_ahead(monkeypatch, always, num_heartbeats):
     said, now_s = [], 0
     monkeypatch.setattr("node.control.heartbeats.monotonic", lambda: now_s)
-    signs = Heartbeats(SimpleNamespace(say_working=said.append, absent=False), Runtime(), always=always)
+    heartbeats = Heartbeats(SimpleNamespace(say_working=said.append, absent=False), Runtime(), always=always)
     for round_ in range(10):
-        signs.begin(round_)
+        heartbeats.begin(round_)
         now_s += 1
-        signs.advance()
-    assert len(said) == num_signs
+        heartbeats.advance()
+    assert len(said) == num_heartbeats

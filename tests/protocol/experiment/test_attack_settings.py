@@ -4,8 +4,8 @@ import pytest
 
 from coordinator.network.network import lay_out
 from coordinator.network.stability.tolerance import tolerance_warnings
-from coordinator.sweep.points.axes import parse_axes
-from coordinator.sweep.points.grid import lay_out_grid
+from hearsay.sweeps.points.axes import parse_axes
+from hearsay.sweeps.points.grid import lay_out_grid
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from tests.support import ROOT

@@ -6,12 +6,12 @@ from contextlib import suppress
 import pytest
 from pydantic import ValidationError
 
-from coordinator.commands.link.options import LinkOptions, set_up
-from coordinator.sweep.points.axes import parse_axes
-from coordinator.sweep.points.grid import lay_out_grid
+from hearsay.cli.link.options import LinkOptions, set_up
+from hearsay.sweeps.points.axes import parse_axes
+from hearsay.sweeps.points.grid import lay_out_grid
 from protocol.errors import BadInput
 from protocol.experiment.base.condition import Not, Unless
-from protocol.experiment.base.custom_component import OWN
+from protocol.experiment.base.custom_component import CUSTOM
 from protocol.experiment.base.section import Section
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import (
@@ -357,7 +357,7 @@ ALTERNATIVES = [
     for other, wanted in needs.items()
     if not isinstance(wanted, Unless)
     for value in ([ANY_BUT[other]] if isinstance(wanted, Not) else wanted)
-    if value not in (OWN, "problems", "image_folder", "leaf")  # tests/node/learning/data has their files
+    if value not in (CUSTOM, "problems", "image_folder", "leaf")  # tests/node/learning/data has their files
     and (key, other) != ("radio.phy.kind", "radio.analog.refresh_rounds")  # a conflict
 ]
 

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from coordinator.commands.link.options import LinkOptions, set_up
-from coordinator.commands.link.point import measure_point
-from coordinator.sweep.points.axes import parse_axes
-from coordinator.sweep.points.grid import lay_out_grid
+from hearsay.cli.link.options import LinkOptions, set_up
+from hearsay.cli.link.point import measure_point
+from hearsay.sweeps.points.axes import parse_axes
+from hearsay.sweeps.points.grid import lay_out_grid
 from protocol.errors import BadInput
-from protocol.experiment.files.own_options import options_of
+from protocol.experiment.files.custom_options import options_of
 from protocol.experiment.files.profiles import catalogue
 from protocol.experiment.files.profiles.catalogue import FAMILIES, built_in
 from protocol.experiment.files.toml_file import dump, is_same, load

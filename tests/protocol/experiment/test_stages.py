@@ -8,7 +8,7 @@ import jsonschema
 import pytest
 
 import hearsay
-from coordinator.sweep.analysis.frames import read_frames
+from hearsay.sweeps.analysis.frames import read_frames
 from protocol.experiment.files.toml_file import schema
 from protocol.stored.earlier_run import parameters_file
 from tests.support import ROOT

@@ -9,7 +9,7 @@ import pytest
 from coordinator.network.network import lay_out
 from protocol.errors import BadInput
 from protocol.experiment.base.condition import Not, comparison
-from protocol.experiment.base.custom_component import OWN, PART_KEYS
+from protocol.experiment.base.custom_component import CUSTOM, PART_KEYS
 from protocol.experiment.base.trait import Trait
 from protocol.experiment.checks import conflicts, traits
 from protocol.experiment.checks.traits import PARTS, Part
@@ -39,7 +39,7 @@ def values_of(key):
     section, _, name = key.partition(".")
     root, path = (TABLES[section], name) if section in TABLES else (Experiment, key)
     annotation = reduce(lambda inner, name: inner.model_fields[name].annotation, path.split("."), root)
-    return words(annotation) | ({OWN} if key in PART_KEYS else set())
+    return words(annotation) | ({CUSTOM} if key in PART_KEYS else set())
 
 
 @pytest.mark.parametrize("key", KINDS)

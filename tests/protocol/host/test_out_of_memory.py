@@ -20,7 +20,7 @@ LIMITED = """\
 import resource, psutil
 limit = psutil.Process().memory_info().vms + 6 * 2**30
 resource.setrlimit(resource.RLIMIT_AS, (limit, limit))
-from coordinator.cli import app
+from hearsay.cli.app import app
 app()
 """
 
@@ -54,7 +54,7 @@ def on_gpu():
         ("node.learning.model.flat_model", lambda: torch.empty(HUGE, HUGE), "the model; use a smaller"),
         ("coordinator.network.traces.text.table", lambda: bytes(HUGE), "the trace; .* fewer rows"),
         ("coordinator.network.graphs", lambda: np.empty((HUGE, HUGE)), "the graph; use fewer devices"),
-        ("coordinator.planning.plan", lambda: mmap.mmap(-1, HUGE), "the plan; use fewer devices"),
+        ("hearsay.planning.plan", lambda: mmap.mmap(-1, HUGE), "the plan; use fewer devices"),
     ],
 )
 def test_failed_allocation_is_explained(module, allocate, line):

@@ -78,8 +78,8 @@ def test_blocked_terminal():
 
 DRAW = """\
 import sys
-from coordinator.terminal.console import open_console
-from coordinator.terminal.live_view import LiveView
+from hearsay.terminal.console import open_console
+from hearsay.terminal.live_view import LiveView
 from protocol.experiment.experiment import Experiment
 with LiveView(open_console(), Experiment(devices=32), "a run") as view:
     for _ in range(int(sys.argv[1])):

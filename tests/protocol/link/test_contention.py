@@ -8,9 +8,9 @@ import pytest
 from pydantic import ValidationError
 
 from coordinator.network.network import lay_out
-from coordinator.planning.work import plan_work
 from coordinator.schedule.epochs import plan_gossip
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from hearsay.planning.work import plan_work
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.sections.radio import Radio
 from protocol.link.access.backoff import Station, contend

@@ -6,11 +6,11 @@ import numpy as np
 import pytest
 
 from coordinator.network.network import lay_out
-from coordinator.planning.server import plan_server
-from coordinator.planning.work import plan_work
 from coordinator.schedule.epochs import plan_gossip
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.server.replay import price_server
+from hearsay.planning.server import plan_server
+from hearsay.planning.work import plan_work
 from protocol.experiment.files.overrides import with_overrides
 from protocol.link.access.contention import Attempt
 from protocol.link.access.power_medium import medium_of

@@ -4,11 +4,11 @@ import numpy as np
 import pytest
 
 from coordinator.network.network import lay_out
-from coordinator.planning.server import plan_server
-from coordinator.planning.work import plan_work
 from coordinator.schedule.epochs import Epochs
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.grid import SlotGrid
+from hearsay.planning.server import plan_server
+from hearsay.planning.work import plan_work
 from protocol.experiment.files.toml_file import load
 from protocol.link.access.rhythm import Rhythm, planned_compute_s
 from protocol.link.channel import frame_layout

@@ -7,10 +7,10 @@ import numpy as np
 import pytest
 
 from coordinator.network.network import lay_out
-from coordinator.planning.work import plan_work
 from coordinator.schedule.epochs import plan_gossip
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.grid import SlotGrid
+from hearsay.planning.work import plan_work
 from node.radio.upcoming_links import UpcomingLinks
 from protocol.link.access.contention import Attempt
 from protocol.link.access.rhythm import planned_compute_s

@@ -6,10 +6,10 @@ import numpy as np
 import pytest
 from scipy import integrate, special, stats
 
-from coordinator.commands.link.options import LinkOptions, set_up
-from coordinator.commands.link.point import measure_point
 from coordinator.network.network import lay_out
-from coordinator.planning.plan import make_plan
+from hearsay.cli.link.options import LinkOptions, set_up
+from hearsay.cli.link.point import measure_point
+from hearsay.planning.plan import make_plan
 from node.commands.describe import describe
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import with_overrides

@@ -8,7 +8,7 @@ from node.learning.data.reader import Found, fingerprint
 from node.learning.pretrained.processor import Fit
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 SUFFIXES = (".bmp", ".gif", ".jpeg", ".jpg", ".pgm", ".png", ".ppm", ".tif", ".tiff", ".webp")
 TRAIN = ("train", "training")
@@ -84,7 +84,7 @@ class _Folder:
         """Return a hash of all files: hosts may decode the same file to other pixels."""
         digest = ""
         for name in self._names:
-            advanced()
+            report_progress()
             try:
                 with (self.path / name).open("rb") as file:
                     digest = fingerprint(digest, file_digest(file, "sha256").digest())

@@ -13,7 +13,7 @@ from node.learning.data.labels import as_labels
 from node.learning.data.reader import Array, Found
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
-from protocol.host.progress import advanced
+from protocol.host.progress import report_progress
 
 FEMNIST_SHAPE = (1, 28, 28)
 TWEET_FIELDS = 5
@@ -79,7 +79,7 @@ def _users(file: Path) -> Iterator[tuple[str, Array, Array]]:
     if not isinstance(users, dict):
         raise BadInput(f'{file}: is not a LEAF file; it needs "user_data", with "x" and "y" of each user')
     for name, user in users.items():
-        advanced()
+        report_progress()
         where = f"{file}: user {name}"
         x, y = (user.get(key) if isinstance(user, dict) else None for key in "xy")
         if not isinstance(x, list) or not isinstance(y, list) or len(x) != len(y):

@@ -8,13 +8,13 @@ from copy import deepcopy
 from pathlib import Path
 from typing import NamedTuple
 
+from protocol.components.loader import read_keywords
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import Table, Value, named_parts
 from protocol.experiment.files.inactive import flat, inactive, nested, value_of
-from protocol.experiment.files.own_options import Table, Value, named_parts
 from protocol.experiment.files.profiles.catalogue import DEFINING, KEY, Profile, built_in, find_profile
 from protocol.experiment.files.resolve import Origins, names_key, settings_in
-from protocol.host.own_code import read_keywords
 
 _DOUBTFUL = ("second-hand", "unverified")
 _BAND = ("radio.carrier_hz", "radio.reference_loss_db")

@@ -3,8 +3,8 @@
 import pytest
 
 from node.learning.data.datasets import forget_data
+from protocol.components.loader import load
 from protocol.experiment.sections.learning import Data
-from protocol.host.own_code import load
 
 SOURCE = """
 def common():

@@ -5,9 +5,9 @@ import pytest
 import torch
 from sklearn.datasets import load_digits
 
-from coordinator.calibration import NullView
 from coordinator.control.interrupt import Interrupt
 from coordinator.run import run
+from hearsay.planning.calibration import NullView
 from node.learning.data.datasets import forget_data
 from node.learning.data.kinds import built_in
 from node.learning.model.flat_model import build

@@ -1,0 +1,92 @@
+"""The `hearsay` command line: registers all commands, in the order of `--help`.
+
+Commands import heavy modules inside their functions in `hearsay/cli`, so that `--help` is quick.
+"""
+
+from typing import Annotated
+
+import typer
+
+from hearsay.cli.bench.command import bench
+from hearsay.cli.docs import docs
+from hearsay.cli.doctor.command import doctor
+from hearsay.cli.fleet.approve import approve
+from hearsay.cli.fleet.invite import invite
+from hearsay.cli.fleet.join import join
+from hearsay.cli.fleet.relay import relay
+from hearsay.cli.fleet.status import status
+from hearsay.cli.init.command import init
+from hearsay.cli.launch import launch
+from hearsay.cli.link.command import link
+from hearsay.cli.plan import plan
+from hearsay.cli.render import render
+from hearsay.cli.reproduce import reproduce
+from hearsay.cli.results.export import export
+from hearsay.cli.results.generate import generate
+from hearsay.cli.results.plot import plot
+from hearsay.cli.results.predict import predict
+from hearsay.cli.results.report import report
+from hearsay.cli.results.serve import serve
+from hearsay.cli.root_group import RootGroup
+from hearsay.cli.run import resume, run, stop
+from hearsay.cli.schema import schema
+from hearsay.cli.script_command import WithScript
+from hearsay.cli.sweep import sweep
+
+app = typer.Typer(
+    cls=RootGroup,
+    help="Decentralized federated learning over a simulated radio, with one process per device.\n\n"
+    "To get started, run `hearsay init`, then `hearsay run experiment.toml`. "
+    "The command `hearsay docs` prints the manual.",
+    rich_markup_mode="markdown",  # reflows paragraphs, and keeps words in square brackets
+    no_args_is_help=True,
+    add_completion=False,
+    pretty_exceptions_enable=False,
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
+_RUN, _STUDY, _MODELS = "Run experiments", "Analyse results", "Use trained models"
+_DEPLOY, _TOOLS = "Deploy on sites and clusters", "Tools"
+app.command(rich_help_panel=_RUN)(init)
+app.command(rich_help_panel=_RUN)(plan)
+app.command(rich_help_panel=_RUN)(run)
+# Extra arguments are accepted, so that a script's command without `--` gets a helpful error.
+app.command(cls=WithScript, context_settings={"allow_extra_args": True}, rich_help_panel=_RUN)(launch)
+app.command(cls=WithScript, rich_help_panel=_RUN)(sweep)
+app.command(rich_help_panel=_RUN)(resume)
+app.command(rich_help_panel=_RUN)(stop)
+app.command(rich_help_panel=_STUDY)(serve)
+app.command(rich_help_panel=_STUDY)(report)
+app.command(rich_help_panel=_STUDY)(plot)
+app.command(rich_help_panel=_STUDY)(export)
+app.command(rich_help_panel=_MODELS)(predict)
+app.command(rich_help_panel=_MODELS)(generate)
+app.command(rich_help_panel=_DEPLOY)(invite)
+app.command(rich_help_panel=_DEPLOY)(join)
+app.command(rich_help_panel=_DEPLOY)(relay)
+app.command(rich_help_panel=_DEPLOY)(status)
+app.command(rich_help_panel=_DEPLOY)(approve)
+app.add_typer(render, name="render", rich_help_panel=_DEPLOY)
+app.command(rich_help_panel=_TOOLS)(docs)
+app.command(rich_help_panel=_TOOLS)(doctor)
+app.command(rich_help_panel=_TOOLS)(link)
+app.command(rich_help_panel=_TOOLS)(reproduce)
+app.command(rich_help_panel=_TOOLS)(schema)
+app.add_typer(bench, name="bench", rich_help_panel=_TOOLS)
+
+
+def _print_version(wanted: bool) -> None:
+    if wanted:
+        from importlib.metadata import version
+
+        typer.echo(f"hearsay {version('hearsay')}")
+        raise typer.Exit
+
+
+@app.callback()
+def main(
+    version: Annotated[
+        bool,
+        typer.Option("--version", help="Print the version and exit.", callback=_print_version, is_eager=True),
+    ] = False,
+) -> None:
+    """Handle the options that precede the command."""

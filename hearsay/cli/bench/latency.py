@@ -1,0 +1,139 @@
+"""`hearsay bench latency`: runs all steps in turn, and saves the record after each."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+
+from coordinator.control.interrupt import Interrupt
+from coordinator.launch.fork_server import warm_up
+from coordinator.launch.launcher import Launcher
+from coordinator.run import HERE
+from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, Request, Size, Step, order
+from hearsay.cli.bench.environment import describe_environment
+from hearsay.cli.bench.limits import measure_limits
+from hearsay.cli.bench.measure import (
+    RunMeasurement,
+    cold_startup_wall_s,
+    measure_containers,
+    measure_run,
+)
+from hearsay.cli.bench.record import RECORD, BenchRecord, CaseRecord, Limits, SizeRecord, write
+from protocol.errors import BadInput, Interrupted, RunError
+from protocol.host.extras import require_torch
+
+PICTURE = "bench.png"
+
+
+@dataclass(frozen=True)
+class Bench:
+    """A measurement in progress: its request, its output folder and its interrupt."""
+
+    request: Request
+    folder: Path
+    interrupt: Interrupt
+    launcher: Launcher = HERE
+
+    @property
+    def record_file(self) -> Path:
+        """Path of the record."""
+        return self.folder / RECORD
+
+
+@contextmanager
+def bench_folder(out: Path | None) -> Iterator[Path]:
+    """Create the output folder (default: `runs/bench-latency-<time>`); remove it again if it stays empty.
+
+    Raises BadInput if the folder is not empty or cannot be created, or if no device could run.
+    """
+    require_torch()
+    path = out or Path("runs") / f"bench-latency-{datetime.now():%Y%m%d-%H%M%S}"
+    try:
+        path = path.resolve()
+        was_there = path.is_dir()
+        if was_there and any(path.iterdir()):
+            raise BadInput(f"--out {path}: the folder is not empty; name a new one")
+        path.mkdir(parents=True, exist_ok=True)
+    except (OSError, RuntimeError, ValueError) as error:
+        raise BadInput(f"--out {path}: cannot be created ({error})") from error
+    try:
+        yield path
+    finally:
+        if not was_there and not any(path.iterdir()):
+            path.rmdir()
+
+
+def measure_all(bench: Bench, note: Callable[[Step], None]) -> BenchRecord:
+    """Run all steps and return their record; after an interrupt, return what was measured before it.
+
+    note is called after each step. The record is saved after each step, so a later failure loses nothing.
+    Raises RunError at the first step that fails.
+    """
+    request, interrupt = bench.request, bench.interrupt
+    first = request.experiments[request.cases[0]]
+    record = BenchRecord(
+        began=datetime.now(UTC).isoformat(timespec="seconds"),
+        environment=describe_environment(first.runtime.torch_threads),
+        file=str(request.source.file.absolute()) if request.source else "",
+        overrides=request.source.overrides if request.source else (),
+        rounds=request.rounds,
+        warmup_rounds=WARMUP_ROUNDS,
+        repeats=request.repeats,
+        cold_startup_wall_s=None,
+    )
+    step = Step(0, request.cases[0])
+    try:
+        if bench.launcher.starts_devices and not interrupt.count:
+            warm_up(*request.experiments.values())
+            cold_s = cold_startup_wall_s(first, bench.folder, interrupt)
+            record = record.model_copy(update={"cold_startup_wall_s": cold_s})
+        for step in order(request):
+            record = _measured(bench, record, step)
+            if record.cases:
+                write(record, bench.record_file)
+            note(step)
+    except Interrupted:
+        pass
+    except RunError as error:
+        kept = f"; earlier measurements are in {bench.record_file}" if record.cases else ""
+        raise RunError(f"{step.what}: {error}{kept}") from error
+    return record
+
+
+def _measured(bench: Bench, record: BenchRecord, step: Step) -> BenchRecord:
+    """Run one step; return the record with its result."""
+    rounds, interrupt = bench.request.rounds, bench.interrupt
+    if interrupt.count:
+        raise Interrupted
+    if isinstance(step.what, Case):
+        measured = _measure_case(bench, step.what, step.repeat)
+        return record.model_copy(update={"cases": _with_case(record.cases, step.what, measured)})
+    limits = measure_limits(step.what, rounds=rounds, repeat=step.repeat, interrupt=interrupt)
+    return record.model_copy(update={"sizes": _with_limits(record.sizes, step.what, limits)})
+
+
+def _measure_case(bench: Bench, case: Case, repeat: int) -> RunMeasurement:
+    wanted, folder, interrupt = bench.request.experiments[case], bench.folder, bench.interrupt
+    if case.launcher == "compose":
+        return measure_containers(wanted, bench.request.source, folder, repeat=repeat, interrupt=interrupt)
+    return measure_run(wanted, folder, repeat=repeat, interrupt=interrupt, launcher=bench.launcher)
+
+
+def _with_case(cases: tuple[CaseRecord, ...], case: Case, measured: RunMeasurement) -> tuple[CaseRecord, ...]:
+    before = {record.case: record for record in cases}
+    earlier = before[case].measurements if case in before else ()
+    before[case] = CaseRecord(
+        case=case,
+        bound_by_interpreter_lock=case.transport == "memory",
+        num_parameters=measured.num_parameters,
+        frame_bytes=measured.frame_bytes,
+        measurements=(*earlier, measured.measurement),
+    )
+    return tuple(before.values())
+
+
+def _with_limits(sizes: tuple[SizeRecord, ...], size: Size, limits: Limits) -> tuple[SizeRecord, ...]:
+    before = {record.size: record.limits for record in sizes}
+    before[size] = (*before.get(size, ()), limits)
+    return tuple(SizeRecord(size=size, limits=found) for size, found in before.items())

@@ -1,0 +1,126 @@
+"""Runs a case once; reads its event log and the resources that its processes used."""
+
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import median
+
+from coordinator.control.interrupt import Interrupt
+from coordinator.launch.launcher import Launcher
+from coordinator.results.outcome import Outcome
+from coordinator.run import HERE, run
+from hearsay.cli.bench.cases import WARMUP_ROUNDS
+from hearsay.cli.bench.containers import run_in_containers
+from hearsay.cli.bench.probe import Probe
+from hearsay.cli.bench.record import Measurement
+from hearsay.cli.bench.rounds import after_warmup, times
+from hearsay.deploy.compose import ComposeInput
+from protocol.errors import Interrupted, RunError
+from protocol.experiment.experiment import Experiment
+
+
+@dataclass(frozen=True)
+class RunMeasurement:
+    """The measurement of one run, and values that are the same in all repeats of its case."""
+
+    measurement: Measurement
+    num_parameters: int
+    frame_bytes: int
+
+
+def measure_run(
+    wanted: Experiment, folder: Path, *, repeat: int, interrupt: Interrupt, launcher: Launcher = HERE
+) -> RunMeasurement:
+    """Run an experiment once, in a temporary run folder below folder; its first rounds are the warm-up.
+
+    Raises Interrupted, or RunError if the run failed, lost a device or missed a frame.
+    """
+    probe = Probe(wanted, sees_devices=launcher.starts_devices)
+    with run_folder(folder) as place:
+        outcome = run(wanted, place, lambda: nullcontext(probe), interrupt, launcher)
+        _require_valid(outcome)
+        return _read(outcome, probe, repeat)
+
+
+def measure_containers(
+    wanted: Experiment, source: ComposeInput | None, folder: Path, *, repeat: int, interrupt: Interrupt
+) -> RunMeasurement:
+    """Like measure_run, in a compose cluster; source: the user's file, if the experiment has one."""
+    with run_folder(folder) as place:
+        outcome = run_in_containers(wanted, source, place, interrupt)
+        _require_valid(outcome)
+        return _read(outcome, None, repeat)
+
+
+def cold_startup_wall_s(wanted: Experiment, folder: Path, interrupt: Interrupt) -> float:
+    """Run one round of an experiment; return its start-up in seconds, which includes loading torch.
+
+    After it the fork server of the devices has torch loaded. Raises the same errors as measure_run.
+    """
+    first = wanted.model_copy(update={"rounds": 1})
+    with run_folder(folder) as place:
+        outcome = run(first, place, lambda: nullcontext(Probe(first)), interrupt)
+    return outcome.summary.startup_wall_s
+
+
+@contextmanager
+def run_folder(folder: Path | None) -> Iterator[Path]:
+    """Create a folder in folder, or a temporary one; remove it unless a run fails, whose logs say why."""
+    place = Path(tempfile.mkdtemp(dir=folder, prefix="run-"))
+    try:
+        yield place
+    except RunError:
+        raise
+    except BaseException:
+        shutil.rmtree(place, ignore_errors=True)
+        raise
+    shutil.rmtree(place)
+
+
+def _require_valid(outcome: Outcome) -> None:
+    summary = outcome.summary
+    if summary.how == "stopped":
+        raise Interrupted
+    if summary.devices_lost or summary.frames_missing_wall:
+        raise RunError(
+            f"devices lost: {list(summary.devices_lost)}, frames that the host did not deliver: "
+            f"{summary.frames_missing_wall}; its times are not valid, see the logs in {outcome.folder}"
+        )
+    if summary.devices_left:
+        raise RunError(
+            f"devices {list(summary.devices_left)} left the run, so its times are not valid; "
+            f"see the reason in {outcome.folder}"
+        )
+
+
+def _read(outcome: Outcome, probe: Probe | None, repeat: int) -> RunMeasurement:
+    """Return what a run has measured; probe: None if its processes could not be watched."""
+    summary, devices = outcome.summary, after_warmup(outcome.history, WARMUP_ROUNDS)
+    reports = [report for device in devices for report in device]
+    # All devices send at the same time, so their duration is a mean and not a sum.
+    seconds = sum(report.wall_s for report in reports) / summary.devices
+    links = summary.real_traffic.links if summary.real_traffic else ()
+    round_trips = [link.round_trip_wall_s for link in links if link.round_trip_wall_s]
+    usage = probe.usage(WARMUP_ROUNDS) if probe else None
+    sees_devices = probe is not None and probe.sees_devices
+    measurement = Measurement(
+        repeat=repeat,
+        all_devices=times(reports),
+        each_device=tuple(times(device) for device in devices),
+        startup_wall_s=summary.startup_wall_s,
+        period_wall_s=summary.wall_s / summary.rounds,
+        sent_bytes_per_s=sum(report.bytes_sent for report in reports) / seconds,
+        round_trip_wall_s=median(round_trips) if round_trips else None,
+        real_traffic=summary.real_traffic,
+        large_payload_bytes=summary.large_payload_bytes,
+        device_pss_bytes=probe.devices_pss_bytes / summary.devices if probe and sees_devices else None,
+        coordinator_pss_bytes=probe.coordinator_pss_bytes if probe else None,
+        device_cpu_s=usage.devices_cpu_s / summary.devices if usage and sees_devices else None,
+        coordinator_cpu_s=usage.coordinator_cpu_s if usage else None,
+    )
+    return RunMeasurement(
+        measurement, summary.num_parameters, frame_bytes=outcome.history.started.payload_bytes
+    )

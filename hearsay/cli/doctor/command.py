@@ -1,0 +1,78 @@
+"""`hearsay doctor`: checks whether a run would start on this machine."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from hearsay.cli.doctor.launchers import Launcher
+from hearsay.cli.exits import EXIT_SIGNAL, report_errors
+from hearsay.cli.options import AsJson, Overrides
+from protocol.errors import EXIT_FAILED
+
+
+def doctor(
+    file: Annotated[
+        Path | None,
+        typer.Argument(
+            metavar="FILE",
+            help="Experiment file (TOML; default: the quickstart).",
+            show_default=False,
+        ),
+    ] = None,
+    overrides: Overrides = None,
+    out: Annotated[
+        Path | None, typer.Option(metavar="DIR", help="Run folder to check (default: a new one in runs).")
+    ] = None,
+    launcher: Annotated[
+        Launcher,
+        typer.Option(
+            help="Launcher to check. For slurm, ray and kubernetes, the check is instead whether the "
+            "cluster responds and can hold all devices."
+        ),
+    ] = "local",
+    as_json: AsJson = False,
+    gpus: Annotated[
+        bool,
+        typer.Option(
+            "--gpus",
+            help="Test the GPUs instead, without FILE: two devices train for six rounds on the CPU, on each "
+            "GPU, and over NCCL. The exit code is 1 without a GPU, or if a run fails, takes over 90 "
+            "s, or differs from the CPU's parameters by over 0.0001.",
+        ),
+    ] = False,
+) -> None:
+    """Check whether this machine can run an experiment.
+
+    Checks packages, data, memory, cores, limits, ports, disk, GPUs and Docker, and runs one trial round with
+    two devices. It downloads nothing and leaves no files. Yellow and red checks name a remedy. Memory and
+    disk estimates hold within a factor of two, and respect a container's limits. The exit code is 1 if a red
+    check would stop the chosen launcher.
+
+    Example: hearsay doctor experiment.toml --set devices=64
+    """
+    with report_errors():
+        from coordinator.control.interrupt import Interrupt
+        from hearsay.cli.doctor.doctor import examine, examine_gpus, experiment_of
+        from hearsay.cli.doctor.table import diagnosis_tables
+        from hearsay.terminal.console import open_console
+        from protocol.errors import BadInput, Interrupted
+
+        if gpus and (file or overrides or out or launcher != "local"):
+            raise BadInput("--gpus: has its own experiment; leave out FILE, --set, --out and --launcher")
+        experiment, console = experiment_of(file, overrides or ()), open_console(stderr=as_json)
+        if experiment.has_script:
+            raise BadInput("training.loop = script: the needs of a script are unknown; leave out FILE")
+        with console.status("checking this machine"), Interrupt.caught() as interrupt:
+            try:
+                diagnosis = examine_gpus(interrupt) if gpus else examine(experiment, out, interrupt, launcher)
+            except Interrupted as stopped:
+                typer.echo("hearsay: interrupted", err=True)
+                raise typer.Exit(EXIT_SIGNAL + interrupt.number) from stopped
+        if as_json:
+            typer.echo(diagnosis.model_dump_json())
+        else:
+            console.width = max(console.width, 0 if console.is_terminal else 160)
+            console.print(*diagnosis_tables(diagnosis), sep="\n")
+        if not diagnosis.starts:
+            raise typer.Exit(EXIT_FAILED)

@@ -1,0 +1,137 @@
+"""Runs all checks of a machine for one experiment, and lists what stops each launcher."""
+
+import os
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+from coordinator.control.interrupt import Interrupt
+from coordinator.launch.launcher import require_zmq
+from coordinator.launch.resources.footprint import Footprint, footprint
+from coordinator.launch.resources.gpus import query_gpus
+from coordinator.network.network import lay_out
+from coordinator.results.models import Frozen
+from hearsay.cli.doctor import capacity, clusters, containers, software
+from hearsay.cli.doctor.facts import Facts
+from hearsay.cli.doctor.finding import Finding
+from hearsay.cli.doctor.gpu_runs import compare_with_cpu
+from hearsay.cli.doctor.launchers import INSTALLED, NAMES, ON_THIS_MACHINE, Launcher
+from hearsay.cli.doctor.probe import probe
+from hearsay.cli.doctor.trial import trial
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.toml_file import load
+from protocol.experiment.workers import with_worker_size, worker_size
+from protocol.host.bundled import EXPERIMENTS
+
+QUICKSTART = EXPERIMENTS / "quickstart.toml"
+
+
+class Diagnosis(Frozen):
+    """The object that `hearsay doctor --json` prints."""
+
+    experiment: str
+    devices: int
+    starts: bool
+    """Whether the run would start, with `hearsay run` or another launcher that was asked for.
+
+    With --gpus: whether no check is red.
+    """
+    devices_fit: int | None
+    """Number of such devices that fit on this machine; None if unknown."""
+    fits_by: str
+    """The check that limits this number."""
+    launchers: dict[Launcher, tuple[str, ...]]
+    """Names of the red checks that stop each launcher."""
+    findings: tuple[Finding, ...]
+
+
+def experiment_of(file: Path | None, overrides: Iterable[str]) -> Experiment:
+    """Load an experiment file, or without one the quickstart's settings; raises BadInput."""
+    return load(file or QUICKSTART, tuple(overrides))
+
+
+def examine(
+    experiment: Experiment, out: Path | None, interrupt: Interrupt, launcher: Launcher = "local"
+) -> Diagnosis:
+    """Check this machine for an experiment, or the cluster of a launcher; out: the run folder.
+
+    Raises BadInput for an experiment that every machine would refuse, Interrupted after a signal.
+    """
+    if launcher not in ON_THIS_MACHINE:
+        require_zmq(experiment, NAMES[launcher])
+        experiment = with_worker_size(experiment, worker_size(experiment))
+    if experiment.radio.packet_errors == "formula":  # other kinds need a simulation, which may take hours
+        lay_out(experiment)
+    facts = probe(experiment, out, interrupt, launcher)
+    return diagnose(experiment, facts, footprint(experiment, facts.survey), launcher)
+
+
+def examine_gpus(interrupt: Interrupt) -> Diagnosis:
+    """Train on the GPUs of this machine; raises Interrupted after a signal."""
+    findings = tuple(compare_with_cpu(query_gpus(os.environ, interrupt), interrupt))
+    return Diagnosis(
+        experiment="gpus",
+        devices=2,
+        starts=all(finding.status != "red" for finding in findings),
+        devices_fit=None,
+        fits_by="",
+        launchers={},
+        findings=findings,
+    )
+
+
+def diagnose(experiment: Experiment, facts: Facts, run: Footprint, launcher: Launcher = "local") -> Diagnosis:
+    """Run all checks on the facts about a machine, or about the cluster of a launcher."""
+    is_here = launcher in ON_THIS_MACHINE
+    found = _findings(experiment, facts, run) if is_here else _on_cluster(experiment, facts, run, launcher)
+    findings = tuple(found)
+    launchers = {
+        one: tuple(f.check for f in findings if f.status == "red" and one in f.stops)
+        for one in (ON_THIS_MACHINE if is_here else (launcher,))
+    }
+    limits = ("memory", "descriptors", "processes", "ports", "nodes")
+    fits = {f.check: f.fits for f in findings if f.check in limits and f.fits is not None}
+    tightest = min(fits, key=lambda check: fits[check]) if fits.keys() & {"memory", "nodes"} else ""
+    return Diagnosis(
+        experiment=experiment.name,
+        devices=experiment.devices,
+        starts=not launchers[launcher],
+        devices_fit=fits.get(tightest),
+        fits_by=tightest,
+        launchers=launchers,
+        findings=findings,
+    )
+
+
+def _findings(experiment: Experiment, facts: Facts, run: Footprint) -> Iterator[Finding]:
+    machine, survey = facts.machine, facts.survey
+    yield software.python(facts.software)
+    yield software.packages(facts.software, experiment)
+    yield software.device(survey, facts.survey_fault)
+    yield trial(facts.trial_fault)
+    yield capacity.system(machine)
+    yield software.data(experiment, survey, facts.data_folder)
+    yield capacity.memory(machine, run)
+    yield capacity.cores(machine, experiment)
+    yield capacity.processes(machine, run)
+    yield capacity.descriptors(machine, run)
+    yield capacity.ports(machine, experiment)
+    yield capacity.disk(facts.run_folder, run)
+    yield capacity.shared_memory(machine, len(facts.graphics.gpus))
+    yield software.gpus(experiment, survey, facts.graphics)
+    yield software.torchrun(facts.software)
+    yield containers.docker(facts.docker)
+    yield containers.compose(facts.docker)
+    if (finding := containers.containers(facts.docker, run)) is not None:
+        yield finding
+
+
+def _on_cluster(
+    experiment: Experiment, facts: Facts, run: Footprint, launcher: Launcher
+) -> Iterator[Finding]:
+    if launcher in INSTALLED:
+        yield software.python(facts.software)
+        yield software.packages(facts.software, experiment)
+        yield software.device(facts.survey, facts.survey_fault)
+        yield trial(facts.trial_fault)
+        yield software.data(experiment, facts.survey, facts.data_folder)
+    yield clusters.nodes(launcher, facts.cluster, experiment, run, facts.survey)

@@ -1,0 +1,66 @@
+"""`hearsay status`: shows whether a site or a coordinator is well."""
+
+from datetime import timedelta
+from pathlib import Path
+from time import time
+from typing import Annotated
+
+import typer
+
+from hearsay.cli.exits import report_errors
+from protocol.errors import EXIT_FAILED
+
+
+def status(
+    folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="A site folder or a run folder.")],
+    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object instead.")] = False,
+) -> None:
+    """Show the state of a site or coordinator, its neighbours, its model and its last error.
+
+    The exit code is 0 if it is healthy, 1 if it is not, and 2 for any other folder. See
+    `hearsay docs monitoring`.
+
+    Example: hearsay status site --json
+    """
+    with report_errors():
+        from hearsay.cli.fleet.folder_health import read_health
+
+        one, now_s = read_health(folder), time()
+        rows = {
+            one.role: f"{one.state}, {'healthy' if one.healthy else 'not healthy'}",
+            "detail": one.detail,
+            "run": one.run_id and one.run_id + f", as device {one.device}" * (one.device is not None),
+            "round": one.round is not None and f"{one.round}" + f" of {one.rounds}" * bool(one.rounds),
+            "evaluation": ", ".join(f"{k} {v:.4g}" for k, v in one.metrics.items() if v is not None),
+            **{
+                f"device {d}": f"heard {_ago(now_s - s)}" if s else "not heard"
+                for d, s in one.heard_time_s.items()
+            },
+            "model": "none" if one.role == "site" else "none in this folder",
+            "held model": "",
+            "last run": "",
+            "last error": "none",
+        }
+        if one.coordinator_connected is False and one.state != "waiting":
+            rows["coordinator"] = "down or unreachable"
+        if held := one.held_model:
+            score = "" if held.score is None else f", {held.score_name} {held.score:.4g}"
+            rows["held model"] = f"of run {held.run_id}{score}, awaits hearsay approve: {held.reason}"
+        if last := one.last_run:
+            rows["last run"] = f"{last.run_id or 'joining'} {last.state}"
+            if last.round is not None:
+                rows["last run"] = f"{rows['last run']} after round {last.round}"
+        if model := one.model:
+            score = "" if model.score is None else f", {model.score_name} {model.score:.4g}"
+            rows["model"] = f"of run {model.run_id}, stored {_ago(model.age_s)}{score}"
+        for name, note in {"last error": one.last_error, "last warning": one.last_warning}.items():
+            if note:
+                rows[name] = f"{_ago(now_s - note.time_s)}: {note.message}"
+        lines = (f"{name:14}{text}" for name, text in rows.items() if text)
+        typer.echo(one.model_dump_json() if as_json else "\n".join(lines))
+    if not one.healthy:
+        raise typer.Exit(EXIT_FAILED)
+
+
+def _ago(age_s: float) -> str:
+    return f"{max(0, age_s):.0f} s ago" if age_s < 120 else f"{timedelta(seconds=round(age_s))} ago"

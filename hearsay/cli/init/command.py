@@ -1,0 +1,110 @@
+"""`hearsay init`: writes a commented experiment that runs, and overwrites nothing."""
+
+import os
+import shlex
+from collections.abc import Mapping
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from hearsay.cli.exits import report_errors
+from hearsay.cli.init.examples import (
+    DEFAULT,
+    NOTEBOOK,
+    NOTEBOOK_FILE,
+    SCRIPT,
+    SCRIPT_FILE,
+    SITES,
+    examples,
+    read_example,
+)
+from protocol.errors import BadInput
+
+FILE = "experiment.toml"
+
+
+def init(
+    folder: Annotated[Path, typer.Argument(metavar="DIR", help=f"Folder in which to write {FILE}.")] = Path(),
+    example: Annotated[
+        str,
+        typer.Option(
+            metavar="NAME",
+            help=f"Bundled example to copy, with its data and custom components: {', '.join(examples())} "
+            f"(default: {DEFAULT}). `{NOTEBOOK}` writes only {NOTEBOOK_FILE.name}, a whole study in Python.",
+        ),
+    ] = "",
+    data: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="A table, such as a CSV file, to train on with up to four devices; it is checked, not "
+            "copied. Classes get a multilayer perceptron, and other labels a linear regression.",
+        ),
+    ] = None,
+    label: Annotated[str, typer.Option(metavar="COLUMN", help="With --data: the column to predict.")] = "",
+    overrides: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--set",
+            metavar="KEY=VALUE",
+            help="With --data: a further setting, as in devices=3 or task.kind=regression. Repeatable.",
+        ),
+    ] = None,
+) -> None:
+    """Create an experiment file from an example or for your own table.
+
+    Writes experiment.toml with a comment on each setting, and never overwrites a file. Without --example it
+    uses the method `two_bits`, except for a regression or if --set rules it out.
+
+    Example: hearsay init study --data measurements.csv --label species
+    """
+    with report_errors(result_on_stdout=False):
+        from hearsay.cli.init.comments import FOOT, SCRIPT_FOOT, commented
+        from protocol.experiment.files.methods import BEST
+
+        if data and example:
+            raise BadInput("--example: cannot be combined with --data; leave out one of them")
+        if (label or overrides) and not data:
+            raise BadInput(f"{'--label' if label else '--set'}: needs a table; add --data FILE")
+        if example == NOTEBOOK:
+            _write_new(folder, {NOTEBOOK_FILE.name: NOTEBOOK_FILE.read_bytes()})
+            typer.echo(f"wrote {folder / NOTEBOOK_FILE.name}\nnext: open it in Jupyter or in your editor")
+            return
+        _refuse_existing(folder / FILE)  # before a table is read, which takes seconds
+        if data:
+            from hearsay.cli.init.table import table_experiment
+
+            (text, found), files = table_experiment(data, label, overrides or (), folder), dict[str, bytes]()
+            typer.echo(found)
+        else:
+            text, files = read_example(example or DEFAULT)
+            if not example:
+                text = text.replace("\nseed = ", f'\nmethod = "{BEST}"\nseed = ', 1)
+        command = {SITES: "invite", SCRIPT: "launch"}.get(example.removesuffix(".toml"), "run")
+        files = {FILE: commented(text, SCRIPT_FOOT if command == "launch" else FOOT).encode()} | files
+        _write_new(folder, files)
+        typer.echo(f"wrote {', '.join(str(folder / name) for name in files)}")
+        script = ["--", "python", str(folder / SCRIPT_FILE)] if command == "launch" else []
+        typer.echo(f"next: hearsay {command} {shlex.join([str(folder / FILE), *script])}")
+
+
+def _write_new(folder: Path, files: Mapping[str, bytes]) -> None:
+    """Write all files or none; raises BadInput."""
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        with ExitStack() as undo:
+            for name, content in files.items():
+                _refuse_existing(folder / name)
+                with (folder / name).open("xb") as file:
+                    undo.callback((folder / name).unlink)
+                    file.write(content)
+            undo.pop_all()
+    except OSError as error:
+        raise BadInput(f"{folder}: cannot write there ({error.strerror}); name another folder") from error
+
+
+def _refuse_existing(file: Path) -> None:
+    if os.path.lexists(file):
+        raise BadInput(f"{file}: exists, so nothing was written; name another folder: hearsay init DIR")

@@ -1,0 +1,44 @@
+"""The experiment files that come with Hearsay."""
+
+from pathlib import Path
+
+from protocol.errors import BadInput, nearest
+from protocol.host.bundled import EXAMPLES, EXPERIMENTS
+
+DEFAULT = "quickstart"
+SITES = "sites"
+SCRIPT = "script"
+SCRIPT_FILE = "train.py"
+NOTEBOOK = "notebook"
+NOTEBOOK_FILE = EXAMPLES / "study.ipynb"
+
+
+def examples() -> dict[str, Path]:
+    """Return the file of each example by its name."""
+    files = {file.stem: file for folder in (EXPERIMENTS, EXAMPLES) for file in folder.glob("*.toml")}
+    files |= {f"lab-{file.stem}": file for file in EXAMPLES.glob("lab/*.toml")}
+    files[SCRIPT] = EXAMPLES / SCRIPT / "network.toml"
+    files.pop("repeats", None)  # the former name of retransmissions
+    return dict(sorted(files.items()))
+
+
+def read_example(name: str) -> tuple[str, dict[str, bytes]]:
+    """Return the text of an example, and the files beside it that it reads; raises BadInput."""
+    from hearsay.cli.init.new_defaults import with_fitted_grid, with_mean_model  # not for --help
+    from protocol.experiment.base.site_files import is_per_device, of_device
+    from protocol.experiment.files.toml_file import files_read, load, load_stages
+
+    file = examples().get(name.removesuffix(".toml").replace("_", "-"))
+    if file is None:
+        raise BadInput(f"--example {name}: no such example; {nearest(name, [*examples(), NOTEBOOK])}")
+    experiments = load_stages(file).values() or [load(file)]
+    if file == examples()[SCRIPT]:
+        return file.read_text(encoding="utf-8"), {SCRIPT_FILE: file.with_name(SCRIPT_FILE).read_bytes()}
+    needed = [
+        Path(of_device(one, device))
+        for experiment in experiments
+        for one in files_read(experiment).values()
+        for device in range(experiment.devices if is_per_device(one) else 1)
+    ]
+    text = with_fitted_grid(file.read_text(encoding="utf-8"), experiments)
+    return with_mean_model(text, experiments), {one.name: one.read_bytes() for one in needed if one.is_file()}

@@ -1,0 +1,88 @@
+"""`hearsay launch`: runs an experiment whose devices are copies of the user's own script."""
+
+import sys
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from hearsay.cli.exits import report_errors
+from hearsay.cli.options import AsJson, Figure, File, Overrides
+from hearsay.cli.results.serve import Port
+from hearsay.cli.run import Live, Out, print_outcome, serving_page
+from hearsay.cli.script_command import command_after_dashes
+from protocol.errors import BadInput
+
+
+def launch(
+    context: typer.Context,
+    file: File,
+    overrides: Overrides = None,
+    out: Out = None,
+    compare: Annotated[
+        str,
+        typer.Option(
+            metavar="NAMES",
+            help="Baselines to run as well, separated by commas. `isolated`: no communication. `ideal`: no "
+            "packet loss, airtime or radio energy. `faultless`: no planned faults. The script runs "
+            "again, so it should save its files in $HEARSAY_OUT.",
+        ),
+    ] = "",
+    insecure: Annotated[
+        bool,
+        typer.Option(
+            "--insecure",
+            help="Disable authentication and encryption: any process that reaches the ports can join, read "
+            "and forge messages.",
+        ),
+    ] = False,
+    figure: Figure = True,
+    as_json: AsJson = False,
+    live: Live = False,
+    port: Port = None,
+) -> None:
+    """Run your own training script, with one copy per device.
+
+    The script calls `hearsay.join`, and its loop decides when the run ends. FILE describes the network:
+    devices, graph, radio, codec and method. Settings of the built-in trainer, such as `rounds`, `data.kind`
+    and `[privacy]`, are rejected. Each copy writes to logs/device-N.log in the run folder, and device 0 also
+    to the terminal. See `hearsay docs scripts`.
+
+    Example: hearsay launch net.toml -- python train.py --epochs 3
+    """
+    from coordinator.control.interrupt import Interrupt
+    from coordinator.launch.scripts.launcher import RUNS_AGAIN, ScriptLauncher
+    from coordinator.launch.scripts.user_script import EXAMPLE, UserScript
+    from coordinator.run import run_and_compare
+    from hearsay.terminal.console import open_console
+    from hearsay.terminal.live_view import LiveView
+    from protocol.experiment.files.toml_file import load_for_script
+    from protocol.host.notes import note
+
+    console = open_console(stderr=as_json)
+    with report_errors(result_on_stdout=as_json):
+        command = command_after_dashes(context)
+        if command is None or context.args:
+            raise BadInput(f"the script's command must follow two dashes: hearsay launch {file} {EXAMPLE}")
+        experiment = load_for_script(file, overrides or ())
+        launcher = ScriptLauncher(
+            UserScript.of(command), insecure, terminal=lambda: sys.stderr if as_json else sys.stdout
+        )
+        if compare:
+            note(f"--compare: {RUNS_AGAIN}")
+        with (
+            Interrupt.caught() as interrupt,
+            serving_page(out or Path("runs"), console, live=live, port=port),
+        ):
+            summary = run_and_compare(
+                experiment,
+                out,
+                [name for name in compare.split(",") if name],
+                watch=lambda title, variant: LiveView(console, variant, title),
+                interrupt=interrupt,
+                launcher=launcher,
+                draws=figure,
+            )
+    print_outcome(console, interrupt, summary, out, as_json=as_json)
+    with report_errors(result_on_stdout=as_json):
+        launcher.require_success()

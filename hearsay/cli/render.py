@@ -1,0 +1,196 @@
+"""`hearsay render`: writes an experiment as a file for another launcher."""
+
+import os
+import sys
+from pathlib import Path
+from typing import Annotated, TypeAlias
+
+import typer
+
+from hearsay.cli.exits import report_errors
+from hearsay.cli.fleet.join import (
+    Advertise,
+    Coordinator,
+    DevicePort,
+    Keepalive,
+    SiteFolder,
+    SitePolicyFile,
+    device_options,
+    refuse_addresses,
+)
+from hearsay.cli.options import File, Metrics, Overrides
+from hearsay.cli.script_command import WithScript, command_after_dashes
+
+render = typer.Typer(help="Write files for Docker Compose, Slurm, Kubernetes or systemd.")
+
+Out: TypeAlias = Annotated[Path | None, typer.Option(metavar="FILE", help="Output file (default: stdout).")]
+Cores: TypeAlias = Annotated[
+    str,
+    typer.Option(
+        metavar="NUMBER",
+        help="CPU cores of the fastest device; others get them in proportion to device.cpu_hz (default: "
+        "runtime.torch_threads).",
+    ),
+]
+Force: TypeAlias = Annotated[bool, typer.Option("--force", help="Overwrite an existing file.")]
+
+
+@render.command(cls=WithScript)
+def compose(
+    context: typer.Context,
+    file: File,
+    overrides: Overrides = None,
+    cores: Cores = "",
+    out: Out = None,
+    force: Force = False,
+) -> None:
+    """Write a Docker Compose file with one container per device.
+
+    Each container is limited to its share of the CPU, and to twice the memory that `hearsay doctor`
+    estimates. The folder of FILE is mounted as /experiments and must contain the files that the experiment
+    refers to; ./data and ./runs are mounted as /data and /runs. For your own training script, append `--
+    python train.py`. See `hearsay docs docker`.
+
+    Example: hearsay render compose experiment.toml --out compose.yaml
+    """
+    with report_errors():
+        from coordinator.launch.describe import survey
+        from coordinator.launch.launcher import refuse_objects
+        from coordinator.launch.output_file import refuse_output, write_output
+        from coordinator.launch.scripts.user_script import UserScript, with_loop
+        from hearsay.deploy.compose import ComposeInput, render_compose
+        from hearsay.deploy.containers import parse_cores
+        from protocol.experiment.files.toml_file import load
+
+        command = command_after_dashes(context)
+        script = None if command is None else UserScript.of(command, is_local=False)
+        overrides = with_loop(overrides or (), script)
+        experiment, source = load(file, overrides), ComposeInput(file, tuple(overrides), out, script)
+        refuse_objects(experiment)
+        given = parse_cores(cores, experiment)
+        refuse_output(out, force=force)
+        found = None if experiment.has_script else survey(experiment)
+        write_output(render_compose(experiment, found, source, cores=given), out)
+
+
+@render.command()
+def slurm(file: File, overrides: Overrides = None, out: Out = None, force: Force = False) -> None:
+    """Write a Slurm job script for sbatch, with one task per device or worker.
+
+    See `hearsay docs clusters`.
+
+    Example: hearsay render slurm experiment.toml --out job.sh
+    """
+    with report_errors():
+        from coordinator.launch.describe import survey
+        from coordinator.launch.launcher import refuse_objects
+        from coordinator.launch.output_file import refuse_output, write_output
+        from hearsay.deploy.slurm import render_slurm
+        from protocol.experiment.files.toml_file import load
+
+        experiment = load(file, overrides or ())
+        refuse_objects(experiment)
+        refuse_output(out, force=force)
+        write_output(render_slurm(experiment, survey(experiment), file, overrides or ()), out)
+
+
+@render.command()
+def kubernetes(
+    file: File,
+    overrides: Overrides = None,
+    cores: Cores = "",
+    registry: Annotated[
+        str,
+        typer.Option(
+            metavar="HOST/PATH",
+            help="Registry of the images hearsay-coordinator and hearsay-node (default: the nodes have "
+            "them).",
+        ),
+    ] = "",
+    data: Annotated[
+        str,
+        typer.Option(
+            metavar="CLAIM",
+            help="PersistentVolumeClaim with data sets and the files of data.file, model.start_from and "
+            "task.teacher (default: the files are sent with the run).",
+        ),
+    ] = "",
+    out: Out = None,
+    force: Force = False,
+) -> None:
+    """Write Kubernetes objects for kubectl apply, with one pod per device or worker.
+
+    See `hearsay docs clusters`.
+
+    Example: hearsay render kubernetes experiment.toml --out run.yaml
+    """
+    with report_errors():
+        from coordinator.launch.describe import survey
+        from coordinator.launch.launcher import refuse_objects
+        from coordinator.launch.output_file import refuse_output, write_output
+        from hearsay.deploy.containers import parse_cores
+        from hearsay.deploy.kubernetes import Cluster, render_kubernetes
+        from protocol.experiment.files.toml_file import load
+
+        experiment, cluster = load(file, overrides or ()), Cluster(registry, data)
+        refuse_objects(experiment)
+        given = parse_cores(cores, experiment)
+        refuse_output(out, force=force)
+        write_output(render_kubernetes(experiment, survey(experiment), cluster, cores=given), out)
+
+
+@render.command()
+def systemd(
+    invitation: Annotated[
+        Path, typer.Argument(metavar="INVITATION", help="This site's invitation; with --relay, relay.key.")
+    ],
+    coordinator: Coordinator = "",
+    port: DevicePort = 0,
+    advertise: Advertise = "",
+    folder: SiteFolder = None,
+    relay: Annotated[bool, typer.Option("--relay", help="Run `hearsay relay` instead of a site.")] = False,
+    user: Annotated[
+        bool, typer.Option("--user", help="Write a unit for `systemctl --user`, without root.")
+    ] = False,
+    out: Out = None,
+    force: Force = False,
+    keepalive_wall_s: Keepalive = 0,
+    metrics: Metrics = "",
+    site_policy: SitePolicyFile = None,
+) -> None:
+    """Write a systemd unit that keeps a site running across reboots.
+
+    The unit runs `hearsay join` in the current folder, with the options given here.
+
+    Example: hearsay render systemd device-0.invitation --user --out hearsay.service
+    """
+    with report_errors():
+        from coordinator.launch.output_file import refuse_output, write_output
+        from hearsay.deploy.systemd import render_systemd
+        from protocol.errors import BadInput
+        from protocol.host.network.invitations import RelayKey, parse_address
+        from protocol.host.network.peer_invitations import has_no_coordinator, read_invitation
+        from protocol.metrics import metrics_address
+
+        options = device_options(port, advertise, folder, site_policy)
+        if coordinator:
+            options.append(f"--coordinator={parse_address(coordinator, '--coordinator')}")
+        if has_one_run := has_no_coordinator(invitation):
+            refuse_addresses(invitation, coordinator, advertise)
+        if relay and options:
+            raise BadInput(f"{options[0]}: has no effect with --relay")
+        options += [f"--keepalive-wall-s={keepalive_wall_s}"] * bool(keepalive_wall_s)
+        if metrics:
+            metrics_address(metrics)
+            options.append(f"--metrics={metrics}")
+        what = (
+            f"relay at {RelayKey.read(invitation).url}"
+            if relay
+            else f"device {read_invitation(invitation).device}"
+        )
+        command = [sys.executable, "-P", "-m", "coordinator", "relay" if relay else "join"]
+        command += [str(invitation.absolute()), *options]
+        refuse_output(out, force=force)
+        uid = None if user else os.getuid()
+        unit = render_systemd(f"Hearsay {what}", command, Path.cwd(), uid, has_one_run=has_one_run)
+        write_output(unit, out)

@@ -1,0 +1,85 @@
+"""`hearsay plot`: draws curves of runs and sweeps for a paper."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from hearsay.cli.exits import report_errors
+
+
+def plot(
+    folders: Annotated[
+        list[Path],
+        typer.Argument(
+            metavar="DIR...",
+            help="Folders of runs and sweeps. For a part of a sweep, name run folders in its `points` "
+            "folder.",
+        ),
+    ],
+    out: Annotated[
+        Path,
+        typer.Option(metavar="FIG.pdf", help="Output file: .pdf, .svg or .png."),
+    ],
+    x: Annotated[
+        str,
+        typer.Option(
+            "--x",
+            metavar="round|air_s|joules|wall_s",
+            help="Horizontal axis: `round`, `air_s` (simulated time of the slowest device), `joules` (energy "
+            "of all devices) or `wall_s` (wall-clock time).",
+        ),
+    ] = "round",
+    y: Annotated[
+        str,
+        typer.Option(
+            "--y",
+            metavar="METRIC",
+            help="Vertical axis, as a mean over devices: a metric of the task, `loss` (training loss), "
+            "`consensus`, or another column of the exported `rounds` table (default: the score of the "
+            "task).",
+        ),
+    ] = "",
+    band: Annotated[
+        str,
+        typer.Option(
+            metavar="seed|device",
+            help="Shaded band: `seed` is the 95 % confidence interval over seeds, `device` the range over "
+            "the devices of all seeds.",
+        ),
+    ] = "seed",
+    width: Annotated[
+        str,
+        typer.Option(
+            metavar="column|page",
+            help="Figure width as in IEEE journals: `column` (3.5 inches) or `page` (7.16 inches). Text is 8 "
+            "points in both.",
+        ),
+    ] = "column",
+    log_x: Annotated[bool, typer.Option("--log-x", help="Use a logarithmic horizontal axis.")] = False,
+) -> None:
+    """Plot curves of runs and sweeps for a paper, averaged over seeds.
+
+    Runs that differ only in their seed form one curve. Values between rounds are interpolated, and a curve
+    ends where its shortest run ends or a value is no longer finite. The command prints what a caption should
+    state: the kind of band, the number of seeds, truncated curves, and differing settings that the legend
+    omits.
+
+    Example: hearsay plot runs/power --x joules --y accuracy --out power.pdf
+    """
+    with report_errors():
+        from hearsay.sweeps.analysis.curves import BANDS, X_COLUMNS, read_curves
+        from hearsay.sweeps.analysis.curves_figure import FORMATS, SIZES_IN, caption, draw
+        from protocol.errors import BadInput, nearest
+
+        form = out.suffix.lower().removeprefix(".")
+        options = ("--x", x, X_COLUMNS), ("--band", band, BANDS), ("--width", width, SIZES_IN)
+        for option, value, known in options:
+            if value not in known:
+                raise BadInput(f"{option} {value}: {nearest(value, known)}")
+        if form not in FORMATS:
+            raise BadInput(f"--out {out}: end its name in .pdf, .svg or .png")
+        found = read_curves(folders, x=x, y=y, band=band)
+        out.parent.mkdir(parents=True, exist_ok=True)
+        draw(found, out, width=width, log_x=log_x)
+        typer.echo(f"{out}: {caption(found)}")

@@ -1,0 +1,86 @@
+"""`hearsay serve`: shows a run, a sweep or a folder of runs as a page in the browser."""
+
+import gc
+from contextlib import suppress
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from hearsay.cli.exits import report_errors
+from protocol.errors import BadInput
+from protocol.host.network.addresses import MAX_PORT
+
+Port = Annotated[
+    int | None,
+    typer.Option(
+        metavar="N",
+        help="Port of the dashboard; 0 picks any free port (default: the first free one from 8750).",
+    ),
+]
+
+
+def serve(
+    folder: Annotated[
+        Path,
+        typer.Argument(
+            metavar="DIR", help="A run, a sweep, or a folder with runs up to five levels below it."
+        ),
+    ],
+    port: Port = None,
+    host: Annotated[
+        str,
+        typer.Option(
+            metavar="ADDRESS",
+            help="Address to listen on. On loopback, every user of this machine has access. Other addresses "
+            "require the random token in the printed URL.",
+        ),
+    ] = "127.0.0.1",
+    attached: Annotated[
+        bool,
+        typer.Option(
+            "--attached",
+            help="For scripts that start runs: DIR may be missing or empty, and the server exits when "
+            "standard input is closed.",
+        ),
+    ] = False,
+    allow_host: Annotated[
+        list[str] | None,
+        typer.Option(
+            metavar="NAME",
+            envvar="HEARSAY_ALLOW_HOST",
+            help="Also accept requests for this host name, as forwarded by a proxy such as JupyterHub. "
+            "Repeatable.",
+        ),
+    ] = None,
+) -> None:
+    """Serve the dashboard for running and finished runs.
+
+    Prints its address, and serves until Ctrl-C. It only reads, and finds new runs automatically. Connections
+    are not encrypted, so use an SSH tunnel across networks. See `hearsay docs dashboard`.
+
+    Example: hearsay serve runs
+    """
+    with suppress(KeyboardInterrupt), report_errors(result_on_stdout=False):
+        from hearsay.dashboard.assets import chart_library
+        from hearsay.dashboard.serving.address import listen
+
+        if port is not None and not 0 <= port <= MAX_PORT:
+            raise BadInput(f"--port {port}: must be >= 0 and <= {MAX_PORT}")
+        if not host:
+            raise BadInput("--host: is empty; name an address, such as 0.0.0.0 for all of this machine")
+        chart_library()  # without it the page would stay empty
+        with listen(host, port, allow_host or ()) as address:
+            if attached:  # a run waits for this line
+                typer.echo(f"live dashboard: {address.url}")
+            gc.disable()  # modules stay to the end
+            from hearsay.dashboard.catalogue import Catalogue
+            from hearsay.dashboard.serving.server import serve
+
+            gc.freeze()
+            gc.enable()
+            catalogue = Catalogue(folder)
+            if not attached:
+                catalogue.require_runs(folder)
+                typer.echo(f"dashboard of {folder}, until Ctrl-C: {address.url}")
+            serve(catalogue, address, attached=attached)

@@ -1,0 +1,393 @@
+"""`hearsay run`, `resume` and `stop`: run an experiment, with a process for each device."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Literal
+
+import typer
+
+from hearsay.cli.exits import EXIT_SIGNAL, report_errors
+from hearsay.cli.options import AsJson, Figure, File, Metrics, Overrides
+from hearsay.cli.results.serve import Port
+from protocol.errors import BadInput, RunError
+from protocol.host.network.addresses import MAX_PORT
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+    from coordinator.control.interrupt import Interrupt
+    from coordinator.results.summary.summary import Summary
+
+REMOTE, SECURITY = "Devices on other hosts", "Security"
+"""Groups of options in `--help`."""
+
+Live = Annotated[
+    bool,
+    typer.Option(
+        "--live",
+        help="Serve the dashboard of the output folder (default: runs) until 2 s after the run.",
+    ),
+]
+
+Out = Annotated[
+    Path | None, typer.Option(metavar="DIR", help="Run folder, new or empty (default: runs/RUN_ID).")
+]
+
+
+def run(
+    file: File,
+    overrides: Overrides = None,
+    out: Out = None,
+    compare: Annotated[
+        str,
+        typer.Option(
+            metavar="NAMES",
+            help="Baselines to run as well, separated by commas. `isolated`: no communication. `ideal`: no "
+            "packet loss, airtime or radio energy. `faultless`: no planned faults. `centralized`: one "
+            "device trains on the pooled data, with the same batch size, learning rate and test set, "
+            "and takes the local steps of all devices (or of those that a server samples). It has no "
+            "radio, faults, attacks, proximal term or privacy, and is not available with per-device "
+            "data, budgets, adaptive local steps or GRPO.",
+        ),
+    ] = "",
+    launcher: Annotated[
+        Literal["local", "ray"],
+        typer.Option(
+            help="Start the devices on this host, or on the nodes of a Ray cluster.", rich_help_panel=REMOTE
+        ),
+    ] = "local",
+    listen: Annotated[
+        str,
+        typer.Option(
+            metavar="tcp://HOST:PORT",
+            help="Wait at this address for devices in containers or on other hosts. Start each with `python "
+            "-P -m node --coordinator tcp://HOST:PORT --key FILE`.",
+            rich_help_panel=REMOTE,
+        ),
+    ] = "",
+    relay_port: Annotated[
+        int | None,
+        typer.Option(
+            metavar="N",
+            min=1,
+            max=MAX_PORT,
+            help="With --listen or invitations: port of the relay for devices that cannot connect directly "
+            "(default: any free port; with invitations, the one after the coordinator's).",
+            rich_help_panel=REMOTE,
+        ),
+    ] = None,
+    as_many_as: Annotated[
+        str,
+        typer.Option(
+            metavar="NAME",
+            help="With --listen: expect one device for each address of this host name, for replicas behind a "
+            "service.",
+            rich_help_panel=REMOTE,
+        ),
+    ] = "",
+    key: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="With --listen: file that holds the devices' key until the run ends (default: a temporary "
+            "file).",
+            rich_help_panel=SECURITY,
+        ),
+    ] = None,
+    secret: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="With --listen: derive the keys from a secret shared with the devices, such as the output "
+            "of `openssl rand -hex 32`.",
+            rich_help_panel=SECURITY,
+        ),
+    ] = None,
+    insecure: Annotated[
+        bool,
+        typer.Option(
+            "--insecure",
+            help="Disable authentication and encryption: any process that reaches the ports can join, read "
+            "and forge messages. External devices need --insecure as well.",
+            rich_help_panel=SECURITY,
+        ),
+    ] = False,
+    invitations: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="DIR",
+            help="Wait for the sites that `hearsay invite` has invited in DIR (default: NAME.invitations "
+            "next to NAME.toml, if it exists).",
+            rich_help_panel=REMOTE,
+        ),
+    ] = None,
+    no_invitations: Annotated[
+        bool,
+        typer.Option(
+            "--no-invitations",
+            help="Ignore the invitations next to FILE and run all devices here, for example as a trial.",
+            rich_help_panel=REMOTE,
+        ),
+    ] = False,
+    resumes: Annotated[
+        bool,
+        typer.Option(
+            "--resume",
+            help="Resume or start the run in --out, so that a job can be requeued unchanged. Finished "
+            "stages and comparisons are not repeated.",
+        ),
+    ] = False,
+    figure: Figure = True,
+    as_json: AsJson = False,
+    live: Live = False,
+    port: Port = None,
+    metrics: Metrics = "",
+) -> None:
+    """Run an experiment, by default with one process per device.
+
+    Prints a summary, and writes the event log, models, summary.json and report.png to the run folder. Without
+    a terminal, it prints progress every 2 s. Ctrl-C stops the run and keeps its results.
+
+    Example: hearsay run experiment.toml --set graph.kind=ring --compare isolated
+    """
+    from coordinator.control.interrupt import Interrupt
+    from coordinator.launch.invited import COORDINATOR_KEY, InvitedLauncher, invitations_of
+    from coordinator.launch.launcher import ExternalLauncher, LocalLauncher
+    from coordinator.launch.ray import RayLauncher
+    from coordinator.launch.replicas import count_addresses, refuse_replicas
+    from coordinator.results.summary.summary import Summary
+    from coordinator.run import run_and_compare
+    from coordinator.stages import run_stages
+    from hearsay.terminal.console import open_console
+    from hearsay.terminal.live_view import LiveView
+    from protocol.experiment.experiment import Experiment
+    from protocol.experiment.files.toml_file import load, load_stages, paths_as_written
+    from protocol.experiment.workers import full_worker_size
+    from protocol.metrics import serving_metrics
+
+    console = open_console(stderr=as_json)
+    # The replicas start anyway: they must learn why there is no run.
+    finds_replicas = listen and as_many_as and (key or insecure)
+    tell_replicas = partial(refuse_replicas, listen, as_many_as, key) if finds_replicas else None
+    earlier: dict[str, Summary] = {}
+    with report_errors(tell_replicas, result_on_stdout=as_json):
+        stages = load_stages(file, overrides or ())
+        experiment = next(iter(stages.values())) if stages else load(file, overrides or ())
+        if listen and launcher != "local":
+            raise BadInput(f"--launcher {launcher}: starts all devices itself; leave out --listen")
+        starter = (
+            ExternalLauncher(listen, insecure, key, secret, relay=f"tcp://:{relay_port or 0}")
+            if listen
+            else RayLauncher(insecure=insecure)
+            if launcher == "ray"
+            else LocalLauncher(insecure)
+        )
+        if invitations and no_invitations:
+            raise BadInput("--no-invitations: cannot be combined with --invitations; leave out one of them")
+        is_invited = bool(invitations or (not no_invitations and invitations_of(file).is_dir()))
+        if is_invited:
+            invitations = invitations or invitations_of(file)
+            others = {"--key": key, "--secret": secret, "--insecure": insecure, "--as-many-as": as_many_as}
+            others |= {"--launcher ray": launcher == "ray", "--compare": compare, "[[stage]]": bool(stages)}
+            if what := next((name for name, value in others.items() if value), ""):
+                raise BadInput(
+                    f"{what}: cannot be combined with the invitations in {invitations}; leave it out, or "
+                    f"use --no-invitations"
+                )
+            starter = InvitedLauncher.of(invitations / COORDINATOR_KEY, listen, relay_port)
+            starter = replace(starter, written_paths=paths_as_written(experiment, file, overrides or ()))
+        if listen and (compare or stages):
+            what = "--compare" if compare else "a file with stages"
+            raise BadInput(f"{what}: cannot be combined with --listen; leave out one of them")
+        if as_many_as and not listen:
+            raise BadInput("--as-many-as: needs external devices; add --listen tcp://HOST:PORT")
+        if key and secret:
+            raise BadInput(f"--key {key}: has no effect with --secret")
+        if (key or secret or relay_port) and (insecure or not (listen or is_invited)):
+            given = (
+                f"--key {key}" if key else f"--secret {secret}" if secret else f"--relay-port {relay_port}"
+            )
+            raise BadInput(f"{given}: has no effect {'with --insecure' if insecure else 'without --listen'}")
+        if as_many_as and secret:
+            raise BadInput(f"--secret {secret}: cannot be combined with --as-many-as; use --key FILE")
+        if as_many_as and not (key or insecure):
+            raise BadInput(
+                "--as-many-as: replicas must find their key; add --key FILE with a file that they can read"
+            )
+        if resumes and out is None:
+            raise BadInput("--resume: needs --out DIR, the folder of the run")
+        with (
+            Interrupt.caught() as interrupt,
+            serving_page(out or Path("runs"), console, live=live, port=port),
+            serving_metrics(metrics),
+        ):
+            if as_many_as:
+                number = count_addresses(as_many_as, experiment.runtime.join_wall_s, interrupt)
+                devices = number * full_worker_size(experiment)  # each replica is a process
+                experiment = load(file, [*(overrides or ()), f"devices={devices}"])
+
+            def run_one(experiment: Experiment, out: Path | None) -> Summary | None:
+                return run_and_compare(
+                    experiment,
+                    out,
+                    [name for name in compare.split(",") if name],
+                    watch=lambda title, variant: LiveView(console, variant, title),
+                    interrupt=interrupt,
+                    launcher=starter,
+                    resumes=resumes,
+                    draws=figure,
+                )
+
+            if stages:
+                earlier = run_stages(stages, out, run_one, resumes=resumes, draws=figure)
+                summary = earlier.popitem()[1] if earlier else None
+            else:
+                summary = run_one(experiment, out)
+            for name, one in earlier.items():
+                score = f"{one.score.name} {one.score_mean:.4g}" if one.score_mean is not None else "no score"
+                console.print(f"stage {name}: {score}, in {one.run_dir}", soft_wrap=True, markup=False)
+    print_outcome(console, interrupt, summary, out, as_json=as_json)
+
+
+def resume(
+    folder: Annotated[Path, typer.Argument(metavar="DIR", help="Run folder.")],
+    rounds: Annotated[
+        int | None,
+        typer.Option(
+            metavar="N",
+            help="Continue the run and its baselines to N rounds in total, even if it has finished.",
+        ),
+    ] = None,
+    figure: Figure = True,
+    as_json: AsJson = False,
+    live: Live = False,
+    port: Port = None,
+    metrics: Metrics = "",
+) -> None:
+    """Resume an interrupted run, or extend a finished one.
+
+    If only the coordinator died, a new one reconnects to the running devices. Otherwise the run continues
+    from the latest checkpoint that all devices have. On CPUs, it normally ends as if never interrupted; see
+    `hearsay docs failures`.
+
+    Example: hearsay resume runs/first --rounds 60
+    """
+    from coordinator.control.interrupt import Interrupt
+    from coordinator.results.folder.run_folder import has_run, is_unfinished, owes_models
+    from hearsay.terminal.console import open_console
+    from protocol.metrics import serving_metrics
+    from protocol.stored.reading import stored_experiment
+
+    console = open_console(stderr=as_json)
+    with report_errors(result_on_stdout=as_json), Interrupt.caught() as interrupt:
+        is_finished = has_run(folder) and not (is_unfinished(folder) or owes_models(folder))
+        if rounds is None and is_finished and not stored_experiment(folder).has_script:
+            raise BadInput(f"{folder}: this run is finished; give it more rounds with --rounds N")
+        with serving_page(folder, console, live=live, port=port), serving_metrics(metrics):
+            summary = _continue(folder, console, interrupt, figure=figure, rounds=rounds)
+    print_outcome(console, interrupt, summary, folder, as_json=as_json)
+
+
+def stop(
+    folder: Annotated[Path, typer.Argument(metavar="DIR", help="Run folder.")],
+    figure: Figure = True,
+    as_json: AsJson = False,
+) -> None:
+    """Stop the devices of a run whose coordinator has died.
+
+    The devices save their parameters, and the summary and the figure are written, as after Ctrl-C. `hearsay
+    resume` can continue the run later.
+
+    Example: hearsay stop runs/first
+    """
+    from coordinator.control.interrupt import Interrupt
+    from coordinator.launch.takeover import some_devices_live
+    from coordinator.results.folder.run_folder import has_run
+    from coordinator.results.summary.table import print_summary
+    from hearsay.terminal.console import open_console
+
+    console = open_console(stderr=as_json)
+    with report_errors(result_on_stdout=as_json), Interrupt.caught() as interrupt:
+        if not has_run(folder):
+            raise BadInput(f"{folder}: not the folder of a run; name one, as in runs/NAME")
+        if not some_devices_live(folder):
+            raise BadInput(
+                f"{folder}: no device of this run is running; hearsay report {folder} shows its results"
+            )
+        interrupt.count = 1
+        summary = _continue(folder, console, interrupt, figure=figure)
+        if summary is not None:
+            if as_json:
+                typer.echo(summary.model_dump_json())
+            print_summary(summary, console)
+
+
+@contextmanager
+def serving_page(folder: Path, console: "Console", *, live: bool, port: int | None) -> Iterator[None]:
+    """Serve the page of the runs in a folder meanwhile, if it is wanted; raises BadInput."""
+    if not live:
+        if port is not None:
+            raise BadInput(f"--port {port}: has no effect without --live")
+        yield
+        return
+    from hearsay.dashboard.serving.live import live_page
+
+    with live_page(folder, port) as line:
+        console.print(line, soft_wrap=True, markup=False, highlight=False)
+        yield
+
+
+def _continue(
+    folder: Path, console: "Console", interrupt: "Interrupt", *, figure: bool, rounds: int | None = None
+) -> "Summary | None":
+    """Continue the run in a folder; return its results, None if it was interrupted before its first round."""
+    from coordinator.run import continue_run
+    from hearsay.terminal.live_view import LiveView
+
+    return continue_run(
+        folder,
+        rounds,
+        watch=lambda title, variant: LiveView(console, variant, title),
+        interrupt=interrupt,
+        draws=figure,
+    )
+
+
+def print_outcome(
+    console: "Console",
+    interrupt: "Interrupt",
+    summary: "Summary | None",
+    out: Path | None,
+    *,
+    as_json: bool,
+) -> None:
+    """Print the results of a run, which may be in out; exit with the code that says how it ended."""
+    from coordinator.results.folder.run_folder import SUMMARY, has_run, is_unfinished, keeps_rounds
+    from coordinator.results.summary.table import print_summary
+
+    with report_errors(result_on_stdout=as_json):
+        if summary is not None:
+            if as_json:
+                typer.echo(summary.model_dump_json())
+            print_summary(summary, console)
+            out = Path(summary.run_dir)
+        if interrupt.count:
+            if out is None or not has_run(out):
+                typer.echo("hearsay: interrupted before the first round; nothing was kept", err=True)
+            elif summary is not None and summary.rounds_of_scripts:
+                typer.echo("hearsay: stopped; the scripts continue only from their own checkpoints", err=True)
+            elif is_unfinished(out):
+                restarts = "restarts it, since the devices have no common checkpoint yet"
+                does = "continues the run" if keeps_rounds(out) else restarts
+                typer.echo(f"hearsay: stopped; hearsay resume {out} {does}", err=True)
+            raise typer.Exit(EXIT_SIGNAL + interrupt.number)
+        if summary is not None and not (Path(summary.run_dir) / SUMMARY).is_file():
+            raise RunError(
+                "no summary could be written; free some disk space, then use hearsay report "
+                f"{summary.run_dir}"
+            )
+        if summary is not None and (reasons := summary.all_invalid_reasons()):
+            raise RunError(f"the results are not valid: {reasons}")

@@ -1,0 +1,152 @@
+"""Finds the runs in a folder, and the settings in which they differ."""
+
+import os
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+from pydantic_core import to_json
+
+from coordinator.results.folder.run_folder import COMPARE, SUMMARY
+from coordinator.results.log.parts import EVENTS, PARTS
+from hearsay.dashboard.run_files import (
+    Status,
+    as_text,
+    changed_ns,
+    check_inside,
+    read_experiment,
+    read_status,
+    read_stored_summary,
+)
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.inactive import flat
+from protocol.host.storage.run_files import EXPERIMENT, SWEEP_RECORD
+from protocol.stored.format1 import Object
+
+MAX_DEPTH = 5
+"""Levels of folders that are searched, as in runs/SWEEP/points/POINT."""
+_UNFINISHED_POINT = re.compile(r"\.[0-9a-f]{4}\.partial$")
+"""End of the name that the folder of a sweep's point has until its run is over."""
+
+
+@dataclass(frozen=True)
+class _Entry:
+    changed_ns: tuple[int, ...]
+    """Of experiment, summary and log."""
+    status: Status
+    facts: Object
+    settings: dict[str, str]
+    """Settings that differ from their defaults."""
+
+
+class Catalogue:
+    """The runs in a folder, by their paths in it. Symbolic links to folders are not followed."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = Path(os.path.realpath(root))
+        self.folders: dict[str, Path] = {}
+        """Id -> folder at the last search: the newest run first, and each before its repetitions."""
+        self.sweeps: dict[str, Path] = {}
+        """The same for the sweeps that these runs belong to."""
+        self._sweep_of: dict[str, str] = {}
+        self._entries: dict[Path, _Entry] = {}
+
+    def search(self) -> None:
+        """Look for runs again."""
+        self.folders, self.sweeps, self._sweep_of = {}, {}, {}
+        for folder in sorted(_find_runs(self.root, MAX_DEPTH), key=_order):
+            path = folder.relative_to(self.root)
+            id_ = _UNFINISHED_POINT.sub("", as_text(path.as_posix()))
+            self.folders.setdefault(id_, folder)
+            if len(path.parts) > 1 and (folder.parents[1] / SWEEP_RECORD).is_file():
+                self._sweep_of[id_] = as_text(path.parents[1].as_posix())
+                self.sweeps[self._sweep_of[id_]] = folder.parents[1]
+
+    def require_runs(self, shown: Path) -> None:
+        """Search, and raise BadInput if there is no run; shown: the folder as the user named it."""
+        self.search()
+        if not self.folders:
+            what = "has no run" if self.root.is_dir() else "no such folder"
+            raise BadInput(f"{shown}: {what}; name a run, a sweep or a folder of runs, as in runs/NAME")
+
+    def index(self) -> Object:
+        """Return the list of the runs that the last search found."""
+        self._entries = {folder: self._entry(folder) for folder in self.folders.values()}
+        usual, read = _usual(), [entry.settings for entry in self._entries.values() if entry.facts]
+        unusual = {key for settings in read for key in settings}
+        differing = [
+            key for key in usual if key in unusual and len({one.get(key, usual[key]) for one in read}) > 1
+        ]
+        unknown = dict.fromkeys(("devices", "rounds_planned", "score")) | {"name": "", "score_name": ""}
+        name = as_text(self.root.name)
+        runs = [
+            {"id": id_, "label": name if id_ == "." else id_, "status": entry.status}
+            | {"sweep": self._sweep_of.get(id_)}
+            | unknown
+            | entry.facts
+            | {"settings": {key: entry.settings.get(key, usual[key]) for key in differing}}
+            for id_, entry in zip(self.folders, self._entries.values(), strict=True)
+        ]
+        sweeps = [{"id": id_, "label": name if id_ == "." else id_} for id_ in self.sweeps]
+        return {"folder": name, "runs": runs, "differing": differing, "sweeps": sweeps}
+
+    def _entry(self, folder: Path) -> _Entry:
+        changed, known = changed_ns(folder, EXPERIMENT, SUMMARY, EVENTS), self._entries.get(folder)
+        if known and known.changed_ns == changed and known.status not in ("starting", "running"):
+            return known
+        try:
+            check_inside(folder, self.root)
+            status = read_status(folder)
+            if known and known.facts and known.changed_ns[:2] == changed[:2]:
+                return _Entry(changed, status, known.facts, known.settings)
+            experiment, summary = read_experiment(folder), read_stored_summary(folder)
+        except (BadInput, OSError):  # its page tells why
+            return _Entry(changed, "failed", {}, {})
+        score, mean = summary.get("score"), summary.get("score_mean")
+        facts = {
+            "name": experiment.name,
+            "devices": experiment.devices,
+            "rounds_planned": experiment.planned_rounds,
+            "score_name": str(score.get("name")) if isinstance(score, dict) else "accuracy" * bool(summary),
+            "score": mean if isinstance(mean, int | float) else None,
+        }
+        own = _settings(experiment)
+        return _Entry(
+            changed, status, facts, {key: text for key, text in own.items() if text != _usual()[key]}
+        )
+
+
+def _find_runs(folder: Path, depth: int) -> Iterator[Path]:
+    try:
+        with os.scandir(folder) as found:
+            is_folder = {entry.name: entry.is_dir(follow_symlinks=False) for entry in found}
+    except OSError:
+        return
+    below = [name for name in is_folder if is_folder[name] and not name.startswith(".")]
+    if EXPERIMENT in is_folder and (EVENTS in is_folder or PARTS in is_folder):
+        yield folder
+        below, depth = [COMPARE] if COMPARE in below else [], 2
+    for name in below if depth else ():
+        yield from _find_runs(folder / name, depth - 1)
+
+
+def _order(folder: Path) -> tuple[int, Path]:
+    first = folder.parents[1] if folder.parent.name == COMPARE else folder
+    return -changed_ns(first, EXPERIMENT)[0], folder
+
+
+def _settings(experiment: Experiment) -> dict[str, str]:
+    """Return all settings as text, except those that only name or locate a run."""
+    return {
+        key: as_text(value) if isinstance(value, str) else to_json(value, fallback=str).decode()
+        for key, value in flat(experiment).items()
+        if key not in ("name", "folder")
+    }
+
+
+@cache
+def _usual() -> dict[str, str]:
+    return _settings(Experiment())

@@ -1,0 +1,169 @@
+"""The tables of `hearsay plan`."""
+
+from math import isfinite
+
+from rich.console import RenderableType
+from rich.table import Table
+from rich.text import Text
+
+from coordinator.results.summary.data_lines import data_lines
+from coordinator.results.summary.table_parts import add_groups_, or_dash
+from hearsay.planning.plan_fields import PlanFields, PlannedDevice
+from hearsay.planning.profile_costs import profiles_table
+from hearsay.planning.tables import MAX_DEVICES, aggregation_parts, left_out, theory_parts, work_table
+from protocol.data.epsilon_caveats import MARK
+
+MAX_LINKS = 40
+
+
+def plan_tables(plan: PlanFields) -> list[RenderableType]:
+    """Return the tables of a plan: totals and warnings first, then costs, theory, links and data."""
+    warnings = dict.fromkeys((*plan.data_warnings, *plan.epsilon_caveats, *plan.warnings))
+    return [
+        _totals_table(plan),
+        *map(Text, data_lines(plan.data_notes, list(warnings))),
+        work_table(plan.run),
+        *([_hardware_table(plan.hardware)] if len(set(plan.hardware)) > 1 else []),
+        *(aggregation_parts(plan.aggregation) if plan.aggregation else ()),
+        *([profiles_table(plan.profiles)] if plan.profiles else ()),
+        *(theory_parts(plan.theory) if plan.theory else ()),
+        *([_links_table(plan)] if plan.links else []),
+        *([_samples_table(plan)] if plan.samples_per_class else []),
+    ]
+
+
+def _totals_table(plan: PlanFields) -> Table:
+    lossy = "uplinks only" if plan.has_lossless_downlink else "links"
+    totals = {
+        "energy, all devices (J)": f"{plan.run.joules:.4g}",
+        "simulated time (s)": f"{plan.run.air_s:,.2f}",
+        "simulated time per round (s)": f"{plan.run.air_s / max(plan.run.rounds_taken(plan.rounds)):.4g}",
+        f"packet loss, mean over {lossy}": or_dash(plan.packet_loss_mean, ".2%")
+        + ("" if plan.collided is None else ", without collisions"),
+    }
+    if plan.collided is not None:
+        totals["packets lost to collisions"] = f"{plan.collided:.2%}"
+    if plan.epsilon is not None:
+        totals["epsilon, at most"] = f"{plan.epsilon:.4g}" + f" ({MARK})" * bool(plan.epsilon_caveats)
+    training = {
+        "devices": f"{plan.devices}",
+        "rounds": f"{plan.rounds}",
+        "parameters": f"{plan.num_parameters:,}",
+        "drift correction": plan.correction,
+        "device weights": _device_weights(plan),
+    }
+    if plan.device_memory_bytes:
+        training["peak memory of a device (MiB)"] = f"{plan.device_memory_bytes / 2**20:,.0f}"
+    degrees = " to ".join(map(str, sorted({plan.degree_min, plan.degree_max})))
+    network = {
+        "graph": f"{plan.graph_kind}, {len(plan.links)} links, degree {degrees}",
+        **({"mean degree (links change)": f"{plan.degree_mean:.3g}"} if plan.links_change else {}),
+        "mixing weights": plan.weights,
+        "spectral gap": or_dash(plan.spectral_gap, ".4f"),
+    }
+    of_all = ", all possible links" if plan.links_change else ""
+    radio = {
+        "bytes per frame": f"{plan.bytes_per_frame:,}",
+        **(
+            {"bytes sent per device and round": f"{plan.update_bytes_sent:,}"}
+            if plan.update_bytes_sent
+            else {}
+        ),
+        "packets per frame": f"{plan.packets_per_frame:,}",
+        "airtime per frame (s)": f"{plan.airtime_per_frame_s:.4g}",
+        f"slots per superframe{of_all}": _slots(plan),
+        f"superframe{of_all} (s)": f"{plan.superframe_s:.4g}",
+        **({"duty-cycle wait (s)": f"{plan.duty_wait_air_s:.4g}"} if plan.duty_wait_air_s else {}),
+    }
+    table = Table(title=plan.name, title_justify="left", show_header=False, min_width=60)
+    table.add_column("", overflow="fold")
+    table.add_column("", justify="right", overflow="fold")
+    groups = {"predicted totals": totals, "training": training, "network": network, "radio": radio}
+    add_groups_(
+        table, {name: {label: [value] for label, value in rows.items()} for name, rows in groups.items()}
+    )
+    return table
+
+
+def _samples_table(plan: PlanFields) -> Table:
+    more_devices = "\n".join(left_out(plan.devices, MAX_DEVICES)) or None
+    samples = Table(title="training samples per class", title_justify="left", caption=more_devices)
+    samples.add_column("device", justify="right")
+    for label in range(max(map(len, plan.samples_per_class), default=0)):
+        samples.add_column(str(label), justify="right")
+    samples.add_column("all", justify="right")
+    for device, counts in enumerate(plan.samples_per_class[:MAX_DEVICES]):
+        samples.add_row(str(device), *(str(n) if n else "·" for n in counts), str(sum(counts)))
+    return samples
+
+
+def _links_table(plan: PlanFields) -> Table:
+    more = "\n".join(left_out(len(plan.links), MAX_LINKS)) or None
+    links = Table(title="links", title_justify="left", caption=more)
+    directed = any(snr_db != back_db for snr_db, back_db in (link.mean_sinr_db for link in plan.links))
+    at = ", at both ends" if directed else ""
+    placed = any(link.distance_m is not None for link in plan.links)
+    interfered = any(link.mean_sinr_db != link.mean_snr_db for link in plan.links)
+    distance = ["distance (m)"] if placed else []
+    has_snr = plan.graph_kind != "trace"
+    ratios = [*([f"mean SNR (dB){at}"] if has_snr else []), *([f"mean SINR (dB){at}"] if interfered else [])]
+    loss = "uplink packet loss" if plan.has_lossless_downlink else "packet loss"
+    for name in ("link", *distance, "mixing weight", *ratios, f"{loss}{at}"):
+        links.add_column(name, justify="right")
+    for link in plan.links[:MAX_LINKS]:
+        links.add_row(
+            f"{link.devices[0]} - {link.devices[1]}",
+            *([or_dash(link.distance_m, ".1f")] if placed else []),
+            _both_ends(link.directed_weights or (link.weight, link.weight), ".3f"),
+            *([_both_ends(link.mean_snr_db, ".1f")] if has_snr else ()),
+            *([_both_ends(link.mean_sinr_db, ".1f")] if interfered else ()),
+            _both_ends(link.packet_loss, ".2%"),
+        )
+    return links
+
+
+def _hardware_table(devices: tuple[PlannedDevice, ...]) -> Table:
+    more = "\n".join(left_out(len(devices), MAX_DEVICES)) or None
+    table = Table(title="simulated hardware", title_justify="left", caption=more)
+    for name in (
+        "device",
+        "CPU (Hz)",
+        "time per\nstep (s)",
+        "energy per\nstep (J)",
+        "transmit\npower (dBm)",
+        "energy\nbudget (J)",
+        "time\nbudget (s)",
+    ):
+        table.add_column(name, justify="right")
+    for number, device in enumerate(devices[:MAX_DEVICES]):
+        table.add_row(
+            str(number),
+            f"{device.cpu_hz:.4g}",
+            f"{device.local_step_air_s:.4g}",
+            f"{device.local_step_j:.4g}",
+            f"{device.tx_power_dbm:.1f}",
+            _limit(device.budget_j),
+            _limit(device.budget_air_s),
+        )
+    return table
+
+
+def _device_weights(plan: PlanFields) -> str:
+    least, most = min(plan.device_weights), max(plan.device_weights)
+    return "equal" if least == most else f"by samples, {least:.3g} to {most:.3g}"
+
+
+def _slots(plan: PlanFields) -> str:
+    """Return the number of slots, and in brackets the number without interference if that is smaller."""
+    more = plan.num_slots > plan.num_graph_colours
+    return f"{plan.num_slots}" + (f" ({plan.num_graph_colours} without interference)" if more else "")
+
+
+def _limit(value: float) -> str:
+    return f"{value:.4g}" if isfinite(value) else "-"
+
+
+def _both_ends(values: tuple[float, float], form: str) -> str:
+    """Return the values at both ends of a link, or one value if they are the same."""
+    here, there = (format(value, form) for value in values)
+    return here if values[0] == values[1] else f"{here} / {there}"

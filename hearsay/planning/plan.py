@@ -1,0 +1,376 @@
+"""The plan of a run: model and data, graph and links, work, aggregation and theory."""
+
+from collections.abc import Callable, Iterator
+from math import isfinite
+from statistics import fmean
+
+import numpy as np
+
+from coordinator.launch.describe import describe, packet_error_tables
+from coordinator.launch.resources.footprint import degrees_for_memory, device_peak_bytes
+from coordinator.launch.resources.memory import require_memory_for_graph
+from coordinator.network.colouring import distance_two_colouring
+from coordinator.network.mixing_matrix import spectral_gap
+from coordinator.network.network import Network, lay_out
+from coordinator.results.sinks import check_sinks
+from coordinator.results.summary.evaluation_cost import evaluation_warnings
+from coordinator.results.summary.notebook import as_html, as_text
+from coordinator.results.summary.unspent import unspent_budgets
+from coordinator.results.summary.unused_updates import unused_update_warnings
+from coordinator.schedule.collisions import collision_warnings
+from coordinator.schedule.cost_estimate import fitted_step_table
+from coordinator.schedule.epochs import Epochs, plan_gossip
+from coordinator.schedule.hearing import hearing_warnings
+from coordinator.schedule.pricing.changing import fullest_access
+from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from coordinator.schedule.pricing.grid import SlotGrid
+from coordinator.schedule.pricing.server.replay import price_server
+from coordinator.schedule.routes.costs import Cost
+from hearsay.planning.aggregation import plan_aggregation, plan_only_gossip, policy_warnings
+from hearsay.planning.convergence.setting import Setting
+from hearsay.planning.convergence.theory import plan_theory
+from hearsay.planning.overview import plan_tables
+from hearsay.planning.plan_fields import PlanFields, PlannedDevice, PlannedLink
+from hearsay.planning.server import plan_server
+from hearsay.planning.work import PlannedRun, plan_work
+from protocol.components.loader import short
+from protocol.errors import BadInput
+from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.checks.conflicts import MAX_PAIRED_DEVICES
+from protocol.experiment.cycles import cycles_warnings, with_flops
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.inactive import inactive
+from protocol.experiment.participation import clusters_of, learners, num_chosen, num_training
+from protocol.experiment.sections.aggregation import ROBUST_RULES
+from protocol.experiment.sized import with_method, with_sizes
+from protocol.link.access.medium_access import Access, duty_wait_s
+from protocol.link.access.rhythm import planned_compute_s
+from protocol.link.channel import frame_layout, planned_round_s
+from protocol.radio.hardware import fleet
+from protocol.theory.fitted import best_rounds
+from protocol.wire.node_calls import Description
+
+UNEQUAL = 5
+"""Ratio between the samples of two devices from which a plan warns that both have the same weight."""
+
+
+class Plan(PlanFields):
+    """The output of `hearsay plan --json`."""
+
+    def __repr__(self) -> str:
+        """Return the totals in one line; `model_dump` has all fields."""
+        return (
+            f"<Plan {self.name}: {self.devices} devices, {self.rounds} rounds, {self.run.joules:.4g} J, "
+            f"{self.run.air_s:,.2f} s of simulated time>"
+        )
+
+    def __str__(self) -> str:
+        """Return the tables that `hearsay plan` prints."""
+        return as_text(plan_tables(self))
+
+    def _repr_html_(self) -> str:
+        return as_html(plan_tables(self))
+
+
+def make_plan(
+    experiment: Experiment,
+    *,
+    source: str = "[theory] of the experiment",
+    describer: Callable[[Experiment], Description] | None = None,
+    costs_only: bool = False,
+) -> Plan:
+    """Plan a run without starting it; source: where the constants of its bounds come from.
+
+    describer: replaces `describe`, which starts a process. costs_only: leave out bounds and alternatives.
+    Raises BadInput for anything that would keep the run from starting, RunError if model and data cannot be
+    described.
+    """
+    if experiment.is_evaluation:
+        raise BadInput("rounds = 0: an evaluation has no rounds to plan; start it with hearsay run")
+    check_sinks(experiment)
+    require_memory_for_graph(experiment)
+    tables = packet_error_tables(experiment)
+    network = lay_out(experiment, tables)
+    described = (describer or describe)(experiment)
+    experiment = with_method(with_flops(experiment, described.flops_per_sample), described.method)
+    experiment = with_sizes(experiment, [sum(row) for row in described.samples_per_class])
+    has_links = next(_planned_links(experiment, network), None) is not None
+    degrees = network.rounds.degrees if network.rounds else np.array(network.usual_degrees)
+    layout = frame_layout(experiment, described.num_exchanged, described.num_statistics)
+    grid = SlotGrid(experiment, layout, network)
+    access = fullest_access(grid, network.rounds) if network.rounds else grid.of_gossip
+    inputs = CostInputs(experiment, layout, network, tables)
+    has_server = experiment.aggregation.kind == "server"  # then no bound holds, and no graph is used
+    compares = experiment.devices <= MAX_PAIRED_DEVICES and not has_server and network.rounds is None
+    compares &= experiment.aggregation.is_scheduled or not costs_only
+    # Bounds, trees and rings assume slots.
+    epochs = Epochs(experiment, network, inputs) if compares and not experiment.radio.contends else None
+    compared = epochs.first() if epochs else None
+    aggregation, theory, collided = None, None, None
+    unused: list[str] = []
+    silence_s = duty_wait_s(experiment, access, int(degrees.max())) if has_links else 0.0
+    if has_server:
+        costs = price_server(inputs)
+        run, aggregation = plan_server(inputs, described.private_steps, costs)
+        collided, sustained_s = costs.collided, _sustained_server_round_s(experiment, run, silence_s)
+        unused += unused_update_warnings(
+            experiment, experiment.rounds, costs.always_late, uses_clients=costs.uses_clients
+        )
+    else:
+        first = compared or plan_gossip(inputs)
+        if table := fitted_step_table(experiment, network, first):
+            experiment = experiment.model_copy(update={"rounds": best_rounds(table)})
+        run = plan_work(experiment, network, first, described.private_steps)
+        collided, sustained_s = first.cost.collided, _sustained_round_s(experiment, first.cost)
+        if has_links and (network.rounds or experiment.radio.contends):
+            aggregation = plan_only_gossip(experiment, first)
+    if has_links and epochs and compared and not costs_only:
+        aggregation = plan_aggregation(experiment, network, epochs, compared)
+        setting = Setting(experiment, network, epochs, compared, run, described)
+        # Consensus rate and bounds are those of the weighted mean among honest devices, and of losses
+        # that are independent from round to round.
+        is_plain = experiment.aggregation.rule not in ROBUST_RULES and not experiment.attack
+        if is_plain and not network.measured and not experiment.has_script:
+            theory = plan_theory(setting, tables, source=source)
+    links = tuple(_planned_links(experiment, network))  # last, since pricing a dense graph takes much memory
+    return Plan(
+        name=experiment.name,
+        devices=experiment.devices,
+        rounds=experiment.rounds,
+        num_parameters=described.num_parameters,
+        device_memory_bytes=device_peak_bytes(
+            experiment, described.sizes, degrees_for_memory(experiment, network.graph, network.rounds)
+        )
+        if described.sizes
+        else None,
+        bytes_per_frame=layout.payload_bytes,
+        update_bytes_sent=_num_updates_sent(experiment) * layout.payload_bytes,
+        packets_per_frame=layout.num_packets,
+        airtime_per_frame_s=access.data_turn_s if has_links else 0.0,
+        num_slots=access.num_slots if has_links else 0,
+        num_graph_colours=experiment.aggregation.num_servers
+        or max(distance_two_colouring(network.graph)) + 1,
+        superframe_s=access.superframe_s if has_links else 0.0,
+        duty_wait_air_s=silence_s,
+        sustained_round_air_s=sustained_s,
+        round_air_s=planned_round_s(experiment, grid.of_gossip)
+        if has_links
+        else planned_compute_s(experiment),
+        num_train=described.num_train,
+        num_test=described.num_test,
+        samples_per_class=() if experiment.has_script else described.samples_per_class,
+        data_notes=described.data_notes,
+        data_warnings=described.data_warnings,
+        device_weights=_device_weights(experiment, described),
+        correction=_correction(experiment),
+        graph_kind="star" if experiment.aggregation.num_servers == 1 else short(experiment.graph.kind),
+        epsilon=described.epsilon,
+        epsilon_caveats=described.epsilon_caveats,
+        degree_min=int(degrees.min()),
+        degree_max=int(degrees.max()),
+        degree_mean=float(degrees.mean()),
+        links_change=experiment.links_change,
+        weights=_weights(experiment),
+        spectral_gap=spectral_gap(network.weights.toarray())
+        if compares
+        else _custom_gap(experiment, network),
+        packet_loss_mean=float(np.mean([fmean(link.packet_loss) for link in links])) if has_links else None,
+        has_lossless_downlink=(has_server and experiment.radio.kind == "analog")
+        or experiment.aggregation.has_ideal_downlink,
+        collided=collided,
+        hardware=tuple(
+            PlannedDevice(
+                cpu_hz=hardware.cpu_hz,
+                local_step_air_s=hardware.local_step_air_s,
+                local_step_j=hardware.local_step_j,
+                tx_power_dbm=hardware.tx_power_dbm,
+                budget_j=hardware.budget_j,
+                budget_air_s=hardware.budget_air_s,
+            )
+            for hardware in fleet(experiment)
+        ),
+        run=run,
+        aggregation=aggregation,
+        theory=theory,
+        links=links,
+        warnings=(
+            *(_warnings(experiment, access, described) if has_links else ()),
+            *unused,
+            *unspent_budgets(experiment, {k: (own.joules, own.air_s) for k, own in enumerate(run.devices)}),
+            *policy_warnings(inputs, access),
+            *hearing_warnings(grid),
+            *collision_warnings(experiment, collided),
+            *_privacy_warnings(experiment, described),
+            *network.warnings(experiment),
+            *cycles_warnings(experiment, described.flops_per_sample),
+            *evaluation_warnings(
+                experiment,
+                num_samples=[sum(row) for row in described.samples_per_class],
+                num_test=described.num_common_test,
+                num_parameters=described.num_parameters,
+                flops_per_sample=described.flops_per_sample,
+            ),
+        ),
+    )
+
+
+def _num_updates_sent(experiment: Experiment) -> int:
+    """Return how often a device of SparseLoCo sends its frame; real networks have no broadcast."""
+    num_others = (experiment.devices - 1) * (experiment.aggregation.method == "sparseloco")
+    broadcasts = experiment.radio.kind == "digital" and experiment.radio.cast == "broadcast"
+    return min(num_others, 1) if broadcasts else num_others
+
+
+def _custom_gap(experiment: Experiment, network: Network) -> float | None:
+    """Return the spectral gap of a user's weights or directions, if all rounds have the same matrix."""
+    has_all = not (experiment.graph.sleep_share or experiment.devices_leave or experiment.policy.is_active)
+    W = network.fixed_matrix(experiment) if network.rounds and has_all else None
+    return None if W is None else spectral_gap(W.toarray())
+
+
+def _planned_links(experiment: Experiment, network: Network) -> Iterator[PlannedLink]:
+    """Yield the links in use. They share one set of field names, which is half of the size of each."""
+    fields, placed = set(PlannedLink.model_fields), inactive(experiment, "graph.area_m") is None
+    num_servers = experiment.aggregation.num_servers
+    one_way = network.fixed_matrix(experiment) if network.rounds and experiment.graph.is_directed else None
+    for a, b, link in network.graph.edges(data=True):
+        ends = None if one_way is None else (float(one_way[a, b]), float(one_way[b, a]))
+        weight = float(network.weights[a, b])
+        if 1 < num_servers <= max(a, b):  # the mixing matrix has only the links between edge servers
+            weight = 1 / (
+                len(clusters_of(experiment)[min(a, b)]) - (not experiment.aggregation.server_trains)
+            )
+        if network.rounds is None or weight or any(ends or ()):
+            yield PlannedLink.model_construct(
+                fields,
+                devices=(int(a), int(b)),
+                distance_m=link["distance_m"] if placed else None,
+                weight=weight,
+                directed_weights=ends,
+                mean_snr_db=(link["mean_snr_db"][a], link["mean_snr_db"][b]),
+                mean_sinr_db=(link["mean_sinr_db"][a], link["mean_sinr_db"][b]),
+                packet_loss=(link["packet_loss"][a], link["packet_loss"][b]),
+            )
+
+
+def _correction(experiment: Experiment) -> str:
+    return (
+        "auto" if experiment.is_correction_open and experiment.correction != "none" else experiment.correction
+    )
+
+
+def _weights(experiment: Experiment) -> str:
+    if experiment.aggregation.num_servers > 1:
+        return f"mean in clusters, {'mean' if experiment.graph.kind == 'star' else 'metropolis'} between them"
+    if experiment.aggregation.kind == "server":
+        return "mean of sampled clients"
+    if experiment.graph.is_directed and experiment.graph.weights != "given":
+        return (
+            "equal shares" if experiment.aggregation.method_spec.sends_shares else "mean of received models"
+        )
+    return experiment.graph.weights
+
+
+def _device_weights(experiment: Experiment, described: Description) -> tuple[float, ...]:
+    first = experiment.aggregation.num_base_stations
+    if experiment.training.device_weights == "equal":
+        return (0.0,) * first + (1.0,) * (experiment.devices - first)
+    samples = [sum(row) for row in described.samples_per_class]
+    return tuple(own / fmean(samples[first:]) for own in samples)
+
+
+def _privacy_warnings(experiment: Experiment, described: Description) -> Iterator[str]:
+    yield from described.epsilon_caveats
+    share = num_training(experiment) / len(learners(experiment))
+    rounds = [
+        most / (share * max(own.local_steps, 1))
+        for most, own in zip(described.private_steps, fleet(experiment), strict=False)
+    ][experiment.aggregation.num_base_stations :]
+    if isfinite(experiment.privacy.max_epsilon) and rounds and min(rounds) < experiment.rounds:
+        yield (
+            f"privacy.max_epsilon = {experiment.privacy.max_epsilon:g} ends the training of the first device "
+            f"in round {int(min(rounds)) + 1} of {experiment.rounds}; later rounds only mix, and may be "
+            f"shorter than planned"
+        )
+
+
+def _has_random_order(experiment: Experiment) -> bool:
+    """Say whether a server steps with the first of several updates whose airtime is random."""
+    aggregation, radio = experiment.aggregation, experiment.radio
+    is_random = radio.attempts > 1 or (radio.kind == "digital" and radio.rate == "adaptive")
+    return aggregation.has_buffer and is_random and num_chosen(experiment) < len(learners(experiment))
+
+
+def _warnings(experiment: Experiment, access: Access, described: Description) -> Iterator[str]:
+    if experiment.devices > MAX_PAIRED_DEVICES and experiment.aggregation.kind != "server":
+        yield (
+            f"devices = {experiment.devices}: above {MAX_PAIRED_DEVICES:,} the plan has no spectral gap, no "
+            f"bounds and no comparison with trees and rings"
+        )
+    deadline_s = experiment.aggregation.round_deadline_air_s
+    if deadline_s < access.data_turn_s and not experiment.policy.is_active:  # which may shorten frames
+        yield (
+            f"aggregation.round_deadline_air_s = {deadline_s:g}: every frame is late, since its airtime is "
+            f"{access.data_turn_s:.4g} s; set a longer deadline"
+        )
+    if experiment.aggregation.kind == "server" and isfinite(deadline_s) and experiment.radio.attempts > 1:
+        yield (
+            f"aggregation.round_deadline_air_s = {deadline_s:g}: the radio energy of this plan is an upper "
+            f"bound, since it includes retransmissions after the deadline"
+        )
+    if described.method and described.method.optional:
+        yield (
+            f"aggregation.method = {short(experiment.aggregation.method)}: the time and energy of this plan "
+            f"are upper bounds, since it assumes that the method sends in every round"
+        )
+    if is_custom(experiment.aggregation.method) and described.method is None:
+        yield (
+            f"aggregation.method = {short(experiment.aggregation.method)}: the plan of a script assumes that "
+            f"the method sends one message of the model's size; for another size, plan with that many "
+            f"parameters"
+        )
+    if experiment.aggregation.final_average:
+        yield "aggregation.final_average = true: the time and energy of that average are not in this plan"
+    if _has_random_order(experiment):
+        yield (
+            f"aggregation.staleness_rounds = {experiment.aggregation.staleness_rounds}: the time and energy "
+            f"of this plan are rough, since the channel decides which updates fill the buffer"
+        )
+    samples, batch = [sum(row) for row in described.samples_per_class], experiment.training.batch_size
+    samples = samples[experiment.aggregation.num_base_stations :]
+    if min(samples) < batch and not experiment.training.local_epochs:
+        yield (
+            f"training.batch_size = {batch}: devices with fewer samples (at least {min(samples)}) compute "
+            f"less than planned"
+        )
+    if experiment.training.is_fitted:
+        yield (
+            f"training.step_rule = fitted: the devices begin with the {experiment.rounds} rounds of this "
+            f"plan, and change their number when they have measured the drift"
+        )
+    if experiment.training.calibration_rounds:
+        yield (
+            f"training.calibration_rounds = {experiment.training.calibration_rounds}: their additional cost "
+            f"is not in this plan"
+        )
+    if experiment.training.device_weights == "equal" and max(samples) >= UNEQUAL * min(samples):
+        yield (
+            f"training.device_weights = equal: devices have {min(samples)} to {max(samples)} samples but the "
+            f"same weight; `samples` weights them by their number"
+        )
+
+
+def _sustained_round_s(experiment: Experiment, cost: Cost) -> float:
+    """Return the time between the ends of successive aggregations under a duty cycle, in the long run."""
+    if experiment.radio.duty_cycle == 1 or cost.ends is None:
+        return 0.0
+    settled_s = cost.ends(cost.ends(np.zeros((1, experiment.devices))))
+    return float(np.mean(cost.ends(settled_s).max(axis=1) - settled_s.max(axis=1)))
+
+
+def _sustained_server_round_s(experiment: Experiment, run: PlannedRun, silence_s: float) -> float:
+    """Return the mean round with the silence after the last superframe; devices compute during it."""
+    if not silence_s:
+        return 0.0
+    num_rounds = max(run.rounds_taken(experiment.rounds))
+    return (run.air_s + max(silence_s - planned_compute_s(experiment), 0.0)) / num_rounds

@@ -1,0 +1,284 @@
+"""Tables of a plan: work of the devices, aggregation, and convergence theory."""
+
+from collections.abc import Iterator
+from math import inf
+
+from rich.console import RenderableType
+from rich.table import Table
+from rich.text import Text
+from rich.tree import Tree as Branch
+
+from coordinator.results.summary.table_parts import left_table, or_dash
+from hearsay.planning.aggregation import PlannedAggregation
+from hearsay.planning.convergence.digital_or_analog import DigitalOrAnalog
+from hearsay.planning.convergence.findings import LeastSuccess, PlannedBounds
+from hearsay.planning.convergence.theory import PlannedTheory
+from hearsay.planning.work import LIMITS, PlannedRun, Suggestion
+
+MAX_DEVICES = 40
+MAX_NAMED = 8
+MAX_PADDED_COLUMNS = 7
+"""A table of work with more columns fits 80 characters only without padding."""
+NO_FORECAST = "use the bounds to rank settings; they do not predict the loss"
+LOOSE = (
+    "minimises a loose bound, and many more local steps are often better; find the best number with a sweep "
+    "at equal energy (`hearsay docs budgets`)"
+)
+_CONSTANTS = (
+    "smoothness, L",
+    "gradient variance, sigma^2",
+    "heterogeneity, zeta^2",
+    "initial optimality gap, Delta",
+    "target squared gradient norm",
+)
+
+
+def work_table(run: PlannedRun) -> Table:
+    """Return a table with the work of each device, and the share of its budgets that this takes.
+
+    Columns that are empty for all devices are left out.
+    """
+    shown = run.devices[:MAX_DEVICES]
+    first = [str(work.local_steps_first) for work in shown]
+    if all(work.local_steps_first == work.local_steps_mean == work.local_steps_last for work in shown):
+        steps = {"local steps\nper round": first}
+    else:
+        steps = {
+            "steps,\nfirst\nround": first,
+            "steps,\nmean": [f"{work.local_steps_mean:.3g}" for work in shown],
+            "steps,\nlast\nround": [str(work.local_steps_last) for work in shown],
+        }
+    columns = {
+        "device": [str(device) for device in range(len(shown))],
+        **steps,
+        "steps\nwithin\nbudget": [or_dash(work.local_steps_affordable) for work in shown],
+        "best\nfixed\nsteps": [or_dash(work.local_steps_best) for work in shown],
+        "limited\nby": [LIMITS[work.binding] if work.binding else "-" for work in shown],
+        "energy\n(J)": [f"{work.joules:.3g}{_share(work.joules_share)}" for work in shown],
+        "simulated\ntime (s)": [f"{work.air_s:.3g}{_share(work.air_s_share)}" for work in shown],
+    }
+    columns = {name: cells for name, cells in columns.items() if set(cells) != {"-"}}
+    is_wide = len(columns) > MAX_PADDED_COLUMNS
+    table = left_table(
+        title="local steps and costs per device",
+        caption="\n".join(_work_captions(run)) or None,
+        min_width=60,
+        padding=0 if is_wide else (0, 1),
+    )
+    for name in columns:
+        table.add_column(name, justify="right")
+    for row in zip(*columns.values(), strict=True):
+        table.add_row(*row)
+    return table
+
+
+def _work_captions(run: PlannedRun) -> Iterator[str]:
+    yield from left_out(len(run.devices), MAX_DEVICES)
+    if any(work.joules_share is not None or work.air_s_share is not None for work in run.devices):
+        yield "in brackets: share of the device's budget"
+    if run.bottleneck is not None:
+        yield f"bottleneck: device {run.bottleneck}, {run.bottleneck_reason}"
+    if run.uniform:
+        yield f"best common number of steps: {_suggested(run.uniform)}"
+    if run.joint:
+        yield f"best numbers of steps and rounds: {_suggested(run.joint)}"
+    if any(work.local_steps_best is not None for work in run.devices):
+        yield f"the best numbers are no advice: each {LOOSE}"
+    for device, work in enumerate(run.devices):
+        if work.stopped_by:
+            budget = LIMITS[work.stopped_by]
+            yield f"device {device} leaves after {work.rounds} rounds: its {budget} budget is spent"
+
+
+def left_out(number: int, most: int) -> list[str]:
+    """Return a caption with the number of omitted rows; empty if a table of `most` rows holds all."""
+    return [f"… {number - most:,} more (--json has all)"] if number > most else []
+
+
+def aggregation_parts(aggregation: PlannedAggregation) -> list[RenderableType]:
+    """Return a drawing of the first epoch's tree or ring, and the table of all alternatives."""
+    table = left_table(
+        title=Text(f"cost of one aggregation by scheme ({aggregation.reason})", "table.title"),
+        caption="energy of all devices, excluding computation; time starts when all are ready",
+    )
+    table.add_column("scheme")
+    for name in (
+        "send\n(J)",
+        "receive\n(J)",
+        "idle\n(J)",
+        "total\n(J)",
+        "simulated\ntime (s)",
+        "exact\nmean",
+    ):
+        table.add_column(name, justify="right")
+    mean = "yes" if aggregation.precision == "float32" else f"to {aggregation.precision}"
+    for one in aggregation.alternatives:
+        exact = mean if one.exact else "no"
+        joules = (one.tx_joules, one.rx_joules, one.idle_joules, one.joules)
+        table.add_row(one.name, *(f"{joule:.3g}" for joule in joules), f"{one.air_s:.3g}", exact)
+    if aggregation.backhaul_joules:
+        table.add_row("of which between edge servers", "", "", "", f"{aggregation.backhaul_joules:.3g}")
+    drawing = _tree(aggregation) if aggregation.kind == "tree" else _ring(aggregation)
+    return [*([drawing] if drawing else []), table]
+
+
+def _tree(aggregation: PlannedAggregation) -> Branch:
+    up = {
+        hop.sender: hop.joules for hop in aggregation.hops if _is_up(aggregation, hop.sender, hop.receivers)
+    }
+    down: dict[int, float] = {}
+    for hop in aggregation.hops:
+        if not _is_up(aggregation, hop.sender, hop.receivers):
+            down[hop.sender] = down.get(hop.sender, 0.0) + hop.joules
+    children: dict[int, list[int]] = {}
+    for device, parent in enumerate(aggregation.parents):
+        children.setdefault(parent, []).append(device)
+
+    def label(device: int) -> str:
+        parts = [f"device {device}"]
+        if device in up:
+            parts.append(f"up {_si(up[device], 'J')}")
+        if device in down:
+            parts.append(f"down {_si(down[device], 'J')}")
+        return ", ".join(parts)
+
+    [root] = children[-1]
+    total = f"{_si(aggregation.joules, 'J')}, {_si(aggregation.air_s, 's')}"
+    branch = Branch(f"tree ({total}): {label(root)}")
+    places = [(root, branch)]
+    for device, place in places:  # the loop extends its own list
+        places += [(child, place.add(label(child))) for child in children.get(device, ())]
+    return branch
+
+
+def _is_up(aggregation: PlannedAggregation, sender: int, receivers: tuple[int, ...]) -> bool:
+    return receivers == (aggregation.parents[sender],)
+
+
+def _ring(aggregation: PlannedAggregation) -> str:
+    if aggregation.kind != "ring":
+        return ""
+    hops = [f"{hop.sender} -{_si(hop.joules, 'J')}-> " for hop in aggregation.hops]
+    total = f"{_si(aggregation.joules, 'J')}, {_si(aggregation.air_s, 's')}"
+    return f"ring ({total}): {''.join(hops)}{aggregation.order[0]}"
+
+
+def theory_parts(theory: PlannedTheory) -> list[RenderableType]:
+    """Return the table of the convergence bounds, and a line on the results that are missing."""
+    source = f", constants from {theory.constants.source}" if theory.bounds else ""
+    table = left_table(
+        title=Text(f"convergence theory{source}", "table.title"),
+        show_header=False,
+        caption=NO_FORECAST if theory.bounds else None,
+    )
+    table.add_column("", overflow="fold")
+    table.add_column("", justify="right", overflow="fold")
+    agreement, known = theory.agreement, theory.constants
+    if agreement is not None:
+        table.add_row("contraction per gossip step, rho", f"{agreement.contraction:.4f}")
+        table.add_row("consensus rate of a round, delta", f"{agreement.consensus_rate:.4f}")
+        table.add_row(
+            "two-way packet delivery, mean and worst link",
+            f"{agreement.success_mean:.2%}, {agreement.success_min:.2%}",
+        )
+    values = (known.smoothness, known.gradient_variance, known.heterogeneity, known.initial_gap, known.target)
+    for name, value in zip(_CONSTANTS, values, strict=True):
+        if value is not None:
+            table.add_row(name, f"{value:.4g}")
+    for name, text in _bounds(theory.bounds) if theory.bounds else ():
+        table.add_row(name, text)
+    if theory.digital_or_analog is not None:
+        table.add_row("digital or analog", _either(theory.digital_or_analog))
+    missing = "not computed" if theory.bounds is None else "incomplete"
+    return [
+        *([table] if table.row_count else []),
+        *([Text(f"convergence bounds {missing}: {theory.unknown}")] if theory.unknown else []),
+    ]
+
+
+def _bounds(bounds: PlannedBounds) -> Iterator[tuple[str, str]]:
+    if bounds.violated:
+        yield (
+            f"bound {bounds.of}",
+            f"does not hold with eta = {bounds.learning_rate:.3g}: {'; '.join(bounds.violated)}; "
+            f"holds up to eta = {bounds.learning_rate_at_most:.3g}",
+        )
+    elif bounds.value is not None:
+        yield f"bound {bounds.of} on the squared gradient norm", f"{bounds.value:.4g}"
+    if bounds.rounds_to_target is not None:
+        yield "rounds to the target, at most", f"{bounds.rounds_to_target:,}"
+    yield "minimum two-way packet delivery, p_min", _least(bounds.least_success)
+    if bounds.least_success.num_gossip_steps is not None:
+        yield "gossip steps needed over these links", f"{bounds.least_success.num_gossip_steps}"
+    if bounds.complexity is not None:
+        found = bounds.complexity
+        yield (
+            "communication complexity of gossip",
+            f"{found.rounds:,} rounds, {_si(found.bits, 'bit')}, with eta = {found.learning_rate:.3g}",
+        )
+    for split in bounds.splits:
+        yield (
+            f"best split of {_si(split.budget, 'J' if split.resource == 'joules' else 's')} with gossip",
+            f"tau* = {split.local_steps}, {split.gossip_steps} gossip step(s), {split.rounds:,} rounds",
+        )
+    if bounds.splits:
+        yield "tau* is no advice", f"it {LOOSE}"
+    if bounds.tolerable_noise is not None:
+        noise = bounds.tolerable_noise
+        yield (
+            "tolerable accumulated noise",
+            f"{noise.noise_power_sum:.3g}: squared norm of the sent vector up to {noise.norm_sq_at_most:.3g} "
+            f"per round ({noise.sent_norm_sq:.3g} in the first round)",
+        )
+
+
+def _least(least: LeastSuccess) -> str:
+    instead = ""
+    if least.learning_rate is not None:
+        instead = f"; perfect links are enough with eta = {least.learning_rate:.3g}"
+    if least.consensus_rate_needed is None:
+        return f"none: not even exact averaging meets the target with this eta in these rounds{instead}"
+    needed = f"needs delta = {least.consensus_rate_needed:.3g}"
+    met = "these links meet it" if least.is_met else "these links do not meet it"
+    if least.probability is None:
+        return f"none ({needed}){instead}"
+    missing = ""
+    if least.links_below:
+        named = ", ".join(f"{a}-{b}" for a, b in least.links_below[:MAX_NAMED])
+        more = len(least.links_below) - MAX_NAMED
+        missing = f"; below it: {named}" + (f" and {more} more" if more > 0 else "")
+    return f"{least.probability:.4f} ({needed}; {met}{missing})"
+
+
+def _either(either: DigitalOrAnalog) -> str:
+    digital = f"digital {_bound(either.digital_bound)} after {either.digital_rounds:,} rounds"
+    analog = f"analog {_bound(either.analog_bound)} after {either.analog_rounds:,}"
+    lower = "analog" if either.analog_bound < either.digital_bound else "digital"
+    noise = f"noise power {either.noise_power:.3g} per round"
+    if either.noise_power_at_most:
+        noise += f", analog is better up to {either.noise_power_at_most:.3g}"
+    return f"{lower}: {digital}, {analog} ({noise})"
+
+
+def _bound(value: float) -> str:
+    return "no bound" if value == inf else f"{value:.3g}"
+
+
+def _suggested(one: Suggestion) -> str:
+    whose = "" if one.device is None else f" of device {one.device}"
+    return f"{one.local_steps} local steps, {one.rounds:,} rounds, limited by {LIMITS[one.binding]}{whose}"
+
+
+def _share(share: float | None) -> str:
+    return "" if share is None else f" ({share:.0%})"
+
+
+def _si(value: float, unit: str) -> str:
+    """Write a quantity with an SI prefix, so that one to three digits stand before the point."""
+    for factor, prefix in _PREFIXES:
+        if abs(value) >= factor:
+            return f"{value / factor:.3g} {prefix}{unit}"
+    return f"0 {unit}" if not value else f"{value:.3g} {unit}"
+
+
+_PREFIXES = ((1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k"), (1.0, ""), (1e-3, "m"), (1e-6, "u"))

@@ -1,0 +1,183 @@
+"""Figure for a paper: curves of several conditions with their bands, in the width of a column or a page."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import numpy as np
+from matplotlib import rc_context
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+from matplotlib.rcsetup import cycler
+from matplotlib.ticker import MaxNLocator
+
+from coordinator.results.figures.drawing import (
+    COLOURS,
+    DASHES,
+    MARKERS,
+    default_style,
+    log_scale_if_wide,
+    save_whole,
+)
+from coordinator.results.history.frames import ROUND_COLUMNS
+from coordinator.results.history.history import MEAN_MODEL
+from hearsay.sweeps.analysis.curves import CONSENSUS, Curves
+from hearsay.sweeps.analysis.quantities import interval_note
+from protocol.errors import BadInput
+
+SIZES_IN = {"column": (3.5, 2.1), "page": (7.16, 2.4)}
+"""Width, and height without legend, in inches; the widths are those of IEEE journals."""
+FORMATS = ("pdf", "svg", "png")
+MAX_CURVES = 2 * len(COLOURS)
+"""Curves of one colour differ in both dashes and markers."""
+LABELS = {
+    "round": "Round",
+    "air_s": "Simulated time (s)",
+    "joules": "Energy of all devices (J)",
+    "wall_s": "Wall-clock time (s)",
+    "loss": "Training loss",
+    CONSENSUS: "Consensus distance",
+    "trains": "Share of devices that train",
+    "sends": "Share of devices that send",
+    "tx_power_dbm": "Transmit power (dBm)",
+    "band_share": "Share of the band",
+    "bits": "Bits",
+}
+
+
+@contextmanager
+def paper_style() -> Iterator[None]:
+    """Draw matplotlib figures in the style of `hearsay plot`, within a `with` block.
+
+    The style has thin lines, colours that suit colour-blind readers, and a font that resembles Times.
+    """
+    with (
+        default_style(),
+        rc_context(
+            {
+                "font.family": "STIXGeneral",
+                "font.size": 8,
+                "mathtext.fontset": "stix",
+                "axes.prop_cycle": cycler(color=COLOURS),
+                "axes.linewidth": 0.6,
+                "axes.spines.top": False,
+                "axes.spines.right": False,
+                "axes.grid": True,
+                "grid.color": "#E6E6E6",
+                "grid.linewidth": 0.5,
+                "xtick.major.width": 0.6,
+                "ytick.major.width": 0.6,
+                "pdf.fonttype": 42,  # TrueType: many publishers refuse type 3
+                "svg.hashsalt": "hearsay",
+            }
+        ),
+    ):
+        yield
+
+
+@paper_style()
+def draw(found: Curves, path: Path, *, width: str, log_x: bool = False) -> None:
+    """Draw curves into a file of one of FORMATS; raises BadInput and RunError."""
+    if len(found.curves) > MAX_CURVES:
+        raise BadInput(
+            f"{len(found.curves)} curves; at most {MAX_CURVES} can be distinguished, so name fewer runs, "
+            f"as in SWEEP/points/graph.kind=ring*"
+        )
+    wide_in, high_in = SIZES_IN[width]
+    high_in *= max(1, len(found.curves) / len(COLOURS))  # more curves need more room between them
+    figure = Figure(figsize=(wide_in, high_in), dpi=300, layout="constrained")
+    axes = figure.subplots()
+    _draw_curves(axes, found)
+    _scale(axes, found)
+    if log_x:
+        axes.set_xscale("log")
+        axes.xaxis.set_major_formatter("{x:g}")
+    axes.set_xlabel(_label(found.x), parse_math=False)
+    axes.set_ylabel(_label(found.y), parse_math=False)
+    if len(found.curves) > 1:
+        _add_legend(figure, axes, found.title)
+    save_whole(figure, path)
+
+
+def caption(found: Curves) -> str:
+    """Return what a reader of the figure must know about its curves."""
+    notes = [interval_note(curve.num_runs for curve in found.curves)]
+    if found.band == "device":
+        notes = ["mean and range over devices and seeds"]
+    if found.has_both_scores:
+        notes.append(
+            'runs with training.evaluate = "mean" show the averaged model, others the mean over devices'
+        )
+    if any(curve.is_cut for curve in found.curves):
+        notes.append("each curve ends where its first run ends or diverges")
+    if found.unnamed:
+        notes.append(f"curves also differ in {', '.join(found.unnamed)}")
+    return "; ".join(notes)
+
+
+def _draw_curves(axes: Axes, found: Curves) -> None:
+    """Draw means as lines with a few markers, and bands."""
+    for number, curve in enumerate(found.curves):
+        colour = COLOURS[number % len(COLOURS)]
+        axes.plot(
+            curve.x,
+            curve.mean,
+            color=colour,
+            linestyle=DASHES[number % len(DASHES)],
+            linewidth=1.1,
+            marker=MARKERS[number % len(MARKERS)],
+            markersize=3.2,
+            markevery=(0.03 * (number % len(COLOURS) + 1), 0.2) if len(curve.x) > 10 else None,
+            label=curve.label,
+            zorder=3,
+        )
+        if len(curve.x) > 1:
+            axes.fill_between(curve.x, curve.low, curve.high, color=colour, alpha=0.18, linewidth=0)
+        else:  # a single point has no area
+            axes.vlines(curve.x, curve.low, curve.high, color=colour, alpha=0.5, linewidth=2)
+
+
+def _scale(axes: Axes, found: Curves) -> None:
+    """Fit the axes: errors that span a wide range have a log scale, and shares end near 0 and 1."""
+    axes.margins(x=0.02)
+    if found.x == "round":
+        axes.xaxis.set_major_locator(MaxNLocator(integer=True, min_n_ticks=1))
+    means = np.concatenate([curve.mean for curve in found.curves])
+    if found.is_error and means.max() > 0:
+        least = 0.7 * means[means > 0].min()  # bands that end at or below 0 need no space
+        axes.set_ylim(bottom=max(axes.get_ylim()[0], least))
+        log_scale_if_wide(axes, means, from_zero=False)
+    elif means.min() >= 0 and means.max() <= 1:
+        low, high = axes.get_ylim()
+        axes.set_ylim(max(low, 0), min(high, 1.02))
+
+
+def _label(column: str) -> str:
+    """Return a column of `rounds` as the label of an axis."""
+    if column.startswith(MEAN_MODEL):
+        return f"{_label(column.removeprefix(MEAN_MODEL))}, averaged model"
+    words = column.removeprefix("test_").replace("_", " ")
+    return LABELS.get(column) or (words.capitalize() if column in ROUND_COLUMNS else f"Test {words}")
+
+
+def _add_legend(figure: Figure, axes: Axes, title: str) -> None:
+    """Add a legend above the panel, with as many columns as fit; the figure grows by its height."""
+    handles, labels = axes.get_legend_handles_labels()
+    for num_columns in range(len(labels), 0, -1):
+        legend = figure.legend(
+            handles,
+            labels,
+            title=title[:1].upper() + title[1:],
+            loc="outside upper center",
+            ncols=num_columns,
+            frameon=False,
+            handlelength=2.8,
+            columnspacing=1.2,
+        )
+        for text in (legend.get_title(), *legend.get_texts()):
+            text.set_parse_math(False)
+        size = legend.get_window_extent()
+        if num_columns == 1 or size.width <= figure.bbox.width:
+            figure.set_figheight(figure.get_figheight() + size.height / figure.dpi)
+            break
+        legend.remove()

@@ -1,0 +1,113 @@
+"""Tables of several runs and sweeps as pandas DataFrames, with a column for each setting that differs."""
+
+import tomllib
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from typing import TypeAlias
+
+import pandas as pd
+from pydantic import JsonValue
+
+from coordinator.results.history import frames
+from coordinator.results.history.history import History, history
+from coordinator.results.log.event_log import read_events
+from hearsay.sweeps.points.folder import RECORD, read_record
+from hearsay.sweeps.points.grid import Settings
+from hearsay.sweeps.points.record import flat_table
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.stages import last_stage
+from protocol.experiment.files.toml_file import dump
+from protocol.stored.reading import stored_settings
+
+Cell: TypeAlias = str | float | None
+"""A setting in a table: a list is text, and None is a setting that the run does not have."""
+
+
+@dataclass(frozen=True)
+class ComparedRun:
+    """A run, with its values of the swept keys, and of other settings that differ between the runs."""
+
+    history: History
+    settings: Mapping[str, Cell]
+
+
+@dataclass(frozen=True)
+class Frames:
+    """Rounds, devices and links of runs, with the columns of `coordinator/results/history/frames.py`.
+
+    In front of these, `run` has the id of the run, and each setting that differs between the runs its own
+    column, named like its key. So do the swept keys of a sweep.
+    """
+
+    rounds: pd.DataFrame
+    devices: pd.DataFrame
+    links: pd.DataFrame
+
+
+def read_frames(folders: Sequence[Path]) -> Frames:
+    """Read runs, and the finished runs of sweeps; raises BadInput for a folder that is neither."""
+    tables = []
+    for run in read_runs(folders):
+        made = frames.rounds(run.history), frames.devices(run.history), frames.links(run.history)
+        for frame in made:
+            frame.insert(0, "run", run.history.started.run_id)
+            for position, (key, value) in enumerate(run.settings.items(), start=1):
+                frame.insert(position, key, value)
+        tables.append(made)
+    return Frames(*(pd.concat(same, ignore_index=True) for same in zip(*tables, strict=True)))
+
+
+def read_runs(folders: Sequence[Path]) -> Iterator[ComparedRun]:
+    """Yield runs, and the finished runs of sweeps; raises BadInput for a folder that is neither."""
+    runs = dict(run for folder in folders for run in _runs(folder))
+    settings = {folder: _settings(folder) for folder in runs}
+    first, *others = settings.values()
+    swept = dict.fromkeys(key for axes in runs.values() for key in axes)
+    keys = swept | dict.fromkeys(
+        key for other in others for key in first | other if first.get(key) != other.get(key)
+    )
+    for folder, axes in runs.items():
+        own = {**settings[folder], **axes}
+        yield ComparedRun(history(read_events(folder)), {key: _cell(own.get(key)) for key in keys})
+
+
+def _runs(folder: Path) -> Iterator[tuple[Path, Settings]]:
+    """Yield the folders of a run or a sweep, each with its values of the swept keys."""
+    if not (folder / RECORD).is_file():
+        yield last_stage(folder), {}
+        return
+    finished = [point for point in read_record(folder).points if point.state == "finished"]
+    if not finished:
+        raise BadInput(f"{folder}: no run of this sweep is finished; repeat the sweep with --out {folder}")
+    yield from ((folder / point.folder, point.settings) for point in finished)
+
+
+def _settings(folder: Path) -> dict[str, JsonValue]:
+    """Return the settings of a run by key, as its file has them, without the folder of custom components.
+
+    An earlier run beside this one has only its name: the same stages of several runs are alike.
+    """
+    try:
+        table = stored_settings(folder)
+    except (OSError, ValueError) as error:
+        raise BadInput(f"{folder}: not the folder of a run or a sweep; name one, as in runs/NAME") from error
+    table.pop("folder", None)
+    settings = _defaults() | flat_table(table)
+    for key in ("model.start_from", "task.teacher"):
+        name = Path(str(settings.get(key, ""))).name
+        if name and (folder.resolve().parent / name).is_dir():
+            settings[key] = name
+    return settings
+
+
+@cache
+def _defaults() -> dict[str, JsonValue]:
+    """Return the usual settings, which are those of runs from before a key was added."""
+    return flat_table(tomllib.loads(dump(Experiment())))
+
+
+def _cell(value: JsonValue) -> Cell:
+    return str(value) if isinstance(value, list | dict) else value

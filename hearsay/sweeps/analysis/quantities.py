@@ -1,0 +1,86 @@
+"""The quantities in the table and the figure of a sweep: names, units and number formats."""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from hearsay.sweeps.points.intervals import CONFIDENCE
+from hearsay.sweeps.points.record import SweepRecord
+from protocol.experiment.files.explain import unit_of
+
+
+class Quantity(NamedTuple):
+    """One quantity of a sweep."""
+
+    name: str
+    """Field of `Numbers`."""
+    title: str
+    column: str
+    """Header of its column, with the unit."""
+    axis: str
+    """Label of its axis, with the unit."""
+    form: str
+    """Number format."""
+    nothing: str
+    """Text in an empty panel: why no run has this quantity."""
+    is_share: bool = False
+    """Whether values are at most 1."""
+
+
+MEAN_MODEL_SCORE = "mean_model_score"
+COSTS = (
+    Quantity("joules", "energy", "energy (J)", "all devices, whole run [J]", ".4g", "not simulated"),
+    Quantity("air_s", "simulated time", "simulated time (s)", "whole run [s]", ".4g", "not simulated"),
+    Quantity(
+        "consensus_distance",
+        "consensus distance",
+        "consensus distance",
+        "L2 distance to the mean parameters",
+        ".4g",
+        "no parameters were written",
+    ),
+    Quantity(
+        "packet_loss",
+        "packet loss",
+        "packet loss",
+        "fraction of packets sent",
+        ".3g",
+        "no packets over a digital radio",
+        is_share=True,
+    ),
+)
+
+
+TO_TARGET = {
+    "rounds_to_target": "rounds",
+    "bytes_to_target": "bytes",
+    "air_s_to_target": "simulated s",
+    "joules_to_target": "J",
+}
+"""Field of `Numbers` -> its unit."""
+
+
+def quantities(record: SweepRecord) -> tuple[Quantity, ...]:
+    """Return the quantities of a sweep: the score of its task, and what it costs."""
+    name = record.score.name
+    is_share = name == "accuracy"
+    nothing = f"no test {name} was measured"
+    score = Quantity("score_mean", f"test {name}", name, name, ".4f", nothing, is_share=is_share)
+    if not any(MEAN_MODEL_SCORE in cell.estimates for cell in record.cells):
+        return (score, *COSTS)
+    column = f"{name}, averaged model"
+    return (score, score._replace(name=MEAN_MODEL_SCORE, title=f"test {column}", column=column), *COSTS)
+
+
+def axis_label(key: str) -> str:
+    """Return a swept key with its unit."""
+    unit = unit_of(key)
+    return f"{key} [{unit}]" if unit else key
+
+
+def interval_note(num_runs: Iterable[int]) -> str:
+    """Return a caption about means and intervals, each over a number of runs."""
+    numbers = sorted(set(num_runs) - {0})
+    if not numbers or numbers[-1] == 1:
+        return "one seed: no interval"
+    n = str(numbers[0]) if len(numbers) == 1 else f"{numbers[0]} to {numbers[-1]}"
+    return f"mean and {100 * CONFIDENCE:g} % interval by Student's t, n = {n} seeds"

@@ -1,0 +1,53 @@
+"""What a run has cost until its score first reached a target: `hearsay sweep --target`."""
+
+from collections.abc import Iterable
+from math import fsum, isfinite
+from pathlib import Path
+
+from coordinator.results.history.energy_totals import joules_of
+from coordinator.results.history.history import history
+from coordinator.results.log.event_log import read_events
+from coordinator.results.log.events import Thinned
+from hearsay.sweeps.points.record import ToTarget
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+from protocol.wire.messages.from_device import Report
+
+
+def parse_target(text: str | None) -> float | None:
+    """Parse --target; raises BadInput."""
+    try:
+        target = None if text is None else float(text)
+    except ValueError:
+        target = float("nan")
+    if target is not None and not isfinite(target):
+        raise BadInput(f"--target {text}: expected a score, such as 0.9 for an accuracy of 90 %")
+    return target
+
+
+def check_target(target: float | None, experiments: Iterable[Experiment]) -> None:
+    """Raise BadInput for a target that no accuracy can reach."""
+    has_accuracy = all(one.classifies for one in experiments)
+    if target is not None and target > 1 and has_accuracy:
+        raise BadInput(f"--target {target:g}: an accuracy is at most 1; write 0.9 for 90 %")
+
+
+def costs_to(target: float, folder: Path) -> ToTarget | None:
+    """Return the costs of the run in a folder; None if it never reached the target."""
+    from hearsay.sweeps.analysis.curves import scores  # loads pandas
+
+    run = history(read_events(folder))
+    sign = 1 if run.started.score.higher_is_better else -1
+    num_rounds = next((rounds for rounds, score in scores(run) if sign * score >= sign * target), None)
+    if num_rounds is None:
+        return None
+    num_bytes, air_s, joules = 0, 0.0, []
+    for event in run.events:
+        if isinstance(event, Report) and event.round < num_rounds:
+            num_bytes, air_s = num_bytes + event.bytes_sent, max(air_s, event.cost.air_s)
+            joules.append(joules_of(event))
+        elif isinstance(event, Thinned) and event.totals.last_round < num_rounds:
+            num_bytes += event.totals.bytes_sent
+            joules.append(joules_of(event.totals))
+    is_simulated = run.started.clock != "wall"
+    return ToTarget(num_rounds, num_bytes, *((air_s, fsum(joules)) if is_simulated else (None, None)))

@@ -1,0 +1,228 @@
+"""Runs a list of experiments in one process, several at a time; finished ones are not run again.
+
+Each run is a thread, and its devices are processes forked from one server that has loaded torch. A run writes
+into a temporary folder until it is finished. Devices can outlive a killed coordinator for a few seconds; they
+then write into that folder, and never into that of the repeated run.
+"""
+
+import secrets
+import shutil
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
+from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass, field, replace
+from glob import escape
+from pathlib import Path
+from time import time_ns
+from typing import Protocol
+
+from coordinator.control.interrupt import Interrupt
+from coordinator.control.recorder import View
+from coordinator.launch.fork_server import warm_up
+from coordinator.launch.same_data import CurrentData, may_change
+from coordinator.launch.scripts.launcher import RUNS_AGAIN, ScriptLauncher
+from coordinator.launch.scripts.user_script import UserScript
+from coordinator.results.folder.run_folder import SUMMARY, write_whole
+from coordinator.results.history.history import history
+from coordinator.results.log.event_log import read_events
+from coordinator.results.outcome import read_summary
+from coordinator.results.summary.choices import run_choices
+from coordinator.results.summary.differences import Compared
+from coordinator.results.summary.summary import Summary
+from coordinator.run import HERE, run
+from hearsay.sweeps.points.inputs import find_inputs, has_same_inputs, recorded
+from protocol.data.stored import DATA, read_data
+from protocol.errors import BadInput, HearsayError, Interrupted
+from protocol.experiment.base.site_files import of_device
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.toml_file import is_same
+from protocol.host.extras import require_torch
+from protocol.host.notes import note as say_once
+from protocol.host.storage.run_files import EXPERIMENT
+from protocol.stored.reading import stored_experiment
+from protocol.stored.version import check_format
+
+LOOK_WALL_S = 0.25
+"""Time between two updates of the display while no run finishes."""
+PARTIAL = "partial"
+
+
+@dataclass(frozen=True)
+class Point:
+    """One experiment of a list."""
+
+    title: str
+    experiment: Experiment
+    folder: Path
+    """Folder of the finished run; it never contains a part of a run."""
+    script: UserScript | None = None
+    """None for built-in devices."""
+    planned_ns: int = field(default_factory=time_ns, compare=False)
+
+    def inputs(self) -> dict[str, Path]:
+        """Return the files and folders that it may read, besides data and those that a run copies."""
+        return find_inputs(self.experiment, self.script, self.folder)
+
+    def needs(self, others: Iterable["Point"]) -> bool:
+        """Say whether its initial model or its teacher is the result of one of the other points."""
+        places = [
+            Path(one) for one in (self.experiment.model.start_from, self.experiment.task.teacher) if one
+        ]
+        return bool(places) and any(
+            one.is_relative_to(other.folder.resolve()) for other in others for one in places
+        )
+
+
+@dataclass(frozen=True)
+class Result:
+    """Result of a point: a summary, or the reason for its failure."""
+
+    summary: Summary | None
+    failure: str = ""
+    before: bool = False
+    """Whether an earlier call finished the point."""
+
+
+class Watcher(Protocol):
+    """Displays the progress of a list of runs; `watch` is called in the thread of the run."""
+
+    def watch(self, point: Point) -> AbstractContextManager[View]:
+        """Create the view of a run that starts."""
+
+    def tick(self) -> None:
+        """Draw if it is time to."""
+
+
+def run_all(
+    points: Sequence[Point],
+    *,
+    jobs: int,
+    interrupt: Interrupt,
+    watcher: Watcher,
+    note: Callable[[int, Result], None],
+) -> None:
+    """Run all points, at most `jobs` at a time; note receives the index and the result of each point.
+
+    If a point fails, its result has the reason, and the others continue. After an interrupt, active runs stop
+    like single runs, no other run starts, and unfinished points have no result. Raises BadInput if no device
+    can run at all.
+    """
+    require_torch()
+    if sum(point.script is not None for point in points) > 1:
+        say_once(RUNS_AGAIN)
+    to_do, data = list[tuple[int, Point]](), CurrentData()
+    for number, point in enumerate(points):
+        check_format(point.folder)  # or a newer run would be taken for a damaged one, and replaced
+        if interrupt.count and may_change(point.experiment):  # reading the data may take long
+            continue
+        if not point.needs(one for _, one in to_do) and (summary := finished(point, data)):
+            note(number, Result(summary, before=True))
+        else:
+            to_do.append((number, point))
+    if not to_do:
+        return
+    if built_in := [point.experiment for _, point in to_do if point.script is None]:
+        warm_up(*built_in)
+    to_do.reverse()
+    under_way: dict[Future[Result | None], int] = {}
+    with ThreadPoolExecutor(jobs, thread_name_prefix="run") as pool:
+        try:
+            while under_way or (to_do and not interrupt.count):
+                while to_do and len(under_way) < jobs and not interrupt.count:
+                    if to_do[-1][1].needs(points[one] for one in under_way.values()):
+                        break
+                    number, point = to_do.pop()
+                    under_way[pool.submit(_run_whole, point, watcher, interrupt)] = number
+                done, _ = wait(under_way, LOOK_WALL_S, FIRST_COMPLETED)
+                for future in done:
+                    number = under_way.pop(future)
+                    if result := future.result():
+                        note(number, result)
+                watcher.tick()
+        except BaseException:
+            interrupt.count += 1  # the results of the other runs would be lost
+            raise
+
+
+def with_results(runs: Sequence[Compared], results: Mapping[int, Result]) -> list[Compared]:
+    """Return compared runs with the automatic choices that the finished ones have made meanwhile."""
+    made = {number: result.summary.choices for number, result in results.items() if result.summary}
+    return [replace(run, choices=run.choices | made.get(number, {})) for number, run in enumerate(runs)]
+
+
+def finished(point: Point, data: CurrentData) -> Summary | None:
+    """Return the summary of a point if an earlier call finished exactly this experiment, on the same data."""
+    try:
+        summary = read_summary(point.folder)
+        fits = is_same(stored_experiment(point.folder), point.experiment)
+        if point.script is not None and fits and not point.script.has_made(point.folder):
+            say_once(
+                f"{point.folder.parent}: the command or its files have changed, so finished points run again"
+            )
+            return None
+        fits = fits and has_same_inputs(point.inputs(), point.folder)
+        return _with_choices(summary, point) if fits and _has_same_data(point, data) else None
+    except (OSError, ValueError, HearsayError):
+        return None
+
+
+def _with_choices(summary: Summary, point: Point) -> Summary:
+    """Return a summary with the automatic choices, which those of earlier releases lack."""
+    if not summary.choices:
+        with suppress(HearsayError):  # without its log, the run is still finished
+            choices = run_choices(history(read_events(point.folder)), point.experiment)
+            return summary.model_copy(update={"choices": choices})
+    return summary
+
+
+def _has_same_data(point: Point, data: CurrentData) -> bool:
+    if not may_change(point.experiment):
+        return True
+    if stored := read_data(point.folder):
+        if data.find_change(point.experiment, stored) is None:
+            return True
+        say_once(f"{point.folder.parent}: the data have changed, so finished points run again")
+        return False
+    written = point.folder / SUMMARY  # without a hash, a newer file is the only sign of a change
+    file = Path(of_device(point.experiment.data.file or written, 0))
+    if file.stat().st_mtime_ns > written.stat().st_mtime_ns:
+        return False
+    say_once(f"{point.folder.parent}: data were not compared for finished points that have no {DATA}")
+    return True
+
+
+def _run_whole(point: Point, watcher: Watcher, interrupt: Interrupt) -> Result | None:
+    """Run a point in a temporary folder, and rename the folder when the run is finished."""
+    partial = _partial_folder(point.folder)
+    try:
+        _remove_partial_runs(point.folder)
+        scripts = ScriptLauncher(point.script) if point.script else None
+        with recorded(point.inputs(), partial, point.planned_ns):
+            outcome = run(point.experiment, partial, lambda: watcher.watch(point), interrupt, scripts or HERE)
+        if outcome.summary.how == "stopped":
+            return None
+        if scripts:
+            scripts.require_success()
+        summary = outcome.summary.model_copy(update={"run_dir": str(point.folder)})
+        write_whole(partial / SUMMARY, summary.model_dump_json(indent=2) + "\n")
+        if point.folder.exists():  # an older result stays until the new one is complete
+            shutil.rmtree(point.folder)
+        partial.rename(point.folder)
+    except Interrupted:
+        return None
+    except (HearsayError, OSError) as error:
+        return None if interrupt.count else Result(None, str(error))
+    return Result(summary)
+
+
+def _partial_folder(folder: Path) -> Path:
+    return folder.with_name(f"{folder.name}.{secrets.token_hex(2)}.{PARTIAL}")
+
+
+def _remove_partial_runs(folder: Path) -> None:
+    """Remove partial runs of a point; raises BadInput if its folder is not a run folder."""
+    for leftover in list(folder.parent.glob(f"{escape(folder.name)}.????.{PARTIAL}")):
+        # Devices of a killed sweep may still write there; they do not know the new name.
+        shutil.rmtree(leftover.rename(_partial_folder(folder)), ignore_errors=True)
+    if folder.exists() and not (folder / EXPERIMENT).exists():
+        raise BadInput(f"{folder}: not a run folder, but a run needs this name; move it away")

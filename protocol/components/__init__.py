@@ -1,0 +1,1 @@
+"""Loads custom components from Python files, installed modules and object files."""

@@ -1,0 +1,116 @@
+"""`hearsay bench latency FILE`: the user's own experiment, which has no baseline."""
+
+import json
+from io import StringIO
+
+import pytest
+from rich.console import Console
+
+from hearsay.cli.bench.cases import Case, order
+from hearsay.cli.bench.comparison.compare import compare_records
+from hearsay.cli.bench.custom_file import file_request
+from hearsay.cli.bench.record import SizeRecord
+from hearsay.cli.bench.rounds import shown_stages
+from hearsay.cli.bench.table import bench_tables
+from protocol.errors import BadInput
+from tests.support.bench_records import make_case, make_limits, make_measurement, make_quantiles, make_record
+from tests.support.runs import NUM_PARAMETERS, SMALL
+
+CASE = Case(devices=4, params="[b]mine.toml", transport="zmq", radio="digital")
+
+
+@pytest.fixture
+def file(tmp_path):
+    file = tmp_path / "mine.toml"
+    file.write_text(f'{SMALL}[log]\nsinks = ["tensorboard"]\nkeep_every = 3\n')
+    return file
+
+
+def own_record(*rounds_s):
+    measurements = [make_measurement(repeat, round_s) for repeat, round_s in enumerate(rounds_s)]
+    return make_record([make_case(CASE, measurements)], file="/somewhere/[b]mine.toml")
+
+
+def test_request_of_file(file):
+    request = file_request(file, ["devices=5", "transport.shared_memory=false"], rounds="7", repeats="2")
+    [(case, wanted)] = request.experiments.items()
+    assert case == Case(devices=5, params="mine.toml", transport="tcp", radio="digital")
+    assert (wanted.rounds, wanted.model.hidden) == (5 + 7, (16,))
+    assert (wanted.log.sinks, wanted.log.keep_every) == ((), 1)
+    assert [step.what for step in order(request)] == [case, case]
+
+
+def test_bad_input_leaves_no_files(file, shell):
+    faults = {
+        (file, "--devices", "4,8,16"): "--devices: selects built-in cases; with a file use --set devices=",
+        (file, "--set", "rounds=3"): "--set rounds=3: a measurement has its own number of rounds",
+        (file, "--set", "fault=[{kind='kill', devices=[0], round=1}]"): "has planned faults",
+        (file, "--compose", "--set", "transport.kind=memory"): "containers need zmq",
+        (file.with_name("none.toml"),): "none.toml: cannot be read",
+        ("--set", "devices=4"): "--set devices=4: changes an experiment file; name one",
+        ("--compose", "--listen", "tcp://127.0.0.1:1", "--secret", file): "--listen, --compose:",
+    }
+    for arguments, what in faults.items():
+        code, stdout, stderr = shell("bench", "latency", *arguments, "--out", file.parent / "bench")
+        assert (code, stdout, len(stderr.splitlines())) == (2, "", 1)
+        assert what in stderr
+    assert list(file.parent.iterdir()) == [file]
+
+
+def test_tables_have_no_ratio():
+    console = Console(width=200, file=StringIO())
+    console.print(*bench_tables(own_record(0.02)))
+    assert console.file.getvalue().count("[b]mine.toml") == 2
+    assert "baseline" not in console.file.getvalue()
+
+
+def test_pace_is_shown_if_devices_wait_for_it():
+    [case] = own_record(0.02).cases
+    [measurement] = case.measurements
+    times = measurement.all_devices
+    unpaced = times.model_copy(update={"stages": times.stages | {"pace": make_quantiles(1e-5)}})
+    assert "pace" in shown_stages([case])
+    assert "pace" not in shown_stages([make_case(CASE, [make_measurement(0, all_devices=unpaced)])])
+
+
+def test_noise_shows_in_own_repeats():
+    assert own_record(0.100, 0.119).warnings == []
+    [noisy], [once] = own_record(0.100, 0.122).warnings, own_record(0.1).warnings
+    assert noisy.startswith("NOISY: the median round varied by 22%")
+    assert "--repeats 3" in once
+
+
+def test_files_are_compared_as_measured():
+    a, b = own_record(0.100, 0.101, 0.102), own_record(0.200, 0.202, 0.204)
+    found = compare_records(a, b, names=("a", "b"))
+    [round_] = (one for one in found.differences if one.quantity == "round")
+    assert (round_.ratio, round_.real, found.has_baseline) == (pytest.approx(2), True, False)
+    built_in = make_record(a.cases, [SizeRecord(size=CASE.size, limits=tuple(map(make_limits, range(3))))])
+    with pytest.raises(BadInput, match="no case in common"):
+        compare_records(a, built_in, names=("a", "b"))
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_file_is_measured(file, shell):
+    out = file.parent / "bench"
+    code, stdout, stderr = shell(
+        "bench", "latency", file, "--rounds", "2", "--repeats", "2", "--json", "--out", out
+    )
+    assert code == 0, stderr
+    found = json.loads(stdout)
+    [case] = found["cases"]
+    assert (found["file"], found["sizes"], case["num_parameters"]) == (str(file), [], NUM_PARAMETERS)
+    assert [len(one["each_device"]) for one in case["measurements"]] == [4, 4]
+    assert {path.name for path in out.iterdir()} == {"bench.json", "bench.png"}
+    assert "mine.toml has no baseline" in stderr
+    assert shell("bench", "compare", out, out)[0] == 0
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_devices_that_leave_end_the_measurement(file, shell):
+    budget = ("--set", "budget.joules=[0.05, 100, 100, 100]")
+    code, _, stderr = shell("bench", "latency", file, *budget, "--out", file.parent / "bench")
+    assert code == 1
+    assert "left the run, so its times are not valid" in stderr

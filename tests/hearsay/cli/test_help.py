@@ -1,0 +1,81 @@
+"""The help texts of all commands, from which docs/commands.md is generated."""
+
+import re
+import shlex
+
+import pytest
+from typer.main import get_command
+from typer.testing import CliRunner
+
+from hearsay.cli.app import app
+from protocol.experiment.files.toml_file import schema
+from tests.support import ROOT
+
+
+def leaves(group, words=("hearsay",)):
+    """Yield the words that call each command, and the command."""
+    for name, command in group.commands.items():
+        if hasattr(command, "commands"):
+            yield from leaves(command, (*words, name))
+        else:
+            yield [*words, name], command
+
+
+def test_each_command_has_an_example_that_parses():
+    for words, command in leaves(get_command(app)):
+        example = shlex.split(command.help.partition("\n\nExample: ")[2])
+        assert example[: len(words)] == words
+        command.make_context(words[-1], example[len(words) :])
+        assert all(one.help for one in command.params if not one.hidden), words
+
+
+def test_each_command_is_in_a_group():
+    assert all(isinstance(one.rich_help_panel, str) for one in get_command(app).commands.values())
+
+
+@pytest.mark.parametrize("words", ["", "run", "render", "bench latency"])
+def test_flags_show_no_value(words):
+    shown = CliRunner().invoke(app, [*words.split(), "--help"]).output
+    assert "--help" in shown
+    assert "bool" not in shown.lower()
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["rules/deployment", "rules/deployment.md", "docs/rules/deployment.md", "../rules/deployment.md#a"],
+)
+def test_docs_prints_a_page_by_its_name_or_link(name):
+    assert CliRunner().invoke(app, ["docs", name]).stdout == (ROOT / "docs/rules/deployment.md").read_text(
+        "utf-8"
+    )
+
+
+def test_docs_lists_the_pages_for_users():
+    listed = CliRunner().invoke(app, ["docs"]).stdout
+    assert re.search("^settings +Settings$", listed, re.MULTILINE)
+    assert "decisions/" not in listed
+    assert listed.endswith(f"{ROOT / 'docs'}\n")
+
+
+@pytest.mark.parametrize(("name", "hint"), [("tutorail", "did you mean 'tutorial'?"), ("../CHANGELOG", "")])
+def test_docs_refuses_other_names(name, hint):
+    result = CliRunner().invoke(app, ["docs", name])
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert result.stderr.startswith(f"hearsay: {name}: no such page of the manual; {hint}")
+
+
+def test_pages_that_the_source_names_exist():
+    folders = ("protocol", "node", "coordinator", "hearsay", "experiments", "examples")
+    files = (
+        file for folder in folders for file in (ROOT / folder).rglob("*") if file.suffix in (".py", ".toml")
+    )
+    text = " ".join(" ".join(file.read_text(encoding="utf-8").split()) for file in files)
+    named = {*re.findall(r"`hearsay docs ([a-z/-]+)`", text), *re.findall(r"\bdocs/([\w/-]+)\.md", text)}
+    assert "fleet" in named
+    assert [name for name in named if not (ROOT / f"docs/{name}.md").is_file()] == []
+
+
+def test_help_names_no_path_that_an_installation_lacks():
+    commands = [command for _, command in leaves(get_command(app))]
+    texts = [schema(), *(one.help or "" for command in commands for one in (command, *command.params))]
+    assert re.findall(r"docs/\S+", " ".join(texts)) == []

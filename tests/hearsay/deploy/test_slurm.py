@@ -1,0 +1,264 @@
+"""Job scripts for Slurm: their text, and jobs on a real cluster of three nodes on this host."""
+
+import getpass
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import psutil
+import pytest
+import tomli_w
+
+from hearsay.deploy.slurm import render_slurm
+from protocol.errors import BadInput
+from tests.support.rendering import ALIKE, SURVEY, experiment
+from tests.support.runs import SMALL, events, parameters, wait_until
+
+DEVICES, NODES = 6, 3
+JOB_WALL_S = 300
+PROGRAMS = ("slurmctld", "slurmd", "sbatch", "srun")
+
+CONFIGURATION = """\
+ClusterName=test
+SlurmctldHost={host}(127.0.0.1)
+SlurmctldPort={ports[0]}
+FirstJobId={ports[0]}
+AuthType=auth/none
+AuthInfo=cred_expire=20
+CredType=cred/none
+SlurmUser={user}
+SlurmdUser={user}
+StateSaveLocation={folder}/state
+SlurmdSpoolDir={folder}/spool-%n
+SlurmctldPidFile={folder}/slurmctld.pid
+SlurmdPidFile={folder}/%n.pid
+SlurmctldLogFile={folder}/slurmctld.log
+SlurmdLogFile={folder}/%n.log
+ProctrackType=proctrack/linuxproc
+TaskPlugin=task/none
+JobAcctGatherType=jobacct_gather/none
+MpiDefault=none
+SelectType=select/cons_tres
+SelectTypeParameters=CR_Core_Memory
+ReturnToService=2
+SlurmdTimeout=5
+SlurmdParameters=config_overrides
+PartitionName=all Nodes=ALL Default=YES MaxTime=INFINITE State=UP
+"""
+
+
+def test_job_script(tmp_path):
+    text = render_slurm(
+        experiment(name="a.b", runtime={"torch_threads": 2, "restarts": 5}, **ALIKE),
+        SURVEY,
+        tmp_path / "it's.toml",
+        ["radio.kind=ideal", "name=a.b"],
+    )
+    options = dict(re.findall(r"^#SBATCH --([\w-]+)=?(.*)$", text, re.MULTILINE))
+    assert (options["ntasks"], options["cpus-per-task"], options["mem-per-cpu"]) == ("4", "2", "384M")
+    assert "start <= 5;" in text
+    assert (
+        f"""exec hearsay run '{tmp_path}/it'"'"'s.toml' --set radio.kind=ideal --set name=a.b \\\n""" in text
+    )
+    assert subprocess.run(["bash", "-n"], input=text, text=True, check=False).returncode == 0
+
+
+@pytest.mark.parametrize(
+    ("resources", "torch_cuda", "requests", "memory_mib"),
+    [
+        ({}, "", [], 768),
+        ({"gpus": "none"}, "13.0", [], 1600),
+        ({"gpus": "all"}, "13.0", ["gpus=1"], 3648),
+        ({"gpus": "all", "devices_per_gpu": 3}, "13.0", ["gpus=2"], 3648),
+        ({"gpus": "all", "devices_per_gpu": 1}, "13.0", ["gpus-per-task=1"], 3648),
+        ({"gpus": (0, 2)}, "13.0", ["gpus-per-node=3"], 3648),
+    ],
+)
+def test_job_requests_gpus_and_memory(tmp_path, resources, torch_cuda, requests, memory_mib):
+    """Twice 400 MiB more for a torch with CUDA, and twice 1024 for using it; in steps of 64."""
+    survey = SURVEY.model_copy(update={"torch_cuda": torch_cuda})
+    text = render_slurm(experiment(resources=resources, **ALIKE), survey, tmp_path / "a.toml", [])
+    assert re.findall(r"^#SBATCH --(gpus.*)$", text, re.MULTILINE) == requests
+    assert f"#SBATCH --mem-per-cpu={memory_mib}M\n" in text
+
+
+@pytest.mark.parametrize("kind", ["memory", "gloo", "nccl"])
+def test_unsupported_transports(tmp_path, kind):
+    with pytest.raises(BadInput, match=rf"^transport\.kind = {kind}: .* use zmq$"):
+        render_slurm(experiment(transport={"kind": kind}, **ALIKE), SURVEY, tmp_path / "a.toml", [])
+
+
+class Cluster:
+    """A slurmctld and three slurmd on this host, in a folder."""
+
+    def __init__(self, folder, stack):
+        self.folder, self._stack, self._daemons = folder, stack, {}
+        with ExitStack() as bound:
+            sockets = [bound.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(NODES + 1)]
+            ports = [one.getsockname()[1] for one in sockets]
+        host = socket.gethostname()
+        nodes = [
+            f"NodeName=n{number} NodeHostname={host} NodeAddr=127.0.0.1 Port={port} CPUs=4 RealMemory=4000\n"
+            for number, port in enumerate(ports[1:], start=1)
+        ]
+        text = CONFIGURATION.format(host=host, user=getpass.getuser(), folder=folder, ports=ports)
+        (folder / "slurm.conf").write_text(text + "".join(nodes))
+        (folder / "state").mkdir()
+        self._start("slurmctld", "-D", "-c")
+        for number in range(1, NODES + 1):
+            self.start_node(f"n{number}")
+        wait_until(lambda: self("sinfo", "--noheader", "--states=idle", "--format=%D").strip() == str(NODES))
+
+    def __call__(self, *command):
+        """Run a command of Slurm; return its output."""
+        environment = os.environ | {"SLURM_CONF": str(self.folder / "slurm.conf")}
+        done = subprocess.run(command, cwd=self.folder, env=environment, capture_output=True, text=True)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def _start(self, *command):
+        environment = os.environ | {"SLURM_CONF": str(self.folder / "slurm.conf")}
+        daemon = subprocess.Popen(command, env=environment, stderr=subprocess.DEVNULL, start_new_session=True)
+        self._stack.callback(daemon.wait)
+        self._stack.callback(daemon.kill)
+        return daemon
+
+    def start_node(self, name):
+        self._daemons[name] = self._start("slurmd", "-D", "-N", name)
+
+    def kill_node(self, name):
+        """Kill all processes of a node."""
+        self._daemons[name].kill()
+        for process in self.processes(SLURMD_NODENAME=name):
+            with suppress(psutil.Error):
+                if process.parent().name().startswith("slurmstepd"):
+                    process.parent().kill()
+                process.kill()
+
+    def processes(self, **variables):
+        """Return the processes of jobs that have these environment variables."""
+        marks, found = variables | {"SLURM_SUBMIT_DIR": str(self.folder)}, []
+        for process in psutil.process_iter():
+            with suppress(psutil.Error):
+                if marks.items() <= process.environ().items():
+                    found.append(process)
+        return found
+
+    def submit(self, *options, folder=()):
+        """Submit job.sh, perhaps with the folder of a run; return the number of the job."""
+        return self("sbatch", "--parsable", *options, "job.sh", *folder).strip()
+
+    def output(self, job):
+        """Return what a job has printed."""
+        file = self.folder / f"slurm-{job}.out"
+        return file.read_text() if file.exists() else ""
+
+    def wait_for_end(self, job):
+        """Wait for the end of a job; return its state."""
+        found = []
+
+        def has_ended():
+            found.append(re.search(r"JobState=(\w+)", self("scontrol", "show", "job", job))[1])
+            return found[-1] not in ("PENDING", "RUNNING", "COMPLETING")
+
+        wait_until(has_ended, wall_s=JOB_WALL_S)
+        return found[-1]
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    """Yield a cluster, with the small experiment in its folder."""
+    if missing := [program for program in PROGRAMS if shutil.which(program) is None]:
+        pytest.skip(f"no Slurm here: {', '.join(missing)} not found")
+    with ExitStack() as stack:
+        yield Cluster(tmp_path_factory.mktemp("slurm"), stack)
+
+
+@pytest.fixture
+def submit(cluster):
+    """Return a function that submits an experiment with a slow device, and returns job and run folder."""
+
+    def submit(rounds, *options, faults=(), settings=()):
+        slow = {"kind": "slow", "devices": [0], "round": 0, "rounds": rounds, "wall_s": 0.1}
+        file = cluster.folder / "small.toml"
+        file.write_text(SMALL + tomli_w.dumps({"fault": [slow, *faults]}))
+        runtime = ("runtime.liveness_wall_s=3", "runtime.checkpoint_every=20")
+        settings = (f"devices={DEVICES}", f"rounds={rounds}", *runtime, *settings)
+        overrides = [part for setting in settings for part in ("--set", setting)]
+        command = [sys.executable, "-m", "coordinator", "render", "slurm", file, *overrides]
+        subprocess.run([*command, "--out", cluster.folder / "job.sh", "--force"], check=True)
+        job = cluster.submit(f"--nodes={NODES}", "--ntasks-per-node=2", *options)
+        return job, cluster.folder / "runs" / f"small-{job}"
+
+    return submit
+
+
+@pytest.mark.engines
+@pytest.mark.long
+@pytest.mark.timeout(2 * JOB_WALL_S)
+def test_dead_node(cluster, submit):
+    """A killed device returns, those of a dead node are lost, and the others finish."""
+    job, folder = submit(600, faults=[{"kind": "kill", "devices": [1], "round": 20}])
+    wait_until(lambda: events(folder, "returned"), wall_s=JOB_WALL_S)
+    key = Path(re.search(r"--key (\S+)", cluster.output(job))[1])
+    assert key.stat().st_mode & 0o777 == 0o600
+    secret, processes = json.loads(key.read_text())["secret"], cluster.processes()
+    assert len(processes) > DEVICES
+    assert not [p for p in processes if secret in f"{p.cmdline()} {p.environ()}"]
+    cluster.kill_node("n3")
+    try:
+        assert cluster.wait_for_end(job) == "COMPLETED", cluster.output(job)
+    finally:
+        cluster.start_node("n3")
+    _, returned, output = cluster.output(job).partition("device 1 returned")
+    assert returned
+    assert "srun: error: Node failure on n3" in output
+    assert sorted(re.findall(r"^device (\d) lost: silent", output, re.MULTILINE)) == ["4", "5"]
+    [ended] = events(folder, "ended")
+    assert ended["how"] == "finished"
+    assert ended["rounds"][:4] == [600] * 4
+    assert len(parameters(folder)) == 4
+
+
+@pytest.mark.engines
+@pytest.mark.long
+@pytest.mark.timeout(2 * JOB_WALL_S)
+def test_killed_worker(cluster, submit):
+    """Each task has two devices, which return together."""
+    job, folder = submit(400, settings=(f"devices={2 * DEVICES}", "resources.devices_per_process=2"))
+    wait_until(lambda: events(folder, "report"), wall_s=JOB_WALL_S)
+    pids = events(folder, "started")[0]["pids"]
+    assert (pids[::2], len(set(pids))) == (pids[1::2], DEVICES)
+    psutil.Process(pids[4]).kill()
+    assert cluster.wait_for_end(job) == "COMPLETED", cluster.output(job)
+    assert sorted(event["device"] for event in events(folder, "returned")) == [4, 5]
+    assert len(parameters(folder)) == 2 * DEVICES
+
+
+@pytest.mark.engines
+@pytest.mark.long
+@pytest.mark.timeout(3 * JOB_WALL_S)
+def test_time_limit(cluster, submit):
+    """The run ends in good order before the limit, and the job continues it when it is queued again."""
+    job, folder = submit(1000, "--time=2", "--signal=B:TERM@30")
+    assert cluster.wait_for_end(job) == "FAILED"
+    [stopped] = events(folder, "ended")
+    assert stopped["how"] == "stopped"
+    assert len(parameters(folder)) == DEVICES
+    assert (folder / "summary.json").is_file()
+    cluster("scontrol", "requeue", job)
+    cluster("scontrol", "update", f"JobId={job}", "TimeLimit=10")
+    assert cluster.wait_for_end(job) == "COMPLETED", cluster.output(job)
+    [resumed], *_, ended = events(folder, "resumed"), *events(folder, "ended")
+    assert 0 < resumed["round"] <= min(stopped["rounds"])
+    assert (ended["how"], ended["rounds"]) == ("finished", [1000] * DEVICES)
+    another = cluster.submit(folder=[folder])
+    assert cluster.wait_for_end(another) == "COMPLETED"
+    assert "results" in cluster.output(another)  # of the finished run, which starts no device
+    wait_until(lambda: not cluster.processes())
