@@ -1,1 +1,1 @@
-"""The `hearsay` command: plans runs, starts their devices, and reports the results."""
+"""The coordinator of a run: builds its network, starts and supervises its devices, and records results."""

@@ -1,5 +1,6 @@
-"""The `hearsay` console script.
+"""The `hearsay` console script, which starts the command line in `hearsay/cli`.
 
+It lies in this package because installed scripts and rendered systemd units name it.
 Heavy imports stay inside the functions, since Python may restart first.
 """
 # See docs/decisions/0031-one-environment-for-every-python.md
@@ -59,7 +60,7 @@ def _environment() -> dict[str, str]:
 
 def _has_packages(folder: str) -> bool:
     """Say whether a folder has modules that are called like packages of this project."""
-    names = ("node", "coordinator", "protocol")
+    names = ("hearsay", "node", "coordinator", "protocol")
     return any(os.path.exists(f"{folder}/{name}{end}") for name in names for end in (".py", "/__init__.py"))  # noqa: PTH110
 
 

@@ -1,6 +1,6 @@
 """The `hearsay` command line: registers all commands, in the order of `--help`.
 
-Commands import heavy modules inside their functions in `hearsay/cli`, so that `--help` is quick.
+Commands import heavy modules inside their functions, so that `--help` is quick.
 """
 
 from typing import Annotated

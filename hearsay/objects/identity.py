@@ -19,6 +19,7 @@ import numpy as np
 from hearsay.objects.origin import globals_read, is_public, is_users_file, modules_imported
 from hearsay.objects.pickler import Pickler
 from protocol.components.imports import imported_files
+from protocol.components.moved_modules import former_module
 from protocol.components.public_classes import FIRST_MODULES
 
 _SCALARS = frozenset({type(None), type(...), type(NotImplemented), bool, int, float, complex, str})
@@ -79,7 +80,7 @@ def parts_of(one: Any, pickler: Pickler) -> Iterable[object]:  # noqa: ANN401
         return FIRST_MODULES[one.__name__], one.__name__
     reduced = pickler.reducer_override(one)
     if isinstance(one, type | FunctionType) and reduced is NotImplemented:
-        return one.__module__, one.__qualname__
+        return former_module(one.__module__), one.__qualname__
     if isinstance(one, FunctionType):
         return _parts_of_function(one)
     if isinstance(one, type) and len(reduced) > 2:
@@ -91,7 +92,7 @@ def parts_of(one: Any, pickler: Pickler) -> Iterable[object]:  # noqa: ANN401
         reduced = reduce(one) if reduce else one.__reduce_ex__(4)
     if isinstance(reduced, str):
         is_named = isinstance(one, BuiltinFunctionType | ModuleType) or hasattr(one, "__module__")
-        return one.__module__ if is_named else "", reduced
+        return former_module(one.__module__) if is_named else "", reduced
     return *reduced[:3], *(list(items or ()) for items in reduced[3:5])
 
 

@@ -17,13 +17,11 @@ from pathlib import Path
 from types import ModuleType
 
 from protocol.host.bundled import IS_CHECKOUT, PACKAGES
+from protocol.host.custom_files import custom_files
 
 PREFIX = "hearsay_own_"
 """Prefix of the packages of folders in `sys.modules`."""
 
-custom_files: dict[str, bytes] = {}
-"""Files of users that were imported, with their content then: errors in them are explained to their authors.
-"""
 _named: dict[str, Path] = {}
 """Module -> file, for files that experiments name; their names need not be those of modules."""
 

@@ -21,9 +21,10 @@ from pathlib import Path
 from threading import RLock
 from types import ModuleType
 
-from protocol.components.imports import custom_files, import_file, imported_files
+from protocol.components.imports import import_file, imported_files
 from protocol.components.objects import ARGUMENTS, SUFFIX, Header, is_object, load_object, read_header
 from protocol.errors import BadInput, HearsayError, nearest
+from protocol.host.custom_files import custom_files
 from protocol.host.device_cache import device_cache
 from protocol.host.system import open_current_folder
 

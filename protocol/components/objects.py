@@ -19,9 +19,10 @@ from weakref import WeakSet, WeakValueDictionary
 
 from pydantic import BaseModel, ConfigDict
 
-from protocol.components.imports import custom_files
+from protocol.components.moved_modules import current_module
 from protocol.components.public_classes import FIRST_MODULES
 from protocol.errors import BadInput
+from protocol.host.custom_files import custom_files
 
 SUFFIX = ".object"
 LENT = "HEARSAY_LENT_OBJECTS"
@@ -185,7 +186,7 @@ class _StoredObject:
 class _Unpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:  # noqa: ANN401
         is_public = FIRST_MODULES.get(name.partition(".")[0]) == module
-        found = super().find_class("hearsay" if is_public else module, name)
+        found = super().find_class("hearsay" if is_public else current_module(module), name)
 
         def fill_class(skeleton: type, state: object) -> object:
             loaded_classes.add(skeleton)

@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from errno import ENOMEM
 from pathlib import Path
 
-from protocol.components.imports import custom_files
 from protocol.errors import BadInput
+from protocol.host.custom_files import custom_files
 from protocol.host.loss import Loss
 
 _MODEL = "the model", "use a smaller model (such as a lower model.hidden or model.width), or fewer devices"

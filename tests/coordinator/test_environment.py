@@ -20,6 +20,7 @@ from tests.support.systems import without_account
 
 # Modules of this project, of the standard library, and of packages that it needs.
 HIDDEN = (
+    "hearsay",
     "node",
     "protocol",
     "queue",
@@ -71,8 +72,9 @@ def test_current_folder_hides_no_module(folder, path):
     assert done.stdout == f"hearsay {__version__}\n"
 
 
-def test_modules_on_the_path_hide_no_package(tmp_path, monkeypatch):
-    (tmp_path / "node.py").touch()
+@pytest.mark.parametrize("file", ["node.py", "hearsay.py"])
+def test_modules_on_the_path_hide_no_package(tmp_path, monkeypatch, file):
+    (tmp_path / file).touch()
     (tmp_path / "other").mkdir()
     packages = str(Path(coordinator.__file__).parents[1])
     for given, wanted in (

@@ -30,12 +30,12 @@ ROOT = Path(coordinator.__file__).parents[1]
 PACKAGES = ("protocol", "coordinator", "node", "hearsay")
 OUTPUTS = {
     "summary": ("Summary", "coordinator"),
-    "plan": ("Plan", "coordinator"),
-    "sweep": ("SweepRecord", "coordinator"),
-    "doctor": ("Diagnosis", "coordinator"),
-    "link": ("LinkPoint", "coordinator"),
-    "bench": ("BenchRecord", "coordinator/**/bench"),
-    "bench-compare": ("Comparison", "coordinator/**/bench"),
+    "plan": ("Plan", "hearsay/planning"),
+    "sweep": ("SweepRecord", "hearsay/sweeps"),
+    "doctor": ("Diagnosis", "hearsay/cli"),
+    "link": ("LinkPoint", "hearsay/cli"),
+    "bench": ("BenchRecord", "hearsay/cli/bench"),
+    "bench-compare": ("Comparison", "hearsay/cli/bench"),
     "describe": ("Description", "protocol"),
     "survey": ("Survey", "protocol"),
     "events": ("Event", "coordinator"),

@@ -138,7 +138,8 @@ def test_changed_file(study):
 def test_import_in_one_thread(study):
     """Only a file that is being imported must start no run, not the other threads of a script."""
     (study.parent / "asks.py").write_text(
-        "from concurrent.futures import ThreadPoolExecutor\nfrom protocol.components.loader import is_importing\n"
+        "from concurrent.futures import ThreadPoolExecutor\n"
+        "from protocol.components.loader import is_importing\n"
         "with ThreadPoolExecutor() as pool: found = is_importing(), pool.submit(is_importing).result()\n"
         "def graph(): return found"
     )

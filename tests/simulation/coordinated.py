@@ -13,7 +13,7 @@ from types import SimpleNamespace
 import typer
 
 import coordinator.run  # noqa: F401  # commands import these late, and only loaded modules get substitutes
-import hearsay.waiting
+import hearsay.waiting  # noqa: F401
 from coordinator.control.relay import relay_of_run
 from coordinator.launch import fork_server
 from coordinator.launch.resources.gpus import Seen, query_gpus

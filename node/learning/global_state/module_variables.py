@@ -21,8 +21,9 @@ from typing import Any, TypeAlias
 import numpy as np
 import torch
 
-from protocol.components.imports import PREFIX, custom_files
+from protocol.components.imports import PREFIX
 from protocol.components.objects import loaded_classes
+from protocol.host.custom_files import custom_files
 
 Variables: TypeAlias = dict[int, tuple[Any, dict[str, Any]]]
 """Each owner with its values, by its `id`: the dict of a module, a class, instance, function or cell."""

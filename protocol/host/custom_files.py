@@ -1,0 +1,4 @@
+"""The files of custom components that this process has imported."""
+
+custom_files: dict[str, bytes] = {}
+"""Path -> content at the time of the import. Errors in these files are explained to their authors."""
