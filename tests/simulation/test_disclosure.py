@@ -150,6 +150,11 @@ class Trial:
     def with_whole_export(self):
         self.set(data={"file": "site-{device}.csv"})
 
+    def with_one_name_for_all_files(self):
+        for site, rows in enumerate(self.tables):
+            self.hospitals.write(site, rows, "consented/patients.csv")
+        self.set(data={"file": "consented/patients.csv"})
+
     def with_uploads(self):
         self.set(runtime={"site_files": "coordinator"})
 
