@@ -134,7 +134,7 @@ def _is_named_like_identifier(name: str, values: Sequence[Class]) -> bool:
     letters = _letters(name)
     if IDENTIFIER.search(name) or _PERSONAL_NUMBER.fullmatch(letters):
         return True
-    texts = [value for value in values if isinstance(value, str)]
+    texts = [value for value in values if isinstance(value, str) and len(value) > 1]
     return bool(texts) and bool(_PERSONAL_TEXT.fullmatch(letters) or any(map(_EMAIL.search, texts)))
 
 

@@ -31,6 +31,7 @@ def counted(sizes, text="text {}"):
         ("state", counted([60] * 100), False),
         ("diagnosis", counted([200, 90] + [3] * 15), False),
         ("drug_name", counted([30] * 4), False),
+        ("address", (("U", 70), ("R", 30)), False),
         ("student", (("No", 70), ("Yes", 30)), False),
     ],
 )
