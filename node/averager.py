@@ -5,7 +5,7 @@ The model is one parameter vector x. A round of device i in D-PSGD is:
     training      y_i = x_i after the local steps     the built-in trainer or a script, between the two calls
     exchange      send y_i, receive each y_j          `aggregator.average`
     mixing        x_i = sum_j W_ij y_j                `aggregator.average`
-    correction    x_i += a term against drift         `corrector.correct_`, if the experiment has one
+    correction    adjust x_i, or later gradients      `corrector.correct_`, if the experiment has one
 """
 
 from dataclasses import dataclass

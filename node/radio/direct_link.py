@@ -2,6 +2,9 @@
 
 Its results are those of `LinkLayer`. But without airtime, bit errors and acknowledgements there is little to
 decide, so it is faster, and it can stream a large model in buckets. With nccl, these stay on the GPU.
+
+Where no buckets flow back, a receiver paces the sender with credits: empty frames that each allow one more
+bucket. A *part* is the number that tells the frames of one round apart.
 """
 # See docs/decisions/0140-large-models-pass-in-buckets.md
 
@@ -209,7 +212,10 @@ class DirectLink(Link):
         if not self.streams:
             return {}
         first = buckets[0]
-        return {first.part + CREDIT: PartFormat({Kind.PARAMETERS: 0}, first.frame, (), (0,) * len(buckets))}
+        empty = PartFormat(
+            payload_bytes={Kind.PARAMETERS: 0}, layout=first.frame, bucket_bytes=(0,) * len(buckets)
+        )
+        return {first.part + CREDIT: empty}
 
     def grant_credit(self, inbound: Inbound) -> None:
         """Allow the sender of a finished bucket to send the one that is a window ahead."""

@@ -135,21 +135,21 @@ class Allreduce(ProgramRunner):
     def settle_(self) -> Outcome:
         """Move the model to the mean wherever there is one, and return how many devices are in it."""
         self._waits = []
-        num_packets = Counter[int]()
+        histogram = Counter[int]()
         stats = DeviceStats()
         for mean in self._means:
-            mean.settle_(num_packets, is_broken=self.broken)
+            mean.settle_(histogram, is_broken=self.broken)
             if mean.stats.devices and not stats.devices:
                 stats = mean.stats
-        num_blocks = num_packets.total()
-        num_kept = num_packets[0]
-        num_terms = sum(num_devices * number for num_devices, number in num_packets.items())
+        num_blocks = histogram.total()
+        num_kept = histogram[0]
+        num_terms = sum(num_devices * number for num_devices, number in histogram.items())
         averaged = Averaged(
             kind=self._route.kind,
             broken=self.broken,
             blocks=num_blocks,
             blocks_kept=num_kept,
-            contributors_min=min(num_packets),
+            contributors_min=min(histogram),
             contributors_mean=num_terms / max(num_blocks - num_kept, 1),
         )
         return Outcome(stats, averaged)

@@ -57,7 +57,7 @@ class CompressedMean(StampedMean):
         super().take_(inbound)
         self._read_model_(inbound.payload)
 
-    def settle_(self, num_packets: Counter[int], *, is_broken: bool) -> None:
+    def settle_(self, histogram: Counter[int], *, is_broken: bool) -> None:
         """Take the new model in all usable packets. The root keeps what it then lacks as its residual."""
         memory = self._memory
         self.counts[self._section.packets] *= self._usable
@@ -68,7 +68,7 @@ class CompressedMean(StampedMean):
             for span in spans(~self._usable, self._section.layout):
                 taken[span] = self._own[span]
             memory.residual.keep(memory.target, taken.cpu().numpy())
-        super().settle_(num_packets, is_broken=is_broken)
+        super().settle_(histogram, is_broken=is_broken)
 
     def _own_term(self) -> torch.Tensor:
         """Return the change of this device's parameters, followed by its running statistics."""

@@ -79,11 +79,11 @@ class Mean(ABC):
         """Take note that the mean is complete, and has been passed on."""
 
     @abstractmethod
-    def settle_(self, num_packets: Counter[int], *, is_broken: bool) -> None:
+    def settle_(self, histogram: Counter[int], *, is_broken: bool) -> None:
         """End the round, after which the model has the mean wherever there is one.
 
         Args:
-            num_packets: Gets the packets of this bucket added, by the number of devices in their mean. Those
+            histogram: Gets the packets of this bucket added, by the number of devices in their mean. Those
                 that keep this device's values count under 0.
             is_broken: Whether the exchange was stopped before its end.
         """
@@ -161,9 +161,9 @@ class InPlaceMean(Mean):
         self._values = self._scratch  # lets go of received memory
         self._is_complete = True
 
-    def settle_(self, num_packets: Counter[int], *, is_broken: bool) -> None:
+    def settle_(self, histogram: Counter[int], *, is_broken: bool) -> None:
         """Count the packets of this bucket. The model has changed already."""
-        num_packets[self.num_devices if self._is_complete else 0] += self.bucket.num_packets
+        histogram[self.num_devices if self._is_complete else 0] += self.bucket.num_packets
 
     def _count(self, inbound: Inbound) -> int:
         """Return the number of devices in a received mean; 0 if it is impossible, or the mean not finite."""

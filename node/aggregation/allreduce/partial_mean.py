@@ -85,8 +85,8 @@ class PartialMean(Mean):
             self._write_side(buffer.payload)
         return buffer
 
-    def settle_(self, num_packets: Counter[int], *, is_broken: bool) -> None:
-        """Move the model to the mean in all packets that have one, unless the exchange is broken."""
+    def settle_(self, histogram: Counter[int], *, is_broken: bool) -> None:
+        """Move the model to the mean unless the exchange is broken, and add the counts to a histogram."""
         if is_broken:
             self._clear_()
         step_size = self._contribution.step_size
@@ -95,7 +95,7 @@ class PartialMean(Mean):
                 self._own[span].copy_(self._sum.s[span])
             else:
                 self._own[span].lerp_(self._sum.s[span], step_size)
-        num_packets.update(self.counts.tolist())
+        histogram.update(self.counts.tolist())
 
     def _clear_(self) -> None:
         self._sum.clear_()

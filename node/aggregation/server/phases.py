@@ -67,10 +67,10 @@ class Route:
     """The most clients that send to one server in a round."""
 
     def buckets(self, *, is_downlink: bool) -> list[Bucket]:
-        """Return the buckets of a frame. All clients send at once, so they share the size of a bucket."""
+        """Return the buckets of a frame. Those of an uplink are smaller, since all clients send at once."""
         frame = self.frame_format
         if not self.links.link.streams:
-            return cut_frame(frame, pool=frame.part)
+            return cut_frame(frame, pool=frame.part)  # each vector keeps its buffers for retransmissions
         size = self.bucket_bytes
         if not is_downlink:
             size = min(size, max(size // max(self.num_uplinks, 1), MIN_UPLINK_BYTES))

@@ -21,7 +21,7 @@ from protocol.wire.codecs.codec import Layout, Selection
 class Codec:
     """Encodes each bucket in the number format of its layout, such as float32 or int8.
 
-    A codec with error feedback overrides `encode`, `decode` and the two methods for checkpoints. One whose
+    A codec with error feedback overrides `encode` and the two methods for checkpoints. One whose
     ends share a memory also needs acknowledgements (ACKs), and overrides `acknowledge`.
     """
 

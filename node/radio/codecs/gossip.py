@@ -221,10 +221,15 @@ class LinkMemories(MemoryCodec):
         self._link(receiver).sender.write(values, self.step(self._layout), payload)
 
     def _expand(self, inbound: Inbound, sent: Selection, intact: Mask) -> tuple[torch.Tensor, Mask]:
-        """Return this device's message plus the difference of both proposals, which is what mixing adds."""
+        """Return the values to mix for a neighbour's packets, and which of the intact ones could be read.
+
+        The values are the neighbour's proposal plus this device's own compression error. Mixing subtracts
+        this device's message from them, which leaves the difference of the two proposals.
+        """
         link = self._links[inbound.device]
         theirs, readable = link.copy.read(sent, intact, self.step(self._layout))
-        error = self._message[sent.packets] - link.sender.copy.proposal[sent.packets]
+        ours = link.sender.copy.proposal[sent.packets]
+        error = self._message[sent.packets] - ours
         return bring(theirs + error.reshape(-1)[: len(theirs)], inbound.own.device), readable
 
 
