@@ -1,7 +1,6 @@
 """Chooses the link and the codecs that an algorithm is given."""
 
 import torch
-from torch.nn.functional import pad
 
 from node.peers.inbox import SyncInbox
 from node.peers.neighbours import Peers
@@ -44,11 +43,9 @@ def gossip_codec(
     """Return the codec of gossip, whose memories start at the parameters x."""
     if not isinstance(layout.coded, DifferenceLayout):
         return value_codec(peers, radio, experiment)
-    parameters = x[: len(x) - layout.num_exact]
-    initial = pad(parameters, (0, layout.coded.num_values - len(parameters)))  # further vectors start at 0
     if has_link_memories(experiment):
-        return LinkMemories(peers, radio, experiment, layout, initial)
-    return CommonMemory(peers, radio, experiment, layout, initial)
+        return LinkMemories(peers, radio, experiment, layout, x)
+    return CommonMemory(peers, radio, experiment, layout, x)
 
 
 def allreduce_codec(

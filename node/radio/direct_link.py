@@ -1,7 +1,7 @@
 """The link of the ideal radio, on which a bucket arrives whole or not at all.
 
-Its results are those of `LinkLayer`. But without airtime, bit errors and acknowledgements there is little to
-decide, so it is faster, and it can stream a large model in buckets. With nccl, these stay on the GPU.
+Without faults, its results are those of `LinkLayer`. But it has no airtime, bit errors or acknowledgements,
+so it is faster, and it can stream a large model in buckets. With nccl, these stay on the GPU.
 
 Where no buckets flow back, a receiver paces the sender with credits: empty frames that each allow one more
 bucket. A *part* is the number that tells the frames of one round apart.
@@ -275,6 +275,8 @@ class DirectLink(Link):
             inbound.pieces = [(values, None, inbound.intact)]
             if not is_finite(values):
                 inbound.not_finite = ~finite(values, bucket.layout)
+                if frame.header.num_devices:  # a mean with one count is used whole or not at all
+                    inbound.not_finite[:] = inbound.not_finite.any()
 
     def _do_without(self, inbound: Inbound, void: Frame | None) -> None:
         """Account for a bucket that is missing, or in whose place a void frame has arrived.

@@ -182,7 +182,7 @@ class Link(ABC):
 
     @abstractmethod
     def is_pending(self, inbound: Inbound) -> bool:
-        """Return whether more of a bucket can arrive. Its content is final once the result is False."""
+        """Return whether more of a bucket can arrive. If not, the caller closes and uses it."""
 
     def awaits_ack(self, outbound: Outbound, device: int) -> bool:
         """Return whether a receiver may still acknowledge a bucket, or need a retransmission of it."""

@@ -219,7 +219,7 @@ class RoundPhase(ABC):
             for inbound in inbounds:
                 yield inbound
                 round_.ready_air_s = max(round_.ready_air_s, inbound.end_air_s)
-                if inbound.header is not None:
+                if inbound.has_arrived or (inbound.header is not None and bucket.number == 0):
                     unheard.discard(inbound.device)
                 if inbound.has_arrived:
                     use(inbound)

@@ -1,9 +1,14 @@
 """One codec with error feedback serves every algorithm on both links, and resumes from checkpoints."""
 
+from unittest.mock import Mock
+
 import numpy as np
 import pytest
+import torch
 
 from node.radio.codecs.codec import Codec
+from node.radio.create import gossip_codec
+from protocol.link.channel import frame_layout
 from tests.support.rehearsal import experiment_of, rehearse
 
 
@@ -44,3 +49,11 @@ def test_a_codec_with_state_needs_no_change_of_an_algorithm(kind, link, monkeypa
     difference = max(np.abs(x - plain.parameters[name]).max() for name, x in run.parameters.items())
     assert 0 < difference < 0.01
     np.testing.assert_equal(rehearse(experiment, resumes=(run, 2)).parameters, run.parameters)
+
+
+def test_the_memories_of_gossip_start_at_all_parameters_before_the_running_statistics():
+    experiment = experiment_of(codec={"kind": "rotated", "packet_bytes": 80})
+    x = torch.arange(1.0, 301.0)
+    peers = Mock(neighbours={})
+    codec = gossip_codec(peers, None, experiment, frame_layout(experiment, len(x), 20), x)
+    np.testing.assert_equal(codec.sender.copy.memory.ravel()[:280], x[:280].numpy())

@@ -101,3 +101,11 @@ def test_a_lost_bucket_of_an_update_costs_only_its_packets():
         np.testing.assert_equal(
             x, np.where(is_lost, silent.parameters[min(run.parameters)], whole.parameters[name])
         )
+
+
+def test_a_client_reports_a_model_of_which_no_bucket_has_arrived():
+    def lets_through(sender, receiver, header):
+        return (sender, receiver, header.round, header.part) != (0, 1, 0, 0) or header.bucket > 1
+
+    run = rehearse(ideal(64, devices=3, aggregation=SERVER), lets_through=lets_through)
+    assert run.reports[1][0].links[0].missing == "wall"
