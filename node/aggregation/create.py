@@ -48,7 +48,7 @@ from protocol.experiment.participation import server_above
 from protocol.link.buckets import gossip_buckets, needs_buckets, reduces_in_buckets
 from protocol.link.channel import frame_layout
 from protocol.wire.codecs.codec import Chunk, Layout
-from protocol.wire.device_stats import STATS_BYTES
+from protocol.wire.device_stats import STATS_BITS
 from protocol.wire.messages.from_coordinator import Start, Welcome
 
 OnConnected: TypeAlias = Callable[[Membership], object]
@@ -222,7 +222,7 @@ class _Builder:
     ) -> DigitalExchange:
         """Choose the codec, the link and the mixer of gossip. Without chunks, a frame is one bucket."""
         experiment = self.experiment
-        side_bits = 8 * STATS_BYTES if experiment.training.is_adaptive else 0
+        side_bits = STATS_BITS if experiment.training.is_adaptive else 0
         buckets = cut_frame(FrameFormat(0, self.layout, side_bits), chunks)
         codec: Codec
         if isinstance(method, SparseLoCo):

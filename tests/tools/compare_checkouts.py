@@ -39,6 +39,7 @@ ADAPTIVE |= {"theory.heterogeneity": 1, "theory.initial_gap": 2, "budget.run_jou
 ARQ = {"radio.arq": "selective_repeat"}
 LARGE = {"model.hidden": [2000]}
 """A model whose payloads lie in shared memory, also in four chunks."""
+BUCKETS = LARGE | {"radio.kind": "ideal", "transport.bucket_bytes": 2**16}
 STORED = Path(__file__).resolve().parents[1] / "releases/stored/format4"
 SCRIPT = {"devices": 3, "training.loop": "script", "training.local_steps": 2}
 PEERS = {"devices": 2, "radio.kind": "ideal"}
@@ -106,6 +107,13 @@ EXPERIMENTS: dict[str, dict[str, object]] = {
     "compressed differences, two bits": {"method": "two_bits"},
     "compressed differences, top-k": {"method": "choco"},
     "changing graph, push-sum": {"method": "push_sum", "graph.kind": "random_neighbours"},
+    "compressed tree": {"codec.kind": "rotated", "aggregation.kind": "tree"},
+    "compressed server": {"codec.kind": "rotated", "method": "fedavg"},
+    "small ring, ideal": {"radio.kind": "ideal", "aggregation.kind": "ring"},
+    "buckets, gossip over gloo": BUCKETS | {"transport.kind": "gloo"},
+    "buckets, ring": BUCKETS | {"aggregation.kind": "ring", "codec.kind": "int8"},
+    "buckets, server": BUCKETS | {"method": "scaffold"},
+    "buckets, SparseLoCo": BUCKETS | {"method": "sparseloco", "graph.kind": "complete"},
     "script": SCRIPT,
     "without a coordinator": PEERS,
 }

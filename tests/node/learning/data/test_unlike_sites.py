@@ -82,7 +82,7 @@ def test_case_counts_as_it_does_for_the_classes(tmp_path, own):
 def test_site_may_lack_some_classes_of_its_test_set(tmp_path):
     data = tables(tmp_path, (A, "ab"), (B, "bc"), (A, "cd"), test_file=str(tmp_path / "2.csv"))
     warnings = [opened(data, device, 2, label_kind="classes")[0].summary.warnings for device in range(2)]
-    assert ["lacks: c, d" in "".join(warnings[0]), warnings[1]] == [True, ()]
+    assert ["training set lacks; check" in "".join(warnings[0]), warnings[1]] == [True, ()]
 
 
 @pytest.mark.parametrize("written", [("01", "02"), ("1.0", "2.0")])
