@@ -131,7 +131,7 @@ class LocalFiles(RunFiles):
             (self.path / HELD).unlink(missing_ok=True)  # of this run before it got more rounds
         self.lacks_model = False
         what = "a shard of the model" if has_shard(self.path) else "the model"
-        if self._gate and self._gate.record:
+        if self._gate.record:
             say(f"the record of what has left this site is in {self._gate.record.folder}")
         say(f"{what} of device {self._device} is in {self.path}")
 
