@@ -278,7 +278,9 @@ def kept(result: object, unordered: set[str]) -> object:
     if isinstance(result, dict):
         return {
             # Payloads take the socket until their receiver has opened the shared buffer.
-            RENAMED_FIELDS.get(k, k): sum(v.values()) if k == "large_payload_bytes" else kept(v, unordered)
+            RENAMED_FIELDS.get(k, k): sum(v.values())
+            if v and k == "large_payload_bytes"
+            else kept(v, unordered)
             for k, v in result.items()
             if k not in OF_THE_HOST | unordered
         }
