@@ -5,6 +5,7 @@ import pytest
 from coordinator.results.outcome import report
 from coordinator.results.sites.merge import merge_sites
 from tests.simulation.plan import COORDINATOR, Fault, Plan, merged
+from tests.simulation.runner import simulate
 from tests.simulation.standalone import Standalone
 
 FOUR = {"devices": 4, "rounds": 5, "graph": {"kind": "complete"}, "runtime": {"start_devices": 2}}
@@ -44,3 +45,13 @@ def test_sites_that_start_after_the_others_have_finished_are_named(settings):
 def test_sites_of_one_run_get_no_warning(settings, faults, devices):
     with Standalone.run(Plan("standalone", faults, merged(FOUR, settings))) as fleet:
         assert "never met" not in warnings_of(fleet, devices)
+
+
+def test_a_restart_of_its_neighbour_does_not_hide_that_a_site_was_cut_off():
+    faults = (
+        Fault("partition", 1, 6, lasts_s=4.43, delay_s=0.309),
+        Fault("kill", 0, 6, lasts_s=0.2, delay_s=0.178),
+    )
+    settings = {"devices": 4, "rounds": 10, "aggregation": {"correction": "none"}}
+    with simulate(Plan("standalone", faults, settings, step_s=0.4, seed=392)) as fleet:
+        assert "([0, 2, 3], [1])" in str(fleet.summary.reach.warnings)

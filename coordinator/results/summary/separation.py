@@ -161,8 +161,9 @@ class Separation:
             return True
         if self._is_missing(link) or self._is_recovering(link):
             return False
-        # A lost receiver has counted few missing frames, but it no longer joins the groups around it.
-        if self._is_left_out(ends) or (link.missing_streak and ends[0] in self.lost):
+        # A receiver that is lost, or was for some of these rounds, has counted too few missing frames.
+        was_away = ends[0] in self.lost or self._run.arrivals.get(ends[0], -1) > link.last_mixed_round
+        if self._is_left_out(ends) or (link.missing_streak and was_away):
             return False
         num_before = link.rounds_mixed + link.rounds_failed - link.failed_streak
         failure_rate = 1 - (link.rounds_mixed + 1) / (num_before + 2)
