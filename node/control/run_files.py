@@ -66,6 +66,11 @@ class RunFiles(Protocol):
         """Complete the exchange of files, after the last one is written."""
         return
 
+    def writing_to_mirror(self, name: str) -> AbstractContextManager[Path]:
+        """Yield a temporary file for a model that this disk has no room for; raises OSError."""
+        assert self.mirror is not None
+        return self.mirror.writing(name)
+
     def withdraw_checkpoint(self, name: str) -> bool:
         """Keep resumes from choosing a damaged checkpoint that only this site has; True if that worked."""
         return False
@@ -157,11 +162,12 @@ class RemoteFolder(RunFiles):
         *,
         waits: bool,
         on_listed: Callable[[set[int]], None] | None = None,
+        attend: Callable[[], None] = lambda: None,
     ) -> None:
         """Send an open file, and close it; raises OSError.
 
         waits: whether it must have arrived on return. on_listed: called afterwards, by the thread, with the
-        rounds of this device's checkpoints in the run folder.
+        rounds of this device's checkpoints in the run folder. attend: called now and then during any wait.
         """
 
         def exchange(ask: Ask) -> None:
@@ -171,14 +177,14 @@ class RemoteFolder(RunFiles):
                 on_listed(set(ListedCheckpoints.model_validate_json(listed).rounds))
 
         try:
-            self._finish(is_patient=waits)  # one at a time, or they would pile up
+            self._finish(is_patient=waits, attend=attend)  # one at a time, or they would pile up
         except OSError:
             content.close()
             raise
         self._control.gate.record_upload(name, content.seek(0, os.SEEK_END))
         self._begin(exchange, optional="" if waits else name).add_done_callback(lambda _: content.close())
         if waits:
-            self._finish(is_patient=True)
+            self._finish(is_patient=True, attend=attend)
 
     def wait(self) -> None:
         """Wait until the last file has arrived; raises OSError if the coordinator is silent."""

@@ -5,11 +5,13 @@ checkpoint. It chooses and removes placeholders like checkpoints, and the device
 """
 # See docs/decisions/0076-a-site-owns-its-files.md
 
+import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from io import BytesIO
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from time import monotonic
 
 from node.control.control import REPORT_WALL_S, Control
@@ -188,6 +190,20 @@ class SiteFiles(LocalFiles):
             self._upload(name, is_checkpoint=is_checkpoint)
         except OSError as error:
             warn(f"{name}: did not reach the coordinator ({error})")
+
+    @contextmanager
+    def writing_to_mirror(self, name: str) -> Iterator[Path]:
+        """Yield a temporary file for the model, and upload it."""
+        with TemporaryDirectory(prefix="hearsay-") as folder:
+            draft = Path(folder) / "draft"
+            yield draft
+            self.remote.send(name, draft.open("rb"), waits=True, attend=partial(self._try_disk, name, draft))
+
+    def _try_disk(self, name: str, model: Path) -> None:
+        """Store the model if the disk has room again, since an absent coordinator may never return."""
+        if self.lacks_model and self._control.absent:
+            with suppress(OSError), super().writing(name) as draft:
+                shutil.copyfile(model, draft)
 
     def _add_checkpoint(self, file: Path) -> None:
         self._newest = next(rounds for rounds in self._saved() if self._checkpoint(rounds) == file)

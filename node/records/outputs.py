@@ -191,17 +191,19 @@ def save_parameters(model: FlatModel, welcome: Welcome, files: RunFiles) -> str:
 
     Returns an empty string if the file cannot be written: the other results of the run remain valid.
     """
-    try:
-        return write_parameters(model, welcome, files)
-    except (OSError, SafetensorError) as error:
-        say(f"{parameters_file(welcome.device)}: cannot be written ({error})")
-        return save_parameters(model, welcome, files.mirror) if files.mirror else ""
+    for to_mirror in (False, True) if files.mirror else (False,):
+        try:
+            return write_parameters(model, welcome, files, to_mirror=to_mirror)
+        except (OSError, SafetensorError) as error:
+            say(f"{parameters_file(welcome.device)}: cannot be written ({error})")
+    return ""
 
 
-def write_parameters(model: FlatModel, welcome: Welcome, files: RunFiles) -> str:
+def write_parameters(model: FlatModel, welcome: Welcome, files: RunFiles, *, to_mirror: bool = False) -> str:
     """Make one attempt of `save_parameters`; raises OSError or SafetensorError."""
     name = parameters_file(welcome.device)
-    with files.writing(name) as draft:
+    writing = files.writing_to_mirror if to_mirror else files.writing
+    with writing(name) as draft:
         save_model(model, draft, {"run_id": welcome.run_id, "device": str(welcome.device)})
     return str(Path(welcome.run_dir) / name)
 

@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from protocol.errors import EXIT_BAD_INPUT, EXIT_LEFT
+from protocol.stored.site_models import snapshots
 from tests.simulation.coordinated import RESTART_S
 from tests.simulation.invariants import applied
 from tests.simulation.kernel import running
@@ -185,3 +186,14 @@ def test_neighbours_do_not_dial_a_device_that_has_left_reports_but_never_rejoine
     faults = Fault("kill", COORDINATOR, 2, lasts_s=1, delay_s=0.1), Fault("pause", 2, 4, lasts_s=17)
     with simulate(Plan("local", faults, {"rounds": 16}, step_s=0.4)) as fleet:
         assert {event.device for event in fleet.events if event.kind == "died"} == {2}
+
+
+def test_a_site_stores_its_model_once_its_disk_has_room_although_the_coordinator_is_gone():
+    faults = (
+        Fault("partition", 0, 2, lasts_s=12.01, delay_s=0.389, others=(COORDINATOR,)),
+        Fault("full_disk", 0, 2, lasts_s=3.78, delay_s=0.444),
+        Fault("power_off", COORDINATOR, 2, lasts_s=3.37, delay_s=0.213),
+    )
+    settings = {"devices": 3, "rounds": 8, "aggregation": {"correction": "none"}}
+    with simulate(Plan("sites", faults, settings, step_s=0.4, seed=958)) as fleet:
+        assert len(snapshots(fleet.site_folder(0))) == 1
