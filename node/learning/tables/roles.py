@@ -232,7 +232,8 @@ class Reader:
             if unlisted := [name for name in names if name and not match_names([name], allowed)]:
                 raise refusal("columns", f"{key} = {listed(unlisted)} is not listed")
         written = list(dict.fromkeys([*cells.columns, *map(list_name, cells.columns)]))
-        kept = {written[k] for k in match_names(allowed, written).values()}
+        places = match_names(allowed, written)
+        kept = {written[k] for k in places.values()}
         if not kept:
             raise refusal("columns", "the file has none of them; check data.header and data.separator")
         self._dropped = [name for name in cells.columns if not kept & {name, list_name(name)}]
@@ -240,7 +241,7 @@ class Reader:
             del cells.columns[name]
         if self._dropped:
             say(f"the site policy drops these columns of {cells.source}: {listed(self._dropped)}")
-        if absent := [name for name in allowed if not match_names([name], written)]:
+        if absent := [name for name in allowed if name not in places and not match_names([name], written)]:
             say(f"warning: {cells.source} has no column {listed(absent)}, which the site policy lists")
 
     def _not_dropped(self, names: Sequence[str]) -> list[str]:
