@@ -2,7 +2,7 @@
 
 Between rounds a method keeps, and puts into checkpoints:
 
-    digital gossip        nothing
+    any digital exchange  the memories and residuals of its `Codec`
     asynchronous gossip   newest model of each neighbour, frames that may not have arrived (`AsyncExchange`)
     analog differences    the copies at both ends of each link (`Copies`)
     trees, rings          the schedule of the epoch (`Scheduled`)

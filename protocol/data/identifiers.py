@@ -28,7 +28,7 @@ _PERSONAL_TEXT = re.compile(
 )
 _EMAIL = re.compile(r"\S@\S+\.\w")
 _FLAGS = {"yes", "no", "y", "n", "true", "false", 0, 1}
-"""Values that identify nobody, whatever their column is called."""
+"""Boolean values, which are not identifiers under any column name."""
 _CALENDAR = re.compile(
     r"jan(uary)?|feb(ruary)?|mar(ch)?|apr(il)?|may|june?|july?|aug(ust)?|sep(t|tember)?|oct(ober)?"
     r"|(nov|dec)(ember)?|(mon|tues?|wed(nes)?|thu(rs)?|fri|sat(ur)?|sun)(day)?",
