@@ -40,16 +40,18 @@ class _Found(NamedTuple):
     finding: str
 
 
-def judge(claim: str, cases: Sequence[Case]) -> Verdict:
+def judge(claim: str, cases: Sequence[Case], *, num_claims: int = 1) -> Verdict:
     """Test whether the mean of every case is in its range.
 
     The claim is supported if all intervals lie in their ranges, and contradicted if one lies outside.
     With m cases each interval has a confidence of 1 - 0.05 / m, so that all hold together with 95 %
     (Bonferroni). The finding names the case that is nearest to an end of its range, or furthest beyond.
+
+    num_claims: the number of claims whose verdicts must hold together, which multiplies m.
     """
     if not cases:
         return Verdict(claim, "inconclusive", "nothing was measured")
-    confidence = 1 - ERROR / len(cases)
+    confidence = 1 - ERROR / (len(cases) * num_claims)
     found = [_judge_case(case, confidence) for case in cases]
     outcomes = {one.outcome for one in found}
     worst = max(found, key=lambda one: one.excess)

@@ -22,7 +22,12 @@ NUM_PARAMETERS = 3866
 
 
 def both_schemes(**options):
-    usual = {"num_parameters": NUM_PARAMETERS, "snrs_db": (0, 20), "seeds": (1, 2), "has_pilot": False}
+    usual = {
+        "num_parameters": NUM_PARAMETERS,
+        "channels": (schemes.WEAK, schemes.STRONG),
+        "seeds": (1, 2),
+        "has_pilot": False,
+    }
     return schemes.digital_against_analog(EXPERIMENTS / "p2-digits.toml", FOUR_DEVICES, **(usual | options))
 
 
@@ -38,7 +43,7 @@ def outcomes(comparison, runs):
 
 
 def test_all_candidates_have_the_same_airtime_and_local_steps():
-    candidates = experiments_of(pilot_of(both_schemes(snrs_db=tuple(schemes.CODECS), has_pilot=True)))
+    candidates = experiments_of(pilot_of(both_schemes(channels=schemes.CHANNELS, has_pilot=True)))
     airtimes_s = []
     for one in candidates.values():
         turns = plan_turns(
@@ -51,8 +56,9 @@ def test_all_candidates_have_the_same_airtime_and_local_steps():
 
 
 @pytest.mark.processes
-def test_ledgers_of_both_schemes_agree(tmp_path):
-    comparison = both_schemes(snrs_db=(20,))
+@pytest.mark.parametrize("channel", [schemes.STRONG, schemes.NO_FADING], ids=str)
+def test_ledgers_of_both_schemes_agree(tmp_path, channel):
+    comparison = both_schemes(channels=(channel,))
     small = {"data.max_samples": 200, "training.batch_size": 4}
     digital, analog = (
         Run(
@@ -79,11 +85,34 @@ def test_ledgers_of_both_schemes_agree(tmp_path):
 def test_verdicts_on_both_schemes(fault, expected):
     def changes(arm):
         usual = {"air_s": 9.0, "joules_tx": 1.0, "joules": 3.0, "score_mean": 0.6}
-        special = {"analog, 0 dB": {"score_mean": 0.7}, "analog, 20 dB": {"score_mean": 0.5, **fault}}
+        special = {
+            "analog, Rayleigh, 0 dB": {"score_mean": 0.7},
+            "analog, Rayleigh, 20 dB": {"score_mean": 0.5, **fault},
+        }
         return usual | special.get(arm, {})
 
     comparison = both_schemes()
     assert outcomes(comparison, fake_runs(comparison, changes)) == [*expected, "supported", "contradicted"]
+
+
+def test_both_schemes_tune_their_step_among_equally_many_candidates():
+    arms = both_schemes(channels=schemes.CHANNELS, has_pilot=True).arms[len(schemes.REFERENCES) :]
+    assert {len(arm.candidates) for arm in arms} == {8}
+    for arm in arms:
+        one_bit = [one for one in arm.candidates if one.get("codec.bits", 1) == 1]
+        assert {one["aggregation.step"] for one in one_bit} >= {0.7, 1.0}
+
+
+@pytest.mark.parametrize(("num_models", "expected"), [(1, "supported"), (2, "inconclusive")])
+def test_verdicts_are_corrected_for_all_cells(num_models, expected):
+    """The gains have t = 5.2 with two degrees of freedom; one cell needs 4.3, and two need 6.2."""
+    comparison = both_schemes(channels=(schemes.WEAK,), seeds=(2, 3, 4), num_models=num_models)
+    usual = {"air_s": 9.0, "joules_tx": 1.0, "joules": 3.0}
+    runs = [
+        fake_run(arm, Path("nowhere"), one, summary(**usual, score_mean=0.6 + seed / 100 * ("analog" in arm)))
+        for (arm, seed), one in experiments_of(comparison).items()
+    ]
+    assert outcomes(comparison, runs)[-1] == expected
 
 
 @pytest.mark.parametrize("graph", complexity.WEIGHTS)

@@ -7,7 +7,7 @@ from hearsay.papers.comparisons.p2.bounds import gradients_against_bounds
 from hearsay.papers.comparisons.p2.complexity import complexity
 from hearsay.papers.comparisons.p2.contraction import measured_contraction
 from hearsay.papers.comparisons.p2.loss_threshold import loss_threshold
-from hearsay.papers.comparisons.p2.schemes import digital_against_analog
+from hearsay.papers.comparisons.p2.schemes import STRONG, WEAK, digital_against_analog
 from hearsay.papers.comparisons.p2.split import local_steps_at_equal_joules
 from hearsay.papers.comparisons.p2.success import SUCCESSES, accuracy_over_success
 from hearsay.papers.paper import Paper
@@ -32,7 +32,7 @@ FOUR_DEVICES: Settings = {
     "training.local_steps": 4,
     "training.schedule": "linear",  # so that the last steps add little noise to the accuracy
 }
-"""The size at which both schemes are tuned at each SNR."""
+"""The size at which both schemes are tuned for each channel."""
 FEW_IMAGES: Settings = {**FOUR_DEVICES, "data.max_samples": 4000, "data.max_test_samples": 1000}
 SMALL_CNN: Settings = {**FEW_IMAGES, "model.channels": [4, 8], "training.batch_size": 16}
 SMALL_VIT: Settings = {
@@ -43,7 +43,6 @@ SMALL_VIT: Settings = {
     "training.local_steps": 6,
     "training.learning_rate": 0.003,
 }
-SNRS_DB = (0, 10, 20)
 
 
 def _quick() -> tuple[Comparison, ...]:
@@ -57,7 +56,12 @@ def _quick() -> tuple[Comparison, ...]:
         loss_threshold(digits, {"CNN": {}}, successes=FEWER_SUCCESSES, seeds=THREE),
         analog_over_snr(digits, {**REGRESSION, "rounds": 40}, snrs_db=(10, 20), seeds=THREE),
         digital_against_analog(
-            digits, FOUR_DEVICES, num_parameters=3866, snrs_db=(0, 20), seeds=fresh_seeds(3), has_pilot=False
+            digits,
+            FOUR_DEVICES,
+            num_parameters=3866,
+            channels=(WEAK, STRONG),
+            seeds=fresh_seeds(3),
+            has_pilot=False,
         ),
         local_steps_at_equal_joules(JOULES, local_steps=(1, 5, 20, 200), practical_rate=0.5, seeds=THREE),
     )
@@ -75,8 +79,8 @@ def _full() -> tuple[Comparison, ...]:
         loss_threshold(vit, {"ViT": {}}, successes=FEWER_SUCCESSES, seeds=THREE),
         analog_over_snr(cnn, {}, snrs_db=(10, 15, 25), seeds=THREE),
         analog_over_snr(vit, {"codec.packet_bytes": 1024}, snrs_db=(10, 25), seeds=THREE),
-        digital_against_analog(cnn, SMALL_CNN, num_parameters=16_050, snrs_db=SNRS_DB, seeds=fresh_seeds(4)),
-        digital_against_analog(vit, SMALL_VIT, num_parameters=19_786, snrs_db=SNRS_DB, seeds=fresh_seeds(4)),
+        digital_against_analog(cnn, SMALL_CNN, num_parameters=16_050, num_models=2, seeds=fresh_seeds(10)),
+        digital_against_analog(vit, SMALL_VIT, num_parameters=19_786, num_models=2, seeds=fresh_seeds(10)),
         local_steps_at_equal_joules(
             JOULES,
             local_steps=(1, 2, 5, 10, 20, 60, 200),
@@ -106,8 +110,8 @@ PAPER = Paper(
     "page comes from the paper or is compared with one from it.",
     scale="Reduced to what two cores can run: 40 rounds, 2,000 test images, three to five seeds in "
     "comparisons of accuracy, and for CIFAR-10 a vision transformer of 114,122 parameters. Digital "
-    "against analog has four devices, 24 rounds and smaller models. Accuracies are those of early "
-    "training, below what these data sets allow; the result is how the arms compare.",
+    "against analog has four devices, 24 rounds, smaller models and ten seeds. Accuracies are those of "
+    "early training, below what these data sets allow; the result is how the arms compare.",
     quick=_quick,
     full=_full,
 )

@@ -1,8 +1,10 @@
-"""P2: digital against analog transmission over the SNR, at equal bandwidth, time and energy."""
+"""P2: digital against analog transmission on several channels, at equal bandwidth, time and energy."""
 
 from collections.abc import Mapping, Sequence
 from functools import partial
+from itertools import product
 from pathlib import Path
+from typing import NamedTuple
 
 import hearsay
 from hearsay.papers.comparison import (
@@ -18,7 +20,7 @@ from hearsay.papers.comparison import (
     packet_success,
     total_j,
 )
-from hearsay.papers.curves import INK, PALE, Curve, draw_curves, dress, legend, panels, ticks_at
+from hearsay.papers.curves import INK, PALE, dots, dress, panels
 from hearsay.papers.verdicts import Case, judge, judge_count
 from hearsay.settings import Settings
 from protocol.link.channel import frame_layout
@@ -28,8 +30,7 @@ REFERENCES: Mapping[str, Settings] = {
     "ideal links": {"radio.kind": "ideal"},
     "isolated": {"aggregation.kind": "none"},
 }
-CHANNEL: Settings = {
-    "radio.fading": "rayleigh",
+COMMON: Settings = {
     "radio.bandwidth_hz": 1e5,  # so slow that the radio, not computing, takes most of the time and energy
     "radio.grid": "fitted",
     "device.rx_power_w": 0,
@@ -39,20 +40,18 @@ RADIOS: Mapping[str, Settings] = {
     ANALOG: {"radio.kind": "analog"},
 }
 POWER_DBM = 20.0
-BACK_OFF_DB = 1.2
-"""In a ring, an analog sender has two turns at about two thirds of its power; a digital broadcast has one."""
-CODECS: Mapping[float, Sequence[tuple[int, int]]] = {
-    0: ((1, 8), (1, 4), (2, 6), (1, 2)),
-    10: ((1, 2), (2, 3), (2, 2), (1, 1)),
-    20: ((2, 2), (1, 1), (4, 2), (2, 1)),
-}
-"""Digital candidates by SNR: bits per parameter, and the number of analog rounds that one round replaces."""
-PAYLOADS: Mapping[float, Sequence[tuple[str, float]]] = {
-    0: (("differences", 0.25), ("models", 0.15), ("models", 0.4), ("models", 0.7)),
-    10: (("differences", 0.7), ("models", 0.4), ("models", 0.8), ("models", 1.0)),
-    20: (("differences", 0.8), ("differences", 1.0), ("models", 1.0), ("models", 0.6)),
-}
-"""Analog candidates by SNR: the payload, and the step of mixing."""
+BACK_OFF_DB = {"rayleigh": 1.2, "none": 2.6}
+"""In a ring, a digital broadcast has one turn, and an analog sender has two. It uses about two thirds of its
+power in each with fading, and nearly all of it without."""
+DIGITAL_STEPS = (1.0, 0.7)
+"""The steps of mixing that are tried with each codec."""
+PAYLOADS = (
+    *(("models", step) for step in (0.15, 0.4, 0.6, 0.8, 1.0)),
+    *(("differences", step) for step in (1.0, 0.7, 0.25)),
+)
+"""The analog candidates, as many as digital ones: the payload, and the step of mixing."""
+UNTUNED = slice(2, 3)
+"""The candidate of each scheme in a comparison without a pilot."""
 RESOURCES: Mapping[str, Quantity] = {
     "time [s]": lambda run: run.summary.air_s,
     "radiated [J]": lambda run: run.summary.joules_tx,
@@ -63,46 +62,94 @@ SLACK = 0.1
 HEADER_BITS, NORM_BITS = 480, 32
 
 
+class Channel(NamedTuple):
+    """One channel on which the schemes are compared."""
+
+    fading: str
+    snr_db: float
+    codecs: tuple[tuple[int, int], ...]
+    """Digital candidates: bits per parameter, and the number of analog rounds that one round replaces."""
+    gain_error_variance: float = 0.0
+    """The error of the analog senders' channel estimates. Digital senders use no estimate."""
+
+    def __str__(self) -> str:
+        fading = "no fading" if self.fading == "none" else "Rayleigh"
+        errors = ", estimation errors" if self.gain_error_variance else ""
+        return f"{fading}, {self.snr_db:g} dB{errors}"
+
+    def arm_name(self, scheme: str) -> str:
+        """Return the name of a scheme's arm. Channels that differ only in estimates share the digital one."""
+        return f"{scheme}, {self if scheme == ANALOG else self._replace(gain_error_variance=0.0)}"
+
+    def radio(self, scheme: str) -> Settings:
+        """Return the radio settings of a scheme on this channel."""
+        less_db = BACK_OFF_DB[self.fading] if scheme == ANALOG else 0.0
+        errors = {"radio.analog.gain_error_variance": self.gain_error_variance} if scheme == ANALOG else {}
+        return {
+            **COMMON,
+            **RADIOS[scheme],
+            **errors,
+            "radio.fading": self.fading,
+            "radio.tx_power_dbm": POWER_DBM - less_db,
+            "radio.snr_db": self.snr_db - less_db,
+        }
+
+
+WEAK = Channel("rayleigh", 0, ((1, 8), (1, 4), (2, 6), (1, 2)))
+MEDIUM = Channel("rayleigh", 10, ((1, 2), (2, 3), (2, 2), (1, 1)))
+STRONG = Channel("rayleigh", 20, ((2, 2), (1, 1), (4, 2), (2, 1)))
+NO_FADING = Channel("none", 0, ((1, 3), (1, 2), (2, 4), (4, 8)))
+CHANNELS = (WEAK, MEDIUM, STRONG, MEDIUM._replace(gain_error_variance=0.1), NO_FADING)
+
+
 def digital_against_analog(
     file: Path,
     settings: Settings,
     *,
     num_parameters: int,
-    snrs_db: Sequence[float],
     seeds: Sequence[int],
+    channels: Sequence[Channel] = CHANNELS,
+    num_models: int = 1,
     has_pilot: bool = True,
 ) -> Comparison:
-    """Compare both schemes on a ring; without a pilot, each takes its third candidate."""
+    """Compare both schemes on a ring.
+
+    num_models: the number of such comparisons on the page, for which the verdicts are corrected, too.
+    """
     base = hearsay.load_experiment(file, settings)
-    tried = slice(None) if has_pilot else slice(2, 3)
-    arms = [Arm(name, {**settings, **changes}) for name, changes in REFERENCES.items()]
-    for snr_db in snrs_db:
-        digital = [_digital(base, num_parameters, *one) for one in CODECS[snr_db][tried]]
-        analog = [_analog(*one) for one in PAYLOADS[snr_db][tried]]
-        for scheme, less_db, candidates in ((DIGITAL, 0.0, digital), (ANALOG, BACK_OFF_DB, analog)):
-            power = {"radio.tx_power_dbm": POWER_DBM - less_db, "radio.snr_db": snr_db - less_db}
-            radio = {**CHANNEL, **RADIOS[scheme], **power}
-            arms.append(Arm.tuned(_name(scheme, snr_db), {**settings, **radio}, candidates))
+    tried = slice(None) if has_pilot else UNTUNED
+    settings = {**settings, "transport.kind": "memory"}
+    arms = {name: Arm(name, {**settings, **changes}) for name, changes in REFERENCES.items()}
+    for channel in channels:
+        codecs = product(channel.codecs, DIGITAL_STEPS)
+        digital = [_digital(base, num_parameters, *codec, step) for codec, step in codecs]
+        analog = [_analog(*one) for one in PAYLOADS]
+        for scheme, candidates in ((DIGITAL, digital), (ANALOG, analog)):
+            name = channel.arm_name(scheme)
+            arms[name] = Arm.tuned(name, {**settings, **channel.radio(scheme)}, candidates[tried])
     return Comparison(
         name=f"schemes-{base.name.removeprefix('p2-')}",
         title=f"Digital against analog transmission, at equal bandwidth, time and energy ({base.name})",
         text=f"{base.devices} devices in a ring take the same local steps, and have the airtime of "
-        f"{base.rounds} analog exchanges in the same band, with one Rayleigh fade per link and round. Analog "
-        "devices send models or differences over the air, and may damp their mixing. Digital devices "
-        "broadcast quantised differences with an ideal channel code, at the lowest rate that fits into this "
-        "airtime, headers and acknowledgements included. They may exchange less often, at a lower rate with "
-        "fewer outages. An analog device sends to each neighbour separately, so its power and SNR are "
-        f"{BACK_OFF_DB:g} dB lower, which makes the radiated energy equal. Receiving is free for both. "
-        "Only analog senders know their channel, exactly and at no cost.",
+        f"{base.rounds} analog exchanges in the same band, with at most one fade per link and round. Analog "
+        "devices send models or differences over the air. Digital devices broadcast quantised differences "
+        "with an ideal channel code, at the lowest rate that fits into this airtime, headers and "
+        "acknowledgements included. They may exchange less often, at a lower rate with fewer outages. Both "
+        "may damp their mixing. An analog device sends to each neighbour separately, so its power and SNR "
+        f"are {BACK_OFF_DB['rayleigh']:g} dB lower, or {BACK_OFF_DB['none']:g} dB without fading, which "
+        "makes the radiated energy equal. Receiving is free for both. Only analog senders know their "
+        "channel, at no cost, and exactly unless the channel has estimation errors.",
         file=file,
-        arms=tuple(arms),
+        arms=tuple(arms.values()),
         seeds=tuple(seeds),
-        show=partial(_show, base.name.removeprefix("p2-"), tuple(snrs_db)),
+        show=partial(_show, base.name.removeprefix("p2-"), tuple(channels), num_models * len(channels)),
         pilot=Pilot(PILOT_SEEDS, "accuracy", accuracy) if has_pilot else None,
     )
 
 
-def _digital(base: hearsay.Experiment, num_parameters: int, bits: int, num_merged: int) -> Settings:
+def _digital(
+    base: hearsay.Experiment, num_parameters: int, bits: int, num_merged: int, step: float
+) -> Settings:
     """Return a codec, and the rate at which its slot equals num_merged analog ones (docs/access.md)."""
     coded = hearsay.load_experiment(base, {**RADIOS[DIGITAL], "codec.bits": bits})
     layout = frame_layout(coded, num_parameters)
@@ -111,7 +158,7 @@ def _digital(base: hearsay.Experiment, num_parameters: int, bits: int, num_merge
     return {
         "codec.bits": bits,
         "radio.spectral_efficiency": round(layout.num_bits / (num_merged * analog_symbols - side_symbols), 4),
-        "aggregation.step": 0.6 if bits == 1 else 1.0,  # as docs/compression.md recommends
+        "aggregation.step": step,
         "rounds": base.rounds // num_merged,
         "training.local_steps": base.training.nominal_local_steps * num_merged,
     }
@@ -122,39 +169,36 @@ def _analog(payload: str, step: float) -> Settings:
     return {"radio.analog.payload": payload, **no_refresh, "aggregation.step": step}
 
 
-def _show(task: str, snrs_db: Sequence[float], measured: Measured) -> Shown:
-    pairs = {snr_db: (_name(ANALOG, snr_db), _name(DIGITAL, snr_db)) for snr_db in snrs_db}
-    gains = {snr_db: measured.differences(*pair, accuracy) for snr_db, pair in pairs.items()}
+def _show(task: str, channels: Sequence[Channel], num_cells: int, measured: Measured) -> Shown:
+    pairs = {str(one): (one.arm_name(ANALOG), one.arm_name(DIGITAL)) for one in channels}
+    gains = {channel: measured.differences(*pair, accuracy) for channel, pair in pairs.items()}
     figure, [left, right] = panels(2, height=3.4)
-    dress(left, f"test accuracy, {task}", "mean SNR [dB]", "accuracy", aside="mean and 95 % interval")
-    dress(right, "advantage of analog transmission", "mean SNR [dB]", "analog - digital, paired by seed")
-    lines = {scheme: [_name(scheme, snr_db) for snr_db in snrs_db] for scheme in (DIGITAL, ANALOG)}
-    draw_curves(
-        left, [Curve(one, snrs_db, measured.estimates(arms, accuracy)) for one, arms in lines.items()]
-    )
+    dress(left, f"test accuracy, {task}", "mean and 95 % interval", "")
+    dress(right, "advantage of analog transmission", "analog - digital, paired by seed", "")
     for name, dashes in zip(REFERENCES, ("-", ":"), strict=True):
         if found := measured.estimate(name, accuracy):
-            left.axhline(found.mean, color=PALE, linewidth=1.2, linestyle=dashes, label=name)
-    draw_curves(right, [Curve("", snrs_db, [hearsay.estimate(one) for one in gains.values()])])
-    right.axhline(0, color=INK, linewidth=1)
-    legend(left)
-    for axes in (left, right):
-        ticks_at(axes, snrs_db)
+            left.axvline(found.mean, color=PALE, linewidth=1.2, linestyle=dashes, label=name)
+    arms = {scheme: [one.arm_name(scheme) for one in channels] for scheme in (DIGITAL, ANALOG)}
+    dots(left, list(pairs), {scheme: measured.estimates(own, accuracy) for scheme, own in arms.items()})
+    left.legend(loc="lower left", bbox_to_anchor=(0, 1.08), ncols=2)
+    dots(right, [""] * len(pairs), {"": [hearsay.estimate(one) for one in gains.values()]})
+    right.axvline(0, color=INK, linewidth=1)
     columns = {"accuracy": accuracy, "consensus distance": consensus_distance, "delivered": packet_success}
     return Shown(
         figure=figure,
         caption="The SNR is that of the digital links. Time and energy in the table are from the ledgers of "
-        "the runs; energy includes computing, compression and idling. Each SNR has its own verdict, without "
-        "a correction for their number.",
+        "the runs; energy includes computing, compression and idling. Intervals in the figure and the "
+        f"table are those of one cell; the verdicts are corrected for {num_cells} cells (Bonferroni).",
         table=measured.table(
-            (*(arm for pair in pairs.values() for arm in pair), *REFERENCES), {**columns, **RESOURCES}
+            (*dict.fromkeys(arm for pair in pairs.values() for arm in pair), *REFERENCES),
+            {**columns, **RESOURCES},
         ),
         verdicts=(
             judge(
                 f"Both schemes spend equal time, radiated energy and total energy, within {100 * SLACK:g} %",
                 [
-                    Case(f"{name} at {snr_db:g} dB, ratio", measured.ratios(*pair, one), 1 - SLACK, 1 + SLACK)
-                    for snr_db, pair in pairs.items()
+                    Case(f"{name}, {channel}, ratio", measured.ratios(*pair, one), 1 - SLACK, 1 + SLACK)
+                    for channel, pair in pairs.items()
                     for name, one in RESOURCES.items()
                 ],
             ),
@@ -165,14 +209,11 @@ def _show(task: str, snrs_db: Sequence[float], measured: Measured) -> Shown:
             ),
             *(
                 judge(
-                    f"At {snr_db:g} dB analog transmission is more accurate than digital",
+                    f"Analog transmission is more accurate than digital ({channel})",
                     [Case("accuracy gained", one, low=0.0)],
+                    num_claims=num_cells,
                 )
-                for snr_db, one in gains.items()
+                for channel, one in gains.items()
             ),
         ),
     )
-
-
-def _name(scheme: str, snr_db: float) -> str:
-    return f"{scheme}, {snr_db:g} dB"
