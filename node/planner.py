@@ -97,7 +97,7 @@ class Planner:
 
     @property
     def mean_local_steps(self) -> float:
-        """Harmonic mean of this round's local steps over the devices that train; 0: not known."""
+        """Mean of this round's local steps over the devices that train; 0: not known."""
         return self._mean
 
     @property
@@ -148,7 +148,10 @@ class Planner:
         if not self._wanted or loss is None:  # a device that will not train is in no mean
             return DeviceStats(ready_air_s=self._radio.air_s)
         return DeviceStats(
-            devices=1.0, inverse_local_steps=1 / self._wanted, loss=loss, ready_air_s=self._radio.air_s
+            devices=1.0,
+            inverse_local_steps=self._inverted(self._wanted),
+            loss=loss,
+            ready_air_s=self._radio.air_s,
         )
 
     def record_exchange(self, round_: int, received: DeviceStats) -> None:
@@ -164,7 +167,7 @@ class Planner:
         elif received.devices > 0:
             self._loss = received.loss
         self._mean_before = self._mean
-        self._mean = 1 / received.inverse_local_steps if received.inverse_local_steps else 0.0
+        self._mean = self._inverted(received.inverse_local_steps) if received.inverse_local_steps else 0.0
         cut = self._why_cut()  # must not be hidden by the end that the devices chose
         self.leave_reason = cut if cut and self._fit else self.leave_reason or cut
 
@@ -224,6 +227,10 @@ class Planner:
             return 0
         left = self._rule.after_exchange(self._left(), rounds_left)
         return self._rule.wanted_steps(round_, left, exchange_max_energy_j, self._loss)
+
+    def _inverted(self, number: float) -> float:
+        """Convert steps to what frames average, or back. Plain updates move by the arithmetic mean."""
+        return number if self._experiment.training.is_fitted_plain else 1 / number
 
     def _left(self) -> Budget:
         return self._radio.hardware.budget.minus(self._radio.spent_j, self._radio.air_s)

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import replace
-from statistics import harmonic_mean
+from statistics import fmean, harmonic_mean
 from typing import NamedTuple
 
 import numpy as np
@@ -20,7 +20,7 @@ from protocol.link.budgets import max_energy
 from protocol.link.budgets.step_rule import RunningMean, StepRule, bound_shape, round_costs
 from protocol.radio.hardware import Hardware, fleet
 from protocol.theory.caps import PlannedCosts, shortfall
-from protocol.theory.fitted import StepTable, best_rounds, step_table
+from protocol.theory.fitted import StepTable, best_rounds, plain_step_table, step_table
 from protocol.theory.local_steps import RoundForecast, decide
 from protocol.wire.messages.from_coordinator import CostEstimate, RingPosition, TreePosition
 
@@ -62,7 +62,9 @@ def estimate_costs(experiment: Experiment, cost: Cost, table: StepTable = ()) ->
         ]
         costs = exchange_costs(experiment, cost, first)
     training = [rounds for rounds in first if rounds > 0]
-    mean_local_steps = harmonic_mean(training) if training else 0.0
+    mean_local_steps = 0.0
+    if training:
+        mean_local_steps = fmean(training) if experiment.training.is_fitted_plain else harmonic_mean(training)
     return {
         device: CostEstimate(
             local_steps=first[device],
@@ -86,7 +88,8 @@ def fitted_step_table(experiment: Experiment, network: Network, plan: EpochPlan)
         max_energy_j = exchange_max_energy_j(experiment, network, plan, device)
         budgets.append(own.budget.minus(expected_rule(experiment, own, exchange).margin_j(max_energy_j), 0.0))
         costs.append(exchange.of_round(own))
-    return step_table(budgets, costs, max_rounds=experiment.rounds)
+    tabulate = plain_step_table if experiment.training.is_fitted_plain else step_table
+    return tabulate(budgets, costs, max_rounds=experiment.rounds)
 
 
 def estimate_server_costs(inputs: CostInputs) -> dict[int, CostEstimate]:
@@ -162,6 +165,7 @@ def first_outlook(experiment: Experiment, hardware: Hardware, costs: PlannedCost
         rounds_left=experiment.rounds,
         costs=costs,
         coefficients=bound_shape(experiment),
+        may_leave=experiment.training.is_fitted_plain,
     )
 
 

@@ -15,7 +15,7 @@ from coordinator.network.network import Network, lay_out
 from coordinator.results.sinks import check_sinks
 from coordinator.results.summary.evaluation_cost import evaluation_warnings
 from coordinator.results.summary.notebook import as_html, as_text
-from coordinator.results.summary.unspent import unspent_budgets
+from coordinator.results.summary.unspent import limiting_budget, unspent_budgets
 from coordinator.results.summary.unused_updates import unused_update_warnings
 from coordinator.schedule.collisions import collision_warnings
 from coordinator.schedule.cost_estimate import fitted_step_table
@@ -197,6 +197,7 @@ def make_plan(
             *(_warnings(experiment, access, described) if has_links else ()),
             *unused,
             *unspent_budgets(experiment, {k: (own.joules, own.air_s) for k, own in enumerate(run.devices)}),
+            *limiting_budget(experiment, {k: own.local_steps_first for k, own in enumerate(run.devices)}),
             *policy_warnings(inputs, access),
             *hearing_warnings(grid),
             *collision_warnings(experiment, collided),

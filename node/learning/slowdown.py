@@ -33,7 +33,11 @@ class SlowdownMeter:
     def begin_round(self, round_: int, mean_local_steps: float) -> tuple[float | None, Trained]:
         """Return the slowdown of the round before, if that was measured, and the cost of this call."""
         loss, took = self._trainer.probe_loss()
-        length = self._training.learning_rate * step_weights(mean_local_steps, self._training.momentum)
+        training = self._training
+        if training.averaging == "plain" and not training.reset_momentum and round_:
+            length = training.learning_rate * mean_local_steps / (1 - training.momentum)
+        else:
+            length = training.learning_rate * step_weights(mean_local_steps, training.momentum)
         self._start = self._model.parameters.detach().clone(), loss, length
         if self._last is None or self._last[0] != round_ - 1:
             return None, took

@@ -15,9 +15,10 @@ C, the minimum is at
 Derived for this project from the model of Yan and Li, arXiv 2403.20075.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
+from statistics import fmean, median_high
 from typing import Any, Final, TypeAlias
 
 from protocol.theory.caps import Budget, PlannedCosts
@@ -30,6 +31,8 @@ INITIAL_DRIFT_STEPS: Final = 20.0
 MIN_SLOWDOWN: Final = 1.1
 """A smaller one cannot be told from noise, and would let the steps grow far beyond the measured ones."""
 MAX_SLOWDOWN: Final = 10.0
+MAX_OVER_MEDIAN: Final = 2.0
+"""Limits the steps with which a device counts in a mean, or one on mains power would set the rounds alone."""
 SPACING: Final = 1.03
 """Ratio of successive large K in a table; the bound is flat around its minimum."""
 
@@ -42,15 +45,51 @@ def step_table(budgets: Sequence[Budget], costs: Sequence[PlannedCosts], *, max_
 
     budgets, costs: one per device. A single round is always in the table.
     """
-    table, num_rounds = list[tuple[int, float]](), 1
+    return _table(_harmonic_mean, budgets, costs, max_rounds=max_rounds, needed=range(len(budgets)))
+
+
+def plain_step_table(
+    budgets: Sequence[Budget], costs: Sequence[PlannedCosts], *, max_rounds: int
+) -> StepTable:
+    """Return tref for each K if updates are not normalised, so that it is their arithmetic mean.
+
+    A device is weak if it cannot train in each of the rounds with which the run begins. The table ends where
+    one of the others cannot train, since a model forgets the data of a device that has left.
+    """
+    num_rounds = best_rounds(_table(_capped_mean, budgets, costs, max_rounds=max_rounds, needed=()))
+    devices = enumerate(zip(budgets, costs, strict=True))
+    strong = [device for device, own in devices if _mean_steps(*own, num_rounds) >= 1]
+    return _table(_capped_mean, budgets, costs, max_rounds=max_rounds, needed=strong)
+
+
+def _table(
+    reference: Callable[[Sequence[float]], float],
+    budgets: Sequence[Budget],
+    costs: Sequence[PlannedCosts],
+    *,
+    max_rounds: int,
+    needed: Sequence[int],
+) -> StepTable:
+    """Return the reference steps for each K at which the median device and all needed ones can train."""
+    table = list[tuple[int, float]]()
+    num_rounds = 1
     while True:
         steps = [_mean_steps(*device, num_rounds) for device in zip(budgets, costs, strict=True)]
-        if table and min(steps) < 1:
+        if table and (median_high(steps) < 1 or any(steps[device] < 1 for device in needed)):
             return tuple(table)
-        table.append((num_rounds, len(steps) / sum(1 / max(own, 1) for own in steps)))
+        table.append((num_rounds, reference([max(own, 1) for own in steps])))
         if num_rounds == max_rounds:
             return tuple(table)
         num_rounds = min(max(num_rounds + 1, int(num_rounds * SPACING)), max_rounds)
+
+
+def _capped_mean(steps: Sequence[float]) -> float:
+    most = MAX_OVER_MEDIAN * median_high(steps)
+    return fmean(min(own, most) for own in steps)
+
+
+def _harmonic_mean(steps: Sequence[float]) -> float:
+    return len(steps) / sum(1 / own for own in steps)
 
 
 def _mean_steps(budget: Budget, costs: PlannedCosts, num_rounds: int) -> float:

@@ -24,6 +24,8 @@ class RoundForecast:
     round."""
     coefficients: Coefficients
     """Coefficients of B1 from this round on: a = 4 (F(x^k) - F_inf) / eta falls with the loss."""
+    may_leave: bool = False
+    """Whether a device that cannot pay for all aggregations takes one step per round until it leaves."""
 
 
 NO_DRIFT = Coefficients(a=1.0, b=0.0, c=0.0, h=0.0)
@@ -44,4 +46,7 @@ def decide(outlook: RoundForecast) -> LocalSteps:
     """
     left, costs, rounds_left = outlook.left, outlook.costs, outlook.rounds_left
     most = cap(left, costs, num_rounds=rounds_left)
+    reserves = Budget(energy_j=rounds_left * costs.aggregation_j, air_s=rounds_left * costs.aggregation_air_s)
+    if outlook.may_leave and (binding := left.lacks(reserves)):
+        return LocalSteps(1, binding)
     return device_rounds(outlook.coefficients, most, num_rounds=rounds_left)

@@ -20,7 +20,8 @@ class DeviceStats(NamedTuple):
     """Weight of the means: number of devices that train in the next round, in gossip weighted by the mixing
     matrix."""
     inverse_local_steps: float = 0.0
-    """1 / tau of the NEXT round; it is sent one round ahead, so that all devices know the mean in time."""
+    """1 / tau of the NEXT round; it is sent one round ahead, so that all devices know the mean in time.
+    With a fitted rule and plain averaging, it is tau itself."""
     loss: float = 0.0
     """Training loss of this round; with a fitted rule, the number of `RoundFit.to_send` instead."""
     ready_air_s: float = 0.0

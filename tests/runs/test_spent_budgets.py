@@ -39,3 +39,15 @@ def test_chosen_rounds_end_the_run_for_all(simulated, killed_in):
     assert summary.devices_left == summary.devices_lost == []
     assert 10 < summary.rounds < 500
     assert 0.8 * JOULES < min(summary.joules_per_device) <= max(summary.joules_per_device) <= JOULES
+
+
+@pytest.mark.parametrize(
+    ("averaging", "weak_j", "warns"),
+    [("normalised", JOULES / 12, True), ("normalised", JOULES, False), ("plain", JOULES / 12, False)],
+)
+def test_a_run_names_the_budget_that_limits_all(simulated, averaging, weak_j, warns):
+    budgets = f"budget.joules={[JOULES, JOULES, weak_j, JOULES]}"
+    rule = ("training.step_rule=fitted", f"training.averaging={averaging}")
+    summary = simulated(*ADAPTIVE, *rule, "rounds=500", "devices=4", budgets).summary
+    assert summary["valid"]
+    assert any("the budget of device 2 limits" in one for one in summary["warnings"]) == warns

@@ -405,7 +405,8 @@ class Training(Section):
     `rounds` rounds so that the budgets are spent."""
     averaging: Annotated[Literal["normalised", "plain"], When("local_steps = adaptive")] = "normalised"
     """Whether updates are `normalised` by the number of local steps before mixing, or `plain` parameters are
-    mixed."""
+    mixed. Normalised updates are as short as the weakest devices allow. With `plain` and the fitted rule, a
+    weak device trains less often or leaves, and limits no other."""
     batch_size: Annotated[int, Field(ge=1)] = 32
     """Number of samples per local step; a device with fewer samples uses all of them. For a training script,
     it only sets the simulated cost of steps whose samples are not counted."""
@@ -482,6 +483,11 @@ class Training(Section):
     def is_fitted(self) -> bool:
         """Whether devices also choose the number of rounds."""
         return self.is_adaptive and self.step_rule == "fitted"
+
+    @property
+    def is_fitted_plain(self) -> bool:
+        """Whether the fitted rule averages plain updates, so that a weak device limits no other."""
+        return self.is_fitted and self.averaging == "plain"
 
     @property
     def has_constant_rate(self) -> bool:

@@ -106,6 +106,7 @@ class StepRule:
             rounds_left=rounds_left,
             costs=self._round_costs(rounds_left),
             coefficients=bound_shape(self.experiment, loss),
+            may_leave=self.experiment.training.is_fitted_plain,
         )
         return decide(forecast).num_local_steps
 

@@ -87,6 +87,7 @@ def test_probes_repeat_their_samples_and_dropout_and_leave_no_trace():
     "changes",
     [
         {},
+        {"training": {"averaging": "plain", "momentum": 0.5}},
         {"aggregation": {"kind": "ring", "epoch_rounds": 3}, "budget": {"joules": np.inf, "seconds": 1.0}},
         {
             "radio": {"fading": "rayleigh", "tx_power_dbm": 10, "arq": "selective_repeat", "max_attempts": 2},
@@ -94,7 +95,7 @@ def test_probes_repeat_their_samples_and_dropout_and_leave_no_trace():
             "training": {"momentum": 0.5},
         },
     ],
-    ids=["energy", "time", "both"],
+    ids=["energy", "plain", "time", "both"],
 )
 def test_devices_end_together_and_have_spent_their_budgets(changes):
     experiment = fitted(**changes)
@@ -135,6 +136,34 @@ def test_non_iid_data_get_more_rounds():
     assert rounds(partition="shards", shards_per_device=1) > 1.2 * rounds(partition="iid")
 
 
+def test_a_weak_device_leaves_without_limiting_plain_updates():
+    def with_weak_device(averaging):
+        budget = {"joules": [JOULES, JOULES, JOULES, JOULES / 10]}
+        return rehearse(
+            fitted(budget=budget, aggregation={"epoch_rounds": 1}, training={"averaging": averaging})
+        )
+
+    plain = with_weak_device("plain")
+    assert plain.rounds(0) > 2 * with_weak_device("normalised").rounds(0)
+    assert plain.rounds(0) == plain.rounds(1) == plain.rounds(2) > plain.rounds(3) > 1
+    assert {report.local_steps for report in plain.reports[3][:-1]} == {1}
+    assert plain.joules(3) <= JOULES / 10
+
+
+def test_plain_updates_are_measured_against_the_arithmetic_mean(monkeypatch):
+    means = {}
+    begin_round = SlowdownMeter.begin_round
+
+    def recorded(self, round_, mean):
+        means[round_] = mean
+        return begin_round(self, round_, mean)
+
+    monkeypatch.setattr(SlowdownMeter, "begin_round", recorded)
+    run = rehearse(fitted(training={"averaging": "plain"}))
+    taken = [np.mean([own[k].local_steps for own in run.reports.values()]) for k in range(FITTED_ROUNDS + 1)]
+    assert list(means.values()) == pytest.approx(taken)
+
+
 def test_measurements_are_charged():
     """A forward pass over 32 samples costs as much as 11 samples of a step."""
     reports = rehearse(fitted()).reports[0]
@@ -161,7 +190,7 @@ def test_resume_amid_the_measurements():
         ({"budget": {"joules": np.inf}}, "set budget.joules or budget.seconds"),
         ({"aggregation": {"kind": "gossip"}}, "aggregation.kind = tree"),
         ({"aggregation": {"correction": "outer"}}, "aggregation.correction = none"),
-        ({"training": {"averaging": "plain"}}, "training.averaging = normalised"),
+        ({"training": {"averaging": "plain", "optimiser": "adamw"}}, "training.optimiser = sgd"),
         ({"codec": {"kind": "top_k"}}, "codec.kind = float32"),
         ({"model": {"local": ["*.bias"]}}, "leave out model.local"),
         ({"training": {"clip_norm": 1.0}}, "leave out training.clip_norm"),

@@ -5,7 +5,7 @@ from math import sqrt
 import pytest
 
 from protocol.theory.caps import Budget, PlannedCosts
-from protocol.theory.fitted import FITTED_ROUNDS, RoundFit, best_rounds, step_table
+from protocol.theory.fitted import FITTED_ROUNDS, RoundFit, best_rounds, plain_step_table, step_table
 
 
 def costs(exchange):
@@ -69,3 +69,13 @@ def test_a_restarted_device_takes_the_rounds_of_the_others():
     assert restarted.to_send(round_, None) is None
     restarted.receive(round_, other.to_send(round_, None), 10.0)
     assert restarted.to_send(round_ + 1, None) == other.num_rounds
+
+
+@pytest.mark.parametrize(
+    ("other_j", "steps", "last"), [(6, (4 * 10 + 1) / 5, 40), (75, 9.1, 25), (1e9, 12, 40)]
+)
+def test_plain_table_keeps_all_but_weak_devices_and_caps_strong_ones(other_j, steps, last):
+    budgets = [*[Budget(energy_j=120)] * 4, Budget(energy_j=other_j)]
+    table = dict(plain_step_table(budgets, [costs(2)] * 5, max_rounds=99))
+    assert table[10] == pytest.approx(steps)
+    assert max(table) == last

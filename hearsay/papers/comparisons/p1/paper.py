@@ -3,12 +3,14 @@
 from collections.abc import Mapping
 from functools import partial
 
+import hearsay
 from hearsay.papers.comparison import PILOT_SEEDS, Comparison, experiment_file, fresh_seeds
 from hearsay.papers.comparisons.p1.adaptive import adaptive_against_fixed, adaptive_over_schemes
-from hearsay.papers.comparisons.p1.budgets import KINDS, Candidates, over_budgets
+from hearsay.papers.comparisons.p1.budgets import KINDS, Candidates, over_budgets, scaled_budget
 from hearsay.papers.comparisons.p1.closed_form import closed_form
 from hearsay.papers.comparisons.p1.energy import aggregation_energy
 from hearsay.papers.comparisons.p1.equal_energy import at_equal_energy
+from hearsay.papers.comparisons.p1.fitted import Scenario, fitted_against_fixed
 from hearsay.papers.paper import Paper
 from hearsay.settings import Settings
 
@@ -29,6 +31,21 @@ SCHEMES: Mapping[str, Settings] = {
     "all broadcast": {"aggregation.kind": "gossip", "radio.cast": "broadcast"},
     "full mesh": {"aggregation.kind": "gossip", "radio.cast": "unicast"},
 }
+DIRICHLET: Settings = {"data.partition": "dirichlet", "data.dirichlet_alpha": 0.3}
+SHARDS: Settings = {"data.partition": "shards", "training.learning_rate": 0.2}
+IID: Settings = {"data.partition": "iid", "training.learning_rate": 0.02}
+UNEQUAL_CPUS: Settings = {"device.cpu_hz": [1e9, 0.8e9, 1.3e9, 1.6e9, 0.9e9]}
+LOW_BATTERY: Settings = {"budget.joules": [4, 4, 4, 4, 0.6]}
+SCENARIOS = {
+    "Dirichlet": Scenario(DIRICHLET, 21),
+    "IID, unequal CPUs": Scenario({**IID, **UNEQUAL_CPUS}, 17),
+    "shards, unequal CPUs": Scenario({**SHARDS, **UNEQUAL_CPUS}, 17),
+    "Dirichlet, one low battery": Scenario({**DIRICHLET, **LOW_BATTERY}, 18),
+    "shards, one low battery": Scenario({**SHARDS, **LOW_BATTERY}, 18),
+    "Dirichlet, one large battery": Scenario({**DIRICHLET, "budget.joules": [4, 4, 4, 4, 20]}, 25),
+}
+DIGITS_ROUNDS = {"energy": 11, "time": 32, "energy and time": 11}
+"""The rounds with which the fitted rule begins on digits, for each kind of budget."""
 
 
 def _quick() -> tuple[Comparison, ...]:
@@ -53,6 +70,10 @@ def _full() -> tuple[Comparison, ...]:
         for n in (10, 20, 30)
     ]
     schemes = {name: changes for name, changes in SCHEMES.items() if name != "all broadcast"}
+    budgets = {
+        kind: Scenario(scaled_budget(hearsay.load_experiment(digits), kind, 1.0), rounds)
+        for kind, rounds in DIGITS_ROUNDS.items()
+    }
     on_digits = partial(
         adaptive_against_fixed, rounds=(3, 5, 8, 15, 22), local_steps=(1, 3, 7, 15, 30), seeds=fresh_seeds(12)
     )
@@ -85,6 +106,10 @@ def _full() -> tuple[Comparison, ...]:
             seeds=fresh_seeds(5),
             pilot_seeds=one,
         ),
+        fitted_against_fixed(
+            experiment_file("p1-pooled"), SCENARIOS, local_steps=(3, 7, 20, 50, 100), seeds=fresh_seeds(12)
+        ),
+        fitted_against_fixed(digits, budgets, local_steps=BUDGETS[1.0].local_steps, seeds=fresh_seeds(12)),
         at_equal_energy(experiment_file("p1-ble"), local_steps=(15, 45, 135), seeds=fresh_seeds(8)),
         *sizes,
         adaptive_over_schemes(cnn, schemes, seeds=(1, 2, 3)),
