@@ -9,7 +9,8 @@ Running statistics are no amplitudes: they follow the energies as side informati
 # See docs/decisions/0018-analog-receivers-answer.md
 
 from collections.abc import Iterable, Mapping
-from math import isnan, sqrt
+from functools import cache, partial
+from math import inf, isnan, sqrt
 from typing import NamedTuple
 
 import numpy as np
@@ -19,12 +20,14 @@ from node.host.processor import bring
 from node.peers.inbox import SyncInbox
 from node.peers.neighbours import Peers, Stamp
 from node.radio.radio import RadioState, SlotTiming
-from node.radio.superposition import add_noise_, superpose_
+from node.radio.superposition import TensorSum
+from node.radio.transceivers import built_in
 from node.transport.payloads import SendBuffer
 from protocol.arrays import Float32s, Floats
 from protocol.link.access.medium_access import NORM_BITS, num_blocks, statistics_airtime_s
 from protocol.link.channel import TransmissionKey
-from protocol.radio.analog import Signal, energies, truncated_inversion
+from protocol.radio.analog import energies
+from protocol.radio.transceiver import Sender, Slot
 from protocol.random_streams import Purpose, stream
 from protocol.wire.codecs.codec import Layout, side_bytes
 from protocol.wire.frame import Adaptation, Kind
@@ -212,38 +215,23 @@ class AnalogLink:
         me, seed = self._peers.device, self._radio.seed
         sender = 0 if self._over_the_air else 1 + next(iter(group))
         noise = stream(seed, Purpose.ANALOG_NOISE, round_=self._round, attempt=self._part, a=me, b=sender)
-        gains = {device: self._gains(device).tolist() for device in group}
-        errors = {device: self._gain_errors(device) for device in group}
-        snrs_db = {d: self._radio.links[d].mean_snr_db(self._round, d) + group[d].power_db for d in group}
-        snr = {device: 10 ** (snr_db / 10) for device, snr_db in snrs_db.items()}
+        points_m = partial(self._radio.points_m, self._round)
+        slot = Slot(self._config, seed, self._round, me, noise, points_m)
+        senders = [self._sender(device, arrival) for device, arrival in group.items()]
         shares = {device: np.empty(self._num_blocks) for device in group}
         for block in range(self._num_blocks):
             values = slice(block * self._block_values, (block + 1) * self._block_values)
             packets = slice(block * self._block_packets, (block + 1) * self._block_packets)
-            signals = [
-                Signal(
-                    s=arrival.values[values],
-                    weight=arrival.weight,
-                    energy=float(arrival.energies[block]),
-                    snr=snr[device] * gains[device][block],
-                    gain_error=complex(errors[device][block]),
-                )
-                for device, arrival in group.items()
-            ]
-            power = truncated_inversion(signals, [gains[d][block] for d in group], self._config)
-            sent = []
-            for device, signal, share in zip(group, signals, power.shares, strict=True):
-                shares[device][block] = share
+            vectors = TensorSum(s[values], [arrival.values[values] for arrival in group.values()])
+            for one, share in zip(senders, built_in(slot, block, senders, vectors), strict=True):
+                shares[one.device][block] = share
                 if not isnan(share):
-                    sent.append(signal)
-                    self._radio.sources.add_gossip(device)
-                    m[packets] += np.float32(group[device].mass)
-                elif signal.is_finite:
-                    self._radio.counters(device).packets_lost += len(m[packets])
+                    self._radio.sources.add_gossip(one.device)
+                    m[packets] += np.float32(one.mass)
+                elif 0 <= one.energies[block] < inf:
+                    self._radio.counters(one.device).packets_lost += len(m[packets])
                 else:
-                    self._radio.counters(device).packets_not_finite += len(m[packets])
-            superpose_(s[values], sent)
-            add_noise_(s[values], power.noise_energy, noise)
+                    self._radio.counters(one.device).packets_not_finite += len(m[packets])
         # The receiver listens to the sum once, and to the norms and statistics of each sender.
         symbols_s = self._grid.access.symbols_airtime_s(self._layout.num_values)
         listened_s = symbols_s + len(group) * (self._norms_s() + self._statistics_s)
@@ -265,9 +253,19 @@ class AnalogLink:
             deadline_air_s - access.data_turn_s, self._grid.slot, self._turn(device)
         )
 
-    def _gains(self, device: int) -> Floats:
+    def _sender(self, device: int, arrival: Arrival) -> Sender:
+        link = self._radio.links[device]
         key = TransmissionKey(self._round, device, self._grid.slot, self._turn(device), part=self._part)
-        return self._radio.links[device].block_gains(key, self._num_blocks)
+        return Sender(
+            device,
+            weight=arrival.weight,
+            mass=arrival.mass,
+            mean_snr=10 ** ((link.mean_snr_db(self._round, device) + arrival.power_db) / 10),
+            energies=arrival.energies.tolist(),
+            gains=link.block_gains(key, self._num_blocks).tolist(),
+            gain_errors=self._gain_errors(device).tolist(),
+            fades=cache(partial(link.block_fades, key, self._num_blocks)),
+        )
 
     def _gain_errors(self, device: int) -> np.ndarray[tuple[int], np.dtype[np.complex128]]:
         variance = self._config.gain_error_variance

@@ -4,6 +4,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from functools import cache
 from math import inf
 from typing import Any
 
@@ -12,6 +13,7 @@ from node.radio.policy import DevicePolicy, GossipPolicy
 from node.radio.source_log import SourceLog
 from node.radio.tally import LinkCounters, Tally
 from node.radio.upcoming_links import UpcomingLinks
+from protocol.arrays import Floats
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Modulation
@@ -31,6 +33,7 @@ from protocol.link.channel import LinkChannel
 from protocol.link.received_power import Measurements, received_power
 from protocol.policy.state import Private
 from protocol.radio.hardware import hardware
+from protocol.radio.mobility import with_heights
 from protocol.radio.modulation import permitted
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.topology.links import Links, MixingRow
@@ -122,6 +125,7 @@ class RadioState:
         places = self.topology.places if self.topology else None
         if start.replay and not self.topology:
             places = Places(experiment, start.replay)
+        self._places = cache(lambda: places or Places(experiment))
         self.links: dict[int, LinkChannel] = {
             n.device: LinkChannel(
                 experiment,
@@ -333,6 +337,10 @@ class RadioState:
     def snrs_db(self, round_: int) -> dict[int, float]:
         """Return the SNR of each neighbour's signal in a round: Es/N0, fading included [dB]."""
         return {device: link.round_snr_db(round_, device) for device, link in self.links.items()}
+
+    def points_m(self, round_: int) -> Floats:
+        """Return the positions and heights of all devices in a round [m], shape (num_devices, 3)."""
+        return with_heights(self._places().points_m(round_))
 
     def counters(self, device: int) -> LinkCounters:
         """Return this round's counters of the link to a neighbour."""

@@ -1,19 +1,21 @@
 """Superposition of analog signals, and receiver noise, for models on the host and on a GPU."""
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import numpy as np
 import torch
 
 from node.host.processor import CPU, bring
+from protocol.arrays import Float32s
 from protocol.radio import analog
-from protocol.radio.analog import Signal
+from protocol.radio.analog import Scaled
 
 
-def superpose_(heard: torch.Tensor, signals: Sequence[Signal[torch.Tensor]]) -> None:
+def superpose_(heard: torch.Tensor, signals: Sequence[Scaled[torch.Tensor]]) -> None:
     """Add the weighted signals to heard, shape (d,), as `protocol.radio.analog.superpose_` does."""
     if heard.device == CPU:
-        here = [Signal(s.s.numpy(), s.weight, s.energy, s.snr, s.gain_error) for s in signals]
+        here = [Scaled(s.s.numpy(), s.factor) for s in signals]
         analog.superpose_(heard.numpy(), here)
         return
     even = len(heard) // 2 * 2
@@ -34,3 +36,27 @@ def add_noise_(heard: torch.Tensor, noise_energy: float, rng: np.random.Generato
         noise = np.zeros(len(heard), dtype=np.float32)
         analog.add_noise_(noise, noise_energy, rng)
         heard += bring(noise, heard.device)
+
+
+class TensorSum(NamedTuple):
+    """The vectors of one fading block. They stay on their processor unless a transceiver reads them."""
+
+    heard: torch.Tensor
+    sent: Sequence[torch.Tensor]
+
+    def read(self) -> Float32s:
+        """Return a copy of the senders' values on the host, shape (num_senders, d)."""
+        return torch.stack(list(self.sent)).cpu().numpy()
+
+    def add_(self, values: Float32s) -> None:
+        """Add values, shape (d,)."""
+        self.heard.add_(bring(values, self.heard.device))
+
+    def superpose_(self, factors: Sequence[complex]) -> None:
+        """Add the symbols of each sender, multiplied by its factor."""
+        pairs = zip(self.sent, factors, strict=True)
+        superpose_(self.heard, [Scaled(values, factor) for values, factor in pairs if factor])
+
+    def add_noise_(self, noise_energy: float, rng: np.random.Generator) -> None:
+        """Add white Gaussian noise of this expected energy."""
+        add_noise_(self.heard, noise_energy, rng)

@@ -33,6 +33,7 @@ from protocol.radio.mobility import Point, Walk
 from protocol.radio.modulation import ROBUST, coded_bit_error_probability
 from protocol.radio.packet_errors import PacketErrorTable, packet_loss, residual_ber
 from protocol.random_streams import Purpose, link_stream, stream
+from protocol.theory.fading_distributions import Complexes, fades_of
 from protocol.topology.places import Places, lag_rounds
 from protocol.wire.codecs.codec import MAX_PAYLOAD_BYTES, Chunk, Layout
 from protocol.wire.codecs.split import SplitLayout
@@ -214,8 +215,17 @@ class LinkChannel:
 
     def block_gains(self, transmission: TransmissionKey, num_blocks: int) -> Floats:
         """Return the power gain of each fading block of an analog frame, shape (num_blocks,)."""
+        return self._gains(transmission.round, self._analog_blocks(transmission, num_blocks))
+
+    def block_fades(self, transmission: TransmissionKey, num_blocks: int) -> Complexes:
+        """Return the complex fades whose power gains `block_gains` returns."""
+        radio = self._experiment.radio
+        blocks = self._analog_blocks(transmission, num_blocks)
+        return fades_of(radio.fade, self._fading.waves(transmission.round // radio.coherence_rounds, blocks))
+
+    def _analog_blocks(self, transmission: TransmissionKey, num_blocks: int) -> Int64s:
         first = self._blocks_at(np.array([_offset_s(transmission, self._access.uplink or self._access)]))
-        return self._gains(transmission.round, first + np.arange(num_blocks))
+        return first + np.arange(num_blocks)
 
     def _blocks_at(self, offsets_s: Floats) -> Int64s:
         """Return the coherence block of each moment, given in seconds after the first superframe."""

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from itertools import compress
 from math import inf, nan, sqrt
-from typing import Generic, TypeVar
+from typing import Generic, NamedTuple, TypeVar
 
 import numpy as np
 
@@ -54,6 +54,13 @@ class Signal(Generic[Numbers]):
     def is_finite(self) -> bool:
         """Whether power control can use its energy; that of a diverged model is not finite."""
         return 0 <= self.energy < inf
+
+
+class Scaled(NamedTuple, Generic[Numbers]):
+    """The numbers of a sender, and the complex factor with which its symbols arrive."""
+
+    s: Numbers
+    factor: complex
 
 
 @dataclass(frozen=True)
@@ -107,10 +114,10 @@ def mean_noise_energy(needs: Floats, fading: Fading, *, gain_threshold: float) -
     return float(levels[0] * largest_exceeds[0] + np.trapezoid(largest_exceeds, levels))
 
 
-def superpose_(out: Float32s, signals: Sequence[Signal[Float32s]]) -> None:
+def superpose_(out: Float32s, signals: Sequence[Signal[Float32s] | Scaled[Float32s]]) -> None:
     """Add the weighted signals to out, shape (d,), without noise.
 
-    Numbers 2k and 2k + 1 are one complex symbol, which is multiplied by W (1 + gain_error). An odd last
+    Numbers 2k and 2k + 1 are one complex symbol, which is multiplied by the factor. An odd last
     number is the real part of its own symbol.
     """
     scratch = np.empty(min(_TILE, len(out)), dtype=np.float32)

@@ -47,10 +47,16 @@ class BlockFading:
         if self._known[0] != round_ or last >= known:
             # Both directions and all attempts of a round need the same gains; a longer draw begins with them.
             number = max(self._blocks, 2 ** last.bit_length())
-            rng = link_stream(self._seed, Purpose.FADING, *self._pair, round_=round_)
-            normals = rng.standard_normal((number, 2))
-            self._known = round_, gains_of(self._fading, normals.view(np.complex128)[:, 0] / sqrt(2))
+            self._known = round_, gains_of(self._fading, self._draw(round_, number))
         return self._known[1][blocks]
+
+    def waves(self, round_: int, blocks: Int64s) -> Complexes:
+        """Return the scattered waves s of blocks of a round, same shape."""
+        return self._draw(round_, int(blocks.max(initial=0)) + 1)[blocks]
+
+    def _draw(self, round_: int, num_blocks: int) -> Complexes:
+        rng = link_stream(self._seed, Purpose.FADING, *self._pair, round_=round_)
+        return rng.standard_normal((num_blocks, 2)).view(np.complex128)[:, 0] / sqrt(2)
 
 
 class ClarkeFading:
@@ -90,9 +96,14 @@ class ClarkeFading:
 
     def gains(self, round_: int, blocks: Int64s) -> Floats:
         """Return the power gain of blocks of a round, same shape."""
+        return gains_of(self._fading, self.waves(round_, blocks))
+
+    def waves(self, round_: int, blocks: Int64s) -> Complexes:
+        """Return the scattered waves s of blocks of a round, same shape."""
         strides, which = np.unique(blocks // _STRIDE, return_inverse=True)
         phases = self._phases + round_ * self._round_phases
         phases = phases + np.multiply.outer(_STRIDE * strides, self._block_phases)
         # Unlike a matrix product, einsum gives a block the same bits whatever other blocks are computed.
         scatter = np.einsum("sm,bm->sb", np.exp(1j * phases), self._next_blocks) / sqrt(NUM_WAVES)
-        return gains_of(self._fading, scatter[which, blocks % _STRIDE])
+        waves: Complexes = scatter[which, blocks % _STRIDE]
+        return waves

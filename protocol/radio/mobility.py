@@ -8,10 +8,20 @@ Computing, 1996.
 from collections import deque
 from math import hypot
 
+import numpy as np
+
+from protocol.arrays import Floats
 from protocol.experiment.sections.radio import Mobility
 from protocol.random_streams import Purpose, stream
 
 Point = tuple[float, float]
+
+
+def with_heights(places_m: Floats) -> Floats:
+    """Return a copy of positions with three columns; the heights are 0 if they had two."""
+    points_m = np.zeros((len(places_m), 3))
+    points_m[:, : places_m.shape[1]] = places_m
+    return points_m
 
 
 class Walk:

@@ -83,6 +83,15 @@ def gains_of(fading: Fading, scatter: Complexes) -> Floats:
     return gains
 
 
+def fades_of(fading: Fading, scatter: Complexes) -> Complexes:
+    """Convert scattered waves to complex fades h with |h|^2 = g. A direct path has the phase 0."""
+    if fading.kind == "none":
+        return np.ones(scatter.shape, np.complex128)
+    direct = sqrt(fading.shape) if fading.kind == "rician" else 0.0
+    fades: Complexes = np.sqrt(gains_of(fading, scatter)) * np.exp(1j * np.angle(direct + scatter))
+    return fades
+
+
 def survival_probability(fading: Fading, gain: float) -> float:
     """Return P(g >= gain), the probability that a fade is at least this strong; 1 minus it is the outage."""
     if gain <= 0:
