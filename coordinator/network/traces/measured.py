@@ -17,7 +17,8 @@ from coordinator.network.traces.links import read_links
 from coordinator.network.traces.movement.positions import read_positions
 from coordinator.network.traces.movement.presence import absences_of
 from coordinator.network.traces.text.names import Roll
-from coordinator.network.traces.text.reading import Reading
+from coordinator.network.traces.text.reading import READER, Reading
+from coordinator.network.traces.text.values import SECOND_US
 from coordinator.network.traces.window import Window
 from protocol.components.loader import short
 from protocol.errors import BadInput
@@ -31,8 +32,6 @@ from protocol.stored.reading import read_object
 
 TRACE_RECORD = "trace.json"
 """File beside the copy of a trace in a run folder."""
-READER = 2
-"""Version of the readers, which that file states; the runs of release 0.3 state none."""
 
 
 @dataclass(frozen=True)
@@ -52,9 +51,11 @@ class MeasuredNetwork:
     """Of positions with absences: the rounds that begin within the trace."""
     run_rounds: int = 1
     """Rounds of the run, over which losses are estimated; with an open end, those that the trace covers."""
+    contacts_s: tuple[float, ...] = ()
+    """The duration of each contact that begins before the run ends, divided by the rounds that it touches."""
     warnings: tuple[str, ...] = ()
-    is_former: bool = False
-    """Whether the trace was read as release 0.3 read it, since it belongs to a run of that release."""
+    reader: int = READER
+    """The version of the readers. A stored run continues with the one with which it began."""
 
 
 class _Asked(NamedTuple):
@@ -65,7 +66,7 @@ class _Asked(NamedTuple):
     settings: Trace
     num_devices: int
     window: Window
-    is_former: bool
+    reader: int
 
     @property
     def sha256(self) -> str:
@@ -83,19 +84,20 @@ def measured_of(experiment: Experiment) -> MeasuredNetwork | None:
     file, settings = trace_files(experiment)[key], experiment.trace
     source, window = f"{key} = {file}", Window.of(settings, experiment.planned_rounds)
     text = read_text(Path(file), source)
-    asked = _Asked(text, source, settings, experiment.devices, window, is_former=False)
-    measured = _cached(_READERS[key], asked._replace(is_former=_is_of_former_run(Path(file), asked)))
+    asked = _Asked(text, source, settings, experiment.devices, window, READER)
+    measured = _cached(_READERS[key], asked._replace(reader=_reader_of(Path(file), asked)))
     if measured.replay and not experiment.links_change and experiment.aggregation.kind != "none":
         _refuse_absences(experiment, measured.replay, measured, source)
     return measured
 
 
-def _is_of_former_run(file: Path, asked: _Asked) -> bool:
-    """Say whether a file is the copy in a run folder of release 0.3, whose run must continue as it began."""
+def _reader_of(file: Path, asked: _Asked) -> int:
+    """Return the version of the readers; that of its run for a copy in a run folder."""
     with suppress(OSError, ValueError):  # most traces are in no run folder
         record = read_object(file.with_name(TRACE_RECORD))
-        return "reader" not in record and record.get("sha256") == asked.sha256
-    return False
+        if record.get("sha256") == asked.sha256 and isinstance(reader := record.get("reader", 1), int):
+            return min(reader, READER)
+    return READER
 
 
 def _refuse_absences(experiment: Experiment, replay: Replay, measured: MeasuredNetwork, source: str) -> None:
@@ -122,9 +124,9 @@ def replay_of(experiment: Experiment) -> Replay | None:
 
 @lru_cache(maxsize=1)  # a run asks several times, and a sweep for each of its points
 def _cached(read: Callable[[_Asked, Reading], MeasuredNetwork], asked: _Asked) -> MeasuredNetwork:
-    reading = Reading(asked.source, asked.settings.date_format, asked.is_former)
+    reading = Reading(asked.source, asked.settings.date_format, asked.reader)
     measured = read(asked, reading)
-    return replace(measured, warnings=tuple(reading.warnings), is_former=asked.is_former)
+    return replace(measured, warnings=tuple(reading.warnings), reader=asked.reader)
 
 
 def _fit(last_us: int, window: Window, reading: Reading, afterwards: str) -> Window:
@@ -161,9 +163,11 @@ def _contacts(asked: _Asked, reading: Reading) -> MeasuredNetwork:
     numbers = asked.numbers(trace.roll)
     window = _fit(trace.length_us - 1, window, reading, "no devices meet any more")
     spans = defaultdict[tuple[int, int], list[tuple[int, int]]](list)
+    spans_us = defaultdict[tuple[int, int], list[tuple[int, int]]](list)
     for i, j, begin_us, end_us in trace.contacts:
         if i in numbers and j in numbers and end_us > window.start_us:
             a, b = sorted((numbers[i], numbers[j]))
+            spans_us[a, b].append((begin_us, end_us))
             spans[a, b].append((max(window.round_at(begin_us), 0), window.round_at(end_us - 1) + 1))
     contacts = [
         (*pair, first, min(after, window.num_rounds))
@@ -182,12 +186,18 @@ def _contacts(asked: _Asked, reading: Reading) -> MeasuredNetwork:
         tuple(numbers),
         sorted(spans),
         replay=Replay.of_contacts(contacts),
+        contacts_s=tuple(
+            (end_us - begin_us) / SECOND_US / (window.round_at(end_us - 1) - window.round_at(begin_us) + 1)
+            for own in spans_us.values()
+            for begin_us, end_us in _joined(own)
+            if window.round_at(begin_us) < window.num_rounds
+        ),
         run_rounds=window.num_rounds,
     )
 
 
 def _joined(spans: list[tuple[int, int]]) -> Iterator[tuple[int, int]]:
-    """Join ranges of rounds that touch."""
+    """Join ranges of rounds or times that touch."""
     (first, after), *later = sorted(spans)
     for next_first, next_after in later:
         if next_first > after:

@@ -3,7 +3,7 @@
 import json
 from pathlib import Path
 
-from coordinator.network.traces.measured import READER, TRACE_RECORD, MeasuredNetwork
+from coordinator.network.traces.measured import TRACE_RECORD, MeasuredNetwork
 from coordinator.results.folder.run_folder import write_whole
 from protocol.errors import BadInput
 from protocol.experiment.checks.trace import trace_files, trace_key
@@ -24,8 +24,8 @@ def keep_trace_record(folder: Path, measured: MeasuredNetwork | None) -> None:
         return
     file = folder / TRACE_RECORD
     record: dict[str, object] = {"sha256": measured.sha256, "devices": list(measured.names)}
-    if not measured.is_former:
-        record["reader"] = READER
+    if measured.reader > 1:
+        record["reader"] = measured.reader
     if not file.exists():
         write_whole(file, json.dumps(record, indent=2, ensure_ascii=False) + "\n")
         return

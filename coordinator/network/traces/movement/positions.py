@@ -1,6 +1,7 @@
 """Reads the positions of devices over time."""
 
 import re
+from contextlib import suppress
 from dataclasses import replace
 from typing import Literal
 
@@ -10,7 +11,7 @@ from coordinator.network.traces.movement.bonnmotion import is_bonnmotion, read_b
 from coordinator.network.traces.movement.sumo import is_sumo, read_sumo
 from coordinator.network.traces.movement.tracks import PositionTrace, Waypoint, tracks_of
 from coordinator.network.traces.text.names import read_names
-from coordinator.network.traces.text.reading import Reading
+from coordinator.network.traces.text.reading import FIRST_WITH_HEIGHTS, Reading
 from coordinator.network.traces.text.table import TIME_NAMES, Format, Table, has_header, read_table
 from protocol.arrays import Floats
 from protocol.errors import BadInput
@@ -28,6 +29,7 @@ POSITIONS = Format(
     "0,alice,12.5,40",
 )
 FLOOR_PLAN = Format({name: POSITIONS.columns[name] for name in ("device", "x", "y")}, "alice,12.5,40")
+HEIGHT_NAMES = "z posz vehiclez altitude alt height elevation"
 
 
 def read_positions(text: str, reading: Reading) -> PositionTrace:
@@ -45,17 +47,17 @@ def read_positions(text: str, reading: Reading) -> PositionTrace:
 
 
 def _read_columns(text: str, reading: Reading) -> PositionTrace:
-    table, source = _floor_plan(text, reading) or read_table(text, POSITIONS, reading), reading.source
+    table, source = _floor_plan(text, reading) or _table(text, POSITIONS, reading), reading.source
     if any(_LATITUDE.match(table.label(axis)) for axis in "xy"):
         raise BadInput(f"{source}: has degrees of latitude; project them to metres, in the columns x and y")
     times_us = table.times_us() if "time" in table.places else np.zeros(len(table.rows), np.int64)
     roll, (names,) = read_names(table, "device")
     lines, places_m = (
         (row.line for row in table.rows),
-        zip(table.numbers("x"), table.numbers("y"), strict=True),
+        zip(table.numbers("x"), table.numbers("y"), *_heights_m(table), strict=True),
     )
     tracks = tracks_of(map(Waypoint, lines, times_us.tolist(), names, places_m), int(times_us.min()), reading)
-    _warn_of_degrees(np.concatenate([places for _, places in tracks.values()]), source)
+    _warn_of_degrees(np.concatenate([places[:, :2] for _, places in tracks.values()]), source)
     stationary = frozenset(name for name, track in tracks.items() if len(track.times_us) == 1)
     if len(stationary) == len(tracks) and np.ptp(times_us) and not table.labels:
         reading.warn(
@@ -66,13 +68,31 @@ def _read_columns(text: str, reading: Reading) -> PositionTrace:
     return PositionTrace(roll, tracks, int(np.ptp(times_us)), kind, stationary)
 
 
+def _table(text: str, form: Format, reading: Reading) -> Table:
+    """Read a table, with its heights if a header names them."""
+    with_heights = form._replace(columns={**form.columns, "z": HEIGHT_NAMES})
+    if reading.reader >= FIRST_WITH_HEIGHTS and has_header(text, with_heights):
+        with suppress(BadInput):  # rows may end before that column, which then gets the warning of a surplus
+            return read_table(text, with_heights, reading)
+    return read_table(text, form, reading)
+
+
+def _heights_m(table: Table) -> list[list[float]]:
+    """Return the column of heights, if the table has a complete one."""
+    try:
+        return [table.numbers("z")] if table.label("x") and "z" in table.places else []
+    except BadInput as error:
+        table.reading.warnings.append(f"{error}; no heights are read, so all devices are on the ground")
+        return []
+
+
 def _floor_plan(text: str, reading: Reading) -> Table | None:
     """Return the table if it has no times. If devices recur, another column may have them under any name."""
     if has_header(text, POSITIONS) or not has_header(text, FLOOR_PLAN):
         return None
-    table = read_table(text, FLOOR_PLAN, replace(reading, warnings=[]))
+    table = _table(text, FLOOR_PLAN, replace(reading, warnings=[]))
     recur = len(set(table.column("device", str))) < len(table.rows)
-    return None if recur and len(table.labels) > len(table.places) else read_table(text, FLOOR_PLAN, reading)
+    return None if recur and len(table.labels) > len(table.places) else _table(text, FLOOR_PLAN, reading)
 
 
 def _warn_of_degrees(places: Floats, source: str) -> None:
