@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from protocol.experiment.experiment import Experiment
     from protocol.policy.decision import Decision
     from protocol.policy.state import RoundState
+    from protocol.radio.transceiver import AnalogBlock
     from protocol.wire.codecs.number_format import NumberFormat
 
 __version__: str
@@ -34,6 +35,7 @@ __version__: str
 
 # The callbacks are not among these: `from hearsay import *` would need their libraries.
 __all__ = [
+    "AnalogBlock",
     "BadInput",
     "Comparison",
     "Correction",
@@ -69,6 +71,7 @@ __all__ = [
 ]
 
 _MODULES = {
+    "AnalogBlock": "protocol.radio.transceiver",
     "BadInput": "protocol.errors",
     "Comparison": "hearsay.comparison",
     "Correction": "node.aggregation.correction",

@@ -35,9 +35,10 @@ def check_contract(
     links: Links | None,
     seed: int,
     values: Mapping[str, float] | None = None,
+    gossip_steps: int = 1,
 ) -> None:
     """Raise AssertionError or BadInput if a method breaks the contract."""
-    aggregation = Aggregation(kind="server" if server else "gossip", method=name)
+    aggregation = Aggregation(kind="server" if server else "gossip", method=name, gossip_steps=gossip_steps)
     experiment = with_shapes(Experiment(devices=NUM_DEVICES, aggregation=aggregation), SHAPES)
     values = values or {}
     pairs = list(combinations(range(NUM_DEVICES), 2) if links is None else links)
@@ -84,6 +85,7 @@ class _Trial:
         for method in self.methods:
             method.loss, method.decisions = 1.0, dict.fromkeys(range(NUM_DEVICES), decided)
         self._has_server, self._trained = experiment.aggregation.kind == "server", trained
+        self._gossip_steps = experiment.aggregation.gossip_steps
         declared, *others = (method.declare(NUM_VALUES) for method in self.methods)
         assert all(one == declared for one in others), "message_spec differs between devices"
         assert not (self._has_server and declared.per_neighbour), "a server cannot have per_neighbour=True"
@@ -101,14 +103,15 @@ class _Trial:
         return xs
 
     def _gossip(self, xs: torch.Tensor, round_: int) -> None:
-        steps = [GossipStep(d, round_, 0, 1.0, row, row) for d, row in enumerate(self._weights)]
         for method, x, trained in zip(self.methods, xs, self._trained, strict=True):
             method.begin_round(x)
             if round_ == 0:
                 x.copy_(trained)
-        messages = [self._message(x, step) for x, step in zip(xs, steps, strict=True)]
-        for x, step in zip(xs, steps, strict=True):
-            self._update_(x, messages[step.device], messages, step)
+        for number in range(self._gossip_steps):
+            steps = [GossipStep(d, round_, number, 1.0, row, row) for d, row in enumerate(self._weights)]
+            messages = [self._message(x, step) for x, step in zip(xs, steps, strict=True)]
+            for x, step in zip(xs, steps, strict=True):
+                self._update_(x, messages[step.device], messages, step)
 
     def _average(self, xs: torch.Tensor, round_: int) -> None:
         for method, x in zip(self.methods, xs, strict=True):

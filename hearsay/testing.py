@@ -17,9 +17,10 @@ def test_median():
 import atexit
 from collections.abc import Mapping
 from contextlib import ExitStack
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from warnings import warn
 
 import numpy as np
 import torch
@@ -30,6 +31,7 @@ from coordinator.network.custom_graph import takes_round
 from coordinator.network.graphs import build as build_graph
 from coordinator.results.log.events import Consensus
 from coordinator.results.sink import GIVEN
+from hearsay.channel_contract import check_losses, check_sums
 from hearsay.method_contract import Links, check_contract
 from hearsay.objects.lending import Objects
 from hearsay.policy_situations import PolicyTrial
@@ -50,7 +52,6 @@ from protocol.experiment.sections.graph import Graph
 from protocol.experiment.sections.learning import Data, Model, TaskSection, Training
 from protocol.experiment.sections.radio import Radio
 from protocol.partition import partition
-from protocol.radio.link_budget import path_loss_db
 from protocol.theory.fading_distributions import equally_likely_gains
 from protocol.wire.codecs.number_format import custom_format
 
@@ -195,6 +196,7 @@ def check_method(
     server: bool = False,
     links: Links | None = None,
     values: Mapping[str, float] | None = None,
+    gossip_steps: int | None = None,
 ) -> None:
     """Check that a method preserves consensus, approaches it despite packet loss, and resumes exactly.
 
@@ -208,8 +210,11 @@ def check_method(
         links: The pairs of devices that gossip, such as `[(0, 1), (1, 2), (2, 3)]` for a method that needs a
             tree. By default, all pairs.
         values: What a policy passes to it in `step.decisions`, the same for all devices.
+        gossip_steps: The gossip steps of a round. By default, a method that fails with one step passes with
+            a warning if it works with two, as one with alternating steps does.
     """
-    check_contract(
+    check = partial(
+        check_contract,
         _name(part, "aggregation.method"),
         options or {},
         server=server,
@@ -217,6 +222,13 @@ def check_method(
         values=values,
         seed=SEED,
     )
+    try:
+        check(gossip_steps=1 if gossip_steps is None else gossip_steps)
+    except Exception as error:  # a method whose second step is missing can fail in any way
+        if server or gossip_steps is not None:
+            raise
+        check(gossip_steps=2)
+        warn(f"the method needs aggregation.gossip_steps = 2; with one step: {error!r}", stacklevel=2)
 
 
 def check_policy(part: Part, options: Options = None, *, experiment: Source | None = None) -> None:
@@ -312,16 +324,32 @@ def check_graph(
     assert one.edges == again.edges, "the same seed gives different edges"
 
 
-def check_path_loss(part: Part, options: Options = None) -> None:
-    """Check that a path loss is a number for every distance, and larger at 1 km than at 1 m.
+def check_path_loss(part: Part, options: Options = None, *, num_devices: int = 4) -> None:
+    """Check that a path loss is a number for every link, and the same whenever it is called.
+
+    One that depends only on the distance must be larger at 1 km than at 1 m.
 
     Args:
         part: The component for `radio.path_loss`.
         options: Its options.
+        num_devices: The number of devices, whose links are tried in three rounds.
     """
-    radio = Radio(path_loss=_name(part, "radio.path_loss"), options=options or {})
-    losses_db = [path_loss_db(distance_m, radio) for distance_m in np.geomspace(1, 1000, 50).tolist()]
-    assert losses_db[-1] > losses_db[0], f"{losses_db[0]:g} dB at 1 m, but {losses_db[-1]:g} dB at 1 km"
+    check_losses(Radio(path_loss=_name(part, "radio.path_loss"), options=options or {}), num_devices, SEED)
+
+
+def check_transceiver(
+    part: Part, options: Options = None, *, num_devices: int = 4, max_error: float = 0.01
+) -> None:
+    """Check that an analog transceiver estimates the sum, adds noise, keeps the power limit, and repeats.
+
+    Args:
+        part: The component for `radio.transceiver`.
+        options: Its options.
+        num_devices: The number of devices. Device 0 receives from one of the others, and from all.
+        max_error: The relative squared error that the estimate may have at a mean SNR of 80 dB.
+    """
+    radio = Radio(kind="analog", transceiver=_name(part, "radio.transceiver"), options=options or {})
+    check_sums(radio, num_devices, SEED, max_error)
 
 
 def check_fading(part: Part, options: Options = None) -> None:

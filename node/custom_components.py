@@ -6,6 +6,7 @@ from node.aggregation.correction import create_corrector
 from node.aggregation.methods.custom import CustomMethod
 from node.host.run_folder import sees_run_folder
 from node.host.turns import once
+from node.radio.transceivers import transceiver_of
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
@@ -50,6 +51,8 @@ def try_averaging_parts(experiment: Experiment) -> None:
         CustomMethod(experiment)
     if "policy.kind" in own:
         load_policy(experiment)
+    if "radio.transceiver" in own:
+        transceiver_of(experiment.radio)
     if "codec.kind" in own:
         custom_format(own["codec.kind"], experiment.codec.options)
 

@@ -45,6 +45,7 @@ class Purpose(IntEnum):
     EVALUATED_DEVICES = 25
     EVALUATION = 26
     VALIDATION = 27
+    PATH_LOSS = 28
     PARTICIPATION = 30
     PRIVACY = 40
     CONTENTION = 70

@@ -224,3 +224,8 @@ def _connecting_probability(num_devices: int) -> float:
     connected (Erdos and Renyi, 1959).
     """
     return 1.0 - float((0.05 / num_devices) ** (1 / (num_devices - 1)))
+
+
+def first_points_m(graph: DeviceGraph) -> Floats:
+    """Return the positions of all devices in round 0 [m], with heights if they have any."""
+    return np.array([graph.nodes[device]["point_m"] for device in range(len(graph))])

@@ -12,12 +12,17 @@ import networkx as nx
 import numpy as np
 from scipy.spatial.distance import pdist, squareform
 
-from coordinator.network.graphs import DeviceGraph
+from coordinator.network.graphs import DeviceGraph, first_points_m
 from protocol.arrays import Bools, Floats
+from protocol.components.loader import short
+from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.link.access.medium_access import shares_band
+from protocol.link.received_power import snrs_at_0_dbm_db
+from protocol.radio.custom_path_loss import link_arguments, path_loss_varies
 from protocol.radio.hardware import fleet
 from protocol.radio.link_budget import mean_snr_db, shadowing_db
+from protocol.topology.places import mean_snrs_vary
 
 
 @dataclass(frozen=True)
@@ -54,7 +59,8 @@ def slot_interference(experiment: Experiment, graph: DeviceGraph) -> Interferenc
     """Return the interference relative to the noise of the whole band; None if there is none to consider.
 
     With given SNRs the interference is unknown, so the result is None. Moving devices may come close to any
-    other device: each of them then disturbs all others, however far away it is at the start.
+    other device: each of them then disturbs all others, however far away it is at the start. The same
+    holds if the path loss varies. Raises BadInput if such interference would have to be added.
     """
     radio = experiment.radio
     reused = radio.kind != "ideal" and (radio.access == "tdma" or shares_band(radio))
@@ -63,7 +69,12 @@ def slot_interference(experiment: Experiment, graph: DeviceGraph) -> Interferenc
     neighbours = nx.to_numpy_array(graph, nodelist=range(len(graph))) > 0
     analog, frames = radio.kind == "analog", radio.kind == "digital" or radio.refresh is not None
     receives = (analog & np.eye(len(graph), dtype=np.bool_)) | (frames & neighbours)
-    if experiment.mobility.kind != "none":
+    if radio.interference == "add" and path_loss_varies(radio):
+        raise BadInput(
+            f"radio.interference = add: needs constant gains, but radio.path_loss = {short(radio.path_loss)} "
+            "takes round or rng; set radio.interference = avoid or none, or draw once from its argument seed"
+        )
+    if mean_snrs_vary(experiment):
         return Interference(receives, np.where(receives, 0.0, inf))
     sent = _snrs(experiment, graph)
     if analog:
@@ -77,17 +88,18 @@ def slot_interference(experiment: Experiment, graph: DeviceGraph) -> Interferenc
 def _snrs(experiment: Experiment, graph: DeviceGraph) -> Floats:
     """Return the mean SNR (linear) of device i's signal at device j, neighbours or not, shape (n, n)."""
     radio, seed, n = experiment.radio, experiment.seed, len(graph)
-    places_m = [graph.nodes[device]["position_m"] for device in range(n)]
-    at_0_dbm = [
-        mean_snr_db(
-            distance_m,
-            radio,
-            radio.bandwidth_hz,
-            tx_power_dbm=0.0,
-            shadowing_db=shadowing_db(radio, seed=seed, pair=pair),
+    shadowings_db = [shadowing_db(radio, seed=seed, pair=pair) for pair in combinations(range(n), 2)]
+    if link_arguments(radio):
+        at_0_dbm = snrs_at_0_dbm_db(experiment, 0, first_points_m(graph), range(n), radio.bandwidth_hz)
+        at_0_dbm -= squareform(shadowings_db)
+    else:
+        distances_m = pdist([graph.nodes[device]["position_m"] for device in range(n)]).tolist()
+        at_0_dbm = squareform(
+            [
+                mean_snr_db(distance_m, radio, radio.bandwidth_hz, tx_power_dbm=0.0, shadowing_db=own_db)
+                for distance_m, own_db in zip(distances_m, shadowings_db, strict=True)
+            ]
         )
-        for pair, distance_m in zip(combinations(range(n), 2), pdist(places_m).tolist(), strict=True)
-    ]
     powers_dbm = np.array([device.tx_power_dbm for device in fleet(experiment)])
-    snrs: Floats = 10 ** ((squareform(at_0_dbm) + powers_dbm[:, np.newaxis]) / 10)
+    snrs: Floats = 10 ** ((at_0_dbm + powers_dbm[:, np.newaxis]) / 10)
     return snrs

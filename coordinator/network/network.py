@@ -9,13 +9,14 @@ from typing import NamedTuple
 import networkx as nx
 import numpy as np
 
-from coordinator.network.changing import Rounds, sample_rounds
+from coordinator.network.changing import MAX_ROUNDS, Rounds, sample_rounds
 from coordinator.network.colouring import distance_two_colouring
 from coordinator.network.custom_components import custom_components_of
-from coordinator.network.graphs import DeviceGraph, given_edges, graph_of
+from coordinator.network.graphs import DeviceGraph, first_points_m, given_edges, graph_of
 from coordinator.network.interference import Interference, slot_interference
 from coordinator.network.losses import GRID_DB, losses_on_grid, snrs_of_losses_db
 from coordinator.network.mixing_matrix import SparseFloats, given_matrix, mixing_matrix
+from coordinator.network.path_loss import check_path_loss, sampled_drifts_db
 from coordinator.network.snr_matrix import all_snrs_db, read_snr_matrix
 from coordinator.network.stability.changing_steps import check_changing_outer_steps
 from coordinator.network.stability.convergence import check_matrix, is_checked, limit_warnings, matrix_of
@@ -25,6 +26,7 @@ from coordinator.network.traces.measured import MeasuredNetwork, measured_of
 from coordinator.network.traces.movement.drift import snr_drifts_db
 from protocol.arrays import Floats
 from protocol.errors import BadInput
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.compression import compressed_update_warnings
 from protocol.experiment.checks.traits import unproven_warnings
 from protocol.experiment.experiment import Experiment
@@ -32,6 +34,7 @@ from protocol.experiment.participation import clusters_of
 from protocol.experiment.sections.radio import Modulation
 from protocol.link.access.medium_access import equal_part_hz, link_bandwidth_hz, shares_band
 from protocol.link.channel import frame_layout
+from protocol.radio.custom_path_loss import LinkInRound, link_arguments
 from protocol.radio.delivery import Delivery
 from protocol.radio.hardware import fleet
 from protocol.radio.link_budget import mean_packet_loss, mean_snr_db, shadowing_db
@@ -39,6 +42,7 @@ from protocol.radio.modulation import ROBUST, permitted
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.radio.rate import slowest_modulations
 from protocol.theory.fading_distributions import equally_likely_gains
+from protocol.topology.places import Places, mean_snrs_vary
 from protocol.wire.frame import MODULATION_NUMBER
 
 # The mean packet loss over fading is so smooth in dB that interpolation on this grid errs by less than 5e-5.
@@ -69,10 +73,12 @@ class Network:
     which the radio, without fading, would lose as many full packets in the run."""
     rounds: Rounds | None = None
     drifts_db: Mapping[tuple[int, int], Floats] = field(default_factory=dict)
-    """With traced positions on a fixed graph: edge a < b -> gain of its SNR in some rounds of the run."""
+    """Sender and receiver -> gain of their SNR in some rounds of the run, over round 0. Only with traced
+    positions on a fixed graph, or a custom path loss that knows its link and varies."""
     snr_matrix_db: tuple[tuple[float | None, ...], ...] = ()
     """With random access: all of `radio.snr_file`."""
     tables: tuple[PacketErrorTable, ...] = ()
+    path_loss_warnings: tuple[str, ...] = ()
 
     @cached_property
     def usual_degrees(self) -> list[int]:
@@ -84,6 +90,7 @@ class Network:
     def warnings(self, experiment: Experiment) -> Iterator[str]:
         """Yield a line for each doubt about the method or a trace, and each way in which the graph fails."""
         yield from unproven_warnings(experiment)
+        yield from self.path_loss_warnings
         yield from compressed_update_warnings(experiment)
         yield from self.measured.warnings if self.measured else ()
         yield from tolerance_warnings(experiment, self.rounds.most_heard if self.rounds else self.graph)
@@ -177,18 +184,15 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
     colours, noise_rise_db = _colour(experiment, graph)
     measured = measured_of(experiment)
     deliveries = measured.deliveries if measured and radio.kind == "digital" and radio.snr == "trace" else {}
-    edges, drifts_db = list(graph.edges), {}
-    if measured and measured.replay and rounds is None and edges and radio.snr == "geometry":
-        drifts_db = dict(
-            zip(edges, snr_drifts_db(experiment, measured.replay, edges, measured.run_rounds), strict=True)
-        )
+    edges = list(graph.edges)
+    drifts_db = _drifts_db(experiment, edges, measured, rounds)
     matrix_db = all_snrs_db(radio.snr_file, len(graph)) if radio.contends and radio.snr == "matrix" else ()
     network = Network(graph, weights, colours, measured, deliveries, rounds, drifts_db, matrix_db, tables)
     snrs_db = _mean_snrs_db(experiment, network)
     sinrs_db = snrs_db - noise_rise_db
     packet_bits = full_packet_bits(experiment)
     slowest = slowest_modulations(radio, sinrs_db, packet_bits, tables)
-    if experiment.mobility.kind != "none":  # links of moving devices may need it later
+    if mean_snrs_vary(experiment):  # any link may need it later
         slowest.fill(ROBUST)
     _note(graph, "mean_snr_db", snrs_db.tolist())
     _note(graph, "mean_sinr_db", sinrs_db.tolist())
@@ -196,7 +200,8 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
     if deliveries:
         losses = _measured_losses(network)
     elif drifts_db:  # rounded, so that few SNRs need a mean over fading
-        later_db = (sinrs_db + np.array(list(drifts_db.values())).T[..., None]).round(1)
+        at_ends_db = np.array([(drifts_db[b, a], drifts_db[a, b]) for a, b in edges])
+        later_db = (sinrs_db + at_ends_db.transpose(2, 0, 1)).round(1)
         losses = _packet_losses(experiment, later_db, tables, slowest=network.slowest).mean(axis=0)
     else:
         losses = _packet_losses(experiment, sinrs_db, tables, slowest=network.slowest)
@@ -212,7 +217,30 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
             f"no link can deliver packets: the best has a mean {ratio} of {best_db:.1f} dB, and "
             f"{_what_it_takes(experiment)}"
         )
-    return network
+    # Last, since these calls advance a generator that the user's file may have seeded.
+    return replace(
+        network, path_loss_warnings=tuple(check_path_loss(experiment, edges, first_points_m(graph)))
+    )
+
+
+def _drifts_db(
+    experiment: Experiment,
+    edges: list[tuple[int, int]],
+    measured: MeasuredNetwork | None,
+    rounds: Rounds | None,
+) -> dict[tuple[int, int], Floats]:
+    """Return `Network.drifts_db`."""
+    if not edges or experiment.radio.snr != "geometry":
+        return {}
+    if link_arguments(experiment.radio) and mean_snrs_vary(experiment):
+        places = Places(experiment, measured.replay if measured else None)
+        # A table by round need not be longer than the loop of a script, whose length is not known.
+        num_rounds = measured.run_rounds if measured else min(experiment.planned_rounds or 1, MAX_ROUNDS)
+        return sampled_drifts_db(experiment, edges, places, rounds, num_rounds)
+    if not (measured and measured.replay) or rounds is not None:
+        return {}
+    of_edges = snr_drifts_db(experiment, measured.replay, edges, measured.run_rounds)
+    return {way: own for edge, own in zip(edges, of_edges, strict=True) for way in (edge, edge[::-1])}
 
 
 def _mixing_links(experiment: Experiment, graph: DeviceGraph) -> DeviceGraph:
@@ -319,18 +347,20 @@ def _mean_snrs_db(experiment: Experiment, network: Network) -> Floats:
         case "geometry":
             devices = fleet(experiment)
             distances_m = nx.get_edge_attributes(graph, "distance_m")
+            points_m = first_points_m(graph)
+            knows_link = bool(link_arguments(radio))
             for ends, ((a, b), distance_m) in zip(snrs_db, distances_m.items(), strict=True):
                 in_the_way_db = shadowing_db(radio, seed=experiment.seed, pair=(a, b))
-                ends[:] = [
-                    mean_snr_db(
-                        distance_m,
+                for end, (sender, receiver) in enumerate(((b, a), (a, b))):
+                    link = LinkInRound(experiment.seed, 0, sender, receiver, points_m) if knows_link else None
+                    ends[end] = mean_snr_db(
+                        link.distance_m if link else distance_m,
                         radio,
                         bandwidth_hz,
                         tx_power_dbm=devices[sender].tx_power_dbm,
                         shadowing_db=in_the_way_db,
+                        link=link,
                     )
-                    for sender in (b, a)
-                ]
     return snrs_db
 
 
@@ -344,10 +374,10 @@ def _measured_losses(network: Network) -> Floats:
 def _may_still_be_heard(experiment: Experiment) -> bool:
     """Return whether links that lose every packet now may still deliver parameters.
 
-    They may if corrupted packets are accepted or devices move.
+    They may if corrupted packets are accepted, the SNRs vary, or a custom transceiver chooses the senders.
     """
     accepted = experiment.radio.kind == "digital" and experiment.radio.bad_packets == "accept"
-    return accepted or experiment.mobility.kind != "none"
+    return accepted or mean_snrs_vary(experiment) or is_custom(experiment.radio.transceiver)
 
 
 def _what_it_takes(experiment: Experiment) -> str:

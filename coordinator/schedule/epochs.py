@@ -28,6 +28,7 @@ from protocol.experiment.sections.radio import Modulation
 from protocol.link.channel import planned_round_s
 from protocol.radio.hardware import fleet
 from protocol.theory.gossip.contraction import contraction
+from protocol.topology.places import mean_snrs_vary
 from protocol.wire.messages.from_coordinator import RingPosition, TreePosition
 
 CONSENSUS_ERROR = 0.01
@@ -231,8 +232,8 @@ class Epochs:
 
     def _coherence_s(self) -> float:
         """Return the simulated seconds for which the channel stays the same."""
-        radio, mobility = self._experiment.radio, self._experiment.mobility
-        if mobility.kind != "none":
+        radio = self._experiment.radio
+        if mean_snrs_vary(self._experiment):
             return 0.0
         if radio.fading == "none" or radio.doppler_hz == 0:
             return inf

@@ -1,4 +1,4 @@
-"""Warnings that the graph of a run with random access differs from what its radios hear."""
+"""Warnings that the graph of a run differs from what its radios hear, or have the time to send."""
 
 from collections.abc import Iterator
 
@@ -9,14 +9,39 @@ from coordinator.schedule.pricing.grid import SlotGrid
 from protocol.arrays import Bools
 from protocol.experiment.participation import SERVER
 from protocol.link.access.round_slots import CHOSEN_KINDS
+from protocol.topology.places import mean_snrs_vary
 
 _NUM_ROUNDS = 4
 """Rounds that are checked if devices move or links change, evenly spread over the run."""
 _MAX_DEVICES = 128
 """Devices that are checked with sensing by the graph; all pairs of thousands would take minutes."""
+_MIN_SHORT_SHARE = 0.05
+"""Measured traces always have a few fleeting contacts, which hardly change a result."""
 
 
-def hearing_warnings(grid: SlotGrid) -> Iterator[str]:
+def hearing_warnings(grid: SlotGrid) -> list[str]:
+    """Return a warning for each way in which the graph does not fit the radios."""
+    return [*_short_contacts(grid), *_wrong_ranges(grid)]
+
+
+def _short_contacts(grid: SlotGrid) -> Iterator[str]:
+    """Yield a warning if contacts of a trace carry frames that would not fit into them."""
+    experiment = grid.experiment
+    measured = grid.network.measured
+    if not (measured and measured.contacts_s) or experiment.aggregation.kind == "none":
+        return
+    frames_s = experiment.aggregation.gossip_steps * grid.of_gossip.data_turn_s
+    share = np.mean(np.array(measured.contacts_s) < frames_s)
+    if share >= _MIN_SHORT_SHARE:
+        yield (
+            f"trace.contacts: {100 * share:.0f} % of the contacts are shorter than their frames, which take "
+            f"{frames_s:.3g} s per device and round, while the median contact has "
+            f"{np.median(measured.contacts_s):.3g} s. The frames arrive anyway, so the results are too good; "
+            "compress them with codec.kind, or use a smaller model or a faster radio"
+        )
+
+
+def _wrong_ranges(grid: SlotGrid) -> Iterator[str]:
     """Yield a warning if the graph hides devices in range, or links devices that are out of range."""
     experiment, radio = grid.experiment, grid.experiment.radio
     if not radio.contends or not grid.network.max_degree:
@@ -52,7 +77,7 @@ def hearing_warnings(grid: SlotGrid) -> Iterator[str]:
 def _links(grid: SlotGrid, size: int) -> Iterator[tuple[int, Bools, Bools]]:
     """Yield some rounds, with the adjacency matrix of the first devices, and which of them have any link."""
     experiment, rounds = grid.experiment, grid.network.rounds
-    number = 1 if experiment.mobility.kind == "none" else min(experiment.rounds, MAX_ROUNDS)
+    number = min(experiment.rounds, MAX_ROUNDS) if mean_snrs_vary(experiment) else 1
     number = len(rounds.of_run) if rounds else number
     for round_ in range(0, number, -(-number // _NUM_ROUNDS)):
         pairs = rounds.of_run[round_].pairs if rounds else np.array(grid.network.graph.edges)

@@ -46,6 +46,7 @@ from protocol.experiment.sized import with_method, with_sizes
 from protocol.link.access.medium_access import Access, duty_wait_s
 from protocol.link.access.rhythm import planned_compute_s
 from protocol.link.channel import frame_layout, planned_round_s
+from protocol.radio.custom_path_loss import path_loss_varies
 from protocol.radio.hardware import fleet
 from protocol.theory.fitted import best_rounds
 from protocol.wire.node_calls import Description
@@ -130,6 +131,7 @@ def make_plan(
         # Consensus rate and bounds are those of the weighted mean among honest devices, and of losses
         # that are independent from round to round.
         is_plain = experiment.aggregation.rule not in ROBUST_RULES and not experiment.attack
+        is_plain &= not (is_custom(experiment.radio.transceiver) or path_loss_varies(experiment.radio))
         if is_plain and not network.measured and not experiment.has_script:
             theory = plan_theory(setting, tables, source=source)
     links = tuple(_planned_links(experiment, network))  # last, since pricing a dense graph takes much memory
@@ -329,6 +331,19 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
             f"aggregation.method = {short(experiment.aggregation.method)}: the plan of a script assumes that "
             f"the method sends one message of the model's size; for another size, plan with that many "
             f"parameters"
+        )
+    if is_custom(experiment.radio.transceiver):
+        yield (
+            f"radio.transceiver = {short(experiment.radio.transceiver)}: a plan cannot predict its power, "
+            f"silent senders or noise, which depend on the signals; the airtime holds, but transmit energy "
+            f"and packet loss are those of truncated inversion"
+        )
+    if path_loss_varies(experiment.radio):
+        is_analog = experiment.radio.kind == "analog"
+        yield (
+            f"radio.path_loss = {short(experiment.radio.path_loss)}: varies between rounds; the SNRs of this "
+            "plan are those of round 0, and "
+            + ("so are its transmit powers" if is_analog else "its packet loss and costs are sampled")
         )
     if experiment.validation.is_on:
         yield "validation.fraction: this plan has all rounds and samples, and lacks the cost of validation"

@@ -21,7 +21,7 @@ from node.peers.inbox import SyncInbox
 from node.peers.neighbours import Peers, Stamp
 from node.radio.radio import RadioState, SlotTiming
 from node.radio.superposition import TensorSum
-from node.radio.transceivers import built_in
+from node.radio.transceivers import transceiver_of
 from node.transport.payloads import SendBuffer
 from protocol.arrays import Float32s, Floats
 from protocol.link.access.medium_access import NORM_BITS, num_blocks, statistics_airtime_s
@@ -64,6 +64,7 @@ class AnalogLink:
         self._num_packets = layout.num_packets
         self._statistics_s = statistics_airtime_s(radio.grid.access, layout)
         self._config = radio.config.analog
+        self._transceiver = transceiver_of(radio.config)
         self._num_blocks = num_blocks(radio.config, layout)
         packets = min(radio.config.coherence_packets or self._layout.num_packets, self._layout.num_packets)
         self._block_values = packets * self._layout.values_per_packet
@@ -223,7 +224,7 @@ class AnalogLink:
             values = slice(block * self._block_values, (block + 1) * self._block_values)
             packets = slice(block * self._block_packets, (block + 1) * self._block_packets)
             vectors = TensorSum(s[values], [arrival.values[values] for arrival in group.values()])
-            for one, share in zip(senders, built_in(slot, block, senders, vectors), strict=True):
+            for one, share in zip(senders, self._transceiver(slot, block, senders, vectors), strict=True):
                 shares[one.device][block] = share
                 if not isnan(share):
                     self._radio.sources.add_gossip(one.device)

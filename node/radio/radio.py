@@ -32,6 +32,7 @@ from protocol.link.budgets.energy_ledger import Ledger
 from protocol.link.channel import LinkChannel
 from protocol.link.received_power import Measurements, received_power
 from protocol.policy.state import Private
+from protocol.radio.custom_path_loss import link_arguments
 from protocol.radio.hardware import hardware
 from protocol.radio.mobility import with_heights
 from protocol.radio.modulation import permitted
@@ -123,7 +124,7 @@ class RadioState:
             if table.modulation in permitted(self.config)
         }
         places = self.topology.places if self.topology else None
-        if start.replay and not self.topology:
+        if (start.replay or link_arguments(self.config)) and not self.topology:
             places = Places(experiment, start.replay)
         self._places = cache(lambda: places or Places(experiment))
         self.links: dict[int, LinkChannel] = {

@@ -1,7 +1,7 @@
 """Superposition of analog signals, and receiver noise, for models on the host and on a GPU."""
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from dataclasses import dataclass
 
 import numpy as np
 import torch
@@ -38,11 +38,14 @@ def add_noise_(heard: torch.Tensor, noise_energy: float, rng: np.random.Generato
         heard += bring(noise, heard.device)
 
 
-class TensorSum(NamedTuple):
+@dataclass
+class TensorSum:
     """The vectors of one fading block. They stay on their processor unless a transceiver reads them."""
 
     heard: torch.Tensor
     sent: Sequence[torch.Tensor]
+    has_estimate: bool = False
+    """Whether anything but noise has been added."""
 
     def read(self) -> Float32s:
         """Return a copy of the senders' values on the host, shape (num_senders, d)."""
@@ -50,10 +53,12 @@ class TensorSum(NamedTuple):
 
     def add_(self, values: Float32s) -> None:
         """Add values, shape (d,)."""
+        self.has_estimate = True
         self.heard.add_(bring(values, self.heard.device))
 
     def superpose_(self, factors: Sequence[complex]) -> None:
         """Add the symbols of each sender, multiplied by its factor."""
+        self.has_estimate = True
         pairs = zip(self.sent, factors, strict=True)
         superpose_(self.heard, [Scaled(values, factor) for values, factor in pairs if factor])
 

@@ -1,6 +1,7 @@
 """The public classes that stored objects refer to, by names that survive a move of their modules."""
 
 FIRST_MODULES = {
+    "AnalogBlock": "protocol.radio.transceiver",
     "BadInput": "protocol.errors",
     "Correction": "node.aggregation.correction",
     "Dataset": "protocol.dataset",
@@ -13,5 +14,5 @@ FIRST_MODULES = {
     "Samples": "node.learning.task",
     "Task": "node.learning.task",
 }
-"""Name in `hearsay` -> its module in release 0.4. Never update an entry: the pickles of that release and the
-hashes of all objects contain it."""
+"""Name in `hearsay` -> its first module from release 0.4 on. Never update an entry: the pickles of that
+release and the hashes of all objects contain it."""

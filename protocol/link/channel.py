@@ -25,6 +25,7 @@ from protocol.link.access.rhythm import planned_compute_s
 from protocol.link.bit_errors import Reception, apply_errors, receive
 from protocol.link.buckets import uses_buckets
 from protocol.radio.bursts import burst_mask
+from protocol.radio.custom_path_loss import LinkInRound
 from protocol.radio.delivery import Delivery
 from protocol.radio.fading import BlockFading, ClarkeFading
 from protocol.radio.hardware import hardware
@@ -34,7 +35,7 @@ from protocol.radio.modulation import ROBUST, coded_bit_error_probability
 from protocol.radio.packet_errors import PacketErrorTable, packet_loss, residual_ber
 from protocol.random_streams import Purpose, link_stream, stream
 from protocol.theory.fading_distributions import Complexes, fades_of
-from protocol.topology.places import Places, lag_rounds
+from protocol.topology.places import Places, lag_rounds, mean_snrs_vary
 from protocol.wire.codecs.codec import MAX_PAYLOAD_BYTES, Chunk, Layout
 from protocol.wire.codecs.split import SplitLayout
 
@@ -137,7 +138,7 @@ class LinkChannel:
         delivery: Delivery | None = None,
         places: Places | None = None,
     ) -> None:
-        """places: those of all devices, if the links of a changing graph need them anyway."""
+        """places: those of all devices, if a changing graph, a trace or a custom path loss needs them."""
         self._places, self._pair = places, list(pair)
         self.delivery = delivery
         """Measured share of the second device's packets that reach the first; it replaces all models."""
@@ -165,8 +166,8 @@ class LinkChannel:
                 round_s=radio.coherence_rounds * planned_round_s(experiment, access),
                 block_s=self._block_s,
             )
-        self.is_moving = experiment.mobility.kind != "none" and radio.snr == "geometry"
-        """Whether the devices move; then a round that is earlier than the last one is slow to compute."""
+        self.is_moving = mean_snrs_vary(experiment) and radio.snr == "geometry"
+        """Whether the mean SNR varies; then a round that is earlier than the last one may be slow."""
         self.is_steady = not (self.is_moving or experiment.links_change)
         """Whether the next rounds use this link, too, with the same mean SNR."""
         area_m, lag = experiment.graph.area_m, lag_rounds(experiment)
@@ -180,17 +181,17 @@ class LinkChannel:
         """Return the mean Es/N0 [dB] of one end's signal over fading, at the positions of this round."""
         if not self.is_moving:
             return self._mean_snrs_db[sender]
-        here_m, there_m = (
-            self._places.points_m(round_)[self._pair].tolist()
-            if self._places
-            else (walk.place_m(round_) for walk in self._walks)
-        )
+        link = None
+        if self._places:
+            receiver = sum(self._pair) - sender
+            link = LinkInRound(self._experiment.seed, round_, sender, receiver, self._places.points_m(round_))
         return mean_snr_db(
-            dist(here_m, there_m),
+            link.distance_m if link else dist(*(walk.place_m(round_) for walk in self._walks)),
             self._experiment.radio,
             self._access.bandwidth_hz,
             tx_power_dbm=self._tx_powers_dbm[sender],
             shadowing_db=self._shadowing_db,
+            link=link,
         )
 
     def round_snr_db(self, round_: int, sender: int) -> float:

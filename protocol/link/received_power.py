@@ -5,7 +5,7 @@ It is a pure function of the round, with the positions, shadowing and fades that
 
 from collections.abc import Sequence
 from functools import cache, lru_cache
-from itertools import combinations
+from itertools import combinations, permutations
 from math import dist, inf, isinf, sqrt
 from typing import NamedTuple
 
@@ -17,6 +17,7 @@ from protocol.experiment.sections.radio import Radio
 from protocol.link.access.medium_access import Access
 from protocol.link.access.receivers import Sensitivity
 from protocol.link.channel import planned_round_s
+from protocol.radio.custom_path_loss import LinkInRound, link_arguments
 from protocol.radio.fading import ClarkeFading
 from protocol.radio.hardware import fleet
 from protocol.radio.link_budget import mean_snr_db, shadowing_db
@@ -25,7 +26,7 @@ from protocol.radio.packet_errors import PacketErrorTable, packet_loss
 from protocol.radio.replay import Replay
 from protocol.random_streams import Purpose, link_stream
 from protocol.theory.fading_distributions import gains_of
-from protocol.topology.places import Places
+from protocol.topology.places import Places, mean_snrs_vary
 
 _STEP_DB = 0.05
 _GRID_DB = np.arange(-800, 1400, dtype=np.float64) * _STEP_DB
@@ -70,20 +71,21 @@ class ReceivedPower:
         if radio.snr == "matrix":
             snrs_db[:] = [[self._matrix_db[a][b] for b in devices] for a in devices]
         elif radio.snr == "geometry":
-            points_m, band_hz = self._places.points_m(round_).tolist(), self._access.bandwidth_hz
-            gains_db = [
-                mean_snr_db(dist(points_m[a], points_m[b]), radio, band_hz, tx_power_dbm=0.0)
-                - (radio.shadowing_std_db and self._shadowing_db((a, b)))
-                for a, b in combinations(devices, 2)
-            ]
-            snrs_db = _symmetric(np.array(gains_db), len(devices)) + [[self._tx_dbm[a]] for a in devices]
+            points_m = self._places.points_m(round_)
+            gains_db = snrs_at_0_dbm_db(
+                self._experiment, round_, points_m, devices, self._access.bandwidth_hz
+            )
+            if radio.shadowing_std_db:
+                shadowing = np.array([self._shadowing_db(pair) for pair in combinations(devices, 2)])
+                gains_db -= _symmetric(shadowing, len(devices))
+            snrs_db = gains_db + [[self._tx_dbm[a]] for a in devices]
         np.fill_diagonal(snrs_db, -inf)
         return np.nan_to_num(10 ** (snrs_db / 10))
 
     def snrs(self, round_: int, devices: tuple[int, ...]) -> Floats:
         """Return the same with the fades of a round; fades that are shorter than a round are left out."""
         experiment, radio = self._experiment, self._experiment.radio
-        means = self._means(0 if experiment.mobility.kind == "none" else round_, devices)
+        means = self._means(round_ if mean_snrs_vary(experiment) else 0, devices)
         if not self._fades:
             return means
         block, pairs = round_ // radio.coherence_rounds, combinations(devices, 2)
@@ -103,6 +105,22 @@ class ReceivedPower:
 
 received_power = lru_cache(maxsize=2)(ReceivedPower)
 """Returns the same object to all devices of a process, so that they share their simulated contentions."""
+
+
+def snrs_at_0_dbm_db(
+    experiment: Experiment, round_: int, points_m: Floats, devices: Sequence[int], band_hz: float
+) -> Floats:
+    """Return the mean SNRs among some devices by sender and receiver, at 0 dBm and without shadowing."""
+    radio = experiment.radio
+    if not link_arguments(radio):
+        pairs = combinations(points_m[list(devices)].tolist(), 2)
+        of_pairs = [mean_snr_db(dist(a, b), radio, band_hz, tx_power_dbm=0.0) for a, b in pairs]
+        return _symmetric(np.array(of_pairs), len(devices))
+    snrs_db = np.zeros((len(devices),) * 2)
+    for (row, sender), (column, receiver) in permutations(enumerate(devices), 2):
+        link = LinkInRound(experiment.seed, round_, sender, receiver, points_m)
+        snrs_db[row, column] = mean_snr_db(link.distance_m, radio, band_hz, tx_power_dbm=0.0, link=link)
+    return snrs_db
 
 
 def _symmetric(of_pairs: Floats, size: int) -> Floats:

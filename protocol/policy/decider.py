@@ -1,6 +1,5 @@
 """Calls the policy of an experiment in each round, checks its decision, and keeps its memory."""
 
-import inspect
 from collections.abc import Callable, Mapping
 from copy import copy, deepcopy
 from dataclasses import replace
@@ -9,7 +8,7 @@ from typing import Any
 import numpy as np
 
 from protocol.arrays import Floats
-from protocol.components.loader import bind, load, locate_error, short
+from protocol.components.loader import bind_first, locate_error, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.experiment import Experiment
@@ -37,11 +36,7 @@ def load_policy(experiment: Experiment) -> Callable[[RoundState], object]:
     kind = experiment.policy.kind
     if not is_custom(kind):
         return BASELINES.get(kind, lambda _: Decision())
-    first = next(iter(inspect.signature(load(_KEY, kind)).parameters.values()), None)
-    if first is None or first.kind not in (first.POSITIONAL_OR_KEYWORD, first.KEYWORD_ONLY):
-        raise BadInput(f"{_KEY} = {short(kind)}: must take the hearsay.RoundState as its first parameter")
-    bound: Callable[..., object] = bind(_KEY, kind, {first.name: None}, thaw(experiment.policy.options))
-    return lambda state: bound(**{first.name: state})
+    return bind_first(_KEY, kind, thaw(experiment.policy.options), takes="hearsay.RoundState")
 
 
 class Decider:

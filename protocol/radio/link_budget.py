@@ -5,16 +5,13 @@ linear), ber bit-error probability. The symbol rate equals the bandwidth, so Es/
 noise power.
 """
 
-from math import isfinite, log10, pi
-from typing import SupportsFloat
+from math import log10, pi
 
 import numpy as np
 
 from protocol.arrays import Floats
-from protocol.components.loader import call, short
-from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import thaw
 from protocol.experiment.sections.radio import Modulation, Radio
+from protocol.radio.custom_path_loss import LinkInRound, custom_loss_db
 from protocol.radio.modulation import coded_bit_error_probability
 from protocol.radio.packet_errors import PacketErrorTable, packet_loss
 from protocol.random_streams import Purpose, link_stream
@@ -23,13 +20,13 @@ from protocol.theory.fading_distributions import equally_likely_gains
 LIGHT_M_S = 299_792_458.0
 
 
-def path_loss_db(distance_m: float, radio: Radio) -> float:
+def path_loss_db(distance_m: float, radio: Radio, link: LinkInRound | None = None) -> float:
     """Return the path loss [dB] at distance d; below 1 m it has its value at 1 m.
 
     log_distance: PL(1 m) + 10 n log10(d / 1 m) (Rappaport, "Wireless Communications", 2nd ed., eq. 4.68).
     free_space: 20 log10(4 pi d f / c) (Friis; Rappaport, eq. 4.6).
     3gpp: 128.1 + 37.6 log10(d / 1 km) (3GPP TR 36.814, table A.2.1.1-3, macro cell at 2 GHz).
-    Raises BadInput if a function of the user returns no number.
+    link: for a custom path loss that asks for it. Raises BadInput if that returns no number.
     """
     d = max(distance_m, 1.0)
     match radio.path_loss:
@@ -39,14 +36,8 @@ def path_loss_db(distance_m: float, radio: Radio) -> float:
             return 20 * log10(4 * pi * d * radio.carrier_hz / LIGHT_M_S)
         case "3gpp":
             return 128.1 + 37.6 * log10(d / 1000)
-        case own:
-            given = {"distance_m": d, "carrier_hz": radio.carrier_hz}
-            loss_db = call("radio.path_loss", own, given, thaw(radio.options))
-            if not isinstance(loss_db, SupportsFloat) or not isfinite(loss_db):
-                raise BadInput(
-                    f"radio.path_loss = {short(own)}: returns {loss_db} at {d:g} m; return the loss in dB"
-                )
-            return float(loss_db)
+        case _:
+            return custom_loss_db(d, radio, link)
 
 
 def noise_dbm(radio: Radio, bandwidth_hz: float) -> float:
@@ -68,13 +59,14 @@ def mean_snr_db(
     *,
     tx_power_dbm: float,
     shadowing_db: float = 0.0,
+    link: LinkInRound | None = None,
 ) -> float:
     """Return the mean Es/N0 of one device's signal at the other, over fading [dB]: the link budget.
 
     P_tx + G_tx + G_rx - PL(d) - X - (N0 + 10 log10(B) + F), with the sender's transmit power.
     """
     radiated_dbm = tx_power_dbm + radio.tx_antenna_gain_dbi + radio.rx_antenna_gain_dbi
-    received_dbm = radiated_dbm - path_loss_db(distance_m, radio) - shadowing_db
+    received_dbm = radiated_dbm - path_loss_db(distance_m, radio, link) - shadowing_db
     return received_dbm - noise_dbm(radio, bandwidth_hz)
 
 

@@ -14,6 +14,10 @@ from protocol.radio.analog import Signal, truncated_inversion
 from protocol.theory.fading_distributions import Complexes
 
 
+class InvalidEstimate(ValueError):
+    """A transceiver has passed values that cannot be added to the sum."""
+
+
 class Vectors(Protocol):
     """The values that are sent in a fading block, and the receiver's sum, on any processor."""
 
@@ -192,16 +196,16 @@ class AnalogBlock:
             energy: Its expected squared norm, which is `num_values` times the variance of one value.
         """
         if not 0 <= energy <= inf:
-            raise ValueError(f"block.add_noise got {energy}; expected an energy of at least 0")
+            raise InvalidEstimate(f"block.add_noise got {energy}; expected an energy of at least 0")
         self._vectors.add_noise_(float(energy), self.rng)
 
 
 def _checked(given: ArrayLike, length: int, method: str, what: str) -> Complexes:
     numbers = np.array(given, dtype=np.complex128)
     if numbers.shape != (length,):
-        raise ValueError(f"{method} got the shape {numbers.shape}; expected {length} {what}")
+        raise InvalidEstimate(f"{method} got the shape {numbers.shape}; expected {length} {what}")
     if not np.isfinite(numbers).all():
-        raise ValueError(f"{method} got NaN or infinity; expected finite {what}")
+        raise InvalidEstimate(f"{method} got NaN or infinity; expected finite {what}")
     return numbers
 
 

@@ -5,6 +5,7 @@ import numpy as np
 from protocol.arrays import Floats
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.placement import first_places_m
+from protocol.radio.custom_path_loss import path_loss_varies
 from protocol.radio.mobility import Walk
 from protocol.radio.replay import Replay, Tracks
 
@@ -12,6 +13,11 @@ from protocol.radio.replay import Replay, Tracks
 def lag_rounds(experiment: Experiment) -> int:
     """Return how many rounds apart the frames can be that a device sends and receives at one time."""
     return 2 * experiment.aggregation.staleness_rounds
+
+
+def mean_snrs_vary(experiment: Experiment) -> bool:
+    """Say whether devices move, or a custom path loss changes from round to round."""
+    return experiment.mobility.kind != "none" or path_loss_varies(experiment.radio)
 
 
 class Places:

@@ -254,7 +254,7 @@ class SimulatedLinks:
     def _draw_drifts_db(self, links: LinkSnrs, drifts_db: Mapping[tuple[int, int], Floats]) -> Floats:
         """Return the drift of each link, shape (num_draws, num_links); they pass a short run repeatedly."""
         num_rounds = len(next(iter(drifts_db.values())))
-        ends = np.sort(np.stack((links.senders, links.receivers), axis=1)).tolist()
+        ends = zip(links.senders.tolist(), links.receivers.tolist(), strict=True)
         by_round_db = np.array([drifts_db[a, b] for a, b in ends]).reshape(-1, num_rounds).T
         drawn = (np.arange(self._num_draws) + 0.5) * max(num_rounds / self._num_draws, 1)
         drawn_db: Floats = by_round_db[drawn.astype(np.intp) % num_rounds]

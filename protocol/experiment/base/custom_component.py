@@ -19,7 +19,7 @@ PARTS = {
     "task": ("kind", "reward"),
     "training": ("optimiser", "schedule"),
     "graph": ("kind",),
-    "radio": ("path_loss", "fading"),
+    "radio": ("path_loss", "fading", "transceiver"),
     "log": ("sinks",),
     "aggregation": ("method", "rule", "correction"),
     "codec": ("kind", "parameters"),

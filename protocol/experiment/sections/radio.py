@@ -201,6 +201,9 @@ class Radio(Section):
     """`broadcast`: one transmission for all neighbours, at the rate of the worst link. `unicast`: one
     transmission for each neighbour."""
     phy: Annotated[PhySection, When("radio.phy.kind != textbook")] = PhySection()
+    transceiver: Annotated[OrCustom[Literal["inversion"]], When("kind = analog")] = "inversion"
+    """Power control and receiver of the analog radio. `inversion` is truncated channel inversion with one
+    antenna."""
     analog: Annotated[Analog, When("radio.kind = analog")] = Analog()
     contention: Annotated[Contention, When("radio.access = csma|aloha")] = Contention()
     options: Options = ()

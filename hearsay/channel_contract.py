@@ -1,0 +1,82 @@
+"""The contracts of a custom path loss and of a custom analog transceiver."""
+
+from itertools import permutations, product
+
+import numpy as np
+import torch
+
+from node.radio.superposition import TensorSum
+from node.radio.transceivers import Transceiver, transceiver_of
+from protocol.arrays import Floats
+from protocol.errors import BadInput
+from protocol.experiment.sections.radio import Radio
+from protocol.radio.custom_path_loss import LinkInRound, link_arguments
+from protocol.radio.link_budget import path_loss_db
+from protocol.radio.transceiver import Sender, Slot
+
+NUM_ROUNDS = 3
+STRONG_SNR = 1e8
+WEAK_SNR = 10.0
+NOT_REPEATED = "the same arguments give different results; keep no state, and draw only from {}"
+
+
+def check_losses(radio: Radio, num_devices: int, seed: int) -> None:
+    """Raise AssertionError or BadInput if a path loss breaks the contract."""
+    calls: list[tuple[float, LinkInRound | None]]
+    if link_arguments(radio):
+        ways = product(range(NUM_ROUNDS), permutations(range(num_devices), 2))
+        links = [LinkInRound(seed, round_, *way, _points_m(num_devices, seed)) for round_, way in ways]
+        calls = [(link.distance_m, link) for link in links]
+    else:
+        calls = [(distance_m, None) for distance_m in np.geomspace(1, 1000, 50).tolist()]
+    losses_db = [path_loss_db(distance_m, radio, link) for distance_m, link in calls]
+    backwards_db = [path_loss_db(distance_m, radio, link) for distance_m, link in reversed(calls)]
+    assert losses_db == backwards_db[::-1], NOT_REPEATED.format("the parameters rng and seed")
+    if not link_arguments(radio):  # a table of links need not depend on the distance
+        assert losses_db[-1] > losses_db[0], f"{losses_db[0]:g} dB at 1 m, but {losses_db[-1]:g} dB at 1 km"
+
+
+def check_sums(radio: Radio, num_devices: int, seed: int, max_error: float) -> None:
+    """Raise AssertionError or BadInput if a transceiver breaks the contract."""
+    transceiver = transceiver_of(radio)
+    points_m = _points_m(num_devices, seed)
+
+    def energies(snr: float) -> Floats:
+        found = np.zeros(2)
+        for round_, num_senders, num_values in product(range(NUM_ROUNDS), (1, num_devices - 1), (256, 101)):
+            rng = np.random.default_rng([seed, round_, num_senders, num_values])
+            slot = Slot(radio.analog, seed, round_, 0, rng, points_m.copy)
+            found += _receive(transceiver, slot, rng.standard_normal((num_senders, num_values)), snr)
+        return found
+
+    error, total = energies(STRONG_SNR)
+    weak = energies(WEAK_SNR)
+    assert total, "all senders stay silent, even at a mean SNR of 80 dB"
+    assert np.array_equal(weak, energies(WEAK_SNR)), NOT_REPEATED.format("block.rng and block.seed")
+    assert error <= max_error * total, (
+        f"at a mean SNR of 80 dB, the estimate has a relative squared error of {error / total:.3g}; add "
+        "block.weights @ block.signals over the senders that transmit, or raise max_error for a biased scheme"
+    )
+    assert not weak[1] or weak[0] > 1e-10 * weak[1], (
+        "the estimate is exact at 10 dB; add the receiver's noise"
+    )
+
+
+def _receive(transceiver: Transceiver, slot: Slot, signals: Floats, snr: float) -> tuple[float, float]:
+    """Return the squared norms of the error and of the exact sum, for one block with Rayleigh fading."""
+    weights = slot.rng.uniform(0.1, 0.3, len(signals))
+    senders = []
+    for k, (signal, weight) in enumerate(zip(signals, weights.tolist(), strict=True)):
+        fades = slot.rng.normal(scale=0.5**0.5, size=2).view(np.complex128)
+        gains = (np.abs(fades) ** 2).tolist()
+        senders.append(Sender(k + 1, weight, weight, snr, [signal @ signal], gains, [0j], fades.copy))
+    vectors = TensorSum(torch.zeros(signals.shape[1]), list(torch.from_numpy(signals).float()))
+    shares = transceiver(slot, 0, senders, vectors)
+    exact = np.where(np.isnan(shares), 0, weights) @ signals
+    return float(np.square(vectors.heard.numpy() - exact).sum()), float(exact @ exact)
+
+
+def _points_m(num_devices: int, seed: int) -> Floats:
+    if num_devices < 2:
+        raise BadInput(f"num_devices = {num_devices}: a link needs at least 2 devices")
+    return np.random.default_rng(seed).uniform(0, (100, 100, 10), (num_devices, 3))
