@@ -98,8 +98,10 @@ class LiveView:
                 self._num_missing += device.neighbours - device.received - gone
             case Started():
                 self._phase = self._title
-                for line in data_lines(event.data_notes, event.warnings):
+                for line in data_lines(event.data_notes, ()):
                     self._print(line)
+                for line in data_lines((), event.warnings):
+                    self._print(f"hearsay: {line}")  # as later warnings, so that one search finds all
                 for attack in self._experiment.attack:
                     self._print(
                         f"Byzantine devices {list(attack.devices)}: {attack.kind}; excluded from means"

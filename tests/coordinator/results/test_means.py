@@ -49,4 +49,4 @@ def test_every_mean_weights_the_survivors(num_test, mean):
 
 def test_notes_stay_plain_text():
     started = STARTED.model_copy(update={"warnings": ("[/b] :cat: \x1b[2J",)})
-    assert "warning: [/b] :cat: \\x1b[2J\n" in shown([started])
+    assert "hearsay: warning: [/b] :cat: \\x1b[2J\n" in shown([started])
