@@ -13,6 +13,9 @@ def custom_components_of(experiment: Experiment, *sections: str) -> Iterator[Non
     """Load the custom components of some sections, and let the coordinator call them; raises BadInput."""
     with called_by_coordinator(experiment.folder):
         for section, parts in by_section(custom_components(experiment)).items():
-            if section in sections:
-                check_options(section, parts, options_of(experiment, section))
+            if section not in sections:
+                continue
+            # Only devices load a transceiver, which may need torch. They then check the section's options.
+            called = {key: name for key, name in parts.items() if key != "radio.transceiver"}
+            check_options(section, called, options_of(experiment, section) if called == parts else {})
         yield

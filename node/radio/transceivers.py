@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 import numpy as np
 
+from node.learning.global_state.seeded import seeded
 from node.radio.superposition import TensorSum
 from protocol.arrays import Floats
 from protocol.components.loader import bind_first, short
@@ -50,7 +51,9 @@ class _Custom:
         if offered:
             own = TensorSum(vectors.heard.clone(), [vectors.sent[k] for k in offered])
             block = AnalogBlock(slot, index, [senders[k] for k in offered], own, len(own.heard))
-            shares[offered] = self._shares(block, own)
+            # Code of papers often draws from global generators. The jump leaves `block.rng` as it is.
+            with seeded(slot.rng.bit_generator.jumped().random_raw() // 2 + index):  # type: ignore[attr-defined]
+                shares[offered] = self._shares(block, own)
             if (shares > 0).any():  # a receiver discards the noise of a block without senders
                 vectors.heard.copy_(own.heard)
         return list(shares)
@@ -69,7 +72,7 @@ class _Custom:
             )
         shares = shares.astype(np.float64)
         for device, share in zip(block.senders, shares, strict=True):
-            if share < 0 or share > MAX_SHARE:
+            if not 0 <= share <= MAX_SHARE:
                 raise BadInput(
                     f"{where}, device {device} sends with {share:.6g} times its power limit; keep the share "
                     "between 0 and 1, since radio.tx_power_dbm limits the power of each block"

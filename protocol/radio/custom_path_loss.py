@@ -11,7 +11,7 @@ from typing import NamedTuple, SupportsFloat
 import numpy as np
 
 from protocol.arrays import Floats
-from protocol.components.loader import call, load, short
+from protocol.components.loader import bind, call, load, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import Options, is_custom, thaw
 from protocol.experiment.sections.radio import Radio
@@ -48,6 +48,8 @@ def link_arguments(radio: Radio) -> tuple[str, ...]:
 
 @cache
 def _link_arguments(name: str, options: Options) -> tuple[str, ...]:
+    offered = dict.fromkeys(("distance_m", "carrier_hz", *LINK_ARGUMENTS))
+    bind(KEY, name, offered, thaw(options))  # its error for an unknown parameter lists all that are offered
     # An option or a default keeps its value, since functions may use these names for their own purposes.
     parameters = signature(load(KEY, name)).parameters.values()
     required = {one.name for one in parameters if one.default is one.empty} - thaw(options).keys()

@@ -12,9 +12,12 @@ from coordinator.network.network import lay_out
 from coordinator.network.traces.measured import measured_of
 from coordinator.network.traces.text.names import numbering
 from coordinator.results.folder.trace_record import keep_trace_record, with_stored_trace
+from coordinator.schedule.hearing import hearing_warnings
+from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from hearsay.planning.plan import make_plan
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import dump, with_values
+from protocol.link.channel import frame_layout
 from protocol.wire.node_calls import Description
 from tests.support.rehearsal import rehearse
 from tests.support.runs import SMALL, parameters
@@ -76,10 +79,47 @@ def test_vehicles_exchange_only_while_they_are_on_the_road(tmp_path, overrides):
     assert [sorted(report.links) for report in run.reports[2]] == [[], [], [0, 1], [1]]
 
 
-def test_heights_count_for_the_path_loss(tmp_path):
-    text = "#3D\n0 0 0 0\n0 5 0 0\n0 0 5 0 60 0 5 0 120 0 5 2000 180 0 5 2000\n"
+@pytest.mark.parametrize(
+    "text",
+    [
+        "#3D\n0 0 0 0\n0 5 0 0\n0 0 5 0 60 0 5 0 120 0 5 2000 180 0 5 2000\n",
+        "time,id,x,y,altitude\n0,0,0,0,0\n0,1,5,0,0\n0,2,0,5,0\n60,2,0,5,0\n120,2,0,5,2000\n180,2,0,5,2000\n",
+    ],
+    ids=["bonnmotion", "table"],
+)
+def test_heights_count_for_the_path_loss(tmp_path, text):
     run = rehearse(traced(tmp_path, "positions", text, rounds=4, radio={"fading": "none"}))
     assert heard(run, 2) == [[0, 1]] * 2 + [[]] * 2
+
+
+def test_a_run_of_release_0_5_continues_without_heights(tmp_path):
+    text = "device,x,y,z\n0,0,0,120\n1,5,0,0\n2,0,40,0\n"
+    experiment = traced(tmp_path, "positions", text)
+    assert lay_out(experiment).graph.edges[0, 1]["distance_m"] == pytest.approx(np.hypot(5, 120))
+    stored = tmp_path / "stored"
+    stored.mkdir()
+    record = {"sha256": sha256(text.encode()).hexdigest(), "devices": ["0", "1", "2"], "reader": 2}
+    (stored / "trace.json").write_text(json.dumps(record))
+    assert lay_out(traced(stored, "positions", text)).graph.edges[0, 1]["distance_m"] == 5
+
+
+@pytest.mark.parametrize(
+    ("rows", "bandwidth_hz", "share"),
+    [
+        ("0,20,a,b\n60,61,b,c\n", 1e3, "50"),
+        ("0,20,a,b\n60,61,b,c\n", 1e6, None),
+        ("0,20,a,b\n60,61,b,c\n61,80,b,c\n", 1e3, None),
+        ("0,120,a,b\n0,120,b,c\n", 15.0, "100"),
+    ],
+    ids=["one is short", "fast radio", "rows that touch", "a frame in each round"],
+)
+def test_a_run_warns_of_contacts_that_are_shorter_than_their_frames(tmp_path, rows, bandwidth_hz, share):
+    """A frame has 2,500 bits with its headers, and a symbol has two."""
+    radio = {"bandwidth_hz": bandwidth_hz}
+    experiment = traced(tmp_path, "contacts", "start,end,i,j\n" + rows, rounds=2, radio=radio)
+    inputs = CostInputs(experiment, frame_layout(experiment, 59), lay_out(experiment))
+    found = [one.split(" % of the contacts are shorter")[0] for one in hearing_warnings(inputs.whole.grid)]
+    assert found == ([f"trace.contacts: {share}"] if share else [])
 
 
 @pytest.mark.parametrize(

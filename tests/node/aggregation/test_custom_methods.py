@@ -324,3 +324,32 @@ def test_contract_is_kept(part, arguments):
 def test_a_method_that_never_sends_breaks_the_contract(server):
     with pytest.raises(AssertionError, match="no closer"):
         testing.check_method(f"{PARTS}:Sometimes", {"period": 0}, server=server)
+
+
+ALTERNATING = """
+import hearsay
+
+class Halves(hearsay.Method):
+    next_step = 0
+
+    def message_spec(self, num_values):
+        return hearsay.MessageSpec(shape=num_values // 2)
+
+    def message(self, x, step):
+        assert step.number == self.next_step, "the second step is missing"
+        return x.chunk(2)[step.number]
+
+    def update_(self, x, answers, step):
+        answers.mix_(x.chunk(2)[step.number], step.size)
+        self.next_step = 1 - step.number
+"""
+
+
+def test_contract_of_a_method_with_alternating_steps(tmp_path):
+    (tmp_path / "alternating.py").write_text(ALTERNATING)
+    part = f"{tmp_path}/alternating.py:Halves"
+    testing.check_method(part, gossip_steps=2)
+    with pytest.warns(UserWarning, match="needs aggregation.gossip_steps = 2"):
+        testing.check_method(part)
+    with pytest.raises(AssertionError, match="second step is missing"):
+        testing.check_method(part, gossip_steps=1)
