@@ -65,6 +65,7 @@ nav:  # docs/site_files.py adds the pages of decisions/, and makes study.md of e
           - models.md
           - language.md
           - components.md
+          - channels.md
       - Experiments:
           - studies.md
           - python.md

@@ -16,7 +16,7 @@ from coordinator.schedule.hearing import hearing_warnings
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from hearsay.planning.plan import make_plan
 from protocol.errors import BadInput
-from protocol.experiment.files.toml_file import dump, with_values
+from protocol.experiment.files.toml_file import dump, load, with_values
 from protocol.link.channel import frame_layout
 from protocol.wire.node_calls import Description
 from tests.support.rehearsal import rehearse
@@ -151,6 +151,9 @@ def test_many_names_are_shortened():
 
 def test_a_server_does_without_contacts_but_cannot_replay_links(tmp_path):
     assert lay_out(traced(tmp_path, "contacts", CONTACTS, overrides=["method=fedavg"])).measured is None
+    (tmp_path / "e.toml").write_text('aggregation.kind = "server"\ntrace.contacts = "contacts.txt"')
+    with pytest.raises(BadInput, match=r"trace.contacts has no effect .* let policy.kind decide who sends"):
+        load(tmp_path / "e.toml")
     with pytest.raises(BadInput, match="server: needs a link to every device"):
         traced(tmp_path, "links", LINKS, overrides=["method=fedavg"])
 

@@ -75,6 +75,10 @@ WHY_NOT: Mapping[tuple[str, str], tuple[Reason, str]] = {
     ("aggregation.rule", "aggregation.kind = tree"): (Reason.MATHEMATICS, "only sums are passed on"),
     ("aggregation.rule", "aggregation.kind = ring"): (Reason.MATHEMATICS, "only sums are passed on"),
     ("graph.kind", _ONE_STAR): (Reason.MATHEMATICS, "the graph of one server is a star"),
+    ("trace.contacts", _ONE_STAR): (
+        Reason.NOT_IMPLEMENTED,
+        "a server reaches all clients; for passes, let policy.kind decide who sends in a round",
+    ),
     ("graph.sleep_share", "aggregation.kind = server"): (
         Reason.NOT_IMPLEMENTED,
         "clients rest by aggregation.participation instead",
