@@ -10,7 +10,7 @@ from node.radio.transceivers import Transceiver, transceiver_of
 from protocol.arrays import Floats
 from protocol.errors import BadInput
 from protocol.experiment.sections.radio import Radio
-from protocol.radio.custom_path_loss import LinkInRound, link_arguments
+from protocol.radio.custom_path_loss import LinkInRound, is_repeatable, link_arguments
 from protocol.radio.link_budget import path_loss_db
 from protocol.radio.transceiver import Sender, Slot
 
@@ -29,14 +29,14 @@ def check_losses(radio: Radio, num_devices: int, seed: int) -> None:
         calls = [(link.distance_m, link) for link in links]
     else:
         calls = [(distance_m, None) for distance_m in np.geomspace(1, 1000, 50).tolist()]
-    losses_db = [path_loss_db(distance_m, radio, link) for distance_m, link in calls]
-    backwards_db = [path_loss_db(distance_m, radio, link) for distance_m, link in reversed(calls)]
-    assert losses_db == backwards_db[::-1], NOT_REPEATED.format("the parameters rng and seed")
+    assert is_repeatable(radio, calls), NOT_REPEATED.format("the parameters rng and seed")
     if not link_arguments(radio):  # a table of links need not depend on the distance
-        assert losses_db[-1] > losses_db[0], f"{losses_db[0]:g} dB at 1 m, but {losses_db[-1]:g} dB at 1 km"
+        near_db = path_loss_db(1.0, radio)
+        far_db = path_loss_db(1000.0, radio)
+        assert far_db > near_db, f"{near_db:g} dB at 1 m, but {far_db:g} dB at 1 km"
 
 
-def check_sums(radio: Radio, num_devices: int, seed: int, max_error: float) -> None:
+def check_sums(radio: Radio, num_devices: int, seed: int, *, server: bool, max_error: float) -> None:
     """Raise AssertionError or BadInput if a transceiver breaks the contract."""
     transceiver = transceiver_of(radio)
     points_m = _points_m(num_devices, seed)
@@ -46,7 +46,9 @@ def check_sums(radio: Radio, num_devices: int, seed: int, max_error: float) -> N
         for round_, num_senders, num_values in product(range(NUM_ROUNDS), (1, num_devices - 1), (256, 101)):
             rng = np.random.default_rng([seed, round_, num_senders, num_values])
             slot = Slot(radio.analog, seed, round_, 0, rng, points_m.copy)
-            found += _receive(transceiver, slot, rng.standard_normal((num_senders, num_values)), snr)
+            signals = rng.standard_normal((num_senders, num_values))
+            weights = np.ones(num_senders) if server else rng.uniform(0.1, 0.3, num_senders)
+            found += _receive(transceiver, slot, signals, weights, snr)
         return found
 
     error, total = energies(STRONG_SNR)
@@ -55,16 +57,18 @@ def check_sums(radio: Radio, num_devices: int, seed: int, max_error: float) -> N
     assert np.array_equal(weak, energies(WEAK_SNR)), NOT_REPEATED.format("block.rng and block.seed")
     assert error <= max_error * total, (
         f"at a mean SNR of 80 dB, the estimate has a relative squared error of {error / total:.3g}; add "
-        "block.weights @ block.signals over the senders that transmit, or raise max_error for a biased scheme"
+        "block.weights @ block.signals over the senders that transmit, pass server=True if it is only for a "
+        "server, or raise max_error for a biased scheme"
     )
     assert not weak[1] or weak[0] > 1e-10 * weak[1], (
         "the estimate is exact at 10 dB; add the receiver's noise"
     )
 
 
-def _receive(transceiver: Transceiver, slot: Slot, signals: Floats, snr: float) -> tuple[float, float]:
+def _receive(
+    transceiver: Transceiver, slot: Slot, signals: Floats, weights: Floats, snr: float
+) -> tuple[float, float]:
     """Return the squared norms of the error and of the exact sum, for one block with Rayleigh fading."""
-    weights = slot.rng.uniform(0.1, 0.3, len(signals))
     senders = []
     for k, (signal, weight) in enumerate(zip(signals, weights.tolist(), strict=True)):
         fades = slot.rng.normal(scale=0.5**0.5, size=2).view(np.complex128)

@@ -338,7 +338,12 @@ def check_path_loss(part: Part, options: Options = None, *, num_devices: int = 4
 
 
 def check_transceiver(
-    part: Part, options: Options = None, *, num_devices: int = 4, max_error: float = 0.01
+    part: Part,
+    options: Options = None,
+    *,
+    num_devices: int = 4,
+    server: bool = False,
+    max_error: float = 0.01,
 ) -> None:
     """Check that an analog transceiver estimates the sum, adds noise, keeps the power limit, and repeats.
 
@@ -346,10 +351,11 @@ def check_transceiver(
         part: The component for `radio.transceiver`.
         options: Its options.
         num_devices: The number of devices. Device 0 receives from one of the others, and from all.
+        server: Whether it is written only for a server, where all weights are 1.
         max_error: The relative squared error that the estimate may have at a mean SNR of 80 dB.
     """
     radio = Radio(kind="analog", transceiver=_name(part, "radio.transceiver"), options=options or {})
-    check_sums(radio, num_devices, SEED, max_error)
+    check_sums(radio, num_devices, SEED, server=server, max_error=max_error)
 
 
 def check_fading(part: Part, options: Options = None) -> None:

@@ -7,9 +7,10 @@ from node.aggregation.methods.custom import CustomMethod
 from node.host.run_folder import sees_run_folder
 from node.host.turns import once
 from node.radio.transceivers import transceiver_of
+from protocol.components.loader import check_options
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.custom_options import device_parts
+from protocol.experiment.files.custom_options import by_section, device_parts, options_of
 from protocol.experiment.files.toml_file import load as read_experiment
 from protocol.experiment.files.toml_file import with_parts_in
 from protocol.experiment.workers import with_worker_size, worker_size
@@ -52,6 +53,7 @@ def try_averaging_parts(experiment: Experiment) -> None:
     if "policy.kind" in own:
         load_policy(experiment)
     if "radio.transceiver" in own:
+        check_options("radio", by_section(own)["radio"], options_of(experiment, "radio"))
         transceiver_of(experiment.radio)
     if "codec.kind" in own:
         custom_format(own["codec.kind"], experiment.codec.options)

@@ -25,6 +25,7 @@ from coordinator.network.stability.tolerance import check_tolerance, tolerance_w
 from coordinator.network.traces.measured import MeasuredNetwork, measured_of
 from coordinator.network.traces.movement.drift import snr_drifts_db
 from protocol.arrays import Floats
+from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.compression import compressed_update_warnings
@@ -382,6 +383,9 @@ def _may_still_be_heard(experiment: Experiment) -> bool:
 
 def _what_it_takes(experiment: Experiment) -> str:
     radio = experiment.radio
+    if is_custom(radio.path_loss) and radio.snr == "geometry":
+        other = "lower radio.analog.gain_threshold" if radio.kind == "analog" else "raise radio.tx_power_dbm"
+        return f"radio.path_loss = {short(radio.path_loss)} gives it; check its units (m, Hz, dB), or {other}"
     if radio.kind == "analog":
         return f"radio.analog.gain_threshold = {radio.analog.gain_threshold:g} silences every link; lower it"
     if radio.snr != "geometry":

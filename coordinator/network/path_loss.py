@@ -12,8 +12,9 @@ from protocol.components.loader import load, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.experiment import Experiment
-from protocol.radio.custom_path_loss import KEY, LINK_ARGUMENTS, LinkInRound, link_arguments
+from protocol.radio.custom_path_loss import KEY, LINK_ARGUMENTS, LinkInRound, is_repeatable, link_arguments
 from protocol.radio.link_budget import path_loss_db
+from protocol.random_streams import Purpose, stream
 from protocol.topology.places import Places
 
 _NUM_REPEATED = 200
@@ -35,8 +36,8 @@ def check_path_loss(
     for parameter in signature(load(KEY, radio.path_loss)).parameters:
         if parameter in LINK_ARGUMENTS and parameter not in passed:
             yield f"{name}: its parameter {parameter} keeps its default; without one, Hearsay passes it"
-    links = (LinkInRound(experiment.seed, 0, a, b, points_m) for a, b in islice(cycle(edges), _NUM_REPEATED))
-    if any(_loss_db(experiment, link) != _loss_db(experiment, link) for link in links):
+    links = [LinkInRound(experiment.seed, 0, a, b, points_m) for a, b in islice(cycle(edges), _NUM_REPEATED)]
+    if not is_repeatable(radio, [(link.distance_m, link) for link in links]):
         problem = (
             f"{name}: returns different losses for the same link, so its two ends disagree, and the seed "
             "does not reproduce the run; add a parameter rng and draw from it in each round, or draw once "
@@ -45,6 +46,8 @@ def check_path_loss(
         if link_arguments(radio):
             raise BadInput(problem)
         yield problem
+    if links and all(0 < _loss_db(experiment, link) < 1 for link in links):
+        yield f"{name}: all its losses are below 1 dB; for a linear power gain, return -10 * log10(gain)"
 
 
 def sampled_drifts_db(
@@ -60,10 +63,13 @@ def sampled_drifts_db(
     for round_, links in enumerate(rounds.of_run if rounds else ()):
         for a, b in links.pairs.tolist():
             used.setdefault((a, b), []).append(round_)
+    # Each part of the run gives a random round, since a fixed stride could follow the period of a pattern.
+    rng = stream(experiment.seed, Purpose.PATH_LOSS, attempt=1)
+    positions = (np.arange(number) + rng.random(number)) / number
     drawn = {}
     for edge in edges:
         among = used.get(edge, range(num_rounds))
-        drawn[edge] = [0, *(among[(2 * k + 1) * len(among) // (2 * number)] for k in range(number))]
+        drawn[edge] = [0, *(among[int(position * len(among))] for position in positions)]
     points_m = {round_: places.points_m(round_) for round_ in sorted(set().union(*drawn.values()))}
     drifts_db = {}
     for edge, own in drawn.items():

@@ -5,6 +5,7 @@ from dataclasses import replace
 from statistics import fmean, harmonic_mean
 from typing import NamedTuple
 
+import networkx as nx
 import numpy as np
 
 from coordinator.network.network import Network
@@ -88,8 +89,13 @@ def fitted_step_table(experiment: Experiment, network: Network, plan: EpochPlan)
         max_energy_j = exchange_max_energy_j(experiment, network, plan, device)
         budgets.append(own.budget.minus(expected_rule(experiment, own, exchange).margin_j(max_energy_j), 0.0))
         costs.append(exchange.of_round(own))
-    tabulate = plain_step_table if experiment.training.is_fitted_plain else step_table
-    return tabulate(budgets, costs, max_rounds=experiment.rounds)
+    if not experiment.training.is_fitted_plain:
+        return step_table(budgets, costs, max_rounds=experiment.rounds)
+
+    def are_connected(devices: Sequence[int]) -> bool:
+        return nx.is_connected(network.graph.subgraph(devices))
+
+    return plain_step_table(budgets, costs, max_rounds=experiment.rounds, are_connected=are_connected)
 
 
 def estimate_server_costs(inputs: CostInputs) -> dict[int, CostEstimate]:

@@ -40,8 +40,8 @@ if __name__ == "__main__":
         "graph.area_m": 1000,
         "radio": {"path_loss": air_to_ground, "fading": "rician", "tx_power_dbm": 10},
     }
-    variants = {f"{height_m} m": {"radio.height_m": height_m} for height_m in (50, 400, 1200)}
+    variants = {f"{height_m} m": {"radio.height_m": height_m} for height_m in (50, 400, 4000)}
     seeds = [101] if quick else [101, 102, 103]
     results = hearsay.compare(settings, variants, seeds=seeds, out="runs/drone")
     print(results)
-    results.plot().savefig("runs/drone.png")
+    results.plot("runs/drone.png")

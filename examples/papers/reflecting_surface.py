@@ -57,4 +57,4 @@ if __name__ == "__main__":
     seeds = [101] if quick else [101, 102, 103]
     results = hearsay.compare(settings, variants, seeds=seeds, out="runs/reflecting_surface")
     print(results)
-    results.plot().savefig("runs/reflecting_surface.png")
+    results.plot("runs/reflecting_surface.png")

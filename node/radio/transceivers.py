@@ -14,6 +14,7 @@ from protocol.components.loader import bind_first, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.sections.radio import Radio
+from protocol.radio.analog import NO_PATH_SNR
 from protocol.radio.transceiver import AnalogBlock, InvalidEstimate, Sender, Slot, invert_channels
 
 KEY = "radio.transceiver"
@@ -45,7 +46,9 @@ class _Custom:
     ) -> Sequence[float]:
         """Receive a block as the built-in transceiver does; raises BadInput."""
         # Power control divides by these energies. A signal of zeros needs no power, and arrives exactly.
-        energies = [one.weight**2 * one.energies[index] for one in senders]
+        energies = [
+            one.weight**2 * one.energies[index] if one.mean_snr > NO_PATH_SNR else nan for one in senders
+        ]
         shares = np.array([0.0 if energy == 0 else nan for energy in energies])
         offered = [k for k, energy in enumerate(energies) if 0 < energy < inf]
         if offered:

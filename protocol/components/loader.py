@@ -16,7 +16,7 @@ from contextvars import ContextVar
 from functools import cache, partial
 from hashlib import blake2b
 from importlib import import_module
-from importlib.util import find_spec
+from importlib.util import find_spec, module_from_spec
 from pathlib import Path
 from threading import RLock
 from types import ModuleType
@@ -129,21 +129,23 @@ def change_folder(folder: str) -> None:
         ) from error
 
 
-def call(key: str, name: str, given: Mapping[str, object], options: Mapping[str, object]) -> object:
+def call(
+    key: str, name: str, given: Mapping[str, object], options: Mapping[str, object], *, twin: bool = False
+) -> object:
     """Call a component with the given values and the options that its parameters name; return its result.
 
-    key: the setting that names it. Raises BadInput for an option that is missing.
+    key: the setting that names it. twin: as in `load`. Raises BadInput for an option that is missing.
     """
-    bound = bind(key, name, given, options)
+    bound = bind(key, name, given, options, twin=twin)
     with _on_coordinator(key, name):
         return bound()
 
 
 def bind(
-    key: str, name: str, given: Mapping[str, object], options: Mapping[str, object]
+    key: str, name: str, given: Mapping[str, object], options: Mapping[str, object], *, twin: bool = False
 ) -> Callable[[], object]:
     """Return a component with the arguments of a call; raises BadInput for an option that is missing."""
-    function = load(key, name)
+    function = load(key, name, twin=twin)
     if lacking := getattr(function, "__abstractmethods__", None):
         raise BadInput(f"{key} = {short(name)}: lacks the method {min(lacking)}; define it")
     known = {**options, **given}
@@ -285,13 +287,18 @@ def unimported_file(module: str) -> Path:
     return next((file for file in files if file.is_file()), Path())
 
 
-def load(key: str, name: str) -> Callable[..., object]:
-    """Return the function or class of a component; raises BadInput if its module has none of this name."""
+def load(key: str, name: str, *, twin: bool = False) -> Callable[..., object]:
+    """Return the function or class of a component; raises BadInput if its module has none of this name.
+
+    twin: take it from a second import of the module, which stands for that of another process.
+    """
     path, _, function = name.rpartition(":")
     with _on_coordinator(key, name):
         # A worker holds samples once, and models and tasks are copied for each call.
         is_copied = path.endswith(SUFFIX) and key not in (*ARGUMENTS, "data.partition")
         module = _module_of_device(path) if is_copied else _module(path)
+        if twin:
+            module = _twin_module(path)
     found: object = getattr(module, function, None)
     if not callable(found):
         functions = [n for n, value in vars(module).items() if callable(value) and not n.startswith("_")]
@@ -412,6 +419,17 @@ def _module(name: str) -> ModuleType:
         custom_files[str(module.__file__)] = b""
         return module
     return import_file(Path(name).absolute())
+
+
+@cache
+@_importing()
+def _twin_module(name: str) -> ModuleType:
+    spec = _module(name).__spec__
+    if spec is None or spec.loader is None:
+        return _module.__wrapped__(name)
+    twin = module_from_spec(spec)
+    spec.loader.exec_module(twin)
+    return twin
 
 
 _module_of_device = device_cache(_module.__wrapped__)

@@ -184,7 +184,7 @@ class LinkChannel:
         link = None
         if self._places:
             receiver = sum(self._pair) - sender
-            link = LinkInRound(self._experiment.seed, round_, sender, receiver, self._places.points_m(round_))
+            link = LinkInRound.of(self._experiment, round_, sender, receiver, self._places.points_m(round_))
         return mean_snr_db(
             link.distance_m if link else dist(*(walk.place_m(round_) for walk in self._walks)),
             self._experiment.radio,

@@ -118,7 +118,7 @@ def snrs_at_0_dbm_db(
         return _symmetric(np.array(of_pairs), len(devices))
     snrs_db = np.zeros((len(devices),) * 2)
     for (row, sender), (column, receiver) in permutations(enumerate(devices), 2):
-        link = LinkInRound(experiment.seed, round_, sender, receiver, points_m)
+        link = LinkInRound.of(experiment, round_, sender, receiver, points_m)
         snrs_db[row, column] = mean_snr_db(link.distance_m, radio, band_hz, tx_power_dbm=0.0, link=link)
     return snrs_db
 

@@ -23,6 +23,8 @@ from protocol.arrays import Float32s, Floats
 from protocol.experiment.sections.radio import Analog
 from protocol.theory.fading_distributions import Fading, equally_likely_gains
 
+NO_PATH_SNR = 1e-20
+"""A sender below this SNR has no path, and stays silent: inverting its channel would leave only noise."""
 _TILE = 16_384
 """Numbers processed at a time, so that they stay in the cache; even, so that no symbol is split."""
 _NOISE_LEVELS = 500
@@ -76,7 +78,10 @@ def truncated_inversion(signals: Sequence[Signal[Numbers]], gains: Sequence[floa
 
     gains: the power gain g of each sender's fade. Receivers and plans make no other decision about power.
     """
-    sends = [one.is_finite and g >= config.gain_threshold for one, g in zip(signals, gains, strict=True)]
+    sends = [
+        one.is_finite and one.snr > NO_PATH_SNR and g >= config.gain_threshold
+        for one, g in zip(signals, gains, strict=True)
+    ]
     power = power_control(list(compress(signals, sends)))
     shares = iter(power.shares)
     return Power(power.noise_energy, tuple(next(shares) if one else nan for one in sends))

@@ -3,10 +3,11 @@
 The coordinator and both ends of a link call it separately, so it must be a pure function of its arguments.
 """
 
+from collections.abc import Sequence
 from functools import cache
 from inspect import signature
 from math import dist, isfinite, nan
-from typing import NamedTuple, SupportsFloat
+from typing import NamedTuple, Self, SupportsFloat
 
 import numpy as np
 
@@ -14,6 +15,7 @@ from protocol.arrays import Floats
 from protocol.components.loader import bind, call, load, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import Options, is_custom, thaw
+from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Radio
 from protocol.radio.mobility import with_heights
 from protocol.random_streams import Purpose, link_stream
@@ -33,6 +35,13 @@ class LinkInRound(NamedTuple):
     receiver: int
     points_m: Floats
     """The positions of all devices in that round, with or without heights."""
+
+    @classmethod
+    def of(cls, experiment: Experiment, round_: int, sender: int, receiver: int, points_m: Floats) -> Self:
+        """Return a link of a run. A final average counts as the last round, for which a table has a row."""
+        if experiment.planned_rounds:
+            round_ = min(round_, experiment.planned_rounds - 1)
+        return cls(experiment.seed, round_, sender, receiver, points_m)
 
     @property
     def distance_m(self) -> float:
@@ -61,8 +70,9 @@ def path_loss_varies(radio: Radio) -> bool:
     return not {"round", "rng"}.isdisjoint(link_arguments(radio))
 
 
-def custom_loss_db(distance_m: float, radio: Radio, link: LinkInRound | None) -> float:
-    """Return the loss of a custom path loss [dB]; raises BadInput."""
+def custom_loss_db(distance_m: float, radio: Radio, link: LinkInRound | None, *, twin: bool = False) -> float:
+    """Return the loss of a custom path loss [dB]; raises BadInput. twin: as in `load`."""
+    distance_m = max(distance_m, 1.0)
     name = f"{KEY} = {short(radio.path_loss)}"
     given: dict[str, object] = {"distance_m": distance_m, "carrier_hz": radio.carrier_hz}
     where = f"at {distance_m:g} m"
@@ -71,7 +81,7 @@ def custom_loss_db(distance_m: float, radio: Radio, link: LinkInRound | None) ->
             raise BadInput(f"{name}: needs the {wanted[0]} of a link in a run; give an SNR, not a distance")
         given |= {argument: _argument(link, argument) for argument in wanted}
         where = f"from device {link.sender} to {link.receiver} in round {link.round}"
-    loss_db = call(KEY, radio.path_loss, given, thaw(radio.options))
+    loss_db = call(KEY, radio.path_loss, given, thaw(radio.options), twin=twin)
     number = _real_number(loss_db)
     if wanted:
         number = min(number, MAX_LOSS_DB)
@@ -81,6 +91,13 @@ def custom_loss_db(distance_m: float, radio: Radio, link: LinkInRound | None) ->
             f"{name}: returns {shown} {where}; return the loss in dB" + ", not a gain" * (number < 0)
         )
     return number
+
+
+def is_repeatable(radio: Radio, calls: Sequence[tuple[float, LinkInRound | None]]) -> bool:
+    """Say whether a second import, called in another order, gives the same losses for distances and links."""
+    losses_db = [custom_loss_db(distance_m, radio, link) for distance_m, link in calls]
+    again_db = [custom_loss_db(distance_m, radio, link, twin=True) for distance_m, link in reversed(calls)]
+    return losses_db == again_db[::-1]
 
 
 def _real_number(value: object) -> float:

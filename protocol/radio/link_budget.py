@@ -11,6 +11,7 @@ import numpy as np
 
 from protocol.arrays import Floats
 from protocol.experiment.sections.radio import Modulation, Radio
+from protocol.radio.analog import NO_PATH_SNR
 from protocol.radio.custom_path_loss import LinkInRound, custom_loss_db
 from protocol.radio.modulation import coded_bit_error_probability
 from protocol.radio.packet_errors import PacketErrorTable, packet_loss
@@ -106,7 +107,8 @@ def mean_packet_loss(
         return 0.0
     gains = equally_likely_gains(radio.fade)
     if radio.kind == "analog":
-        return float(np.mean(gains < radio.analog.gain_threshold))
+        has_path = 10 ** (mean_snr_db / 10) > NO_PATH_SNR
+        return float(np.mean(gains < radio.analog.gain_threshold)) if has_path else 1.0
     snr = 10 ** (mean_snr_db / 10) * gains
     return float(
         np.mean(packet_loss_probability(radio, modulation or radio.modulation, snr, packet_bits, table))

@@ -49,17 +49,23 @@ def step_table(budgets: Sequence[Budget], costs: Sequence[PlannedCosts], *, max_
 
 
 def plain_step_table(
-    budgets: Sequence[Budget], costs: Sequence[PlannedCosts], *, max_rounds: int
+    budgets: Sequence[Budget],
+    costs: Sequence[PlannedCosts],
+    *,
+    max_rounds: int,
+    are_connected: Callable[[Sequence[int]], bool] = lambda _: True,
 ) -> StepTable:
     """Return tref for each K if updates are not normalised, so that it is their arithmetic mean.
 
     A device is weak if it cannot train in each of the rounds with which the run begins. The table ends where
-    one of the others cannot train, since a model forgets the data of a device that has left.
+    one of the others cannot train, since a model forgets the data of a device that has left. Weak devices
+    count too if `are_connected` says that the others would be separated without them.
     """
     num_rounds = best_rounds(_table(_capped_mean, budgets, costs, max_rounds=max_rounds, needed=()))
     devices = enumerate(zip(budgets, costs, strict=True))
     strong = [device for device, own in devices if _mean_steps(*own, num_rounds) >= 1]
-    return _table(_capped_mean, budgets, costs, max_rounds=max_rounds, needed=strong)
+    needed = strong if strong and are_connected(strong) else range(len(budgets))
+    return _table(_capped_mean, budgets, costs, max_rounds=max_rounds, needed=needed)
 
 
 def _table(

@@ -18,6 +18,13 @@ PARTS = """
 import numpy as np
 
 calls = []
+drawn = {}
+WALLS = np.random.random()
+
+def invert(block):
+    block.add_signals(block.weights)
+    block.add_noise(max(block.weights**2 * block.energies / block.mean_snr))
+    return np.ones(len(block.senders))
 
 def plain(distance_m): return 40 + 30 * np.log10(distance_m)
 def by_points(sender, receiver, points_m): return plain(np.linalg.norm(points_m[sender] - points_m[receiver]))
@@ -32,6 +39,11 @@ def recorded(round, sender, receiver, points_m, rng):
 def global_draw(distance_m): return plain(distance_m) + np.random.random()
 def global_link(sender): return 40 + np.random.random()
 def with_default(distance_m, rng=None): return 40 if rng is None else None
+def at_import(sender): return 40 + WALLS
+def remembered(sender): return drawn.setdefault(sender, 40 + np.random.default_rng().random())
+def table(round): return [40, 41][round]
+def linear(sender, distance_m): return 1e-4 * distance_m**-3
+def in_hz(carrier_hz): return 32.4 + 20 * np.log10(carrier_hz)
 def gain(sender): return -80
 def unknown(positions_m): return 40
 """
@@ -77,12 +89,28 @@ def test_a_link_fails_in_the_rounds_of_its_outage(part, kind):
     assert not any(losses(run, 0, 3))
 
 
-def test_analog_noise_follows_the_round(part):
-    def models(rounds, name):
-        radio = part(name) | {"kind": "analog", "tx_power_dbm": 60.0}
-        return np.abs(list(rehearse(experiment_of(rounds=rounds, radio=radio)).parameters.values()))
+@pytest.mark.parametrize("kind", ["gossip", "server"])
+@pytest.mark.parametrize("is_custom", [False, True], ids=["inversion", "custom"])
+def test_an_analog_sender_without_a_path_is_silent(part, kind, is_custom):
+    radio = part("outage") | {"kind": "analog"}
+    if is_custom:
+        radio["transceiver"] = part("invert")["path_loss"]
+    experiment = experiment_of(rounds=4, aggregation={"kind": kind}, radio=radio)
+    run = rehearse(experiment)
+    assert losses(run, 0, 1) == [False, True, False, True]
+    assert np.abs(list(run.parameters.values())).max() < 10
+    assert lay_out(experiment).graph.edges[0, 1]["packet_loss"][0] == 0.5
 
-    assert models(1, "outage").max() < 10 < models(2, "outage").max()
+
+def test_a_table_needs_no_row_for_the_final_average(part):
+    run = rehearse(experiment_of(rounds=2, aggregation={"final_average": True}, radio=part("table")))
+    assert not np.ptp(list(run.parameters.values()), axis=0).any()
+
+
+@pytest.mark.parametrize("rounds", [200, 400])
+def test_sampled_rounds_do_not_follow_a_period(part, rounds):
+    network = lay_out(experiment_of(rounds=rounds, radio=part("outage")))
+    assert network.graph.edges[0, 1]["packet_loss"][0] == pytest.approx(0.5, abs=0.15)
 
 
 def test_the_directions_of_a_link_may_differ(part):
@@ -127,6 +155,7 @@ def test_a_plan_samples_the_rounds(part, monkeypatch):
     [
         ("global_draw", "returns different losses for the same link"),
         ("with_default", "its parameter rng keeps its default"),
+        ("linear", "return -10 * log10(gain)"),
         ("blocked", None),
         ("plain", None),
     ],
@@ -142,6 +171,9 @@ def test_warnings(part, name, warning):
     [
         ("blocked", {"interference": "add"}, "interference = add: needs constant gains"),
         ("global_link", {}, "returns different losses for the same link"),
+        ("at_import", {}, "returns different losses for the same link"),
+        ("remembered", {}, "returns different losses for the same link"),
+        ("in_hz", {}, "parts:in_hz gives it; check its units"),
         ("gain", {}, r"returns -80 from device \d to \d in round 0; return the loss in dB, not a gain"),
         ("unknown", {}, "needs the option positions_m; .* sender, receiver, points_m, rng"),
     ],
@@ -154,7 +186,7 @@ def test_refusals(part, name, radio, error):
 def test_contract(part):
     for name in ("by_points", "blocked", "outage"):
         testing.check_path_loss(part(name)["path_loss"])
-    for name in ("global_draw", "global_link"):
+    for name in ("global_draw", "global_link", "at_import", "remembered"):
         with pytest.raises(AssertionError, match="draw only from the parameters rng and seed"):
             testing.check_path_loss(part(name)["path_loss"])
 

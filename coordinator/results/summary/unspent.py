@@ -39,7 +39,8 @@ def limiting_budget(experiment: Experiment, steps: dict[int, float]) -> tuple[st
     return (
         f"the budget of device {weakest} limits the rounds and the updates of all: it pays for "
         f"{steps[weakest]:.3g} local steps per round, and that of the median device for {usual:.0f}; "
-        f'with training.averaging = "plain", a weak device trains less often or leaves',
+        'with training.averaging = "plain" and aggregation.epoch_rounds = 1, a weak device trains less often '
+        "or leaves",
     )
 
 

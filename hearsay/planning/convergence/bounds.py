@@ -22,7 +22,7 @@ from hearsay.planning.convergence.setting import Setting
 from protocol.arrays import Floats
 from protocol.experiment.experiment import Experiment
 from protocol.link.budgets.step_rule import bound_shape
-from protocol.radio.analog import mean_noise_energy
+from protocol.radio.analog import NO_PATH_SNR, mean_noise_energy
 from protocol.radio.hardware import fleet
 from protocol.theory.bounds import (
     GOSSIP_STEP_LIMIT,
@@ -264,10 +264,12 @@ def noise_per_norm_sq(experiment: Experiment, network: Network) -> float:
 
     total = 0.0
     for receiver, neighbours in network.graph.adjacency():
+        snrs = {sender: 10 ** (link["mean_sinr_db"][receiver] / 10) for sender, link in neighbours.items()}
         needs = np.array(
             [
-                network.weights[receiver, sender] ** 2 / 10 ** (link["mean_sinr_db"][receiver] / 10)
-                for sender, link in neighbours.items()
+                network.weights[receiver, sender] ** 2 / snr
+                for sender, snr in snrs.items()
+                if snr > NO_PATH_SNR
             ]
         )
         if radio.analog.superposition == "over_the_air":

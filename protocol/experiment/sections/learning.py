@@ -406,7 +406,7 @@ class Training(Section):
     averaging: Annotated[Literal["normalised", "plain"], When("local_steps = adaptive")] = "normalised"
     """Whether updates are `normalised` by the number of local steps before mixing, or `plain` parameters are
     mixed. Normalised updates are as short as the weakest devices allow. With `plain` and the fitted rule, a
-    weak device trains less often or leaves, and limits no other."""
+    weak device trains less often or leaves, unless the others need it as a relay."""
     batch_size: Annotated[int, Field(ge=1)] = 32
     """Number of samples per local step; a device with fewer samples uses all of them. For a training script,
     it only sets the simulated cost of steps whose samples are not counted."""

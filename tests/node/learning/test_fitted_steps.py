@@ -150,6 +150,18 @@ def test_a_weak_device_leaves_without_limiting_plain_updates():
     assert plain.joules(3) <= JOULES / 10
 
 
+def test_a_weak_hub_stays_to_the_end():
+    run = rehearse(
+        fitted(
+            budget={"joules": [JOULES / 5, JOULES, JOULES, JOULES]},
+            graph={"kind": "star"},
+            aggregation={"epoch_rounds": 1},
+            training={"averaging": "plain"},
+        )
+    )
+    assert len({run.rounds(device) for device in range(4)}) == 1
+
+
 def test_plain_updates_are_measured_against_the_arithmetic_mean(monkeypatch):
     means = {}
     begin_round = SlowdownMeter.begin_round

@@ -4,9 +4,10 @@ import numpy as np
 import pytest
 
 from hearsay import testing
+from node.custom_components import try_averaging_parts
 from protocol.components.loader import load
 from protocol.errors import BadInput
-from tests.support.rehearsal import experiment_of, rehearse
+from tests.support.rehearsal import experiment_of, rehearse, scripted
 from tests.support.server_runs import NUM_VALUES, minimum, quadratic
 
 PARTS = """
@@ -168,9 +169,18 @@ def test_unusable_transceiver(part, name, options, error):
         rehearse(experiment_of(rounds=1, radio=FADED | part(name, **options)))
 
 
+def test_a_script_refuses_an_unknown_option(part):
+    with pytest.raises(BadInput, match="has no parameter 'shares'"):
+        try_averaging_parts(scripted(radio=FADED | part("exact", shares=1)))
+
+
 @pytest.mark.parametrize("name", ["inversion", "global_noise"])
 def test_contract_is_kept(part, name):
     testing.check_transceiver(part(name)["transceiver"])
+
+
+def test_a_transceiver_for_a_server_may_ignore_the_weights(part):
+    testing.check_transceiver(part("unweighted")["transceiver"], server=True)
 
 
 @pytest.mark.parametrize(

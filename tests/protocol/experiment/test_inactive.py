@@ -474,7 +474,7 @@ def test_needs_are_covered():
         r"|aggregation.resync"  # it needs a fault, as in test_sparse_loco.py
         r"|trace"  # tests/coordinator/network/traces has their files
         r"|data.(text|quoting|classes|schema_from)$|model.(name|revision|train|image_size|max_tokens|lora_.*)$"
-        r"|.*(file|folder|compute|context|balance_step|teacher|reward|prompts|frequency|packet_errors|options|rule|turns|min_band_share)$"
+        r"|.*(file|folder|compute|context|balance_step|teacher|reward|prompts|frequency|packet_errors|options|rule|transceiver|turns|min_band_share)$"
     )
     tried = OTHER.keys() | {key.rpartition(".")[0] for key in OTHER}
     assert [key for key in NEEDS if key not in tried and not untried.match(key)] == []

@@ -32,7 +32,7 @@ SECTIONS = {
     "runtime": Runtime,
 }
 
-OWN = {"options", "rule"}
+OWN = {"options", "rule", "transceiver"}
 """Keys that only custom components need."""
 
 
@@ -98,6 +98,7 @@ BAD_VALUES = {
         "interference": ("'ignore'", "expected 'avoid', 'add' or 'none'"),
         "interference_margin_db": ("-1", "must be >= 0 and <= 100 dB"),
         "cast": ("'multicast'", "expected 'broadcast' or 'unicast'"),
+        "transceiver": ("'mimo'", "expected 'inversion'"),
         "phy": ("7", "expected a section with settings"),
         "analog": ("7", "expected a section with settings"),
     },

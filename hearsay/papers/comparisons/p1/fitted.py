@@ -35,6 +35,8 @@ class Scenario(NamedTuple):
     settings: Settings
     planned_rounds: int
     """The rounds with which the fitted rule begins, from `hearsay plan`. The arm without a fit keeps them."""
+    has_unequal_budgets: bool = False
+    """Whether one budget differs so much that the rule should be ahead of any fixed number."""
 
 
 def fitted_against_fixed(
@@ -44,7 +46,7 @@ def fitted_against_fixed(
     base = hearsay.load_experiment(file)
     plain: Settings = {"training.averaging": "plain"}
     arms = []
-    for name, (settings, rounds) in scenarios.items():
+    for name, (settings, rounds, _) in scenarios.items():
         spread, fixed = both_arms(settings, rounds=(rounds,), local_steps=local_steps, suffix=f", {name}")
         fitted: Settings = {**spread.settings, "training.step_rule": "fitted", "rounds": UNLIMITED}
         arms.append(Arm(f"{PLAIN}, {name}", {**fitted, **plain}))
@@ -60,31 +62,34 @@ def fitted_against_fixed(
         file=file,
         arms=tuple(arms),
         seeds=tuple(seeds),
-        show=partial(_show, tuple(scenarios)),
+        show=partial(_show, scenarios),
         pilot=accuracy_pilot(PILOT_SEEDS),
     )
 
 
-def _show(scenarios: Sequence[str], measured: Measured) -> Shown:
+def _show(scenarios: Mapping[str, Scenario], measured: Measured) -> Shown:
     gains: dict[str, list[hearsay.Estimate | None]] = {arm: [] for arm in (*RULES, FIXED)}
     rows = []
     verdicts = []
-    for name in scenarios:
+    for name, scenario in scenarios.items():
         fixed = f"{FIXED}, {name}"
         _, at_end = better_end(measured, fixed)
         for arm, found in gains.items():
             own = f"{arm}, {name}"
             found.append(None if arm == FIXED else hearsay.estimate(measured.differences(own, fixed, at_end)))
             rows.append((own, written(found[-1]), *measured.cells(own, at_end, num_rounds, mean_local_steps)))
-        for other, low, claim in (
+        claims = [
             (fixed, -TOLERANCE, f"is at most {TOLERANCE:g} less accurate than the best fixed number"),
             (f"{NO_FIT}, {name}", LEAST_GAIN, "is more accurate with its fit than without"),
-        ):
+        ]
+        if scenario.has_unequal_budgets:
+            claims.append((fixed, LEAST_GAIN, "is more accurate than the best fixed number"))
+        for other, low, claim in claims:
             case = Case("accuracy gained", measured.differences(f"{PLAIN}, {name}", other, at_end), low=low)
             verdicts.append(judge(f"The plain rule {claim} ({name})", [case], num_claims=len(scenarios)))
     figure, [axes] = panels(1, height=4.2)
     dress(axes, "accuracy gained over the best fixed number", "mean and 95 % interval, paired by seed", "")
-    dots(axes, scenarios, {rule: gains[rule] for rule in RULES})
+    dots(axes, list(scenarios), {rule: gains[rule] for rule in RULES})
     axes.axvline(0, color=INK, linewidth=1)
     return Shown(
         figure=figure,

@@ -40,9 +40,11 @@ SCENARIOS = {
     "Dirichlet": Scenario(DIRICHLET, 21),
     "IID, unequal CPUs": Scenario({**IID, **UNEQUAL_CPUS}, 17),
     "shards, unequal CPUs": Scenario({**SHARDS, **UNEQUAL_CPUS}, 17),
-    "Dirichlet, one low battery": Scenario({**DIRICHLET, **LOW_BATTERY}, 18),
-    "shards, one low battery": Scenario({**SHARDS, **LOW_BATTERY}, 18),
-    "Dirichlet, one large battery": Scenario({**DIRICHLET, "budget.joules": [4, 4, 4, 4, 20]}, 25),
+    "Dirichlet, one low battery": Scenario({**DIRICHLET, **LOW_BATTERY}, 18, has_unequal_budgets=True),
+    "shards, one low battery": Scenario({**SHARDS, **LOW_BATTERY}, 18, has_unequal_budgets=True),
+    "Dirichlet, one large battery": Scenario(
+        {**DIRICHLET, "budget.joules": [4, 4, 4, 4, 20]}, 25, has_unequal_budgets=True
+    ),
 }
 DIGITS_ROUNDS = {"energy": 11, "time": 32, "energy and time": 11}
 """The rounds with which the fitted rule begins on digits, for each kind of budget."""

@@ -50,8 +50,6 @@ PAYLOADS = (
     *(("differences", step) for step in (1.0, 0.7, 0.25)),
 )
 """The analog candidates, as many as digital ones: the payload, and the step of mixing."""
-UNTUNED = slice(2, 3)
-"""The candidate of each scheme in a comparison without a pilot."""
 RESOURCES: Mapping[str, Quantity] = {
     "time [s]": lambda run: run.summary.air_s,
     "radiated [J]": lambda run: run.summary.joules_tx,
@@ -71,6 +69,8 @@ class Channel(NamedTuple):
     """Digital candidates: bits per parameter, and the number of analog rounds that one round replaces."""
     gain_error_variance: float = 0.0
     """The error of the analog senders' channel estimates. Digital senders use no estimate."""
+    analog_step: float = 1.0
+    """The step of analog mixing in a comparison without a pilot."""
 
     def __str__(self) -> str:
         fading = "no fading" if self.fading == "none" else "Rayleigh"
@@ -95,7 +95,7 @@ class Channel(NamedTuple):
         }
 
 
-WEAK = Channel("rayleigh", 0, ((1, 8), (1, 4), (2, 6), (1, 2)))
+WEAK = Channel("rayleigh", 0, ((1, 8), (1, 4), (2, 6), (1, 2)), analog_step=0.6)
 MEDIUM = Channel("rayleigh", 10, ((1, 2), (2, 3), (2, 2), (1, 1)))
 STRONG = Channel("rayleigh", 20, ((2, 2), (1, 1), (4, 2), (2, 1)))
 NO_FADING = Channel("none", 0, ((1, 3), (1, 2), (2, 4), (4, 8)))
@@ -117,16 +117,18 @@ def digital_against_analog(
     num_models: the number of such comparisons on the page, for which the verdicts are corrected, too.
     """
     base = hearsay.load_experiment(file, settings)
-    tried = slice(None) if has_pilot else UNTUNED
     settings = {**settings, "transport.kind": "memory"}
     arms = {name: Arm(name, {**settings, **changes}) for name, changes in REFERENCES.items()}
     for channel in channels:
         codecs = product(channel.codecs, DIGITAL_STEPS)
         digital = [_digital(base, num_parameters, *codec, step) for codec, step in codecs]
         analog = [_analog(*one) for one in PAYLOADS]
+        if not has_pilot:
+            digital = [_digital(base, num_parameters, *channel.codecs[1], 1.0)]
+            analog = [_analog("models", channel.analog_step)]
         for scheme, candidates in ((DIGITAL, digital), (ANALOG, analog)):
             name = channel.arm_name(scheme)
-            arms[name] = Arm.tuned(name, {**settings, **channel.radio(scheme)}, candidates[tried])
+            arms[name] = Arm.tuned(name, {**settings, **channel.radio(scheme)}, candidates)
     return Comparison(
         name=f"schemes-{base.name.removeprefix('p2-')}",
         title=f"Digital against analog transmission, at equal bandwidth, time and energy ({base.name})",
