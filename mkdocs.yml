@@ -1,6 +1,6 @@
 # The site of docs/: `make docs` builds it into site/, without internet.
 site_name: Hearsay
-site_description: Decentralized federated learning over simulated radio
+site_description: Decentralized federated learning over a simulated radio, in your own PyTorch script, and on real sites
 copyright: Apache License 2.0
 strict: true  # a broken link ends the build
 use_directory_urls: false  # pages also open from disk
