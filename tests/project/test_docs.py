@@ -181,7 +181,7 @@ def test_citation():
     citation = yaml.safe_load((ROOT / "CITATION.cff").read_text(encoding="utf-8"))
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     required = {"cff-version", "message", "title", "authors"}
-    assert required <= set(citation) <= required | {"type", "version", "license"}
+    assert required <= set(citation) <= required | {"type", "abstract", "version", "license"}
     assert citation["cff-version"] == "1.2.0"
     assert citation["type"] == "software"
     assert (citation["version"], citation["license"]) == (project["version"], project["license"])
