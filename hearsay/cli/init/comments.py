@@ -6,7 +6,7 @@ from typing import Literal, get_args, get_origin
 
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files import methods
-from protocol.experiment.files.explain import fields_in
+from protocol.experiment.files.fields import fields_in
 from protocol.experiment.files.profiles import catalogue
 
 WIDTH = 100

@@ -9,7 +9,7 @@ from protocol.components.objects import is_object
 from protocol.experiment.base.custom_component import CUSTOM, PART_KEYS, PARTS, Options, is_custom, thaw
 from protocol.experiment.base.reserved_keys import is_reserved
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.explain import fields_in
+from protocol.experiment.files.fields import fields_in
 from protocol.experiment.files.inactive import conditions, value_of
 
 Value: TypeAlias = "str | int | float | bool | list[str | int | float | bool] | Table"

@@ -2,7 +2,7 @@
 
 import re
 import unicodedata
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import get_args
 
 from pydantic import BaseModel, Tag, ValidationError
@@ -12,6 +12,7 @@ from pydantic_core import ErrorDetails
 from protocol.errors import nearest
 from protocol.experiment.base.refusal import Refusal, Refused
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.fields import fields_in, limits_of, table_of
 
 UNITS = {
     "_hz": "Hz",
@@ -126,7 +127,7 @@ def _one_line(fault: ErrorDetails, *, suggests: bool) -> str:
         return f"{given}: expected {number}{fault['ctx']['expected']}" + elsewhere * (
             where == "aggregation.method"
         )
-    if fault["type"].startswith(("greater", "less", "finite")) and (limits := _limits(loc)):
+    if fault["type"].startswith(("greater", "less", "finite")) and (limits := limits_of(_field_at(loc))):
         return f"{given}: must be {limits} {unit}".rstrip()
     return f"{given}: {fault['msg'][:1].lower()}{fault['msg'][1:]}" + (f" [{unit}]" if unit else "")
 
@@ -193,22 +194,12 @@ def _fields_of(name: str) -> Mapping[str, FieldInfo]:
     return fields_in(Experiment.model_fields[name].annotation)
 
 
-def fields_in(section: object) -> Mapping[str, FieldInfo]:
-    """Return the fields of a section by name; none for anything else."""
-    return section.model_fields if isinstance(section, type) and issubclass(section, BaseModel) else {}
-
-
-def _table_of(annotation: object) -> object:
-    """Return the section of a list of tables, such as `[[fault]]`; anything else as it is."""
-    return next((arg for arg in get_args(annotation) if fields_in(arg)), annotation)
-
-
 def _section_at(location: tuple[int | str, ...]) -> type[BaseModel]:
     section: type[BaseModel] = Experiment
     for part in location:
         if isinstance(part, int):  # one of several tables
             continue
-        inner = _table_of(section.model_fields[part].annotation)
+        inner = table_of(section.model_fields[part].annotation)
         assert isinstance(inner, type)
         assert issubclass(inner, BaseModel)
         section = inner
@@ -224,29 +215,6 @@ def _tags(location: tuple[int | str, ...]) -> set[str]:
     """Return the kinds of value that a field takes, such as a number or a word."""
     members = get_args(_field_at(location).annotation)
     return {one.tag for member in members for one in get_args(member) if isinstance(one, Tag)}
-
-
-def _limits(location: tuple[int | str, ...]) -> str:
-    """Return the range of a field, built from its constraints."""
-    signs = {"gt": ">", "ge": ">=", "lt": "<", "le": "<="}
-    field = _field_at(location)
-    metadata = [*field.metadata, *_metadata_in(field.annotation)]
-    bounds = [
-        f"{sign} {bound:g}" if isinstance(bound, float) else f"{sign} {bound}"
-        for limit in metadata
-        for name, sign in signs.items()
-        if (bound := getattr(limit, name, None)) is not None
-    ]
-    finite = any(getattr(limit, "allow_inf_nan", None) is False for limit in metadata)
-    return " and ".join(["finite", *bounds] if finite else bounds)
-
-
-def _metadata_in(annotation: object) -> Iterator[object]:
-    """Yield the constraints on the members of a union, such as a number or a word."""
-    for arg in get_args(annotation):
-        if isinstance(arg, FieldInfo):
-            yield from arg.metadata
-        yield from _metadata_in(arg)
 
 
 def unit_of(name: str) -> str:

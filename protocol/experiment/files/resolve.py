@@ -10,7 +10,8 @@ from protocol.errors import BadInput
 from protocol.experiment.base.trait import Trait
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
-from protocol.experiment.files.explain import explain, fields_in, invalid_keys, listed, unmet_traits
+from protocol.experiment.files.explain import explain, invalid_keys, listed, unmet_traits
+from protocol.experiment.files.fields import fields_in
 from protocol.experiment.files.inactive import (
     Inactive,
     defaults,

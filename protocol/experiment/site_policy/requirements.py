@@ -13,7 +13,7 @@ from protocol.components.loader import short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import PART_KEYS
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.explain import fields_in
+from protocol.experiment.files.fields import fields_in
 from protocol.experiment.files.inactive import defaults
 from protocol.experiment.files.overrides import FILE_KEYS
 from protocol.experiment.files.toml_text import dotted_items
