@@ -32,12 +32,14 @@ from hearsay.cli.run import resume, run, stop
 from hearsay.cli.schema import schema
 from hearsay.cli.script_command import WithScript
 from hearsay.cli.sweep import sweep
+from hearsay.cli.usage import WithSettings
 
 app = typer.Typer(
     cls=RootGroup,
-    help="Decentralized federated learning over a simulated radio, with one process per device.\n\n"
+    help="Decentralized federated learning over a simulated radio or a real network, with the built-in "
+    "trainer or your own PyTorch script.\n\n"
     "To get started, run `hearsay init`, then `hearsay run experiment.toml`. "
-    "The command `hearsay docs` prints the manual.",
+    "The command `hearsay docs WORD` explains a setting, or searches the manual.",
     rich_markup_mode="markdown",  # reflows paragraphs, and keeps words in square brackets
     no_args_is_help=True,
     add_completion=False,
@@ -47,8 +49,8 @@ app = typer.Typer(
 _RUN, _STUDY, _MODELS = "Run experiments", "Analyse results", "Use trained models"
 _DEPLOY, _TOOLS = "Deploy on sites and clusters", "Tools"
 app.command(rich_help_panel=_RUN)(init)
-app.command(rich_help_panel=_RUN)(plan)
-app.command(rich_help_panel=_RUN)(run)
+app.command(cls=WithSettings, rich_help_panel=_RUN)(plan)
+app.command(cls=WithSettings, rich_help_panel=_RUN)(run)
 # Extra arguments are accepted, so that a script's command without `--` gets a helpful error.
 app.command(cls=WithScript, context_settings={"allow_extra_args": True}, rich_help_panel=_RUN)(launch)
 app.command(cls=WithScript, rich_help_panel=_RUN)(sweep)
@@ -60,7 +62,7 @@ app.command(rich_help_panel=_STUDY)(plot)
 app.command(rich_help_panel=_STUDY)(export)
 app.command(rich_help_panel=_MODELS)(predict)
 app.command(rich_help_panel=_MODELS)(generate)
-app.command(rich_help_panel=_DEPLOY)(invite)
+app.command(cls=WithSettings, rich_help_panel=_DEPLOY)(invite)
 app.command(rich_help_panel=_DEPLOY)(join)
 app.command(rich_help_panel=_DEPLOY)(relay)
 app.command(rich_help_panel=_DEPLOY)(status)

@@ -10,7 +10,8 @@ from hearsay.cli.exits import report_errors
 from hearsay.cli.options import AsJson, Figure, File, Overrides
 from hearsay.cli.results.serve import Port
 from hearsay.cli.run import Live, Out, print_outcome, serving_page
-from hearsay.cli.script_command import command_after_dashes
+from hearsay.cli.script_command import NEEDS_DASHES, command_after_dashes
+from hearsay.cli.usage import script_command
 from protocol.errors import BadInput
 
 
@@ -52,7 +53,7 @@ def launch(
     """
     from coordinator.control.interrupt import Interrupt
     from coordinator.launch.scripts.launcher import RUNS_AGAIN, ScriptLauncher
-    from coordinator.launch.scripts.user_script import EXAMPLE, UserScript
+    from coordinator.launch.scripts.user_script import UserScript
     from coordinator.run import run_and_compare
     from hearsay.terminal.console import open_console
     from hearsay.terminal.live_view import LiveView
@@ -63,7 +64,7 @@ def launch(
     with report_errors(result_on_stdout=as_json):
         command = command_after_dashes(context)
         if command is None or context.args:
-            raise BadInput(f"the script's command must follow two dashes: hearsay launch {file} {EXAMPLE}")
+            raise BadInput(_explain_missing_dashes(file, context.args))
         experiment = load_for_script(file, overrides or ())
         launcher = ScriptLauncher(
             UserScript.of(command), insecure, terminal=lambda: sys.stderr if as_json else sys.stdout
@@ -86,3 +87,15 @@ def launch(
     print_outcome(console, interrupt, summary, out, as_json=as_json)
     with report_errors(result_on_stdout=as_json):
         launcher.require_success()
+
+
+def _explain_missing_dashes(file: Path, surplus: list[str]) -> str:
+    """Return the remedy for a command line that lacks `--`, and perhaps also the experiment."""
+    from protocol.experiment.files.finding import script_in_place_of_experiment
+
+    scripts = [word for word in (str(file), *surplus) if word.endswith(".py")]
+    if scripts and (file.suffix == ".py" or file.name.startswith("python")) and file.suffix != ".toml":
+        return f"{file}: is not an experiment; {script_in_place_of_experiment(scripts[0])}"
+    if surplus and all("=" in word for word in surplus):
+        return f"{surplus[0]}: each setting needs its own --set, and {NEEDS_DASHES}"
+    return f"{NEEDS_DASHES}: hearsay launch {file} -- {script_command(surplus or ['train.py'])}"

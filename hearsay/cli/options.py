@@ -5,7 +5,21 @@ from typing import Annotated
 
 import typer
 
-File = Annotated[Path, typer.Argument(metavar="FILE", help="Experiment file (TOML).")]
+
+def _experiment_file(path: Path) -> Path:
+    from protocol.experiment.files.finding import experiment_file
+
+    return experiment_file(Path(path))
+
+
+File = Annotated[
+    Path,
+    typer.Argument(
+        metavar="FILE",
+        help="Experiment file (TOML), or a folder with experiment.toml.",
+        callback=_experiment_file,
+    ),
+]
 Overrides = Annotated[
     list[str] | None,
     typer.Option("--set", metavar="KEY=VALUE", help="Override a setting, as in graph.kind=ring. Repeatable."),

@@ -20,6 +20,7 @@ from hearsay.cli.fleet.join import (
 )
 from hearsay.cli.options import File, Metrics, Overrides
 from hearsay.cli.script_command import WithScript, command_after_dashes
+from hearsay.cli.usage import WithSettings
 
 render = typer.Typer(help="Write files for Docker Compose, Slurm, Kubernetes or systemd.")
 
@@ -73,7 +74,7 @@ def compose(
         write_output(render_compose(experiment, found, source, cores=given), out)
 
 
-@render.command()
+@render.command(cls=WithSettings)
 def slurm(file: File, overrides: Overrides = None, out: Out = None, force: Force = False) -> None:
     """Write a Slurm job script for sbatch, with one task per device or worker.
 
@@ -94,7 +95,7 @@ def slurm(file: File, overrides: Overrides = None, out: Out = None, force: Force
         write_output(render_slurm(experiment, survey(experiment), file, overrides or ()), out)
 
 
-@render.command()
+@render.command(cls=WithSettings)
 def kubernetes(
     file: File,
     overrides: Overrides = None,

@@ -66,8 +66,10 @@ def init(
 
         if data and example:
             raise BadInput("--example: cannot be combined with --data; leave out one of them")
-        if (label or overrides) and not data:
-            raise BadInput(f"{'--label' if label else '--set'}: needs a table; add --data FILE")
+        if label and not data:
+            raise BadInput("--label: needs a table; add --data FILE")
+        if overrides and not data:
+            raise BadInput("--set: needs a table; add --data FILE, or give the setting to `hearsay run`")
         if example == NOTEBOOK:
             _write_new(folder, {NOTEBOOK_FILE.name: NOTEBOOK_FILE.read_bytes()})
             typer.echo(f"wrote {folder / NOTEBOOK_FILE.name}\nnext: open it in Jupyter or in your editor")

@@ -2,17 +2,24 @@
 
 import re
 import unicodedata
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import get_args
 
 from pydantic import BaseModel, Tag, ValidationError
 from pydantic.fields import FieldInfo
 from pydantic_core import ErrorDetails
 
-from protocol.errors import nearest
 from protocol.experiment.base.refusal import Refusal, Refused
+from protocol.experiment.base.section import Section
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.fields import fields_in, limits_of, table_of
+from protocol.experiment.files.fields import all_fields, fields_in, limits_of, settings_of, table_of
+from protocol.experiment.files.suggestions import (
+    suggest_choice,
+    suggest_for_section,
+    suggest_key,
+    suggest_list,
+    suggest_number,
+)
 
 UNITS = {
     "_hz": "Hz",
@@ -33,23 +40,6 @@ _MAX_SHOWN = 60
 """Characters of a value or of an unknown name in a message."""
 _MAX_LISTED = 10
 """Errors or names in a message; the others are only counted."""
-SYNONYMS = {
-    "batch": "batch_size",
-    "clients": "devices",
-    "cuda": "gpus",
-    "dtype": "precision",
-    "epochs": "rounds",
-    "gpu": "gpus",
-    "lr": "learning_rate",
-    "nodes": "devices",
-    "num_clients": "devices",
-    "optimizer": "optimiser",
-    "scheme": "kind",
-    "topology": "graph",
-    "type": "kind",
-    "workers": "devices",
-}
-"""Common names of settings that are called otherwise here."""
 
 
 def explain(error: ValidationError) -> list[str]:
@@ -101,15 +91,25 @@ def _one_line(fault: ErrorDetails, *, suggests: bool) -> str:
     loc = _named(fault["loc"])
     where = ".".join(str(part) for part in loc)
     if fault["type"] == "extra_forbidden":
-        return f"unknown setting {_shown(where)}" + (f": {_suggest_key(loc)}" if suggests else "")
+        hint = f": {_suggest_key(loc)}" if suggests else ""
+        return f"unknown setting {_shown(where)}{hint}"
+    key = _dotted(loc)
+    value = fault["input"]
     given = f"{where} = {_shown(fault['input'])}" if where else "the experiment"
     unit = unit_of(where)
     if fault["type"] == "missing":
         return f"{where}: is missing; set it"
-    if fault["type"] == "model_type":
-        return f"{given}: expected a section with settings{_suggest_setting(loc, fault['input'])}"
+    is_section = key == where and isinstance(getattr(all_fields().get(key), "default", None), Section)
+    if fault["type"] == "model_type" or (fault["type"] == "no_boolean" and is_section):
+        return _with_hint(f"{given}: expected a section with settings", suggest_for_section(key, value))
+    if fault["type"] == "tuple_type" and settings_of(key):
+        return f"{given}: expected a list of tables; in a file, write [[{key}]] with double brackets"
     if fault["type"] == "tuple_type":
-        return f"{given}: expected a list, as in [{_shown(fault['input'])}]"
+        return f"{given}: expected a list, as in {suggest_list(value) or f'[{_shown(value)}]'}"
+    if fault["type"] in ("int_parsing", "float_parsing") and (hint := suggest_number(key, value, unit)):
+        return f"{given}: {hint}"
+    if isinstance(value, dict) and key in settings_of(""):
+        return f"{where}: is a setting, not a section; write {where} = VALUE before the first section"
     if fault["type"] == "string_pattern_mismatch" and fault["loc"][-1] == "own":
         return f"{given}: expected FILE:FUNCTION, as in net:build"
     if fault["type"] == "string_pattern_mismatch" and where == "name":
@@ -119,17 +119,37 @@ def _one_line(fault: ErrorDetails, *, suggests: bool) -> str:
         )
     if fault["type"] == "no_boolean":
         return f"{given}: {fault['msg']}"
-    if fault["type"] == "literal_error" and where == "resources.gpus":
-        return f"{given}: expected a list of GPU numbers, such as [0, 1], or {fault['ctx']['expected']}"
     if fault["type"] == "literal_error":
-        elsewhere = "; named methods are set by `method`, outside of any section"
-        number = "a number without quotes, or " * (fault["loc"][-1] == "word" and "number" in _tags(loc))
-        return f"{given}: expected {number}{fault['ctx']['expected']}" + elsewhere * (
-            where == "aggregation.method"
-        )
+        return _with_hint(f"{given}: expected {_choices(fault, key)}", suggest_choice(key, value))
     if fault["type"].startswith(("greater", "less", "finite")) and (limits := limits_of(_field_at(loc))):
         return f"{given}: must be {limits} {unit}".rstrip()
     return f"{given}: {fault['msg'][:1].lower()}{fault['msg'][1:]}" + (f" [{unit}]" if unit else "")
+
+
+def _choices(fault: ErrorDetails, key: str) -> str:
+    """Return the values that a setting with a choice of words accepts."""
+    words = fault["ctx"]["expected"]
+    if key == "resources.gpus":
+        return f"a list of GPU numbers, such as [0, 1], or {words}"
+    if key == "aggregation.method":
+        return f"{words}; named methods are set by `method`, outside of any section"
+    if fault["loc"][-1] == "word" and "number" in _tags(_named(fault["loc"])):
+        return f"a number without quotes, or {words}"
+    return str(words)
+
+
+def _suggest_key(location: tuple[int | str, ...]) -> str:
+    known = _section_at(location[:-1]).model_fields.keys() - {"options"}
+    return suggest_key(_dotted(location[:-1]), str(location[-1]), known)
+
+
+def _with_hint(line: str, hint: str) -> str:
+    return f"{line}; {hint}" if hint else line
+
+
+def _dotted(location: tuple[int | str, ...]) -> str:
+    """Return the name of a setting without the indices of lists."""
+    return ".".join(part for part in location if isinstance(part, str))
 
 
 def _named(location: tuple[int | str, ...]) -> tuple[int | str, ...]:
@@ -157,41 +177,6 @@ def _folder_name(name: str) -> str:
     """Return a valid name of an experiment that resembles an invalid one."""
     unaccented = "".join(one for one in unicodedata.normalize("NFKD", name) if not unicodedata.combining(one))
     return re.sub(r"[^A-Za-z0-9._-]+", "-", unaccented).strip("._-")[:64] or "experiment"
-
-
-def _suggest_setting(location: tuple[int | str, ...], value: object) -> str:
-    """Suggest the setting that is meant by a word in place of a section; empty if there is none."""
-    if location == ("device",):
-        return '; choose the processor with resources.gpus = "all" or "none", or did you mean devices?'
-    if len(location) == 1 and isinstance(value, str) and "kind" in _fields_of(str(location[0])):
-        return f"; did you mean {location[0]}.kind?"
-    return ""
-
-
-def _suggest_key(location: tuple[int | str, ...]) -> str:
-    """Suggest a key for an unknown one: the same word in another section, or the closest one here."""
-    word = SYNONYMS.get(str(location[-1]), str(location[-1]))
-    known = _section_at(location[:-1]).model_fields.keys() - {"options"}
-    if location == ("resources", "workers"):  # elsewhere the word means devices
-        word = "devices_per_process"
-    if word in location[:-1]:  # graph.topology, model.model
-        word = "kind"
-    if word in known:
-        return f"did you mean {word!r}?"
-    sections = [name for name in Experiment.model_fields if word in _fields_of(name)]
-    if word in Experiment.model_fields:
-        return f"did you mean {word!r}, outside of any section?"
-    if len(sections) == 1:
-        return f"did you mean '{sections[0]}.{word}'?"
-    for name in Experiment.model_fields:
-        for inner, field in _fields_of(name).items():
-            if word in fields_in(field.annotation):
-                return f"did you mean '{name}.{inner}.{word}'?"
-    return nearest(word, known if location[1:] else known | ({"stage"} - {word}))
-
-
-def _fields_of(name: str) -> Mapping[str, FieldInfo]:
-    return fields_in(Experiment.model_fields[name].annotation)
 
 
 def _section_at(location: tuple[int | str, ...]) -> type[BaseModel]:

@@ -20,12 +20,13 @@ from protocol.experiment.files.custom_options import (
     object_files,
     spread_options,
 )
+from protocol.experiment.files.finding import read_experiment
 from protocol.experiment.files.inactive import value_of, without_inactive
 from protocol.experiment.files.overrides import names_folder, with_overrides
 from protocol.experiment.files.profiles import catalogue
 from protocol.experiment.files.site_paths import find_code, find_file, require_distinct
 from protocol.experiment.files.stages import KEY, split_stage, stages_of, with_stage
-from protocol.experiment.files.toml_text import TomlSource, dotted_items, parse_value, read_toml
+from protocol.experiment.files.toml_text import TomlSource, dotted_items, parse_value
 from protocol.experiment.sections.learning import IN_FILES
 from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.experiment.workers import with_worker_size
@@ -51,7 +52,7 @@ def load(
     a note on stderr. shows_method, for_script: as in `with_overrides`.
     """
     stage, overrides = split_stage(overrides)
-    table = with_stage(read_toml(path), stage, str(path))
+    table = with_stage(read_experiment(path), stage, str(path))
     source = f"{path} with --set" if overrides or swept else str(path)
     if stage:
         source += f": stage {stage}"
@@ -89,7 +90,10 @@ def load_stages(path: TomlSource, overrides: Sequence[str] = ()) -> dict[str, Ex
     """Read all stages of a file, by name; empty if it has none, or if the overrides choose one."""
     if split_stage(overrides)[0]:
         return {}
-    return {name: load(path, [*overrides, f"stage={name}"]) for name in stages_of(read_toml(path), str(path))}
+    return {
+        name: load(path, [*overrides, f"stage={name}"])
+        for name in stages_of(read_experiment(path), str(path))
+    }
 
 
 def _files(experiment: Experiment) -> dict[str, str]:
@@ -160,7 +164,7 @@ def files_of_devices(experiment: Experiment) -> dict[str, Path]:
 def paths_as_written(experiment: Experiment, path: Path, overrides: Sequence[str]) -> dict[str, str]:
     """Return the paths that `load` has made absolute, by setting, as file and overrides have them."""
     stage, overrides = split_stage(overrides)
-    table = with_stage(read_toml(path), stage, str(path))
+    table = with_stage(read_experiment(path), stage, str(path))
     settings = dict(dotted_items(table))
     for override in overrides:
         key, _, value = override.partition("=")

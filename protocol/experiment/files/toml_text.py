@@ -9,6 +9,7 @@ from typing import ClassVar, TypeAlias
 
 from protocol.errors import BadInput
 from protocol.experiment.files.custom_options import Table, Value
+from protocol.experiment.files.syntax_hints import explain_syntax
 from protocol.host.storage.text_file import read_text
 
 MAX_KEY_PARTS = 50
@@ -63,17 +64,4 @@ def read_toml(path: TomlSource) -> Table:
     try:
         return parse_toml(text)
     except (ValueError, RecursionError) as error:  # also too many digits, and too deep nesting
-        raise BadInput(f"{path}: {_explain_word(text, error) or f'not TOML: {error}'}") from error
-
-
-def _explain_word(text: str, error: Exception) -> str:
-    """Return a hint if TOML rejects a line with a word, as in `kind = digits` or `symmetric = True`."""
-    at = re.search(r"at line (\d+)", str(error))
-    line = text.splitlines()[int(at[1]) - 1] if at else ""
-    found = re.fullmatch(r"\s*([\w.]+)\s*=\s*([A-Za-z][\w./-]*)\s*(#.*)?", line)
-    if not at or not found:
-        return ""
-    key, word = found[1], found[2]
-    if word.lower() in ("true", "false", "inf", "nan"):
-        return f"line {at[1]}: needs lower case: {key} = {word.lower()}"
-    return f'line {at[1]}: text needs quotes: {key} = "{word}"'
+        raise BadInput(f"{path}: {explain_syntax(text, error)}") from error

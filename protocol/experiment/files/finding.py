@@ -1,0 +1,58 @@
+"""Finds the experiment file that a user has named, and explains a path that names something else."""
+
+from os.path import isdir, isfile
+from pathlib import Path
+
+from protocol.errors import BadInput
+from protocol.experiment.files.custom_options import Table
+from protocol.experiment.files.toml_text import TomlSource, read_toml
+
+FILE = "experiment.toml"
+"""The name of the experiment in a folder of `hearsay init`, and in a run folder."""
+
+
+def experiment_file(path: Path) -> Path:
+    """Return the experiment file of a folder that has one; any other path as it is."""
+    return path / FILE if isfile(path / FILE) else path  # noqa: PTH113  # Path.is_file raises for long names
+
+
+def read_experiment(path: TomlSource) -> Table:
+    """Return the tables of an experiment file; raises BadInput."""
+    try:
+        table = read_toml(path)
+    except BadInput as error:
+        if isinstance(path, Path) and (reason := _why_not_experiment(path)):
+            raise BadInput(f"{path}: {reason}") from error
+        raise
+    if table.keys() & {"project", "build-system", "tool"} and str(path).endswith("pyproject.toml"):
+        raise BadInput(f"{path}: describes a Python project, not an experiment; `hearsay init` writes one")
+    return table
+
+
+def script_in_place_of_experiment(script: Path | str) -> str:
+    """Return the remedy for a training script that is named where an experiment is expected."""
+    return (
+        f"a script needs an experiment file for its network, as in hearsay launch {FILE} -- python {script}; "
+        "`hearsay init DIR --example script` writes one"
+    )
+
+
+def _why_not_experiment(path: Path) -> str:
+    """Return what an unreadable experiment file is instead, with a remedy; empty if that is unknown."""
+    if isdir(path):  # noqa: PTH112
+        if experiment_file(path) != path:
+            return f"is a folder; name {path / FILE}"
+        return f"is a folder without {FILE}; name an experiment file, or write one with hearsay init {path}"
+    if path.suffix == ".py":
+        return f"is not an experiment; {script_in_place_of_experiment(path)}"
+    if not isfile(path):  # noqa: PTH113
+        if isfile(f"{path}.toml"):  # noqa: PTH113
+            return f"no such file; did you mean {path}.toml?"
+        return "no such file; `hearsay init` writes one" if path == Path(FILE) else ""
+    if path.suffix in (".yaml", ".yml", ".json"):
+        return "is not TOML, the format of experiments; `hearsay init` writes an example"
+    if path.suffix in (".csv", ".parquet", ".xlsx", ".npz"):
+        return f"is a table, not an experiment; write one with hearsay init --data {path} --label COLUMN"
+    if path.suffix == ".invitation":
+        return f"is an invitation, not an experiment; use hearsay join {path}"
+    return ""

@@ -1,0 +1,175 @@
+"""Guesses which setting or value a user has meant, also by the names that PyTorch and Flower use."""
+
+import re
+from collections.abc import Collection, Iterable
+from difflib import get_close_matches
+
+from protocol.experiment.base.custom_component import CUSTOM, PART_KEYS
+from protocol.experiment.files.fields import all_fields, choices_of, settings_of
+
+PRESETS = ("method", "radio.profile")
+"""Settings that stand for several others, and are therefore not fields of an experiment."""
+_COMMON_NAMES = {
+    "aggregation.participation": "client_fraction fraction_fit fraction_train sample_fraction",
+    "codec": "compression compressor quantisation quantization",
+    "data": "datasets",
+    "data.dirichlet_alpha": "alpha",
+    "data.file": "data_dir data_path path root",
+    "data.kind": "dataset",
+    "data.partition": "partitioner",
+    "devices": "clients n_clients nodes nproc nproc_per_node num_clients num_devices num_nodes "
+    "num_partitions num_supernodes workers world_size",
+    "graph": "topology",
+    "method": "algorithm server strategy",
+    "radio.max_attempts": "max_retries",
+    "resources.gpus": "accelerator cuda gpu num_gpus",
+    "rounds": "epochs max_epochs num_epochs num_rounds num_server_rounds",
+    "task.kind": "criterion loss",
+    "training.adamw_betas": "betas",
+    "training.batch_size": "batch",
+    "training.clip_norm": "max_grad_norm",
+    "training.learning_rate": "lr",
+    "training.local_epochs": "epochs max_epochs num_epochs",
+    "training.optimiser": "optimizer",
+    "training.precision": "amp dtype",
+    "training.proximal": "mu proximal_mu",
+    "training.schedule": "lr_scheduler scheduler",
+    "transport.kind": "backend",
+}
+"""Setting or section -> the names that it has elsewhere."""
+_COMMON_VALUES = {
+    "adam": "adamw",
+    "all_reduce": "ring",
+    "allreduce": "ring",
+    "bf16": "bfloat16",
+    "cpu": "none",
+    "cuda": "all",
+    "fp16": "float16",
+    "fp32": "float32",
+    "full": "complete",
+    "fully_connected": "complete",
+    "non_iid": "dirichlet",
+    "noniid": "dirichlet",
+}
+_RADIOS = {"ble": "ble", "bluetooth": "ble", "ieee802154": "ieee802154", "zigbee": "ieee802154"}
+_RADIOS |= {"lora": "lora", "wi_fi": "wifi", "wifi": "wifi"}
+"""Name of a real radio -> its profile."""
+_MIN_SIMILARITY = 0.7
+"""Below this ratio of difflib, names match by chance, as `backend` and `trace` do."""
+_MAX_SUGGESTED = 3
+NUMBER = r"[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?"
+
+
+def settings_called(name: str) -> list[str]:
+    """Return the settings and sections that have a full name, a short name, or a name of another tool."""
+    word = _normalised(name)
+    known = [*PRESETS, *all_fields()]
+    if word in known:
+        return [word]
+    by_short_name = [key for key in known if key.endswith(f".{word}")]
+    return by_short_name or [key for key, names in _COMMON_NAMES.items() if word in names.split()]
+
+
+def suggest_key(section: str, name: str, known: Collection[str]) -> str:
+    """Return a hint for an unknown name in a section, which is empty at the top level."""
+    if not section:
+        known = {*known, "method", "stage"}
+    word = _normalised(name)
+    if (section, word) == ("resources", "workers"):  # elsewhere the word means devices
+        return "did you mean 'devices_per_process'?"
+    if word in known and word != name:
+        return f"did you mean {word!r}?"
+    keys = settings_called(word)
+    is_other_word_for_kind = word in ("type", "scheme") or keys == [section]  # as graph.topology
+    if is_other_word_for_kind and "kind" in known:
+        return "did you mean 'kind'?"
+    keys = [key for key in keys if key.rpartition(".")[0] == section] or keys
+    if 0 < len(keys) <= _MAX_SUGGESTED:
+        return f"did you mean {' or '.join(_seen_from(section, key) for key in keys)}?"
+    known = sorted(set(known) - {name})
+    containing = [one for one in known if f"_{word}_" in f"_{one}_"]
+    if match := closest(word, known) or min(containing, key=len, default=""):
+        return f"did you mean {match!r}?"
+    return f"expected one of: {', '.join(known)}"
+
+
+def suggest_for_section(section: str, value: object) -> str:
+    """Return a hint for a value that stands in place of a section."""
+    if section == "device":
+        return 'choose the processor with resources.gpus = "all" or "none", or did you mean devices?'
+    if isinstance(value, list):
+        return f"write [{section}] with single brackets" if value and isinstance(value[0], dict) else ""
+    if isinstance(value, str) and f"{section}.kind" in all_fields():
+        return _other_setting(f"{section}.kind", value) or f"did you mean {section}.kind?"
+    if isinstance(value, bool) and (inner := settings_of(section)):
+        return f"set one of them, such as {inner[0]}"
+    return ""
+
+
+def suggest_choice(key: str, value: object) -> str:
+    """Return a hint for a value that is none of the words which a setting accepts; it may be empty."""
+    if key == "radio.snr" and isinstance(value, int | float):
+        return "did you mean radio.snr_db?"
+    if not isinstance(value, str) or key not in all_fields():
+        return ""
+    choices = choices_of(all_fields()[key].annotation)
+    word = _normalised(value)
+    word = _COMMON_VALUES.get(word, word)
+    if word in choices:
+        return f"did you mean {word!r}?"
+    if other := _other_setting(key, value):
+        return other
+    if key in ("data.kind", "model.kind") or (key in PART_KEYS and "." in value):
+        return f'name your own as "{CUSTOM}" (see `hearsay docs components`)'
+    return ""
+
+
+def suggest_list(value: object) -> str:
+    """Return the list that a single value, or text such as `64,64`, stands for."""
+    if isinstance(value, str) and re.fullmatch(rf"[(\[]?{NUMBER}(, ?{NUMBER})*,?[)\]]?", value):
+        return f"[{', '.join(re.findall(NUMBER, value))}]"
+    return ""
+
+
+def suggest_number(key: str, text: str, unit: str) -> str:
+    """Return what to write instead of text in place of a number; empty if the text is no usual mistake."""
+    if re.search(r"[\s,][\w.]+=", text):
+        return "give each setting its own --set"
+    if text.lower() in ("none", "null"):
+        return "expected a number; leave the setting out for its default"
+    if re.fullmatch(rf"{NUMBER}(,{NUMBER})+", text):
+        return f"expected one number, with a decimal point; for several, use hearsay sweep FILE {key}={text}"
+    if percent := re.fullmatch(rf"({NUMBER}) ?%", text):
+        return f"expected a number; write {float(percent[1]) / 100:g}"
+    if re.fullmatch(rf"{NUMBER} ?[A-Za-z/]+", text):
+        return f"expected a number{f' in {unit}' if unit else ''}, without a unit or a suffix"
+    return ""
+
+
+def closest(word: str, known: Iterable[str]) -> str:
+    """Return the known name that a misspelt one resembles most; empty if none is similar."""
+    return next(iter(get_close_matches(word, list(known), n=1, cutoff=_MIN_SIMILARITY)), "")
+
+
+def _other_setting(key: str, value: str) -> str:
+    """Return a hint if a value belongs to another setting."""
+    word = _normalised(value)
+    if key == "aggregation.kind" and word.startswith("fed"):
+        return f'named methods are set by method = "{word}", outside of any section'
+    if key == "radio.kind" and word in _RADIOS:
+        return f'real radios are set by radio.profile = "{_RADIOS[word]}"'
+    if key == "data.kind" and word.endswith((".csv", ".parquet", ".xlsx", ".npz")):
+        return f'for a table, set data.kind = "table" and data.file = {value!r}'
+    return ""
+
+
+def _seen_from(section: str, key: str) -> str:
+    """Return how a message about one section names a setting."""
+    home, _, name = key.rpartition(".")
+    if home == section:
+        return repr(name)
+    return repr(key) if home else f"{key!r}, outside of any section"
+
+
+def _normalised(name: str) -> str:
+    return name.strip().lower().replace("-", "_")
