@@ -1,5 +1,6 @@
 """The run folder: the resolved experiment, the event log and the results."""
 
+import json
 import os
 import re
 import secrets
@@ -9,7 +10,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import datetime
-from importlib.metadata import version
+from importlib.metadata import distribution, version
 from pathlib import Path
 from time import monotonic, sleep
 
@@ -35,6 +36,7 @@ from protocol.experiment.files.toml_file import (
     with_files,
 )
 from protocol.experiment.sections.trace import TRACE_KINDS
+from protocol.host.bundled import PACKAGES
 from protocol.host.running_clock import RunningClock
 from protocol.host.storage.files import atomic_file, flush, lock, shared_lock
 from protocol.host.storage.run_files import (
@@ -446,13 +448,12 @@ def write_whole(file: Path, text: str) -> None:
 
 def git_revision() -> str:
     """Return the git revision of the running source tree, with `-dirty` if it was changed; or `unknown`."""
-    root = Path(__file__).parents[2]
-    if not (root / ".git").exists():  # installed: a repository further up is another project's
-        return "unknown"
+    if not (PACKAGES / ".git").exists():  # installed: a repository further up is another project's
+        return _installed_revision()
     try:
         answer = subprocess.run(
             ["git", "describe", "--always", "--dirty", "--abbrev=12"],  # noqa: S607
-            cwd=root,
+            cwd=PACKAGES,
             capture_output=True,
             text=True,
             errors="replace",
@@ -462,3 +463,12 @@ def git_revision() -> str:
     except (OSError, subprocess.SubprocessError):
         return "unknown"
     return answer.stdout.strip()
+
+
+def _installed_revision() -> str:
+    """Return the commit that an installation from a git URL has recorded (PEP 610); or `unknown`."""
+    try:
+        origin = json.loads(distribution("hearsay").read_text("direct_url.json") or "{}")
+        return str(origin["vcs_info"]["commit_id"])[:12]
+    except (ValueError, KeyError, TypeError):  # a wheel or a folder has no commit
+        return "unknown"
