@@ -13,9 +13,7 @@ INTRODUCTION = """\
 # Python API
 
 This page describes every public name of the package `hearsay`. [Python and notebooks](python.md),
-[your own training script](scripts.md) and [custom components](components.md) show them in use.
-
-An argument without a description has the last one given for its name."""
+[your own training script](scripts.md) and [custom components](components.md) show them in use."""
 SECTIONS = {
     "Running experiments": "run run_all compare sweep plan load_experiment resume Experiment",
     "Results": "load load_sweep Run Runs Comparison Sweep estimate Estimate paper_style",
@@ -49,10 +47,9 @@ def blocks() -> Iterator[str]:
     yield INTRODUCTION
     for title, names in SECTIONS.items():
         yield f"## {title}"
-        described: dict[str, str] = {}
         for name in names.split():
             yield f"### {name}" if name in RECEIVED else f"### hearsay.{name}"
-            yield from _entry(find(name), described)
+            yield from _entry(find(name))
 
 
 def find(name: str) -> griffe.Object:
@@ -82,11 +79,11 @@ def _module(name: str) -> griffe.Module:
     return griffe.visit(name, file, file.read_text(encoding="utf-8"), docstring_parser="google")
 
 
-def _entry(found: griffe.Object, described: dict[str, str]) -> Iterator[str]:
-    """Yield the paragraphs of a public name. described: the last description of each argument."""
+def _entry(found: griffe.Object) -> Iterator[str]:
+    """Yield the paragraphs of a public name."""
     if found.is_function or parameters(found):
         yield f"```py\n{_signature(found)}\n```"
-    for part in _docstring(found, described):
+    for part in _docstring(found):
         yield from [part] if isinstance(part, str) else part
     if attributes := [one for one in members(found) if one.is_attribute]:
         is_built_of_them = "dataclass" in found.labels and found.name not in _NOT_CONSTRUCTED
@@ -94,20 +91,20 @@ def _entry(found: griffe.Object, described: dict[str, str]) -> Iterator[str]:
         yield from (_attribute(one, with_default=found.name not in _NOT_CONSTRUCTED) for one in attributes)
     for one in members(found):
         if one.is_function:
-            parts = ([part] if isinstance(part, str) else part for part in _docstring(one, described))
+            parts = ([part] if isinstance(part, str) else part for part in _docstring(one))
             text = "<br>\n".join(" ".join(line.split()) for part in parts for line in part)
             yield f"**`{_signature(one)}`**: " + re.sub(r"\*\*(`\S+`)\*\*", r"\1", text)  # only one is bold
 
 
-def _docstring(found: griffe.Object, described: dict[str, str]) -> Iterator[str | list[str]]:
+def _docstring(found: griffe.Object) -> Iterator[str | list[str]]:
     """Yield the sections of a docstring; that of the arguments is a list."""
     for section in found.docstring.parsed:
         match section.kind.value:
             case "text":
                 yield section.value
             case "parameters":
-                if items := parameters(found) and list(_arguments(section.value, described)):
-                    yield items
+                if parameters(found):
+                    yield [_item(one.name, one.annotation, one.description) for one in section.value]
             case "returns":
                 yield " ".join(f"Returns: {one.description}" for one in section.value)
             case "raises":
@@ -146,20 +143,6 @@ def _type(annotation: object) -> str:
     name = str(annotation).removesuffix(" | None")
     is_class = re.fullmatch(r"(?:(?:list|Iterable|Iterator)\[)?(?:\w+\.)*([A-Z]\w+)]?", name)
     return name if is_class and is_class[1] not in _EVIDENT else ""
-
-
-def _arguments(documented: list[griffe.DocstringParameter], described: dict[str, str]) -> Iterator[str]:
-    """Yield an item for each argument with a new description, and one for all that refer to a function."""
-    referring: dict[str, list[str]] = {}
-    for one in documented:
-        if described.get(one.name) == one.description:
-            continue
-        described[one.name] = one.description
-        if other := re.fullmatch(r"[\w ]+; see (`\w+`)\.", one.description):
-            referring.setdefault(other[1], []).append(f"`{one.name}`")
-        else:
-            yield _item(one.name, one.annotation, one.description)
-    yield from (f"As for {other}: {', '.join(names)}." for other, names in referring.items())
 
 
 def _attribute(found: griffe.Attribute, *, with_default: bool) -> str:

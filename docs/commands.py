@@ -14,9 +14,9 @@ from node.__main__ import create_parser
 INTRODUCTION = """\
 # Commands
 
-This page lists every command with its options, as `hearsay COMMAND --help` prints them. An option that
-several commands share is described at the first. `hearsay --version` prints the installed version, and
-[Troubleshooting](troubleshooting.md) explains the exit codes."""
+This page lists every command with its options, as `hearsay COMMAND --help` prints them.
+`hearsay --version` prints the installed version, and [Troubleshooting](troubleshooting.md) explains the exit
+codes."""
 _INTERNAL = {"describe", "check", "fingerprints", "schema", "packet_errors", "survey", "try_gpu"}
 _INTERNAL |= {"generate", "predict", "export"}
 """Options of `python -m node` that only the coordinator uses."""
@@ -32,9 +32,8 @@ def blocks() -> Iterator[str]:
         panels.setdefault(root.commands[name.split()[1]].rich_help_panel, []).append(_link(name))
     yield INTRODUCTION
     yield bullets(f"{panel}: {', '.join(links)}" for panel, links in panels.items())
-    described: dict[tuple[str, str], str] = {}
     for name, command in commands:
-        yield from _command(name, command, described)
+        yield from _command(name, command)
     yield from _node_command()
 
 
@@ -51,8 +50,8 @@ def _link(name: str) -> str:
     return f"[`{name.removeprefix('hearsay ')}`](#{name.replace(' ', '-')})"
 
 
-def _command(name: str, command: TyperCommand, described: dict[tuple[str, str], str]) -> Iterator[str]:
-    """Yield the section of a command. described: the command that has each option so far; it is extended."""
+def _command(name: str, command: TyperCommand) -> Iterator[str]:
+    """Yield the section of a command."""
     _, *arguments = command.collect_usage_pieces(command.context_class(command, info_name=name))
     usage = re.sub("[{}]", "", " ".join([name, *arguments])).replace("......", "...")
     yield f"## {name}"
@@ -60,18 +59,10 @@ def _command(name: str, command: TyperCommand, described: dict[tuple[str, str], 
         yield f"`{usage}`"
     for paragraph in filter(None, f"{command.help}\n\n{command.epilog or ''}".split("\n\n")):
         yield as_markdown(re.sub(r"^(Example: )([^`]+)$", r"\1`\2`", paragraph))
-    items, shared = [], dict[str, list[str]]()
     for one in command.params:
         if isinstance(one, TyperArgument | TyperOption) and not one.hidden:
             label, text = _parameter(one)
-            if (first := described.setdefault((label, text), name)) == name:
-                items.append(f"**{label}**: {text}")
-            else:
-                shared.setdefault(first, []).append(
-                    f"`{one.opts[0]}`" if isinstance(one, TyperOption) else label
-                )
-    items += [f"As for {_link(first)}: {', '.join(labels)}." for first, labels in shared.items()]
-    yield from items
+            yield f"**{label}**: {text}"
 
 
 def _parameter(parameter: TyperArgument | TyperOption) -> tuple[str, str]:

@@ -6,8 +6,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, NamedTuple, TypeAlias, get_args
 
-from docs.help_text import as_comparison, as_markdown, bullets
-from protocol.experiment.base.condition import When, comparison, quoted
+from docs.help_text import as_markdown, bullets
+from protocol.experiment.base.condition import Condition, When, alternatives, in_sentences
 from protocol.experiment.base.custom_component import CUSTOM
 from protocol.experiment.base.section import Section
 from protocol.experiment.experiment import Experiment
@@ -20,14 +20,15 @@ INTRODUCTION = f"""\
 
 This page lists every setting of an [experiment file](experiment.md) as `name=default`. The setting
 `radio.snr_db` is written as `snr_db` in the section `[radio]`, or as `--set radio.snr_db=10`.
+In a terminal, `hearsay docs snr_db` explains it.
 
 - Parentheses give the accepted values, unless the default and the description show them. A range includes
   both ends. A setting whose default is an integer takes only integers.
 - The name of a quantity ends in its unit. `_m` is metres, `_w` watts and `_s` seconds: `_air_s` of simulated
   time, and `_wall_s` of wall-clock time.
-- "If" and "Needs" give the conditions under which a setting has an effect. All must hold, and their own
-  settings must have an effect, too. `|` means "or", and a name without a dot is in the same section.
-  Some settings also [exclude each other](combinations.md).
+- Many settings apply only under conditions, which stand at the end of their text, or above a list of the
+  settings that share them. All conditions must hold, and the settings that they name must apply, too. A name
+  without a dot is in the same section. Some settings also [exclude each other](combinations.md).
 - `{CUSTOM}` names a [custom component](components.md), whose options are written in the same section.
 - *Per device* means one number for all devices, a list with a number for each, or a range
   `{{low=1, high=2}}`, from which each device draws uniformly."""
@@ -39,7 +40,7 @@ class Entry(NamedTuple):
     """The text of a setting, and the conditions that the text still lacks."""
 
     text: str
-    conditions: list[str]
+    conditions: list[Condition]
 
 
 def blocks() -> Iterator[str]:
@@ -81,7 +82,9 @@ def _head(name: str, setting: Schema, *, required: bool) -> str:
     notes = [] if default is not None else ["required" if required else "no default"]
     if re.fullmatch(r"(`[^`]+`(, |$))+", values):
         words = values.split(", ")
-        others = [word for word in words if word not in setting["description"].partition(" Applies if")[0]]
+        others = [
+            word for word in words if word not in setting["description"].partition(" It applies only if")[0]
+        ]
         if len(others) < len(words) - 1 or not others:
             others = [word for word in others if word != f"`{default}`"]
             values = f"also {', '.join(others)}" if others else ""
@@ -96,35 +99,27 @@ def _head(name: str, setting: Schema, *, required: bool) -> str:
 
 
 def _entry(text: str, when: When | None) -> Entry:
-    conditions = [
-        " or ".join(map(as_comparison, one, one.values())) for one in (when.conditions() if when else ())
-    ]
     if when and when.also:  # an exception to all conditions, which therefore stay with it
-        value, other = quoted(when.also[0]), as_comparison(*comparison(when.also[1]))
-        return Entry(f"{text} {_needs(conditions)} {value} also applies if {other}.", [])
-    return Entry(text, conditions)
-
-
-def _needs(conditions: list[str]) -> str:
-    return f"Needs {'; '.join(conditions)}."
+        return Entry(f"{text} {in_sentences(when.conditions())} {when.exception()}", [])
+    return Entry(text, list(when.conditions()) if when else [])
 
 
 def _grouped(entries: list[Entry]) -> Iterator[str]:
     """Yield the text of each setting. Those that share a condition form a list below it."""
     while entries:
-        counts = Counter(one for entry in entries for one in entry.conditions)
+        counts = Counter(alternatives(one) for entry in entries for one in entry.conditions)
         text, conditions = entries[0]
-        shared = max(conditions, key=counts.__getitem__, default="")
+        shared = max(map(alternatives, conditions), key=counts.__getitem__, default="")
         if counts[shared] > 1:
-            inner = [
-                Entry(entry.text, [one for one in entry.conditions if one != shared])
-                for entry in entries
-                if shared in entry.conditions
-            ]
-            yield f"If {shared}:\n{bullets(_grouped(inner))}"
-            entries = [entry for entry in entries if shared not in entry.conditions]
+            inner: list[Entry] = []
+            rest: list[Entry] = []
+            for entry in entries:
+                others = [one for one in entry.conditions if alternatives(one) != shared]
+                (rest if others == entry.conditions else inner).append(Entry(entry.text, others))
+            yield f"These settings apply only if {shared}:\n{bullets(_grouped(inner))}"
+            entries = rest
         else:
-            yield f"{text} {_needs(conditions)}" if conditions else text
+            yield f"{text} {in_sentences(conditions)}" if conditions else text
             entries = entries[1:]
 
 

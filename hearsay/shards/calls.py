@@ -63,7 +63,7 @@ def device_seed(seed: int = 0, *, file: str | os.PathLike[str] | None = None) ->
 
     Args:
         seed: The script's own seed, which is returned unchanged if the script runs alone.
-        file: As for `shard`.
+        file: The file of `join`. Calls before `join` need it with an invitation or under torchrun.
     """
     with explained():
         if (position := find_position("hearsay.device_seed", file)) is None:

@@ -223,9 +223,9 @@ class RoundState:
         """Return the airtime of each device's frame at `snr_db`, without retransmissions; 0 for a server.
 
         Args:
-            tx_power_dbm: As in a `Decision`. It matters if the rate adapts to the channel.
-            band_share: As in a `Decision`.
-            bits: As in a `Decision`.
+            tx_power_dbm: The transmit power of each device. It matters if the rate adapts to the channel.
+            band_share: The share of the bandwidth of each device, as in a `Decision`.
+            bits: The bits per parameter of each device, as in a `Decision`.
         """
         band = self._of_each(band_share, self.min_band_share) / self.min_band_share
         snr_db = self.snr_db + self._of_each(tx_power_dbm, self.max_tx_power_dbm) - self.max_tx_power_dbm
@@ -238,7 +238,7 @@ class RoundState:
         """Return the watts that each device draws while it transmits, with its circuits and amplifier.
 
         Args:
-            tx_power_dbm: As in a `Decision`.
+            tx_power_dbm: The transmit power of each device, as in a `Decision`.
         """
         each = zip(fleet(self._experiment), self._of_each(tx_power_dbm, self.max_tx_power_dbm), strict=True)
         return np.array([replace(own, tx_power_dbm=dbm).tx_power_w for own, dbm in each])

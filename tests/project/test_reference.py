@@ -61,24 +61,24 @@ def test_each_setting_stands_below_exactly_its_conditions():
     for line in filter(None, page("settings.md").splitlines()):
         marker = re.match(" *- |", line)[0]
         above, text = above[: (len(marker) + 2) // 4], line.removeprefix(marker)
-        if text.startswith("If "):
+        if text.startswith("These settings apply only if "):
             above.append(text)
         elif name := re.match(r"\*\*`([\w.]+)", text):
-            own = re.search(r" Needs (`.+?`)\.(?: .+ also applies if .+)?$", text)
-            conditions = [*above, *(own[1].split("; ") if own else ())]
-            shown[name[1]] = sorted(sorted(re.findall(r"`([\w.]+)[=≠]", one)) for one in conditions)
+            own = text.partition(" It applies only if ")[2].partition(" The value ")[0]
+            first, *further = own.split(" In addition, ")
+            separate = re.split(r", (?:and )?(?=`[\w.]+` is )", first) if first else []
+            shown[name[1]] = sorted(
+                sorted(re.findall(r"`([\w.]+)` (?:is|must) ", one)) for one in (*above, *separate, *further)
+            )
     declared = dict(declared_conditions(Experiment))
     assert {name: shown.get(name) for name in declared} == declared
 
 
 def test_each_option_stands_in_the_section_of_its_command():
-    """A shared option is described once, and only named in the other sections."""
     sections = dict(re.findall(r"^## (.+)\n((?:(?!## ).*\n)*)", page("commands.md"), re.MULTILINE))
     for name, group in get_command(app).commands.items():
         for inner, command in getattr(group, "commands", {"": group}).items():
-            lines = re.findall(
-                r"^(?:\*\*.+?\*\*|As for .+)", sections[f"hearsay {name} {inner}".strip()], re.M
-            )
+            lines = re.findall(r"^\*\*.+?\*\*", sections[f"hearsay {name} {inner}".strip()], re.M)
             flags = {flag for one in command.params if not one.hidden for flag in one.opts if flag[0] == "-"}
             assert flags <= set(re.findall(r"`(--[a-z-]+)", " ".join(lines))), (name, inner)
 

@@ -3,7 +3,7 @@
 A comparison is `KEY = A|B` or `KEY != A|B`. The value `custom` stands for any custom component.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from math import inf
 from typing import TypeAlias
@@ -47,12 +47,15 @@ class When:
 
     def help(self, name: str) -> str:
         """Return the end of the help text of the setting or section with this name."""
-        clauses = (" or ".join(map(in_words, one, one.values())) for one in self.conditions())
         is_own_switch = any(f"{name}." in text for text in self._conditions)
-        text = f"{'Its other settings apply' if is_own_switch else 'Applies'} if {', and if '.join(clauses)}."
-        if self.also:
-            text += f" {quoted(self.also[0])} also applies if {in_words(*comparison(self.also[1]))}."
-        return text
+        subject = "Its other settings apply" if is_own_switch else "It applies"
+        return f"{in_sentences(self.conditions(), subject)} {self.exception()}".rstrip()
+
+    def exception(self) -> str:
+        """Return the sentence on the value that has an effect in a further case; empty if there is none."""
+        if not self.also:
+            return ""
+        return f"The value {quoted(self.also[0])} also applies if {in_words(*comparison(self.also[1]))}."
 
 
 def comparison(text: str, prefix: str = "") -> tuple[str, Wanted]:
@@ -70,13 +73,45 @@ def is_wanted(value: object, wanted: Wanted) -> bool:
     return not is_wanted(value, wanted.values)
 
 
+def in_sentences(conditions: Sequence[Condition], subject: str = "It applies") -> str:
+    """Return conditions as Markdown. One with alternatives has its own sentence, so no "or" is ambiguous."""
+    simple = [alternatives(one) for one in conditions if len(one) == 1]
+    compound = [one for one in conditions if len(one) > 1]
+    if not simple:
+        first = alternatives(compound.pop(0))
+    elif len(simple) == 1:
+        first = simple[0]
+    else:
+        first = f"{', '.join(simple[:-1])}, and {simple[-1]}"
+    further = [f"In addition, {', or '.join(map(_required, one, one.values()))}." for one in compound]
+    return " ".join([f"{subject} only if {first}.", *further])
+
+
+def alternatives(condition: Condition) -> str:
+    """Return the comparisons of a condition as Markdown, to follow an "if"."""
+    return ", or if ".join(map(in_words, condition, condition.values()))
+
+
 def in_words(key: str, wanted: Wanted) -> str:
     """Return a comparison as Markdown, such as "`kind` is `tree` or `ring`"."""
-    *others, last = map(quoted, wanted.values if isinstance(wanted, Not) else wanted)
-    values = f"{', '.join(others)} or {last}" if others else last
-    return f"`{key}` {'is not' if isinstance(wanted, Not) else 'is'} {values}"
+    is_negated, values = _described(wanted)
+    return f"`{key}` {'is not' if is_negated else 'is'} {values}"
+
+
+def _required(key: str, wanted: Wanted) -> str:
+    is_negated, values = _described(wanted)
+    return f"`{key}` must {'not be' if is_negated else 'be'} {values}"
+
+
+def _described(wanted: Wanted) -> tuple[bool, str]:
+    """Return whether the values are ruled out, and their list; "not false" becomes "true"."""
+    values = wanted.values if isinstance(wanted, Not) else wanted
+    if isinstance(wanted, Not) and len(values) == 1 and isinstance(values[0], bool):
+        return False, quoted(not values[0])
+    *others, last = map(quoted, values)
+    return isinstance(wanted, Not), f"{', '.join(others)} or {last}" if others else last
 
 
 def quoted(value: object) -> str:
     """Return a value of a comparison as Markdown."""
-    return "custom" if value == CUSTOM else "empty" if value == "" else f"`{value}`".lower()
+    return "a custom component" if value == CUSTOM else "empty" if value == "" else f"`{value}`".lower()

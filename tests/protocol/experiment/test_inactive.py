@@ -509,11 +509,14 @@ def test_conditions_are_declared_and_not_written_into_the_help():
 def test_help_ends_with_the_declared_conditions():
     found = dict(helps(Experiment()))
     assert found["aggregation.rule"].endswith(
-        "`hearsay docs robustness`. Applies if `kind` is `gossip` or `server`, and if `radio.kind` is "
+        "`hearsay docs robustness`. It applies only if `kind` is `gossip` or `server`, and `radio.kind` is "
         "`digital` or `ideal`."
     )
-    assert found["aggregation.participation"].endswith("`kind` is `server` or `policy.kind` is not `none`.")
-    assert found["graph.directed"].endswith("`true` also applies if `kind` is `edges` or custom.")
+    assert found["aggregation.participation"].endswith("is `server`, or if `policy.kind` is not `none`.")
+    assert found["graph.directed"].endswith("`true` also applies if `kind` is `edges` or a custom component.")
+    assert found["radio.interference"].endswith(
+        "is not `server`. In addition, `access` must be `tdma`, or `shared_bandwidth` must be `true`."
+    )
 
 
 @pytest.fixture
