@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from hearsay.cli.bench.command import bench
-from hearsay.cli.docs import docs
+from hearsay.cli.docs.command import docs
 from hearsay.cli.doctor.command import doctor
 from hearsay.cli.fleet.approve import approve
 from hearsay.cli.fleet.invite import invite
@@ -68,7 +68,7 @@ app.command(rich_help_panel=_DEPLOY)(relay)
 app.command(rich_help_panel=_DEPLOY)(status)
 app.command(rich_help_panel=_DEPLOY)(approve)
 app.add_typer(render, name="render", rich_help_panel=_DEPLOY)
-app.command(rich_help_panel=_TOOLS)(docs)
+app.command(context_settings={"allow_extra_args": True}, rich_help_panel=_TOOLS)(docs)
 app.command(rich_help_panel=_TOOLS)(doctor)
 app.command(rich_help_panel=_TOOLS)(link)
 app.command(rich_help_panel=_TOOLS)(reproduce)

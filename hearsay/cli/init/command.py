@@ -23,6 +23,7 @@ from hearsay.cli.init.examples import (
 from protocol.errors import BadInput
 
 FILE = "experiment.toml"
+BEST_COMMENT = "2-bit gossip; or dpsgd, fedavg"
 
 
 def init(
@@ -55,7 +56,7 @@ def init(
 ) -> None:
     """Create an experiment file from an example or for your own table.
 
-    Writes experiment.toml with a comment on each setting, and never overwrites a file. With --data it
+    Writes experiment.toml with short comments, and never overwrites a file. With --data it
     chooses a model, its training, validation and exact averaging, unless --set rules these out.
 
     Example: hearsay init study --data measurements.csv --label species
@@ -83,7 +84,7 @@ def init(
         else:
             text, files = read_example(example or DEFAULT)
             if not example:
-                text = text.replace("\nseed = ", f'\nmethod = "{BEST}"\nseed = ', 1)
+                text = text.replace("\nseed = ", f'\nmethod = "{BEST}"  # {BEST_COMMENT}\nseed = ', 1)
         command = {SITES: "invite", SCRIPT: "launch"}.get(example.removesuffix(".toml"), "run")
         files = {FILE: commented(text, SCRIPT_FOOT if command == "launch" else FOOT).encode()} | files
         _write_new(folder, files)

@@ -1,61 +1,58 @@
-"""Explains the settings of an experiment file by their help texts, so that comments cannot become stale."""
+"""Gives each setting of an experiment file at most one short comment, from the start of its help text."""
 
 import re
-import textwrap
-from typing import Literal, get_args, get_origin
 
-from protocol.experiment.experiment import Experiment
-from protocol.experiment.files import methods
-from protocol.experiment.files.fields import fields_in
-from protocol.experiment.files.profiles import catalogue
+from protocol.experiment.files.descriptions import summary
 
-WIDTH = 100
-FOOT = """
-# All other settings have their defaults; `hearsay schema` lists them.
+MAX_WORDS = 12
+"""A setting whose summary is longer gets no comment; `hearsay docs` explains it."""
+COLUMN = 26
+SCRIPT_FOOT = "\n# `hearsay docs NAME` explains a setting, and `hearsay docs settings` lists all.\n"
+FOOT = f"""{SCRIPT_FOOT}\
 #   hearsay plan experiment.toml                      predict energy and time
 #   hearsay run experiment.toml --compare isolated    run, and compare with local training
 """
-SCRIPT_FOOT = "\n# All other settings have their defaults; `hearsay schema` lists them.\n"
+_SETTING = re.compile(r"""([\w.]+) = ((?:"(?:[^"\\]|\\.)*"|'[^']*'|[^"'#])*)(?:# ?(.*))?""")
 
 
 def commented(text: str, foot: str = FOOT) -> str:
-    """Return an experiment file with a comment above the first use of each key."""
-    lines, section, explained = list[str](), list[str](), set[tuple[str, ...]]()
+    """Return an experiment file with a comment beside the first use of each setting that has none."""
+    lines: list[str] = []
+    section: list[str] = []
+    explained: set[str] = set()
     has_custom_component = False
     for line in text.splitlines():
         if title := re.match(r"\[+([\w.]+)\]", line):
-            section, has_custom_component = [part for part in title[1].split(".") if part != "stage"], False
-        elif (name := re.match(r"([\w.]+) = ", line)) and (
-            key := (*section, *name[1].split("."))
-        ) not in explained:
-            explained.add(key)
-            is_custom = bool(re.search(r'= \[?"\w+:\w+"', line))
-            # Beside a custom component, a key such as `width` may be its option.
-            words = "" if has_custom_component and not is_custom else _help(key)
-            if words and lines and lines[-1] and not lines[-1].startswith("["):
-                lines.append("")
-            lines += textwrap.wrap(words, WIDTH, initial_indent="# ", subsequent_indent="# ")
-            has_custom_component |= is_custom
-        lines.append(line)
+            section = [part for part in title[1].split(".") if part != "stage"]
+            has_custom_component = False
+        setting = _SETTING.fullmatch(line)
+        if setting is None:
+            lines.append(line)
+            continue
+        name, value, comment = setting.groups()
+        key = ".".join([*section, name])
+        is_custom = bool(re.match(r'\[?"\w+:\w+"', value))
+        # Beside a custom component, a name such as `width` may be its option.
+        may_be_option = has_custom_component and not is_custom
+        if not (comment or may_be_option or key in explained or _ends_with_comment(lines)):
+            comment = _comment(key)
+        explained.add(key)
+        has_custom_component |= is_custom
+        assignment = f"{name} = {value.rstrip()}"
+        lines.append(f"{assignment:{COLUMN}}  # {comment}" if comment else assignment)
     return "\n".join(lines) + "\n" + foot
 
 
-def _help(key: tuple[str, ...]) -> str:
-    """Return the help text of a key, with the words that it takes; empty for an unknown key."""
-    if key == (methods.KEY,):
-        return f"{methods.HELP} Built in: {', '.join(methods.METHODS)}."
-    if ".".join(key) == catalogue.KEY:
-        return catalogue.HELP
-    kind: object = Experiment
-    for name in key:
-        if (field := fields_in(kind).get(name)) is None:
-            return ""
-        kind, text = field.annotation, field.description or ""
-    words = _words(kind)
-    return text if all(f"`{word}`" in text for word in words) else f"{text} Built in: {', '.join(words)}."
+def _ends_with_comment(lines: list[str]) -> bool:
+    """Return whether the last line is a comment on the next setting, and not the head of the file."""
+    return bool(lines) and lines[-1].startswith("#") and not all(line.startswith("#") for line in lines)
 
 
-def _words(kind: object) -> list[str]:
-    if get_origin(kind) is Literal:
-        return [str(word) for word in get_args(kind)]
-    return [word for inner in get_args(kind) for word in _words(inner)]
+def _comment(key: str) -> str:
+    words = summary(key)
+    if len(words.split()) > MAX_WORDS:
+        words = words.partition(", ")[0]
+    if len(words.split()) > MAX_WORDS:
+        return ""
+    is_name = bool(re.match(r"\w[^a-z ]", words))  # as GPUs and K-factor
+    return words if is_name else words[:1].lower() + words[1:]

@@ -15,10 +15,10 @@ class Fault(Section):
     """Fault injection: a planned fault of some devices. Each device counts its own rounds."""
 
     kind: Literal["kill", "pause", "slow", "mute", "partition", "corrupt"]
-    """`kill`: the process ends with SIGKILL. `pause`: it is suspended for `wall_s`. `slow`: each round takes
-    `wall_s` longer, which makes a straggler. `mute`: its frames are dropped on the real network. `partition`:
-    all frames between these devices and the others are dropped. `corrupt`: its frames arrive damaged, and are
-    rejected."""
+    """Type of the fault. `kill`: the process ends with SIGKILL. `pause`: it is suspended for `wall_s`.
+    `slow`: each round takes `wall_s` longer, which makes a straggler. `mute`: its frames are dropped on the
+    real network. `partition`: all frames between these devices and the others are dropped. `corrupt`: its
+    frames arrive damaged, and are rejected."""
     devices: Annotated[tuple[DeviceNumber, ...], Field(min_length=1)]
     """Numbers of the affected devices, counted from 0."""
     round: Annotated[int, Field(ge=0)]

@@ -53,9 +53,9 @@ class Data(Section):
     For language models: `python` (its documentation), `shakespeare`, `sums` (arithmetic problems), and your
     own `text` or `problems`."""
     file: Annotated[str, When("kind = table|image_folder|leaf|problems|text")] = ""
-    """A CSV, xlsx, Parquet or npz file for `table`, a folder for `image_folder` and `leaf`, any file for
-    `text`, or JSON Lines of prompts and answers for `problems`. If the path contains `{device}`, each device
-    has its own data; otherwise it must exist on every host."""
+    """Path of the data. A CSV, xlsx, Parquet or npz file for `table`, a folder for `image_folder` and `leaf`,
+    any file for `text`, or JSON Lines of prompts and answers for `problems`. If the path contains `{device}`,
+    each device has its own data; otherwise it must exist on every host."""
     test_file: Annotated[str, When("kind = table|image_folder|leaf|problems")] = ""
     """The test set. If the path contains `{device}`, each device has its own."""
     image_size: Annotated[
@@ -249,8 +249,8 @@ class Model(Section):
     hidden: Annotated[tuple[Annotated[int, Field(ge=1, le=100_000)], ...], When("kind = mlp|tabular")] = (64,)
     """Width of each hidden layer. `[]` gives a linear model, such as softmax regression."""
     norm: Annotated[Literal["group", "none"], When("kind = cnn|mlp|resnet20")] = "group"
-    """`group` for GroupNorm after each layer, or `none`. There are 4 groups, or 1 if the channels are not a
-    multiple of 4 or the layer has fewer than 16 values."""
+    """Normalisation: `group` for GroupNorm after each layer, or `none`. There are 4 groups, or 1 if the
+    channels are not a multiple of 4 or the layer has fewer than 16 values."""
     patch_size: Annotated[int, Field(ge=1, le=1024), When("kind = vit")] = 4
     """Side in pixels of the square patches. It must divide the side of an image."""
     width: Annotated[int, Field(ge=1, le=4096), When("kind = vit")] = 128
@@ -316,8 +316,8 @@ class TaskSection(Section):
             "distillation",
         ]
     ] = "classification"
-    """`classification`: cross-entropy and accuracy. `multilabel`: 0 or 1 for each of several labels.
-    `regression`: squared error. `quadratic`: a loss with a known minimum. `language`: bits per byte.
+    """Learning task. `classification`: cross-entropy and accuracy. `multilabel`: 0 or 1 for each of several
+    labels. `regression`: squared error. `quadratic`: a loss with a known minimum. `language`: bits per byte.
     `solutions`: supervised training on solved problems. `grpo`: reinforcement learning from rewards.
     `distillation`: training on the correct solutions of a teacher."""
     class_weights: Annotated[
@@ -391,8 +391,8 @@ class Training(Section):
     """Local training between two exchanges."""
 
     loop: Literal["built_in", "script"] = "built_in"
-    """`built_in`: Hearsay trains the model of this file. `script`: each device is a training script that
-    calls `hearsay.join`. `hearsay launch` sets `script`."""
+    """Training loop. `built_in`: Hearsay trains the model of this file. `script`: each device is a training
+    script that calls `hearsay.join`. `hearsay launch` sets `script`."""
     local_steps: Annotated[LocalSteps, When("local_epochs = 0")] = 5
     """Number of local (minibatch) steps per device and round. With `adaptive`, each device chooses the number
     within its budgets."""
@@ -400,9 +400,9 @@ class Training(Section):
     """Number of passes over a device's samples per round, instead of `local_steps`. The last batch of a pass
     may be incomplete. 0 uses `local_steps`."""
     step_rule: Annotated[Literal["bound", "fitted"], When("local_steps = adaptive")] = "bound"
-    """`bound`: spread the budgets over all `rounds`, but take no more steps than the bound with the constants
-    of `[theory]` allows. `fitted`: measure the drift in the first rounds, and choose the steps and up to
-    `rounds` rounds so that the budgets are spent."""
+    """Rule for adaptive local steps. `bound`: spread the budgets over all `rounds`, but take no more steps
+    than the bound with the constants of `[theory]` allows. `fitted`: measure the drift in the first rounds,
+    and choose the steps and up to `rounds` rounds so that the budgets are spent."""
     averaging: Annotated[Literal["normalised", "plain"], When("local_steps = adaptive")] = "normalised"
     """Whether updates are `normalised` by the number of local steps before mixing, or `plain` parameters are
     mixed. Normalised updates are as short as the weakest devices allow. With `plain` and the fitted rule, a

@@ -43,8 +43,9 @@ class Analog(Section):
     """The analog radio, which sends parameters uncoded, as symbol amplitudes."""
 
     superposition: Literal["over_the_air", "orthogonal"] = "over_the_air"
-    """`over_the_air`: all neighbours send at once, so a receiver gets their sum with one noise term.
-    `orthogonal`: they send one after another, each with its own scale and noise."""
+    """How analog signals share the channel. `over_the_air`: all neighbours send at once, so a receiver gets
+    their sum with one noise term. `orthogonal`: they send one after another, each with its own scale and
+    noise."""
     gain_threshold: Annotated[float, Field(ge=0, le=100), When("radio.fading != none")] = 0.1
     """Threshold g_th of truncated channel inversion. A sender whose power gain (mean 1) is below it stays
     silent, which counts in `packets_lost`."""
@@ -62,8 +63,8 @@ class Radio(Section):
     """The channel, the packets and medium access; see `hearsay docs radio` and `hearsay docs access`."""
 
     kind: Annotated[Literal["ideal", "digital", "analog"], When("aggregation.kind != none")] = "digital"
-    """`ideal`: no losses, no airtime and no radio energy. `digital`: modulated packets with bit errors.
-    `analog`: over-the-air computation, in which amplitudes add up at the receiver."""
+    """Radio model. `ideal`: no losses, no airtime and no radio energy. `digital`: modulated packets with bit
+    errors. `analog`: over-the-air computation, in which amplitudes add up at the receiver."""
 
     tx_power_dbm: Annotated[PerDevice, Each(ge=-60, le=60)] = 10.0
     """Transmit power P in dBm."""
@@ -131,8 +132,9 @@ class Radio(Section):
     spectral_efficiency: Annotated[float, Field(ge=1e-3, le=20), When("modulation = shannon")] = 2.0
     """The fixed rate, or the lowest adaptive rate, in bit/s/Hz. Slots and budgets are planned for it."""
     rate: Annotated[Literal["fixed", "adaptive"], When(_PACKETS, _CONSTELLATION)] = "fixed"
-    """`fixed`: always use `modulation`. `adaptive`: for each frame, use the fastest modulation that meets
-    `target_packet_loss`; with `modulation = "shannon"`, send at the capacity of the fade."""
+    """Rate adaptation. `fixed`: always use `modulation`. `adaptive`: for each frame, use the fastest
+    modulation that meets `target_packet_loss`; with `modulation = "shannon"`, send at the capacity of the
+    fade."""
     target_packet_loss: Annotated[Share, When("rate = adaptive", _NOT_SHANNON)] = 0.1
     """Maximum expected packet loss of the chosen modulation."""
     code_rate: Annotated[float, Field(gt=0, le=1), When(_PACKETS, _CONSTELLATION, _NOT_SHANNON)] = 1.0
@@ -198,8 +200,8 @@ class Radio(Section):
     interference_margin_db: Annotated[float, Field(ge=0, le=100), When("interference = avoid")] = 1.0
     """Maximum reduction of a mean SNR by interference, in dB. With 0, nothing is shared."""
     cast: Annotated[Literal["broadcast", "unicast"], When(_PACKETS)] = "broadcast"
-    """`broadcast`: one transmission for all neighbours, at the rate of the worst link. `unicast`: one
-    transmission for each neighbour."""
+    """Addressing of transmissions. `broadcast`: one transmission for all neighbours, at the rate of the worst
+    link. `unicast`: one transmission for each neighbour."""
     phy: Annotated[PhySection, When("radio.phy.kind != textbook")] = PhySection()
     transceiver: Annotated[OrCustom[Literal["inversion"]], When("kind = analog")] = "inversion"
     """Power control and receiver of the analog radio. `inversion` is truncated channel inversion with one
@@ -311,9 +313,9 @@ class Mobility(Section):
         Literal["none", "random_waypoint", "trace"],
         When("radio.kind != ideal or graph.kind = in_range|custom", also=("trace", "graph.kind = geometric")),
     ] = "none"
-    """`none`: devices are static. `random_waypoint`: they move between random points of the area. `trace`:
-    they follow `trace.positions`. Movement needs `radio.snr = "geometry"`, or links that depend on the
-    positions."""
+    """Mobility model. `none`: devices are static. `random_waypoint`: they move between random points of the
+    area. `trace`: they follow `trace.positions`. Movement needs `radio.snr = "geometry"`, or links that
+    depend on the positions."""
     speed_min_m_s: Annotated[float, Field(gt=0, le=1000)] = 0.5
     """Minimum speed in m/s."""
     speed_max_m_s: Annotated[float, Field(gt=0, le=1000)] = 2.0

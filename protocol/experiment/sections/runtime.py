@@ -20,9 +20,9 @@ class Transport(Section):
     """How frames travel between the devices' processes on the real network."""
 
     kind: Literal["zmq", "memory", "gloo", "nccl"] = "zmq"
-    """`zmq`: ZeroMQ over TCP between processes. `memory`: all devices take turns in one worker process.
-    `gloo`, `nccl`: `torch.distributed`, with one rank per device; no device can continue once another is
-    lost. `nccl` needs one GPU per device."""
+    """Transport between devices. `zmq`: ZeroMQ over TCP between processes. `memory`: all devices take turns
+    in one worker process. `gloo`, `nccl`: `torch.distributed`, with one rank per device; no device can
+    continue once another is lost. `nccl` needs one GPU per device."""
     shared_memory: Annotated[bool, When("kind = zmq|gloo", "aggregation.kind != none")] = True
     """Whether devices of the same host and user pass payloads of 64 KiB or more through shared memory, which
     is faster than TCP. With `zmq`, this includes the containers of a Compose file. Results do not change."""
@@ -81,8 +81,8 @@ class Runtime(Section):
     """Whether `hearsay.join` moves a script's float32 tensors on a GPU into the exchanged vector, which saves
     one copy of the model. Their addresses change, so capture CUDA graphs only after `join`."""
     clock: Literal["virtual", "paced", "wall"] = "virtual"
-    """`virtual`: simulated time passes without waiting. `paced`: devices wait for it in wall-clock time.
-    `wall`: no simulated time, for benchmarks."""
+    """Clock of the run. `virtual`: simulated time passes without waiting. `paced`: devices wait for it in
+    wall-clock time. `wall`: no simulated time, for benchmarks."""
     time_scale: Annotated[float, Field(gt=0, le=1e6), When("clock = paced")] = 1.0
     """Wall-clock seconds per simulated second."""
     deadline_slack_wall_s: Annotated[float, Field(gt=0, le=60), When("clock = paced")] = 0.02

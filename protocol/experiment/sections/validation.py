@@ -11,15 +11,17 @@ class Validation(Section):
     """Early stopping and the choice of the final model; see `hearsay docs validation`."""
 
     fraction: Annotated[float, Field(ge=0, le=0.5)] = 0.0
-    """Fraction of each device's training samples, or of their groups, that is held out for validation. Each
-    device ends with its model of the round with the lowest pooled validation loss. 0 disables validation."""
+    """Share of validation data. Fraction of each device's training samples, or of their groups, that is held
+    out for validation. Each device ends with its model of the round with the lowest pooled validation loss. 0
+    disables validation."""
     every_rounds: Annotated[int, Field(ge=1)] = 1
     """Number of rounds between validations. The last round is always validated."""
     patience_rounds: Annotated[int, Field(ge=0)] = 30
     """Number of rounds without a lower validation loss after which all devices stop. 0 runs all rounds."""
     verdict: bool = False
-    """Whether each device afterwards also trains alone and fine-tunes the common model, to show whether
-    joining has helped. `hearsay predict` uses such a personal model if validation clearly prefers it."""
+    """Comparison with training alone. Whether each device afterwards also trains alone and fine-tunes the
+    common model, to show whether joining has helped. `hearsay predict` uses such a personal model if
+    validation clearly prefers it."""
 
     @property
     def is_on(self) -> bool:

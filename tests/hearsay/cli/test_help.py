@@ -8,8 +8,13 @@ from typer.main import get_command
 from typer.testing import CliRunner
 
 from hearsay.cli.app import app
+from hearsay.cli.docs.settings import explain_settings
+from protocol.experiment.files.descriptions import description, summary
+from protocol.experiment.files.fields import all_fields
+from protocol.experiment.files.suggestions import PRESETS
 from protocol.experiment.files.toml_file import schema
 from tests.support import ROOT
+from tests.support.cli import invoke
 
 
 def leaves(group, words=("hearsay",)):
@@ -57,11 +62,55 @@ def test_docs_lists_the_pages_for_users():
     assert listed.endswith(f"{ROOT / 'docs'}\n")
 
 
-@pytest.mark.parametrize(("name", "hint"), [("tutorail", "did you mean 'tutorial'?"), ("../CHANGELOG", "")])
+@pytest.mark.parametrize(
+    ("name", "hint"),
+    [
+        ("tutorail", "did you mean 'tutorial'?"),
+        ("lerning_rate", "did you mean 'learning_rate'?"),
+        ("../CHANGELOG", "no such page of the manual"),
+        ('"*(', "`hearsay docs` lists the pages"),
+    ],
+)
 def test_docs_refuses_other_names(name, hint):
-    result = CliRunner().invoke(app, ["docs", name])
+    result = invoke("docs", name)
     assert (result.exit_code, result.stdout) == (2, "")
-    assert result.stderr.startswith(f"hearsay: {name}: no such page of the manual; {hint}")
+    assert result.stderr.startswith(f"hearsay: {name}: ")
+    assert hint in result.stderr
+
+
+@pytest.mark.parametrize("name", ["training.learning_rate", "learning_rate", "learning rate", "lr"])
+def test_docs_explains_a_setting(name):
+    shown = invoke("docs", *name.split()).stdout
+    assert shown.startswith("training.learning_rate\n  Learning rate")
+    assert "Default: 0.1." in shown
+    assert len(shown.splitlines()) < 20
+
+
+def test_docs_lists_the_settings_of_a_section_or_a_shared_name():
+    assert re.search(r"^  graph\.radius_m +Maximum distance", invoke("docs", "graph").stdout, re.MULTILINE)
+    assert re.search(r"^  codec\.kind +Number format", invoke("docs", "kind").stdout, re.MULTILINE)
+
+
+def test_every_setting_has_help_and_a_summary():
+    for key in (*all_fields(), *PRESETS):
+        assert key in explain_settings([key])
+        assert summary(key), key
+        assert not description(key).startswith("`"), f"{key}: say what it is before its choices"
+
+
+@pytest.mark.parametrize(
+    ("words", "page"),
+    [
+        ("gpu", "gpus"),
+        ("differential privacy", "privacy"),
+        ("quantization", "compression"),
+        ("NAT", "networks"),
+    ],
+)
+def test_docs_searches_the_manual(words, page):
+    pages = re.findall(r"^  hearsay docs (\S+) ", invoke("docs", words).stdout, re.MULTILINE)
+    assert page in pages[:2]
+    assert len(pages) <= 5
 
 
 def test_pages_that_the_source_names_exist():

@@ -1,6 +1,7 @@
 """`hearsay init`: examples, tables, and files that exist."""
 
 import json
+import re
 import tomllib
 
 import numpy as np
@@ -8,6 +9,7 @@ import pandas as pd
 import pytest
 from sklearn.datasets import load_wine
 
+from hearsay.cli.init.comments import commented
 from hearsay.cli.init.examples import examples
 from node.commands.describe import describe
 from protocol.experiment.base.site_files import of_device
@@ -28,7 +30,8 @@ def experiments(file):
 def test_example_is_whole(name, tmp_path):
     assert init(tmp_path, "--example", name).exit_code == 0
     file = tmp_path / "experiment.toml"
-    assert "# Number of devices." in file.read_text()
+    assert re.search(r"^devices = \d+ +# ", file.read_text(), re.MULTILINE)
+    assert len(file.read_text().split()) < 400
     written = experiments(file)
     table, example = (tomllib.loads(one.read_text()) for one in (file, examples()[name]))
     has_profile = "profile" in example.get("radio", {})  # which has the fitted grid already
@@ -59,6 +62,15 @@ def test_default(tmp_path, monkeypatch):
         "exact_diffusion",
     )
     assert (written.radio.grid, written.training.evaluate) == ("fitted", "mean")
+    text = (tmp_path / "experiment.toml").read_text()
+    assert len(text.split()) <= 260
+    assert all(line.count("#") == 1 for line in text.splitlines() if " = " in line)
+
+
+def test_comments_leave_values_alone():
+    text = """name = "a"\n[data]\nlabel = "x # \\" y"\nfile = 'c#.csv'  # mine\nignore = [\n"#",\n]\n"""
+    assert tomllib.loads(commented(text)) == tomllib.loads(text)
+    assert "# mine\n" in commented(text)
 
 
 @pytest.mark.parametrize("name", ["experiment.toml", "har.py"])

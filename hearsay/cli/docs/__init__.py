@@ -1,0 +1,1 @@
+"""`hearsay docs`: the pages of the manual, its search, and the help on settings."""
