@@ -140,15 +140,18 @@ class Peer:
         with self._leaving_on_error():
             return self._open().mean(number)
 
-    def log(self, **metrics: object) -> None:
+    def log(self, named: Mapping[str, object] | None = None, /, **metrics: object) -> None:
         """Record metrics with the last finished round.
 
         Args:
+            named: Metrics as a dict, such as `{"val/loss": 0.3}`.
             **metrics: Numbers by name. A vector `recall` is recorded as `recall/0`, `recall/1` and so on.
         """
+        if named is not None and not isinstance(named, Mapping):
+            raise _in_one_line(BadInput("peer.log: a metric needs a name, as in peer.log(accuracy=0.9)"))
         if self._rounds is not None:
             with explained():
-                self._open(logs=True).log(metrics)
+                self._open(logs=True).log({str(name): one for name, one in (named or {}).items()} | metrics)
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint, as tensors and plain values.
@@ -313,6 +316,7 @@ def join(
             optimiser = optimizer
         elif optimizer is not None:
             raise BadInput("hearsay.join: got both optimiser and optimizer; pass one, or a list of several")
+        _check_file_argument(optimiser, file)
         with _without_collections():
             run = _find_run(
                 None if file is None else Path(file),
@@ -349,6 +353,17 @@ def join(
         atexit.register(peer._set_exit_code)  # handlers run in reverse order
     atexit.register(peer._close_at_exit)
     return peer
+
+
+def _check_file_argument(optimiser: object, file: object) -> None:
+    """Explain a third argument of `join` that is no path, and a path in place of the second one."""
+    if not isinstance(file, str | os.PathLike | None):
+        raise BadInput(
+            f"hearsay.join: the third argument is a {type(file).__name__}; pass the path of an experiment "
+            "file or an invitation, or leave it out"
+        )
+    if isinstance(optimiser, str | os.PathLike):  # only a run refuses it; alone, it would be ignored
+        note(f"hearsay.join: the second argument is the optimiser; write file={str(optimiser)!r}")
 
 
 class FoundRun(NamedTuple):

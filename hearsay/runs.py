@@ -1,13 +1,16 @@
 """Starts runs, sweeps and plans from scripts and notebooks."""
 
+import inspect
 import json
 import signal
 import sys
 import warnings
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import wraps
 from io import StringIO
 from pathlib import Path
+from typing import ParamSpec, TypeVar
 
 from rich.console import Console
 
@@ -43,12 +46,35 @@ from protocol.components.loader import is_importing
 from protocol.errors import BadInput, Interrupted
 from protocol.experiment.checks.script import FOR_SCRIPT
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.suggestions import value_settings_called
 from protocol.experiment.files.toml_file import load, load_stages
 from protocol.host.out_of_memory import explaining_out_of_memory
 from protocol.stored.reading import stored_experiment
 
+_Arguments = ParamSpec("_Arguments")
+_Result = TypeVar("_Result")
 
-@explaining_out_of_memory()
+
+def _taking_settings(function: Callable[_Arguments, _Result]) -> Callable[_Arguments, _Result]:
+    """Explain settings that are passed as keywords, as in `run(file, rounds=5)`, and failed allocations.
+
+    One wrapper does both, since the `stacklevel` of warnings counts wrappers.
+    """
+    known = inspect.signature(function).parameters
+
+    @wraps(function)
+    def call(*args: _Arguments.args, **kwargs: _Arguments.kwargs) -> _Result:
+        for name in kwargs:
+            if name not in known and (keys := value_settings_called(name)):
+                remedy = " or ".join(f'settings={{"{key}": ...}}' for key in keys)
+                raise TypeError(f"hearsay.{function.__name__} has no argument {name}; pass {remedy}")
+        with explaining_out_of_memory():
+            return function(*args, **kwargs)
+
+    return call
+
+
+@_taking_settings
 def run(
     file: Source,
     settings: Settings | None = None,
@@ -198,12 +224,14 @@ def run_all(
             experiment has changed.
         jobs: The number of runs in parallel.
         progress: Whether to show the progress on stderr.
-        command: The command of a training script for all experiments; see `run`.
+        command: The command of a training script for all experiments, such as `["python", "train.py"]`.
 
     Raises:
         BadInput: An experiment is invalid. No run has started then.
     """
     _refuse_own_file("run_all")
+    if isinstance(experiments, list | tuple | str):
+        raise BadInput('experiments: expected a dict with the name of each run, as in {"ring": "ring.toml"}')
     num_jobs, folder, script = parse_jobs(_as_option(jobs)), Path(out).absolute(), _script(command)
     view = SweepView(_console(progress), folder.name, len(experiments))
     results: dict[int, Result] = {}
@@ -238,7 +266,7 @@ def run_all(
     return Runs({name: Run(folder / name) for name in finished}, failed, choices)
 
 
-@explaining_out_of_memory()
+@_taking_settings
 def sweep(
     file: Source,
     swept: Settings,
@@ -258,19 +286,19 @@ def sweep(
     Failed runs cause a warning, and their reasons are in `Sweep.table`.
 
     Args:
-        file: The experiment; see `run`.
+        file: The path of an experiment file, a dict of settings, or an `Experiment`.
         swept: The values of each swept setting, as a list or in the notation of `hearsay sweep`, such as
             `{"seed": [1, 2, 3], "radio.tx_power_dbm": "0:20:5"}`.
         settings: Overrides for all runs.
-        data: A custom data set; see `run`.
-        model: A custom model; see `run`.
-        task: A custom task; see `run`.
+        data: A custom data set, in any form that `run` accepts.
+        model: A `torch.nn.Module`, a function or class that creates one, or `"FILE:NAME"`.
+        task: A `Task`, a function or class that creates one, or `"FILE:NAME"`.
         jobs: The number of runs in parallel.
         out: A new folder, or that of an interrupted sweep to resume it. The default is
             `runs/sweep-<name>-<time>`.
         progress: Whether to show the progress on stderr.
         target: A score. The table then includes the cost of first reaching it.
-        command: The command of a training script; see `run`.
+        command: The command of a training script, such as `["python", "train.py"]`.
 
     Raises:
         BadInput: A combination is invalid. No run has started then.
@@ -299,7 +327,7 @@ def sweep(
     return Sweep(done.folder)
 
 
-@explaining_out_of_memory()
+@_taking_settings
 def plan(
     file: Source,
     settings: Settings | None = None,
@@ -315,11 +343,11 @@ def plan(
     """Predict the behaviour and the cost of a run without running it.
 
     Args:
-        file: The experiment; see `run`.
-        settings: Overrides.
-        data: A custom data set; see `run`.
-        model: A custom model; see `run`.
-        task: A custom task; see `run`.
+        file: The path of an experiment file, a dict of settings, or an `Experiment`.
+        settings: Overrides, such as `{"seed": 3}`.
+        data: A custom data set, in any form that `run` accepts.
+        model: A `torch.nn.Module`, a function or class that creates one, or `"FILE:NAME"`.
+        task: A `Task`, a function or class that creates one, or `"FILE:NAME"`.
         profiles: Names of radio profiles whose costs are compared, as with `hearsay plan --profiles`.
         battery_wh: The battery capacity of a device in watt-hours, for that comparison.
         parameters: The number of trained parameters of a training script. If given, the plan is for that
@@ -355,6 +383,7 @@ def plan(
         )
 
 
+@_taking_settings
 def load_experiment(
     file: Source,
     settings: Settings | None = None,
@@ -368,11 +397,11 @@ def load_experiment(
     The result holds copies of the given objects in their current state, for later runs in this process.
 
     Args:
-        file: The experiment; see `run`.
-        settings: Overrides.
-        data: A custom data set; see `run`.
-        model: A custom model; see `run`.
-        task: A custom task; see `run`.
+        file: The path of an experiment file, a dict of settings, or an `Experiment`.
+        settings: Overrides, such as `{"seed": 3}`.
+        data: A custom data set, in any form that `run` accepts.
+        model: A `torch.nn.Module`, a function or class that creates one, or `"FILE:NAME"`.
+        task: A `Task`, a function or class that creates one, or `"FILE:NAME"`.
 
     Raises:
         BadInput: A setting or a file is invalid.

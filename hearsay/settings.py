@@ -15,6 +15,7 @@ from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import PART_KEYS
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import spread_options
+from protocol.experiment.files.finding import experiment_file
 from protocol.experiment.files.inactive import flat, without_inactive
 from protocol.experiment.files.resolve import settings_in
 from protocol.experiment.files.toml_text import TomlSource, TomlText
@@ -40,7 +41,7 @@ def _by_file(part: object, key: str) -> str:
 def source(file: Source, name: Namer = _by_file) -> TomlSource:
     """Return the file of an experiment, or the text of one; raises BadInput."""
     if isinstance(file, str | os.PathLike):
-        return Path(file)
+        return experiment_file(Path(file))
     if isinstance(file, Experiment):
         # Without defaults, so that further settings can imply others, as they do over a file.
         file = without_inactive(file).model_dump(exclude_defaults=True)
@@ -135,6 +136,8 @@ def _text(key: str, value: object, name: Namer) -> str:
         return _quoted(name(value, setting))
     if getattr(value, "ndim", None) == 0 and hasattr(value, "item"):  # scalars of numpy and torch
         value = value.item()
+    if type(value).__module__ == "torch" and type(value).__name__ in ("dtype", "device"):
+        value = str(value).removeprefix("torch.")
     match value:
         case str() | PurePath():
             return _quoted(str(value))

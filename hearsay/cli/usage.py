@@ -79,15 +79,13 @@ def remedy_for_command(word: str) -> str:
 
 
 def _remedy_for_option(option: str, args: Sequence[str]) -> str:
-    from protocol.experiment.files.fields import settings_of
-    from protocol.experiment.files.suggestions import settings_called
+    from protocol.experiment.files.suggestions import value_settings_called
 
     name = option.lstrip("-").replace("-", "_")
     if remedy := next((remedy for names, remedy in _OPTIONS.items() if name in names.split()), ""):
         return remedy
-    keys = [f"{key}.kind" if f"{key}.kind" in settings_of(key) else key for key in settings_called(name)]
-    keys = [key for key in keys if not settings_of(key)]
-    if not 0 < len(keys) <= 2:
+    keys = value_settings_called(name)
+    if not keys:
         return ""
     value = _value_of(option, args)
     return "use " + " or ".join(f"--set {shlex.quote(f'{key}={value}')}" for key in keys)

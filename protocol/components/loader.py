@@ -24,6 +24,7 @@ from types import ModuleType
 from protocol.components.imports import import_file, imported_files
 from protocol.components.objects import ARGUMENTS, SUFFIX, Header, is_object, load_object, read_header
 from protocol.errors import BadInput, HearsayError, nearest
+from protocol.host.bundled import PACKAGES
 from protocol.host.custom_files import custom_files
 from protocol.host.device_cache import device_cache
 from protocol.host.system import open_current_folder
@@ -331,9 +332,26 @@ def explain_custom_error(error: BaseException) -> str:
         file, lines = error.filename or "", []
     else:
         return ""
+    if hidden := _hidden_file(error, Path(file)):
+        return f"{Path(file).name} cannot import {hidden}: Hearsay has a package of that name; rename it"
     return "".join(
         [f"{TRACEBACK_HEADER} {Path(file).name}:\n", *lines, *traceback.format_exception_only(error)]
     ).rstrip()
+
+
+def _hidden_file(error: BaseException, importer: Path) -> Path | None:
+    """Return the user's module that an error is about, if a package of Hearsay was found in its place."""
+    if isinstance(error, ImportError):
+        module = error.name or ""
+    elif isinstance(error, AttributeError) and isinstance(error.obj, ModuleType):
+        module = error.obj.__name__
+    else:
+        return None
+    package = module.partition(".")[0]
+    if package not in ("node", "protocol", "coordinator") or importer.parent == PACKAGES:
+        return None
+    candidates = (importer.with_name(f"{package}.py"), importer.with_name(package))
+    return next((file for file in candidates if file.exists()), None)
 
 
 def locate_error(error: BaseException) -> str:

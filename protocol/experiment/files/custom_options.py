@@ -6,6 +6,7 @@ from typing import TypeAlias
 
 from protocol.components.loader import file_of, read_keywords, read_parameters, short
 from protocol.components.objects import is_object
+from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import CUSTOM, PART_KEYS, PARTS, Options, is_custom, thaw
 from protocol.experiment.base.reserved_keys import is_reserved
 from protocol.experiment.experiment import Experiment
@@ -81,8 +82,7 @@ def gather_options(table: Table, written: Sequence[str] | None = None, folder: P
             if (_is_option(f"{name}.{key}", own) or (key in taken and not is_reserved(name, key)))
             and (written is None or _is_in(f"{name}.{key}", written))
         }
-        before = section.pop("options", {})
-        assert isinstance(before, dict)
+        before = _pop_options_(section, name)
         if options := before | moved:
             section["options"] = options
 
@@ -90,8 +90,7 @@ def gather_options(table: Table, written: Sequence[str] | None = None, folder: P
 def spread_options(table: Table) -> None:
     """Move options back beside the names of components, in place; drop what only built-in parts have."""
     for name, section, own in _with_custom_components(table):
-        options = section.pop("options", {})
-        assert isinstance(options, dict)
+        options = _pop_options_(section, name)
         usual = Experiment.model_fields[name].default.model_dump()
         for key, value in list(section.items()):
             # The default of a key that gives way would be read as an option.
@@ -114,8 +113,7 @@ def drop_options(table: Table, before: Mapping[str, Mapping[str, str]], folder: 
         section, left = table[name], own.keys() & now.get(name, {})
         if len(left) == len(own) or not isinstance(section, dict):
             continue
-        options = section.pop("options", {})
-        assert isinstance(options, dict)
+        options = _pop_options_(section, name)
         known = [read_parameters(own[one], folder) for one in left]
         taken = {key: value for key, value in options.items() if any(p is None or key in p for p in known)}
         if taken:
@@ -142,6 +140,14 @@ def _with_custom_components(table: Table) -> list[tuple[str, Table, list[str]]]:
             if own:
                 found.append((name, section, own))
     return found
+
+
+def _pop_options_(section: Table, name: str) -> Table:
+    """Remove the table of options from a section, and return it; raises BadInput if it is no table."""
+    options = section.pop("options", {})
+    if not isinstance(options, dict):
+        raise BadInput(f"{name}.options: is not a table; set each option by its name, as in {name}.width=8")
+    return options
 
 
 def _is_option(key: str, own: Sequence[str]) -> bool:

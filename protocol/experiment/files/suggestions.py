@@ -57,7 +57,7 @@ _RADIOS |= {"lora": "lora", "wi_fi": "wifi", "wifi": "wifi"}
 _MIN_SIMILARITY = 0.7
 """Below this ratio of difflib, names match by chance, as `backend` and `trace` do."""
 _MAX_SUGGESTED = 3
-NUMBER = r"[-+]?(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d+)?"
+NUMBER = r"[-+]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][-+]?\d+)?"
 
 
 def settings_called(name: str) -> list[str]:
@@ -70,6 +70,13 @@ def settings_called(name: str) -> list[str]:
     return by_short_name or [key for key, names in _COMMON_NAMES.items() if word in names.split()]
 
 
+def value_settings_called(name: str) -> list[str]:
+    """Return the one or two settings to which an option or a keyword of this name would give its value."""
+    keys = [f"{key}.kind" if f"{key}.kind" in all_fields() else key for key in settings_called(name)]
+    keys = [key for key in keys if not settings_of(key) and not key.startswith(("fault.", "attack."))]
+    return keys if len(keys) <= 2 else []
+
+
 def suggest_key(section: str, name: str, known: Collection[str]) -> str:
     """Return a hint for an unknown name in a section, which is empty at the top level."""
     if not section:
@@ -77,8 +84,9 @@ def suggest_key(section: str, name: str, known: Collection[str]) -> str:
     word = _normalised(name)
     if (section, word) == ("resources", "workers"):  # elsewhere the word means devices
         return "did you mean 'devices_per_process'?"
-    if word in known and word != name:
-        return f"did you mean {word!r}?"
+    for meant in (word, f"{word}s"):
+        if meant in known and meant != name:
+            return f"did you mean {meant!r}?"
     keys = settings_called(word)
     is_other_word_for_kind = word in ("type", "scheme") or keys == [section]  # as graph.topology
     if is_other_word_for_kind and "kind" in known:
@@ -131,14 +139,16 @@ def suggest_list(value: object) -> str:
     return ""
 
 
-def suggest_number(key: str, text: str, unit: str) -> str:
+def suggest_number(key: str, text: object, unit: str) -> str:
     """Return what to write instead of text in place of a number; empty if the text is no usual mistake."""
+    if not isinstance(text, str):  # a list or a range with a value per device
+        return ""
     if re.search(r"[\s,][\w.]+=", text):
         return "give each setting its own --set"
     if text.lower() in ("none", "null"):
         return "expected a number; leave the setting out for its default"
     if re.fullmatch(rf"{NUMBER}(,{NUMBER})+", text):
-        return f"expected one number, with a decimal point; for several, use hearsay sweep FILE {key}={text}"
+        return f"expected one number, without commas; to try several, use hearsay sweep FILE {key}={text}"
     if percent := re.fullmatch(rf"({NUMBER}) ?%", text):
         return f"expected a number; write {float(percent[1]) / 100:g}"
     if re.fullmatch(rf"{NUMBER} ?[A-Za-z/]+", text):

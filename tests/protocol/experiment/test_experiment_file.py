@@ -270,7 +270,7 @@ def test_unreadable_files(tmp_path, write):
         fault(tmp_path / "nowhere.toml")
         == f"{tmp_path}/nowhere.toml: cannot be read (No such file or directory)"
     )
-    assert "cannot be read (Is a directory)" in fault(tmp_path)
+    assert "is a folder without experiment.toml" in fault(tmp_path)
     assert "line 1 is not UTF-8" in fault(write(b"\xff"))
 
 

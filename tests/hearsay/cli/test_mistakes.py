@@ -1,0 +1,190 @@
+"""Ordinary mistakes of users who know PyTorch, torchrun and Flower get one line with the right remedy."""
+
+import shlex
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import torch
+
+import hearsay
+from protocol.components.imports import import_file
+from protocol.components.loader import explain_custom_error
+from protocol.errors import BadInput
+from protocol.experiment.files import suggestions
+from protocol.experiment.files.fields import all_fields, choices_of
+from protocol.experiment.files.profiles.catalogue import built_in
+from protocol.experiment.files.toml_file import load
+from tests.support.cli import invoke
+
+LAUNCH = "hearsay launch experiment.toml -- python train.py"
+COMMAND_LINES = {
+    "run experiment.toml --rounds 5": "use --set rounds=5",
+    "run experiment.toml --lr=0.01": "use --set training.learning_rate=0.01",
+    "run experiment.toml --model cnn": "use --set model.kind=cnn",
+    "plan experiment.toml --num-clients 4": "use --set devices=4",
+    "render slurm experiment.toml --epochs 3": "--set rounds=3 or --set training.local_epochs=3",
+    "run experiment.toml --device cuda": "--set resources.gpus=all",
+    "run --config experiment.toml": "without an option",
+    "run experiment.toml rounds=5": "--set rounds=5",
+    "run experiment.toml --set rounds 5": "write --set rounds=5",
+    "run experiment.toml --set model.hidden=[8, 8]": "quote a value",
+    "run experiment.toml -- python train.py": "hearsay launch FILE -- python train.py",
+    "run train.py": LAUNCH,
+    "run experiment": "did you mean experiment.toml?",
+    "run empty": "hearsay init empty",
+    "run table.csv": "hearsay init --data table.csv",
+    "run config.yaml": "`hearsay init` writes an example",
+    "run pyproject.toml": "describes a Python project",
+    "launch train.py": LAUNCH,
+    "launch python train.py": LAUNCH,
+    "launch experiment.toml train.py": LAUNCH,
+    "launch experiment.toml python train.py --epochs 3": f"{LAUNCH} --epochs 3",
+    "launch --nproc_per_node=4 train.py": "use --set devices=4",
+    "sweep experiment.toml --seeds 3": "seed=1:3",
+    "train experiment.toml": "use hearsay run experiment.toml",
+    "train.py": LAUNCH,
+}
+OVERRIDES = {
+    "device=cuda": "resources.gpus",
+    "aggregation=tree": "did you mean aggregation.kind?",
+    "radio=wifi": 'radio.profile = "wifi"',
+    "privacy=true": "such as privacy.noise_multiplier",
+    "resources.gpus=0,1": "[0, 1]",
+    "strategy=fedavg": "did you mean 'method'?",
+    "fraction-fit=0.5": "did you mean 'aggregation.participation'?",
+    "dataset=cifar10": "did you mean 'data.kind'?",
+    "training.epochs=2": "did you mean 'local_epochs'?",
+    "banana=1": "expected one of: ",
+    "aggregation.kind=FedAvg": 'method = "fedavg"',
+    "data.kind=table.csv": "data.file = 'table.csv'",
+    "model.kind=resnet18": "FILE:FUNCTION",
+    "training.precision=bf16": "did you mean 'bfloat16'?",
+    "radio.snr=10": "radio.snr_db",
+    "model.hidden=64,64": "as in [64, 64]",
+    "rounds=5,devices=4": "its own --set",
+    "seed=1,2": "hearsay sweep FILE seed=1,2",
+    "radio.bandwidth_hz=20MHz": "in Hz, without a unit",
+    "aggregation.participation=50%": "write 0.5",
+    "training.clip_norm=None": "leave the setting out",
+}
+FILES = {
+    "devices: 4": "write name = value",
+    "rounds = 5;": "leave out the last character",
+    "// comment": "comments begin with #",
+    "training.clip_norm = None  # off": "leave the line out",
+    "training.learning_rate = .01": "as in 0.01",
+    "training.momentum = 0,9": "decimal point",
+    "model.hidden = (64, 64)": "square brackets",
+    "model.kind = net:build": 'model.kind = "net:build"',
+    "radio.bandwidth_hz = 20 MHz": "the number alone",
+    'data.file = "C:\\Users\\table.csv"': "single quotes",
+    "name = \u201cfirst\u201d": "straight quotes",
+    "rounds = 3\nrounds = 4": "remove one of the two lines",
+    "[data]\n[model]\n[data]": "section exists already",
+    "[radio]\nmethod = 'fedavg'": "'method', outside of any section",
+    "[[graph]]\nkind = 'ring'": "write [graph]",
+    "[fault]\nkind = 'kill'": "write [[fault]]",
+    "[devices]\ncount = 4": "write devices = VALUE",
+}
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("experiment.toml").write_text("devices = 3\n")
+    Path("train.py").write_text("import torch\n")
+    Path("table.csv").write_text("a,b\n1,2\n")
+    Path("config.yaml").write_text("devices: 4\n")
+    Path("pyproject.toml").write_text("[project]\nname = 'app'\n")
+    Path("empty").mkdir()
+
+
+def refusal(*arguments):
+    done = invoke(*arguments)
+    assert (done.exit_code, done.stdout) == (2, "")
+    [line] = done.stderr.splitlines()
+    return line
+
+
+@pytest.mark.parametrize("line", COMMAND_LINES)
+def test_command_lines(line):
+    assert COMMAND_LINES[line] in refusal(*shlex.split(line))
+
+
+@pytest.mark.parametrize("override", OVERRIDES)
+def test_overrides(override):
+    assert OVERRIDES[override] in refusal("plan", "experiment.toml", "--set", override)
+
+
+@pytest.mark.parametrize("text", FILES)
+def test_files(text):
+    Path("experiment.toml").write_text(f"{text}\n", encoding="utf-8")
+    assert FILES[text] in refusal("plan", "experiment.toml")
+
+
+def test_unclosed_list_is_not_taken_for_a_repeated_setting():
+    Path("experiment.toml").write_text("model.hidden = [8,\nrounds = 3\n")
+    assert "already" not in refusal("plan", "experiment.toml")
+
+
+@pytest.mark.parametrize(
+    ("line", "shown"),
+    [("run", "Example: hearsay run"), ("run experiment.toml --output x", "--out"), ("run x --out", "--out")],
+)
+def test_other_errors_come_from_the_parser(line, shown):
+    done = invoke(*line.split())
+    assert (done.exit_code, shown in done.stderr) == (2, True)
+
+
+def test_folder_stands_for_its_experiment():
+    assert "experiment.toml with --set: rounds = -1" in refusal("run", ".", "--set", "rounds=-1")
+    assert hearsay.load_experiment(".").devices == 3
+    with pytest.raises(BadInput, match=r"is a folder; name experiment\.toml"):
+        load(Path())
+
+
+def test_suggestions_exist():
+    words = {word for field in all_fields().values() for word in choices_of(field.annotation)}
+    assert suggestions._COMMON_NAMES.keys() <= {*all_fields(), *suggestions.PRESETS}
+    assert set(suggestions._COMMON_VALUES.values()) <= words
+    assert set(suggestions._RADIOS.values()) <= built_in().keys()
+
+
+def test_settings_as_keywords():
+    with pytest.raises(TypeError, match=r'pass settings=\{"training.learning_rate": ...\}'):
+        hearsay.run("experiment.toml", lr=0.1)
+    with pytest.raises(BadInput, match="expected a dict"):
+        hearsay.run_all(["experiment.toml"], out="runs")
+
+
+def test_values_of_torch():
+    assert hearsay.load_experiment({"training.precision": torch.bfloat16}).training.precision == "bfloat16"
+    with pytest.raises(BadInput, match=r"resources\.gpus"):
+        hearsay.load_experiment({"device": torch.device("cpu")})
+
+
+def test_arguments_of_a_script(monkeypatch, capsys):
+    monkeypatch.setattr("sys.excepthook", None)  # which a refusal replaces
+    model = torch.nn.Linear(1, 1)
+    with pytest.raises(BadInput, match="the third argument is a dict"):
+        hearsay.join(model, None, {"devices": 4})
+    peer = hearsay.join(model, "experiment.toml")
+    assert "write file='experiment.toml'" in capsys.readouterr().err
+    with pytest.raises(BadInput, match="needs a name"):
+        peer.log(0.9)
+    logged = []
+    peer._rounds = SimpleNamespace(log=logged.append)
+    peer.log({"val/loss": 1}, named=2)
+    assert logged == [{"val/loss": 1, "named": 2}]
+
+
+@pytest.mark.parametrize("code", ["from node import helper", "import node\nnode.helper()"])
+def test_component_that_imports_its_own_node_py(code, tmp_path):
+    (tmp_path / "node.py").write_text("def helper(): ...\n")
+    (tmp_path / "net.py").write_text(code)
+    with pytest.raises((ImportError, AttributeError)) as caught:
+        import_file(tmp_path / "net.py")
+    assert explain_custom_error(caught.value) == (
+        f"net.py cannot import {tmp_path / 'node.py'}: Hearsay has a package of that name; rename it"
+    )
