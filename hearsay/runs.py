@@ -113,6 +113,8 @@ def run(
         RunError: The run could not start or continue.
     """
     _refuse_own_file("run")
+    if isinstance(compare, bool):
+        raise BadInput(f'compare = {compare}: name the baselines, as in compare="isolated", or leave it out')
     place, script = None if out is None else Path(out), _script(command)
     scripts = script and ScriptLauncher(script, terminal=(lambda: sys.stdout) if progress else None)
     with Objects.open() as objects, ExitStack() as stack:

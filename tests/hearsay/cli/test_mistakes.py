@@ -154,6 +154,8 @@ def test_suggestions_exist():
 def test_settings_as_keywords():
     with pytest.raises(TypeError, match=r'pass settings=\{"training.learning_rate": ...\}'):
         hearsay.run("experiment.toml", lr=0.1)
+    with pytest.raises(BadInput, match='compare="isolated"'):
+        hearsay.run("experiment.toml", compare=True)
     with pytest.raises(BadInput, match="expected a dict"):
         hearsay.run_all(["experiment.toml"], out="runs")
 
