@@ -80,7 +80,7 @@ METHODS: Mapping[str, Preset] = {
     ),
 }
 BEST = "two_bits"
-"""The method that reaches an accuracy with the least energy; `hearsay init` writes it."""
+"""The method without a server that reaches an accuracy with the least energy; `hearsay init` writes it."""
 
 
 class Named(NamedTuple):
