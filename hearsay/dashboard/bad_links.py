@@ -1,4 +1,4 @@
-"""Tests whether a link loses more than the radio model predicts.
+"""Tests whether a link loses more than the radio model predicts, or nearly everything.
 
 All packets of a round may share one fade, in both directions, so a sample is a fade and not a packet. The
 share that a link loses in a fade lies in [0, 1]. For any such distribution with a mean of at most p, the mean
@@ -16,11 +16,13 @@ from protocol.arrays import Bools, Floats
 from protocol.experiment.sections.radio import Radio
 
 SIGNIFICANCE = 0.05
-"""Upper bound on the probability that any link of a healthy run is called bad."""
+"""Upper bound on the probability that any link of a healthy run fails the test."""
 MIN_SHARE = 0.01
 """A link that loses less is never bad."""
-MIN_DEAD_FADES = 3
-"""Fades without a single packet after which a link is bad, although the model predicts that."""
+DEAD_SHARE = 0.95
+"""A link that loses this much is bad even if the model predicts it."""
+MIN_DEAD_ROUNDS = 3
+"""Rounds that a link must have been used for that, since one deep fade can take a whole frame."""
 MIN_EXPECTED = 0.001
 """Floor of the expectation, so that a single loss on a lossless link proves nothing."""
 
@@ -28,7 +30,7 @@ MIN_EXPECTED = 0.001
 def find_bad_links(
     radio: Radio, *, loss: Floats, missing: Floats, planned: Floats, rounds: Floats, air_s: float
 ) -> Bools:
-    """Return which links lose more packets or miss more frames than chance explains.
+    """Return which links lose more packets or miss more frames than chance explains, or nearly all.
 
     loss, missing: shares of each link in both directions together; NaN if it carried nothing.
     planned: expected packet loss of one attempt in each direction, shape (links, 2); NaN if unknown.
@@ -48,7 +50,7 @@ def find_bad_links(
             fades = np.minimum(fades, max(air_s * radio.doppler_hz, 1))
     needed = log(max(len(loss), 1) / SIGNIFICANCE)
     has_losses = fades * _divergence(loss, expected) > needed
-    is_dead: Bools = (loss >= 1) & (fades >= MIN_DEAD_FADES) & (expected > 1 - MIN_SHARE)
+    is_dead: Bools = (loss >= DEAD_SHARE) & (rounds >= MIN_DEAD_ROUNDS)
     return is_dead | has_losses | (rounds * _divergence(missing, np.zeros_like(missing)) > needed)
 
 

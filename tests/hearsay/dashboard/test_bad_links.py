@@ -47,8 +47,11 @@ def test_link_that_is_15_db_weaker_than_planned_is_found():
     assert simulate(Radio(), snrs_db)[:, 10].mean() >= 0.95
 
 
-def test_link_that_delivers_nothing_is_bad_even_if_that_was_predicted():
-    assert judge(Radio(), np.array([1, 0.9]), planned=np.ones((2, 2))).tolist() == [True, False]
+@pytest.mark.parametrize("settings", [{}, {"doppler_hz": 0}, {"access": "aloha"}], ids=str)
+@pytest.mark.parametrize("predicted", [1, 0.9])
+def test_link_that_loses_nearly_everything_is_bad_even_if_that_was_predicted(settings, predicted):
+    is_bad = judge(Radio(**settings), np.array([1, 0.992, 0.9]), planned=np.full((3, 2), predicted))
+    assert is_bad.tolist() == [True, True, False]
 
 
 def test_more_links_need_more_evidence():
