@@ -81,7 +81,7 @@ def _page(documents: str) -> str:
 
 
 def _address(module: Path) -> str:
-    source = re.sub(r'^(import .* from ")\./', r"\1hearsay/", _text(module), flags=re.MULTILINE)
+    source = re.sub(r'^(import [^;]* from ")\./', r"\1hearsay/", _text(module), flags=re.MULTILINE)
     return f"data:text/javascript;base64,{_base64(source.encode())}"
 
 
