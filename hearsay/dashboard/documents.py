@@ -67,7 +67,9 @@ def run_document(id_: str, follower: Follower) -> Object:
         "links": {name: [] for name in _LINK_COLUMNS},
         "incidents": [],
         "bounds_m": [0, 0, 0, 0],
+        "layout": None,
         "moves": False,
+        "has_radio": True,
         "has_collisions": False,
         "frame": None,
     }
@@ -75,6 +77,8 @@ def run_document(id_: str, follower: Follower) -> Object:
         return document
     started = record.history.started
     figures = record.timeline.times.figures()
+    has_radio = started.radio != "ideal" and bool(started.edges)
+    layout = record.positions.layout
     document |= {
         "run_id": started.run_id,
         "rounds": record.rounds,
@@ -82,12 +86,15 @@ def run_document(id_: str, follower: Follower) -> Object:
         "notes": started.data_notes,
         "sample": read_sample(follower.folder),
         "curves": run_curves(record),
+        "stages": [stage for stage in STAGES if has_radio or stage != "channel"],
         "devices": _devices(record, figures),
         "slowest": _slowest(record, figures, follower.experiment),
         "links": _links(record, experiment.radio),
         "incidents": list(record.incidents),
         "bounds_m": record.positions.bounds_m,
+        "layout": None if layout is None else layout.round(4).tolist(),
         "moves": record.positions.moves,
+        "has_radio": has_radio,
         "has_collisions": has_collisions(experiment.radio),
         "frame": _frames(record, max_numbers=0)[-1],
     }
@@ -221,8 +228,10 @@ def _links(record: RunRecord, radio: Radio) -> Object:
     order = np.argsort(-np.nan_to_num(np.fmax(loss, missing)), kind="stable")
     ends = np.array(list(sums), dtype=np.int64).reshape(-1, 2)[order]
     edges = [planned.get(pair) for pair in sums]
-    snr_db = np.array([min(edge.mean_snr_db) if edge else np.nan for edge in edges])
-    if started.has_measured_links:  # their SNRs are only what would explain their losses
+    snr_db = np.array([edge.mean_snr_db if edge else (None, None) for edge in edges], dtype=float)
+    snr_db = snr_db.reshape(-1, 2).min(axis=1)
+    # The SNRs of a trace only explain its losses, and earlier releases logged some for the ideal radio.
+    if started.has_measured_links or started.radio == "ideal":
         snr_db[:] = np.nan
     planned_loss = np.array([edge.packet_loss if edge else (np.nan,) * 2 for edge in edges]).reshape(-1, 2)
     used = record.timeline.link_rounds()

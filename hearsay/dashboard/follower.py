@@ -131,7 +131,7 @@ class Follower:
     def _start(self, started: Started) -> None:
         assert self.experiment is not None
         tracks = read_tracks(self.experiment, self.folder, self._root)
-        self.record = RunRecord(started, Positions(self.experiment, started.positions_m, tracks))
+        self.record = RunRecord(started, Positions(self.experiment, started, tracks))
 
     def _apply(self, line: bytes) -> None:
         assert self._tail is not None

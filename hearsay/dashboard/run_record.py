@@ -20,7 +20,7 @@ class RunRecord(RunState):
         self.num_samples = started.num_samples
         self.history = self.attendance = History(())
         """The totals from which summaries are made, so that the page has the same numbers."""
-        self.timeline = Timeline(len(started.pids), started.score.name)
+        self.timeline = Timeline(len(started.pids), started.score.name, has_radio=started.radio != "ideal")
         self.incidents: deque[Incident] = deque(maxlen=MAX_INCIDENTS)
         self.apply(started)
 

@@ -22,9 +22,11 @@ Figures: TypeAlias = dict[str, dict[str, Floats]]
 """Host seconds of a round: one of TIMES -> "mean" or one of QUANTILES -> by device."""
 
 
-def grouped(stages: Stages) -> tuple[float, ...]:
+def grouped(stages: Stages, *, has_radio: bool) -> tuple[float, ...]:
     """Return the host seconds of a round in the order of STAGES."""
     send, wait, mix = stages.encode + stages.send, stages.wait + stages.pace, stages.decode + stages.mix
+    if not has_radio:  # without a channel, that stage only unpacks frames
+        return stages.train, send, wait, 0.0, mix + stages.air, stages.checkpoint
     return stages.train, send, wait, stages.air, mix, stages.checkpoint
 
 

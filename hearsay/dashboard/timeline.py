@@ -59,9 +59,10 @@ class Span:
 class Timeline:
     """The rounds of a run; score: name of the metric that is kept for each device."""
 
-    def __init__(self, num_devices: int, score: str) -> None:
+    def __init__(self, num_devices: int, score: str, *, has_radio: bool = True) -> None:
         self._num_devices = num_devices
         self._score = score
+        self._has_radio = has_radio
         self._times = StageTimes(num_devices)
         self._spans = Blocks(np.add, num_devices * _OF_DEVICE, max_blocks=MAX_SPANS, max_values=MAX_VALUES)
         self._spent = Blocks(np.add, 2, max_blocks=MAX_COSTS)
@@ -95,7 +96,7 @@ class Timeline:
                 self._links += (round_, pair, 1, bool(link.missing), sent, link.packets_lost)
         loss, score = nan if report.loss is None else report.loss, report.metrics.get(self._score, nan)
         self._reports += (round_, device, loss, score, cost.air_s, wall_s, report.bytes_sent, joules)
-        self._reports += grouped(report.stages_wall_s)
+        self._reports += grouped(report.stages_wall_s, has_radio=self._has_radio)
         if report.choice:
             self._add_choices(device, round_, ChoiceTotals.of(report.choice))
         if len(self._reports) + len(self._links) > MAX_WAITING:

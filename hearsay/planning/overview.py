@@ -7,8 +7,8 @@ from rich.table import Table
 from rich.text import Text
 
 from coordinator.results.summary.data_lines import data_lines
-from coordinator.results.summary.table_parts import add_groups_, or_dash
-from hearsay.planning.plan_fields import PlanFields, PlannedDevice
+from coordinator.results.summary.table_parts import add_columns_, add_groups_, or_dash
+from hearsay.planning.plan_fields import PlanFields
 from hearsay.planning.profile_costs import profiles_table
 from hearsay.planning.tables import MAX_DEVICES, aggregation_parts, left_out, theory_parts, work_table
 from protocol.data.epsilon_caveats import MARK
@@ -17,16 +17,19 @@ MAX_LINKS = 40
 
 
 def plan_tables(plan: PlanFields) -> list[RenderableType]:
-    """Return the tables of a plan: totals and warnings first, then costs, theory, links and data."""
+    """Return the tables of a plan: totals and warnings first, then costs, theory, links and data.
+
+    They leave out what does not apply, such as the SNRs and the airtime of an ideal radio.
+    """
     warnings = dict.fromkeys((*plan.data_warnings, *plan.epsilon_caveats, *plan.warnings))
     return [
         _totals_table(plan),
         *map(Text, data_lines(plan.data_notes, list(warnings))),
-        work_table(plan.run),
-        *([_hardware_table(plan.hardware)] if len(set(plan.hardware)) > 1 else []),
-        *(aggregation_parts(plan.aggregation) if plan.aggregation else ()),
+        work_table(plan.run, has_costs=plan.is_simulated),
+        *([_hardware_table(plan)] if plan.is_simulated and len(set(plan.hardware)) > 1 else []),
+        *(aggregation_parts(plan.aggregation, has_costs=plan.has_radio) if plan.aggregation else ()),
         *([profiles_table(plan.profiles)] if plan.profiles else ()),
-        *(theory_parts(plan.theory) if plan.theory else ()),
+        *(theory_parts(plan.theory, has_radio=plan.has_radio) if plan.theory else ()),
         *([_links_table(plan)] if plan.links else []),
         *([_samples_table(plan)] if plan.samples_per_class else []),
     ]
@@ -34,13 +37,15 @@ def plan_tables(plan: PlanFields) -> list[RenderableType]:
 
 def _totals_table(plan: PlanFields) -> Table:
     lossy = "uplinks only" if plan.has_lossless_downlink else "links"
-    totals = {
-        "energy, all devices (J)": f"{plan.run.joules:.4g}",
-        "simulated time (s)": f"{plan.run.air_s:,.2f}",
-        "simulated time per round (s)": f"{plan.run.air_s / max(plan.run.rounds_taken(plan.rounds)):.4g}",
-        f"packet loss, mean over {lossy}": or_dash(plan.packet_loss_mean, ".2%")
-        + ("" if plan.collided is None else ", without collisions"),
-    }
+    totals = {}
+    if plan.is_simulated:
+        round_air_s = plan.run.air_s / max(plan.run.rounds_taken(plan.rounds))
+        totals["energy, all devices (J)"] = f"{plan.run.joules:.4g}"
+        totals["simulated time (s)"] = f"{plan.run.air_s:,.2f}"
+        totals["simulated time per round (s)"] = f"{round_air_s:.4g}"
+    if plan.has_radio:
+        caveat = "" if plan.collided is None else ", without collisions"
+        totals[f"packet loss, mean over {lossy}"] = or_dash(plan.packet_loss_mean, ".2%") + caveat
     if plan.collided is not None:
         totals["packets lost to collisions"] = f"{plan.collided:.2%}"
     if plan.epsilon is not None:
@@ -61,28 +66,35 @@ def _totals_table(plan: PlanFields) -> Table:
         "mixing weights": plan.weights,
         "spectral gap": or_dash(plan.spectral_gap, ".4f"),
     }
-    of_all = ", all possible links" if plan.links_change else ""
-    radio = {
-        "bytes per frame": f"{plan.bytes_per_frame:,}",
-        **(
-            {"bytes sent per device and round": f"{plan.update_bytes_sent:,}"}
-            if plan.update_bytes_sent
-            else {}
-        ),
-        "packets per frame": f"{plan.packets_per_frame:,}",
-        "airtime per frame (s)": f"{plan.airtime_per_frame_s:.4g}",
-        f"slots per superframe{of_all}": _slots(plan),
-        f"superframe{of_all} (s)": f"{plan.superframe_s:.4g}",
-        **({"duty-cycle wait (s)": f"{plan.duty_wait_air_s:.4g}"} if plan.duty_wait_air_s else {}),
-    }
+    frames = {"bytes per frame": f"{plan.bytes_per_frame:,}"}
+    if plan.update_bytes_sent:
+        frames["bytes sent per device and round"] = f"{plan.update_bytes_sent:,}"
     table = Table(title=plan.name, title_justify="left", show_header=False, min_width=60)
     table.add_column("", overflow="fold")
     table.add_column("", justify="right", overflow="fold")
-    groups = {"predicted totals": totals, "training": training, "network": network, "radio": radio}
+    groups = {"predicted totals": totals, "training": training, "network": network}
+    if plan.has_radio:
+        groups["radio"] = frames | _radio_rows(plan)
+    elif plan.links:
+        network.update(frames)
     add_groups_(
         table, {name: {label: [value] for label, value in rows.items()} for name, rows in groups.items()}
     )
     return table
+
+
+def _radio_rows(plan: PlanFields) -> dict[str, str]:
+    rows = {
+        "packets per frame": f"{plan.packets_per_frame:,}",
+        "airtime per frame (s)": f"{plan.airtime_per_frame_s:.4g}",
+    }
+    if plan.superframe_s:
+        of_all = ", all possible links" if plan.links_change else ""
+        rows[f"slots per superframe{of_all}"] = _slots(plan)
+        rows[f"superframe{of_all} (s)"] = f"{plan.superframe_s:.4g}"
+    if plan.duty_wait_air_s:
+        rows["duty-cycle wait (s)"] = f"{plan.duty_wait_air_s:.4g}"
+    return rows
 
 
 def _samples_table(plan: PlanFields) -> Table:
@@ -99,52 +111,41 @@ def _samples_table(plan: PlanFields) -> Table:
 
 def _links_table(plan: PlanFields) -> Table:
     more = "\n".join(left_out(len(plan.links), MAX_LINKS)) or None
-    links = Table(title="links", title_justify="left", caption=more)
-    directed = any(snr_db != back_db for snr_db, back_db in (link.mean_sinr_db for link in plan.links))
-    at = ", at both ends" if directed else ""
-    placed = any(link.distance_m is not None for link in plan.links)
-    interfered = any(link.mean_sinr_db != link.mean_snr_db for link in plan.links)
-    distance = ["distance (m)"] if placed else []
-    has_snr = plan.graph_kind != "trace"
-    ratios = [*([f"mean SNR (dB){at}"] if has_snr else []), *([f"mean SINR (dB){at}"] if interfered else [])]
-    loss = "uplink packet loss" if plan.has_lossless_downlink else "packet loss"
-    for name in ("link", *distance, "mixing weight", *ratios, f"{loss}{at}"):
-        links.add_column(name, justify="right")
-    for link in plan.links[:MAX_LINKS]:
-        links.add_row(
-            f"{link.devices[0]} - {link.devices[1]}",
-            *([or_dash(link.distance_m, ".1f")] if placed else []),
-            _both_ends(link.directed_weights or (link.weight, link.weight), ".3f"),
-            *([_both_ends(link.mean_snr_db, ".1f")] if has_snr else ()),
-            *([_both_ends(link.mean_sinr_db, ".1f")] if interfered else ()),
-            _both_ends(link.packet_loss, ".2%"),
-        )
-    return links
+    table = Table(title="links", title_justify="left", caption=more)
+    shown = plan.links[:MAX_LINKS]
+    weights = (link.directed_weights or (link.weight, link.weight) for link in shown)
+    columns = {
+        "link": [f"{link.devices[0]} - {link.devices[1]}" for link in shown],
+        "distance (m)": [or_dash(link.distance_m, ".1f") for link in shown],
+        "mixing weight": [_both_ends(ends, ".3f") for ends in weights],
+    }
+    if plan.has_radio:
+        directed = any(snr_db != back_db for snr_db, back_db in (link.mean_sinr_db for link in plan.links))
+        at = ", at both ends" if directed else ""
+        if plan.graph_kind != "trace":
+            columns[f"mean SNR (dB){at}"] = [_both_ends(link.mean_snr_db, ".1f") for link in shown]
+        if any(link.mean_sinr_db != link.mean_snr_db for link in plan.links):
+            columns[f"mean SINR (dB){at}"] = [_both_ends(link.mean_sinr_db, ".1f") for link in shown]
+        loss = "uplink packet loss" if plan.has_lossless_downlink else "packet loss"
+        columns[f"{loss}{at}"] = [_both_ends(link.packet_loss, ".2%") for link in shown]
+    add_columns_(table, columns)
+    return table
 
 
-def _hardware_table(devices: tuple[PlannedDevice, ...]) -> Table:
-    more = "\n".join(left_out(len(devices), MAX_DEVICES)) or None
+def _hardware_table(plan: PlanFields) -> Table:
+    more = "\n".join(left_out(len(plan.hardware), MAX_DEVICES)) or None
     table = Table(title="simulated hardware", title_justify="left", caption=more)
-    for name in (
-        "device",
-        "CPU (Hz)",
-        "time per\nstep (s)",
-        "energy per\nstep (J)",
-        "transmit\npower (dBm)",
-        "energy\nbudget (J)",
-        "time\nbudget (s)",
-    ):
-        table.add_column(name, justify="right")
-    for number, device in enumerate(devices[:MAX_DEVICES]):
-        table.add_row(
-            str(number),
-            f"{device.cpu_hz:.4g}",
-            f"{device.local_step_air_s:.4g}",
-            f"{device.local_step_j:.4g}",
-            f"{device.tx_power_dbm:.1f}",
-            _limit(device.budget_j),
-            _limit(device.budget_air_s),
-        )
+    shown = plan.hardware[:MAX_DEVICES]
+    columns = {
+        "device": [str(number) for number in range(len(shown))],
+        "CPU (Hz)": [f"{device.cpu_hz:.4g}" for device in shown],
+        "time per\nstep (s)": [f"{device.local_step_air_s:.4g}" for device in shown],
+        "energy per\nstep (J)": [f"{device.local_step_j:.4g}" for device in shown],
+        "transmit\npower (dBm)": [f"{device.tx_power_dbm:.1f}" for device in shown if plan.has_radio],
+        "energy\nbudget (J)": [_limit(device.budget_j) for device in shown],
+        "time\nbudget (s)": [_limit(device.budget_air_s) for device in shown],
+    }
+    add_columns_(table, columns)
     return table
 
 

@@ -1,7 +1,7 @@
 """The plan of a run: model and data, graph and links, work, aggregation and theory."""
 
 from collections.abc import Callable, Iterator
-from math import isfinite
+from math import isfinite, nan
 from statistics import fmean
 
 import numpy as np
@@ -12,6 +12,7 @@ from coordinator.launch.resources.memory import require_memory_for_graph
 from coordinator.network.colouring import distance_two_colouring
 from coordinator.network.mixing_matrix import spectral_gap
 from coordinator.network.network import Network, lay_out
+from coordinator.results.history.graph_layout import has_positions
 from coordinator.results.sinks import check_sinks
 from coordinator.results.summary.evaluation_cost import evaluation_warnings
 from coordinator.results.summary.notebook import as_html, as_text
@@ -39,7 +40,6 @@ from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.checks.conflicts import MAX_PAIRED_DEVICES
 from protocol.experiment.cycles import cycles_warnings, with_flops
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.inactive import inactive
 from protocol.experiment.participation import clusters_of, learners, num_chosen, num_training
 from protocol.experiment.sections.aggregation import ROBUST_RULES
 from protocol.experiment.sized import with_method, with_sizes
@@ -60,10 +60,9 @@ class Plan(PlanFields):
 
     def __repr__(self) -> str:
         """Return the totals in one line; `model_dump` has all fields."""
-        return (
-            f"<Plan {self.name}: {self.devices} devices, {self.rounds} rounds, {self.run.joules:.4g} J, "
-            f"{self.run.air_s:,.2f} s of simulated time>"
-        )
+        costs = f", {self.run.joules:.4g} J, {self.run.air_s:,.2f} s of simulated time"
+        shown = costs if self.is_simulated else ""
+        return f"<Plan {self.name}: {self.devices} devices, {self.rounds} rounds{shown}>"
 
     def __str__(self) -> str:
         """Return the tables that `hearsay plan` prints."""
@@ -139,6 +138,8 @@ def make_plan(
         name=experiment.name,
         devices=experiment.devices,
         rounds=experiment.rounds,
+        radio=experiment.radio.kind,
+        clock=experiment.runtime.clock,
         num_parameters=described.num_parameters,
         device_memory_bytes=device_peak_bytes(
             experiment, described.sizes, degrees_for_memory(experiment, network.graph, network.rounds)
@@ -233,7 +234,9 @@ def _custom_gap(experiment: Experiment, network: Network) -> float | None:
 
 def _planned_links(experiment: Experiment, network: Network) -> Iterator[PlannedLink]:
     """Yield the links in use. They share one set of field names, which is half of the size of each."""
-    fields, placed = set(PlannedLink.model_fields), inactive(experiment, "graph.area_m") is None
+    fields = set(PlannedLink.model_fields)
+    placed = has_positions(experiment)
+    has_radio = experiment.radio.kind != "ideal"
     num_servers = experiment.aggregation.num_servers
     one_way = network.fixed_matrix(experiment) if network.rounds and experiment.graph.is_directed else None
     for a, b, link in network.graph.edges(data=True):
@@ -250,8 +253,8 @@ def _planned_links(experiment: Experiment, network: Network) -> Iterator[Planned
                 distance_m=link["distance_m"] if placed else None,
                 weight=weight,
                 directed_weights=ends,
-                mean_snr_db=(link["mean_snr_db"][a], link["mean_snr_db"][b]),
-                mean_sinr_db=(link["mean_sinr_db"][a], link["mean_sinr_db"][b]),
+                mean_snr_db=(link["mean_snr_db"][a], link["mean_snr_db"][b]) if has_radio else (nan, nan),
+                mean_sinr_db=(link["mean_sinr_db"][a], link["mean_sinr_db"][b]) if has_radio else (nan, nan),
                 packet_loss=(link["packet_loss"][a], link["packet_loss"][b]),
             )
 

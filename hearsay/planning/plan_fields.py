@@ -1,6 +1,6 @@
 """The fields of a plan."""
 
-from typing import ClassVar
+from typing import ClassVar, Literal
 
 from coordinator.results.models import Frozen, FrozenWithInf
 from hearsay.planning.aggregation import PlannedAggregation
@@ -21,6 +21,7 @@ class PlannedLink(Frozen):
     directed_weights: tuple[float, float] | None = None
     """On a fixed directed graph: the weight that each device gives to the other."""
     mean_snr_db: tuple[float, float]
+    """NaN over the ideal radio, like the next one."""
     mean_sinr_db: tuple[float, float]
     """With interference from devices in the same slot."""
     packet_loss: tuple[float, float]
@@ -47,6 +48,8 @@ class PlanFields(Frozen):
     name: str
     devices: int
     rounds: int
+    radio: Literal["ideal", "digital", "analog"] = "digital"
+    clock: Literal["virtual", "paced", "wall"] = "virtual"
     num_parameters: int
     device_memory_bytes: int | None = None
     """Peak memory of the largest device, on the CPU in a process of its own; None for a script."""
@@ -106,3 +109,13 @@ class PlanFields(Frozen):
     """Settings that are allowed but probably not intended."""
     profiles: ComparedProfiles | None = None
     """The same run over real radios."""
+
+    @property
+    def has_radio(self) -> bool:
+        """Whether the devices communicate over a simulated radio."""
+        return self.radio != "ideal" and bool(self.links)
+
+    @property
+    def is_simulated(self) -> bool:
+        """Whether simulated time and energy apply: a run on real hosts has neither clock nor radio."""
+        return self.has_radio or self.clock != "wall"

@@ -8,7 +8,7 @@ from rich.table import Table
 from rich.text import Text
 from rich.tree import Tree as Branch
 
-from coordinator.results.summary.table_parts import left_table, or_dash
+from coordinator.results.summary.table_parts import add_columns_, left_table, or_dash, with_values
 from hearsay.planning.aggregation import PlannedAggregation
 from hearsay.planning.convergence.digital_or_analog import DigitalOrAnalog
 from hearsay.planning.convergence.findings import LeastSuccess, PlannedBounds
@@ -33,10 +33,10 @@ _CONSTANTS = (
 )
 
 
-def work_table(run: PlannedRun) -> Table:
+def work_table(run: PlannedRun, *, has_costs: bool) -> Table:
     """Return a table with the work of each device, and the share of its budgets that this takes.
 
-    Columns that are empty for all devices are left out.
+    Columns that are empty for all devices are left out. has_costs: whether time and energy are simulated.
     """
     shown = run.devices[:MAX_DEVICES]
     first = [str(work.local_steps_first) for work in shown]
@@ -54,21 +54,18 @@ def work_table(run: PlannedRun) -> Table:
         "steps\nwithin\nbudget": [or_dash(work.local_steps_affordable) for work in shown],
         "best\nfixed\nsteps": [or_dash(work.local_steps_best) for work in shown],
         "limited\nby": [LIMITS[work.binding] if work.binding else "-" for work in shown],
-        "energy\n(J)": [f"{work.joules:.3g}{_share(work.joules_share)}" for work in shown],
-        "simulated\ntime (s)": [f"{work.air_s:.3g}{_share(work.air_s_share)}" for work in shown],
     }
-    columns = {name: cells for name, cells in columns.items() if set(cells) != {"-"}}
-    is_wide = len(columns) > MAX_PADDED_COLUMNS
+    if has_costs:
+        columns["energy\n(J)"] = [f"{work.joules:.3g}{_share(work.joules_share)}" for work in shown]
+        columns["simulated\ntime (s)"] = [f"{work.air_s:.3g}{_share(work.air_s_share)}" for work in shown]
+    is_wide = len(with_values(columns)) > MAX_PADDED_COLUMNS
     table = left_table(
-        title="local steps and costs per device",
+        title="local steps and costs per device" if has_costs else "local steps per device",
         caption="\n".join(_work_captions(run)) or None,
         min_width=60,
         padding=0 if is_wide else (0, 1),
     )
-    for name in columns:
-        table.add_column(name, justify="right")
-    for row in zip(*columns.values(), strict=True):
-        table.add_row(*row)
+    add_columns_(table, columns)
     return table
 
 
@@ -95,8 +92,20 @@ def left_out(number: int, most: int) -> list[str]:
     return [f"… {number - most:,} more (--json has all)"] if number > most else []
 
 
-def aggregation_parts(aggregation: PlannedAggregation) -> list[RenderableType]:
-    """Return a drawing of the first epoch's tree or ring, and the table of all alternatives."""
+def aggregation_parts(aggregation: PlannedAggregation, *, has_costs: bool) -> list[RenderableType]:
+    """Return a drawing of the first epoch's tree or ring, and the table of all alternatives.
+
+    has_costs: whether the radio is simulated. Otherwise all schemes are free, and there is no table.
+    """
+    draw = _tree if aggregation.kind == "tree" else _ring
+    drawing = draw(aggregation, has_costs=has_costs)
+    parts: list[RenderableType] = [drawing] if drawing else []
+    if has_costs:
+        parts.append(_alternatives_table(aggregation))
+    return parts
+
+
+def _alternatives_table(aggregation: PlannedAggregation) -> Table:
     table = left_table(
         title=Text(f"cost of one aggregation by scheme ({aggregation.reason})", "table.title"),
         caption="energy of all devices, excluding computation; time starts when all are ready",
@@ -118,11 +127,10 @@ def aggregation_parts(aggregation: PlannedAggregation) -> list[RenderableType]:
         table.add_row(one.name, *(f"{joule:.3g}" for joule in joules), f"{one.air_s:.3g}", exact)
     if aggregation.backhaul_joules:
         table.add_row("of which between edge servers", "", "", "", f"{aggregation.backhaul_joules:.3g}")
-    drawing = _tree(aggregation) if aggregation.kind == "tree" else _ring(aggregation)
-    return [*([drawing] if drawing else []), table]
+    return table
 
 
-def _tree(aggregation: PlannedAggregation) -> Branch:
+def _tree(aggregation: PlannedAggregation, *, has_costs: bool) -> Branch:
     up = {
         hop.sender: hop.joules for hop in aggregation.hops if _is_up(aggregation, hop.sender, hop.receivers)
     }
@@ -136,15 +144,15 @@ def _tree(aggregation: PlannedAggregation) -> Branch:
 
     def label(device: int) -> str:
         parts = [f"device {device}"]
-        if device in up:
+        if has_costs and device in up:
             parts.append(f"up {_si(up[device], 'J')}")
-        if device in down:
+        if has_costs and device in down:
             parts.append(f"down {_si(down[device], 'J')}")
         return ", ".join(parts)
 
     [root] = children[-1]
-    total = f"{_si(aggregation.joules, 'J')}, {_si(aggregation.air_s, 's')}"
-    branch = Branch(f"tree ({total}): {label(root)}")
+    title = f"tree ({_total(aggregation)})" if has_costs else "tree"
+    branch = Branch(f"{title}: {label(root)}")
     places = [(root, branch)]
     for device, place in places:  # the loop extends its own list
         places += [(child, place.add(label(child))) for child in children.get(device, ())]
@@ -155,15 +163,20 @@ def _is_up(aggregation: PlannedAggregation, sender: int, receivers: tuple[int, .
     return receivers == (aggregation.parents[sender],)
 
 
-def _ring(aggregation: PlannedAggregation) -> str:
+def _ring(aggregation: PlannedAggregation, *, has_costs: bool) -> str:
     if aggregation.kind != "ring":
         return ""
+    if not has_costs:
+        return f"ring: {' -> '.join(map(str, (*aggregation.order, aggregation.order[0])))}"
     hops = [f"{hop.sender} -{_si(hop.joules, 'J')}-> " for hop in aggregation.hops]
-    total = f"{_si(aggregation.joules, 'J')}, {_si(aggregation.air_s, 's')}"
-    return f"ring ({total}): {''.join(hops)}{aggregation.order[0]}"
+    return f"ring ({_total(aggregation)}): {''.join(hops)}{aggregation.order[0]}"
 
 
-def theory_parts(theory: PlannedTheory) -> list[RenderableType]:
+def _total(aggregation: PlannedAggregation) -> str:
+    return f"{_si(aggregation.joules, 'J')}, {_si(aggregation.air_s, 's')}"
+
+
+def theory_parts(theory: PlannedTheory, *, has_radio: bool) -> list[RenderableType]:
     """Return the table of the convergence bounds, and a line on the results that are missing."""
     source = f", constants from {theory.constants.source}" if theory.bounds else ""
     table = left_table(
@@ -177,6 +190,7 @@ def theory_parts(theory: PlannedTheory) -> list[RenderableType]:
     if agreement is not None:
         table.add_row("contraction per gossip step, rho", f"{agreement.contraction:.4f}")
         table.add_row("consensus rate of a round, delta", f"{agreement.consensus_rate:.4f}")
+    if agreement is not None and has_radio:
         table.add_row(
             "two-way packet delivery, mean and worst link",
             f"{agreement.success_mean:.2%}, {agreement.success_min:.2%}",

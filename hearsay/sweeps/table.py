@@ -10,7 +10,7 @@ from rich.text import Text
 from coordinator.results.summary.differences import shown as shown_choice
 from coordinator.results.summary.summary import Summary
 from coordinator.results.summary.table_parts import left_table, or_dash
-from hearsay.sweeps.analysis.quantities import COSTS, TO_TARGET, interval_note, quantities
+from hearsay.sweeps.analysis.quantities import COSTS, costs_to_target, interval_note, measured_quantities
 from hearsay.sweeps.points.folder import PICTURE, RECORD
 from hearsay.sweeps.points.grid import describe, label
 from hearsay.sweeps.points.intervals import interval_text
@@ -55,14 +55,14 @@ def results_table(record: SweepRecord) -> Table:
         caption="\n".join(_captions(record)) or None,
     )
     keys = list(record.cells[0].settings)
-    shown = [q for q in quantities(record) if any(q.name in cell.estimates for cell in record.cells)]
+    shown = measured_quantities(record)
     for key in keys:
         words = any(isinstance(cell.settings[key], str) for cell in record.cells)
         table.add_column(key, justify="left" if words else "right", overflow="fold")
     has_choices = any(cell.choices for cell in record.cells)
     if has_choices:
         table.add_column("automatic choices", overflow="fold")
-    costs = {} if record.target is None else TO_TARGET
+    costs = costs_to_target(record)
     to_target = (f"{unit} to {record.target:g}" for unit in costs.values())
     for name in ("seeds", *(quantity.column for quantity in shown), *to_target):
         table.add_column(name, justify="right", overflow="fold")
@@ -85,12 +85,15 @@ def runs_table(finished: Mapping[str, tuple[Summary, Numbers]], failed: Mapping[
     table.add_column("run")
     scores = list(dict.fromkeys(summary.score.name for summary, _ in finished.values()))
     has_mean = any(summary.mean_model_metrics for summary, _ in finished.values())
-    for name in (*scores, *["averaged model"] * has_mean, *(cost.column for cost in COSTS)):
+    costs = [
+        cost for cost in COSTS if any(getattr(one, cost.name) is not None for _, one in finished.values())
+    ]
+    for name in (*scores, *["averaged model"] * has_mean, *(cost.column for cost in costs)):
         table.add_column(name, justify="right")
     for name, (summary, numbers) in finished.items():
         values = [(numbers.score_mean if score == summary.score.name else None, ".4f") for score in scores]
         values += [(numbers.mean_model_score, ".4f")] * has_mean
-        values += [(getattr(numbers, cost.name), cost.form) for cost in COSTS]
+        values += [(getattr(numbers, cost.name), cost.form) for cost in costs]
         table.add_row(name, *starmap(or_dash, values))
     return table
 

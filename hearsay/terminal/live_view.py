@@ -16,7 +16,7 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
-from coordinator.results.history.run_state import RunState
+from coordinator.results.history.run_state import DeviceState, RunState
 from coordinator.results.log.events import Ended, Event, Started
 from coordinator.results.summary.data_lines import data_lines
 from hearsay.terminal.console import nonblocking_console
@@ -136,12 +136,16 @@ class LiveView:
     def _line(self, completed: int) -> str:
         rows = self._state.devices
         sent, lost = sum(row.packets_sent for row in rows), sum(row.packets_lost for row in rows)
-        share = f", packets lost {lost / sent:.1%}" if sent else ""
+        share = f", packets lost {lost / sent:.1%}" if sent and self._counts_packets() else ""
         figures = f"{self._means()}{share}{self._missing()}"
         if self._experiment.is_evaluation:
             return f"{self._phase}: evaluation{self._missing()}"
         of = "" if self._experiment.has_script else f" of {self._experiment.rounds}"
         return f"{self._phase}: round {completed}{of}{figures}"
+
+    def _counts_packets(self) -> bool:
+        """Return whether packet loss applies: over the ideal radio, only deadlines and faults cause any."""
+        return self._experiment.radio.kind != "ideal" or any(row.packets_lost for row in self._state.devices)
 
     def _missing(self) -> str:
         """Return the missing frames, if there are any: their packets do not count as lost."""
@@ -162,23 +166,38 @@ class LiveView:
         distance = "" if self._state.distance is None else f"consensus distance {self._state.distance:.3g}"
         caption = f"{distance}{self._means()}{self._missing()}".removeprefix(", ")
         table = Table(box=None, caption=caption, caption_justify="left")
-        for name in ("device", "round", "loss", score, "packets lost", "frames received"):
+        shown = rows[:MAX_ROWS]
+        counts_packets = self._counts_packets()
+        columns = [
+            ("device", [str(device) for device in range(len(shown))]),
+            ("round", [str(row.round) for row in shown]),
+            ("loss", ["" if row.loss is None else f"{row.loss:.3f}" for row in shown]),
+            (score, [f"{row.metrics[score]:.3f}" if score in row.metrics else "" for row in shown]),
+            ("packets lost", [_packets_lost(row) if counts_packets else "" for row in shown]),
+            ("frames received", [_frames_received(row) for row in shown]),
+        ]
+        columns = [(name, cells) for name, cells in columns if any(cells)]
+        for name, _ in columns:
             table.add_column(name, justify="right")
         table.add_column("")
-        for device, (state, reason) in enumerate(self._state.attendance.statuses(min(len(rows), MAX_ROWS))):
+        for device, (state, reason) in enumerate(self._state.attendance.statuses(len(shown))):
             row, has_finished = rows[device], device in self._state.attendance.finished
             attack = f"Byzantine: {self._attackers[device].kind}" if device in self._attackers else ""
             absence = "" if state == "alive" else f"{state}: {reason}"
             diverged = "" if row.diverged is None else f"diverged in round {row.diverged}"
             table.add_row(
-                str(device),
-                str(row.round),
-                "" if row.loss is None else f"{row.loss:.3f}",
-                f"{row.metrics[score]:.3f}" if score in row.metrics else "",
-                f"{row.packets_lost} ({row.packets_lost / row.packets_sent:.1%})" if row.packets_sent else "",
-                f"{row.received} of {row.neighbours}" if row.round else "",
+                *(cells[device] for _, cells in columns),
                 Text(", ".join(filter(None, (attack, absence or diverged, "finished" * has_finished)))),
             )
         if len(rows) > MAX_ROWS:
-            table.add_row("…", "", "", "", "", "", f"and {len(rows) - MAX_ROWS} more")
+            table.add_row("…", *("" for _ in columns[1:]), f"and {len(rows) - MAX_ROWS} more")
         return table
+
+
+def _packets_lost(row: DeviceState) -> str:
+    return f"{row.packets_lost} ({row.packets_lost / row.packets_sent:.1%})" if row.packets_sent else ""
+
+
+def _frames_received(row: DeviceState) -> str:
+    """Return the frames of the last round; nothing for a device that has never had a neighbour."""
+    return f"{row.received} of {row.neighbours}" if row.neighbours or row.packets_sent else ""

@@ -12,10 +12,12 @@ import numpy as np
 import pytest
 from scipy.spatial.distance import pdist
 
+from coordinator.results.log.events import MeanEvaluated
+from hearsay.dashboard.html_file import write_html
 from tests.support import ROOT
 from tests.support.browser import open_page, plotted, shown
-from tests.support.logs import between_hosts, in_turns
-from tests.support.pages import write_run, write_sweep
+from tests.support.logs import SITES, STARTED, between_hosts, in_turns, log_of
+from tests.support.pages import rounds_of, write_run, write_sweep
 from tests.support.runs import RUN_WALL_S, end_session, wait_until
 
 pytestmark = pytest.mark.processes
@@ -117,7 +119,8 @@ def assert_names_the_worst_link(page, run):
             sent[pair] += link["packets_sent"] * (link["missing"] != "dead")
             lost[pair] += link["packets_lost"]
     [(a, b)] = [pair for pair in sent if lost[pair] == sent[pair]]
-    assert shown(page, "#worst-link .verdict") == f"Link {a} \N{EN DASH} {b}"
+    assert sum(0.95 <= lost[pair] / sent[pair] < 1 for pair in sent) == 1, "another loses nearly all"
+    assert shown(page, "#worst-link .verdict") == f"Link {a} \N{EN DASH} {b} and 1 more"
     assert value(re.search(r"[\d.]+ %", shown(page, "#worst-link .reason"))[0]) == 1
 
 
@@ -126,7 +129,8 @@ def assert_tells_chance_from_a_bad_link(page):
         const {drawAnswers} = await import("./static/answers.js");
         const links = {a: [1, 0], b: [2, 1], loss: [worst, 0], missing: [0, 0], is_bad: [false, false]};
         links.planned_loss = [0.02, 0];
-        drawAnswers({curves: {}, score: {name: "s"}, devices: [], links, slowest: {device: null, text: ""}});
+        const others = {has_radio: true, slowest: {device: null, text: ""}};
+        drawAnswers({curves: {}, score: {name: "s"}, devices: [], links, ...others});
         return document.querySelector("#worst-link").dataset.tone;
     }"""
     assert [page.evaluate(judge, worst) for worst in (0.005, 0.08, 0.25)] == ["good", "", "warn"]
@@ -260,6 +264,36 @@ def test_real_traffic(browser, shell, tmp_path):
         slowest = [cells(page, "real-links", column)[0] for column in range(1, 6)]
         assert slowest == ["1 → 2", "relayed", "2.50 MB", "1.00 Mbit/s", "130 ms"]
         assert cells(page, "real-devices", 2)[:2] == ["14.0 MB / 5.00 MB", "11.5 MB / 12.5 MB"]
+
+
+def test_sites_show_nothing_of_a_radio(browser, tmp_path):
+    write_run(tmp_path / "run", log_of(SITES)[1], **SITES)
+    write_html(tmp_path / "run", tmp_path / "page.html")
+    with open_page(browser, (tmp_path / "page.html").as_uri()) as page:
+        assert plotted(page, "score")
+        text = page.locator("main").inner_text() + page.locator("#map").text_content()
+        assert (
+            re.findall(r"(?i)SNR|dB|packet|energy|simulated|channel|no values|events|[\d)] m\b", text) == []
+        )
+        assert page.locator("#map .link").count() == page.locator("#map [data-device]").count() == 3
+
+
+def test_sweep_opens_on_curves_even_if_devices_did_not_learn_together(browser, tmp_path):
+    """As with the file of `hearsay init`, devices evaluate their own models only after the last round."""
+    write_sweep(tmp_path / "sweep", {(0, 1): [0.5] * 3})
+    record = json.loads((tmp_path / "sweep/sweep.json").read_text())
+    [point] = record["points"]
+    point["reach_warnings"] = ["two groups"]
+    (tmp_path / "sweep/sweep.json").write_text(json.dumps(record))
+    events = [STARTED]
+    for round_ in range(3):
+        events += rounds_of([round_], accuracy=0.5 if round_ == 2 else None)
+        events.append(MeanEvaluated(round=round_, metrics={"accuracy": round_ / 4}, devices=3))
+    write_run(tmp_path / "sweep" / point["folder"], events)
+    write_html(tmp_path / "sweep", tmp_path / "page.html")
+    with open_page(browser, (tmp_path / "page.html").as_uri()) as page:
+        assert plotted(page, "score") == [[[1, 2, 3], [0, 0.25, 0.5]]]
+        assert "cannot form the averaged model" in shown(page, "#curve-key")
 
 
 def test_decisions_of_a_policy(browser, shell, tmp_path):
@@ -428,9 +462,10 @@ def test_runs_without_energy_links_or_valid_results(browser, serve, whole_run, t
             page, "#learning .verdict", "No, it diverged"
         )  # the stored summary may come before the log is read
         assert shown(page, "#worst-link .verdict") == "None in use"
-        assert "not simulated" in shown(page, "#energy")
-        assert page.get_by_label("energy", exact=True).is_disabled()
         assert shown(page, "#chart-loss .xtitle") == "round"
+        assert page.locator("#energy").is_hidden()
+        assert page.locator("#links").is_hidden()
+        assert page.get_by_label("energy", exact=True).is_hidden()
         page.locator("#run").select_option("damaged")
         assert shown(page, "#alerts", "events.jsonl")
         assert page.locator("#content").is_hidden()

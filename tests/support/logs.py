@@ -1,10 +1,13 @@
 """Events for small handwritten logs."""
 
+from coordinator.network.network import lay_out
+from coordinator.results.folder.start_event import start_event
 from coordinator.results.log.events import Consensus, Edge, Ended, Started, Transferred
 from coordinator.results.log.real_totals import CoordinatorBytes
+from protocol.experiment.files.resolve import parse
 from protocol.wire.choice import Choice
 from protocol.wire.traffic import LinkTraffic
-from tests.support.builders import make_link, make_report
+from tests.support.builders import make_cost, make_link, make_ready, make_report, make_stages
 
 STARTED = Started(
     run_id="r",
@@ -17,6 +20,27 @@ STARTED = Started(
     startup_wall_s=1.0,
 )
 ENDED = Ended(how="finished", rounds=(2, 1, 0), wall_s=9.0)
+SITES = {"radio": {"kind": "ideal"}, "runtime": {"clock": "wall"}}
+
+
+def log_of(settings, **link):
+    """Return an experiment of three devices, and four rounds of it without a consensus distance."""
+    experiment = parse({"devices": 3} | settings, source="test")
+    ready = {device: make_ready(device) for device in range(3)}
+    rest = {"run_id": "r", "correction_step": 0.0, "uses_gpus": None, "startup_wall_s": 0.0}
+    events = [start_event(experiment, lay_out(experiment), ready, dict.fromkeys(ready, 1), **rest)]
+    for round_ in range(4):
+        for device in ready:
+            report = make_report(
+                device,
+                round_,
+                accuracy=0.2 * round_,
+                links={other: make_link(**link) for other in ready if other != device},
+                cost=make_cost(air_s=round_ + 1.0, compute_air_s=1.0, compute_j=0.5),
+                stages_wall_s=make_stages(train=0.1, air=0.01),
+            )
+            events.append(report)
+    return experiment, [*events, Ended(how="finished", rounds=(4, 4, 4), wall_s=1.0)]
 
 
 def between_hosts():

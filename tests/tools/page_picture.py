@@ -23,7 +23,7 @@ def main(folder, picture, straggler=None):
         write_html(Path(folder), file := Path(temporary, "page.html"))
         context = browser.new_context(viewport={"width": WIDTH_PX, "height": 1200}, device_scale_factor=SCALE)
         with open_page(context, file.as_uri()) as page:
-            plotted(page, "consensus")
+            plotted(page, "loss")
             if straggler and shown(page, "#slowest .verdict") != f"Device {straggler}":
                 sys.exit(f"Device {straggler} is not named as the straggler: repeat this on an idle machine.")
             last = page.locator("#timeline:visible, #conditions:visible").bounding_box()

@@ -1,5 +1,6 @@
 """Panels of simulated time and energy: what a run would take on real devices."""
 
+from collections.abc import Callable
 from math import fsum
 
 import numpy as np
@@ -14,7 +15,6 @@ from coordinator.results.figures.drawing import (
     WAITING,
     dress,
     note_aside,
-    say,
     stack_per_device,
 )
 from coordinator.results.history.energy_totals import by_device, by_link
@@ -26,10 +26,20 @@ TIME_COLOURS = {
     "slot wait": SLOT_WAIT,
     "sending": SENDING,
     "receiving, waiting": WAITING,
+    "waiting": WAITING,
 }
 ENERGY_COLOURS = {"computing": COMPUTING, "sending": SENDING, "receiving": RECEIVING, "idling": WAITING}
 MAX_NAMED_LINKS = 32
-NO_CLOCK = "not simulated (runtime.clock = wall)"
+
+
+def cost_panels(run: History) -> dict[Callable[..., None], bool]:
+    """Return the functions that draw simulated costs, each with whether the run has that cost."""
+    keeps_time = run.started.clock != "wall"
+    return {
+        draw_simulated_time: keeps_time and any(device.air_s for device in run.devices),
+        draw_energy: keeps_time and any(joules.total for joules in by_device(run.devices)),
+        draw_energy_per_link: keeps_time and any(by_link(run.devices).values()),
+    }
 
 
 def draw_simulated_time(axes: Axes, run: History) -> None:
@@ -41,12 +51,9 @@ def draw_simulated_time(axes: Axes, run: History) -> None:
         "slot wait": np.array([device.slot_wait_air_s for device in run.devices]),
         "sending": np.array([fsum(k.tx_air_s for k in device.links.values()) for device in run.devices]),
     }
-    if not clocks.any() or not _keeps_time(run):
-        say(axes, _why_nothing(run, "no simulated time has passed"))
-        return
     busy = sum(spent.values(), np.zeros(run.num_devices))
     # A device that sends on several links at once can be busy for longer than its clock has run.
-    spent["receiving, waiting"] = np.maximum(clocks - busy, 0)
+    spent["waiting" if run.started.radio == "ideal" else "receiving, waiting"] = np.maximum(clocks - busy, 0)
     stack_per_device(axes, spent, TIME_COLOURS)
 
 
@@ -61,9 +68,6 @@ def draw_energy(axes: Axes, run: History) -> None:
         "idling": np.array([j.idle for j in joules]),
     }
     total = sum(j.total for j in joules)
-    if not total or not _keeps_time(run):
-        say(axes, _why_nothing(run, "no energy was used"))
-        return
     note_aside(axes, f"whole run, {total:.4g} J in total", PALE)
     stack_per_device(axes, layers, ENERGY_COLOURS)
 
@@ -72,9 +76,6 @@ def draw_energy_per_link(axes: Axes, run: History) -> None:
     """Draw the energy that both ends of each link used on it, in descending order."""
     dress(axes, "energy per link", "link", "energy [J]", aside="sending and receiving, both ends")
     links = sorted(by_link(run.devices).items(), key=lambda item: -item[1])
-    if not any(joules for _, joules in links) or not _keeps_time(run):
-        say(axes, _why_nothing(run, "no energy was used on links"))
-        return
     heights = [joules for _, joules in links]
     if len(links) <= MAX_NAMED_LINKS:
         ranks = np.arange(len(links))
@@ -85,13 +86,3 @@ def draw_energy_per_link(axes: Axes, run: History) -> None:
         axes.set_xlabel(f"{len(links):,} links in descending order", fontsize=9)
         axes.set_xticks([])
     axes.grid(visible=False, axis="x")
-
-
-def _why_nothing(run: History, otherwise: str) -> str:
-    if not run.num_reports:
-        return "no round was completed"
-    return otherwise if _keeps_time(run) else NO_CLOCK
-
-
-def _keeps_time(run: History) -> bool:
-    return run.started.clock != "wall"

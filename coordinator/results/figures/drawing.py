@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, nullcontext
+from math import ceil
 from pathlib import Path
 from typing import Literal, TypeAlias
 
@@ -50,6 +51,12 @@ def _with_gaps(values: Floats) -> Floats:
     gapped = np.full(2 * len(values) - 1, np.nan)
     gapped[::2] = values
     return gapped
+
+
+def grid_shape(num_panels: int) -> tuple[int, int]:
+    """Return the rows and columns of the smallest grid for some panels, with at most three columns."""
+    num_rows = ceil(num_panels / 3)
+    return num_rows, ceil(num_panels / num_rows)
 
 
 def dress(axes: Axes, title: str, x: str, y: str, *, aside: str = "") -> None:
@@ -111,7 +118,11 @@ def count(number: int, noun: str) -> str:
 
 
 def stack_per_device(axes: Axes, layers: Mapping[str, Floats], colours: Mapping[str, str]) -> None:
-    """Draw a stacked bar for each device, with a legend beside the panel; layers of shape (num_devices,)."""
+    """Draw a stacked bar for each device, with a legend beside the panel; layers of shape (num_devices,).
+
+    Layers that are 0 for all devices are left out.
+    """
+    layers = {name: heights for name, heights in layers.items() if heights.any()}
     values = np.array(list(layers.values()))
     num_devices = values.shape[1]
     tops = np.cumsum(values, axis=0)

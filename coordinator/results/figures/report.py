@@ -1,9 +1,10 @@
-"""`report.png`: one run in nine panels, drawn from its events.
+"""`report.png`: one run in up to nine panels, drawn from its events.
 
 Rounds count from 1, as in the live view. Times are wall-clock times unless they are called simulated.
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from io import BytesIO
 from math import floor, log10
 from pathlib import Path
@@ -16,7 +17,7 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 from matplotlib.ticker import FuncFormatter, MaxNLocator
 
-from coordinator.results.figures.cost_panels import draw_energy, draw_energy_per_link, draw_simulated_time
+from coordinator.results.figures.cost_panels import cost_panels
 from coordinator.results.figures.drawing import (
     COMPUTING,
     INK,
@@ -31,6 +32,7 @@ from coordinator.results.figures.drawing import (
     count,
     default_style,
     dress,
+    grid_shape,
     log_scale_if_wide,
     note_aside,
     percent,
@@ -47,6 +49,7 @@ from coordinator.results.figures.series import (
     over_devices,
     progress_of,
 )
+from coordinator.results.history.graph_layout import graph_layout
 from coordinator.results.history.history import History
 from coordinator.results.history.thinning import DeviceCurve
 from protocol.arrays import Floats
@@ -73,6 +76,8 @@ LOSS_STYLES: tuple[tuple[float, Dash, str], ...] = (
 )
 AMBER = "#B35900"
 LEFT = "device left, budget exhausted"
+PANEL_WIDTH_IN = 14 / 3
+PANEL_HEIGHT_IN = 4.2
 MAX_MARKED = 20
 MAX_LABELLED = 128
 
@@ -96,23 +101,39 @@ def draw(runs: Mapping[str, History], path: Path, *, title: str) -> None:
 def draw_report(runs: Mapping[str, History], *, title: str) -> Figure:
     """Draw the first run; panels over rounds also show the other runs."""
     run = next(iter(runs.values()))
-    figure = Report(figsize=(14, 12.6), dpi=140, layout="constrained")
+    panels = _panels(runs)
+    num_rows, num_columns = grid_shape(len(panels))
+    size_in = (PANEL_WIDTH_IN * max(num_columns, 2), PANEL_HEIGHT_IN * num_rows)
+    figure = Report(figsize=size_in, dpi=140, layout="constrained")
     figure.suptitle(f"{title}\n{headline(run)}", x=0.008, ha="left", fontsize=11, color=INK, parse_math=False)
     # Each row has its own layout, so that colour bar and legends below do not narrow the curves above.
-    above, middle, below = figure.subfigures(3, 1, squeeze=False, hspace=0.03).flat
-    score, loss, consensus = above.subplots(1, 3)
-    packets, graph, stages = middle.subplots(1, 3)
-    time, energy, links = below.subplots(1, 3)
-    draw_score(score, runs)
-    draw_loss(loss, runs)
-    draw_consensus(consensus, runs)
-    draw_packet_loss(packets, run)
-    draw_graph(graph, run)
-    draw_stages(stages, run)
-    draw_simulated_time(time, run)
-    draw_energy(energy, run)
-    draw_energy_per_link(links, run)
+    for number, row in enumerate(figure.subfigures(num_rows, 1, squeeze=False, hspace=0.03).flat):
+        of_row = panels[number * num_columns : (number + 1) * num_columns]
+        for draw_panel, axes in zip(of_row, row.subplots(1, len(of_row), squeeze=False).flat, strict=True):
+            draw_panel(axes)
     return figure
+
+
+def _panels(runs: Mapping[str, History]) -> list[Callable[[Axes], None]]:
+    """Return the functions that draw the panels which apply. If none does, that of the score says so."""
+    run = next(iter(runs.values()))
+    score = run.started.score.name
+    has_links = bool(link_losses(run))
+    of_all = {
+        draw_score: any(progress_of(one, score).rounds.size for one in runs.values()),
+        draw_loss: any(over_devices(one, "loss").rounds.size for one in runs.values()),
+        draw_consensus: any(consensus(one).rounds.size and one.num_devices > 1 for one in runs.values()),
+    }
+    of_first = {
+        draw_packet_loss: has_links and run.started.radio != "ideal",
+        draw_graph: has_links,
+        draw_stages: bool(mean_stages_wall_s(run).any()),
+        **cost_panels(run),
+    }
+    panels: list[Callable[[Axes], None]] = []
+    panels += [partial(draw_panel, runs=runs) for draw_panel, applies in of_all.items() if applies]
+    panels += [partial(draw_panel, run=run) for draw_panel, applies in of_first.items() if applies]
+    return panels or [partial(draw_score, runs=runs)]
 
 
 def headline(run: History) -> str:
@@ -150,18 +171,20 @@ def draw_score(axes: Axes, runs: Mapping[str, History]) -> None:
             last, colour = over_devices(run, score), RUN_STYLES[number % len(RUN_STYLES)][0]
             axes.vlines(last.rounds, last.low, last.high, color=colour, alpha=0.4, linewidth=3)
             axes.plot(last.rounds, last.mean, color=colour, linestyle="none", marker="_", markersize=8)
-    _draw_rounds(
-        axes, curves, runs, nothing="no metric was logged" if is_logged else "no round was evaluated"
-    )
+    if any(curve.rounds.size for curve in curves.values()):
+        _draw_rounds(axes, curves, runs)
+    else:
+        say(axes, "no metric was logged" if is_logged else "no round was evaluated")
 
 
 def draw_loss(axes: Axes, runs: Mapping[str, History]) -> None:
     """Draw training loss: the mean over devices, and a band from the lowest loss to the highest."""
-    is_logged = next(iter(runs.values())).started.has_script
-    label = "loss" if is_logged else "cross-entropy [nat]"
+    started = next(iter(runs.values())).started
+    classifies = started.score.name == "accuracy" and not started.has_script
+    label = "cross-entropy [nat]" if classifies else "loss"
     dress(axes, "training loss", "round", label, aside="mean and range over devices")
     curves = {name: over_devices(run, "loss") for name, run in runs.items()}
-    _draw_rounds(axes, curves, runs, nothing="no loss was logged" if is_logged else "no round was trained")
+    _draw_rounds(axes, curves, runs)
     log_scale_if_wide(axes, np.concatenate([curve.mean for curve in curves.values()]))
     broken = next(iter(curves.values())).not_finite
     if broken:
@@ -173,10 +196,7 @@ def draw_consensus(axes: Axes, runs: Mapping[str, History]) -> None:
     """Draw the consensus distance: root mean square over devices, estimated from sampled coordinates."""
     dress(axes, "consensus distance", "round", "L2 distance to the mean parameters", aside="RMS over devices")
     curves = {name: consensus(run) for name, run in runs.items()}
-    has_rounds = any(run.num_measured for run in runs.values())
-    _draw_rounds(
-        axes, curves, runs, nothing="parameters stay at the sites" if has_rounds else "no round was completed"
-    )
+    _draw_rounds(axes, curves, runs)
     log_scale_if_wide(axes, np.concatenate([curve.mean for curve in curves.values()]))
     broken = next(iter(curves.values())).not_finite
     if broken:
@@ -198,9 +218,6 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
         aside="one marker per link" + (", mean of both directions" if directed else ""),
     )
     links = sorted(link_losses(run), key=lambda link: link.snr_db)
-    if not links:
-        say(axes, "no links: devices exchange nothing")
-        return
     snr_db, expected, sent, on_air, corrupted, lost = np.array(
         [
             (link.snr_db, link.expected, link.packets_sent, link.transmissions, link.corrupted, link.lost)
@@ -247,25 +264,36 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
 
 
 def draw_graph(axes: Axes, run: History) -> None:
-    """Draw devices at their positions, and links with their SNR as colour and their packet loss as dashes."""
+    """Draw the devices, and their links with the SNR as colour and the packet loss as dashes.
+
+    Devices stand at their positions if these have an effect. Over the ideal radio, links have no SNR.
+    """
+    started = run.started
     links = link_losses(run)
-    title = "links of all rounds" if run.started.links_change else "topology"
-    dress(axes, title, "x [m]", "y [m]", aside="dashes: packets lost" if links else "")
+    has_radio = started.radio != "ideal"
+    has_losses = has_radio or any(link.lost > 0 for link in links)
+    title = "links of all rounds" if started.links_change else "topology"
+    dress(axes, title, "x [m]", "y [m]", aside="dashes: packets lost" if has_losses else "")
     axes.set_aspect("equal", adjustable="datalim")
     axes.margins(0.08)
     axes.grid(visible=False)
-    places_m = np.array(run.started.positions_m)
-    keys = _draw_links(axes, links, places_m, label=f"{_ratio(run)} [dB]")
+    if started.has_positions:
+        places = np.array(started.positions_m)
+    else:
+        places = graph_layout(run.num_devices, started.edges)
+        axes.set_axis_off()
+    dashes = _draw_links(axes, links, places, snr_label=f"{_ratio(run)} [dB]" if has_radio else None)
+    keys = dashes if has_losses else []
     area = float(np.clip(6000 / run.num_devices, 16, 170))
     dead = sorted({death.device for death in run.died})
     left = sorted({event.device for event in run.left_early})
     edges = [RED if device in dead else AMBER if device in left else INK for device in range(run.num_devices)]
-    axes.scatter(places_m[:, 0], places_m[:, 1], s=area, color="white", edgecolors=edges, zorder=4)
+    axes.scatter(places[:, 0], places[:, 1], s=area, color="white", edgecolors=edges, zorder=4)
     if run.num_devices <= MAX_LABELLED:
-        for device, (x_m, y_m) in enumerate(places_m):
+        for device, (x, y) in enumerate(places):
             axes.annotate(
                 str(device),
-                (x_m, y_m),
+                (x, y),
                 ha="center",
                 va="center_baseline",
                 fontsize=0.55 * area**0.5 + 1,
@@ -274,7 +302,7 @@ def draw_graph(axes: Axes, run: History) -> None:
             )
     if dead:  # a cross behind the circle, larger than it
         axes.scatter(
-            places_m[dead, 0], places_m[dead, 1], s=3 * area, marker="x", color=RED, linewidths=2.5, zorder=3
+            places[dead, 0], places[dead, 1], s=3 * area, marker="x", color=RED, linewidths=2.5, zorder=3
         )
         keys.append(Line2D([], [], color=RED, marker="x", linestyle="none", label="device lost"))
     if left:
@@ -291,22 +319,19 @@ def draw_stages(axes: Axes, run: History) -> None:
     """Draw the stages of each device's mean round in host seconds, without evaluation."""
     dress(axes, "wall-clock time per round", "device", "", aside="without evaluation")
     seconds = mean_stages_wall_s(run)
-    if not seconds.any():
-        say(axes, "no round was completed")
-        return
     unit, scale = ("ms", 1e3) if seconds.sum(axis=0).max() < 1 else ("s", 1.0)
     axes.set_ylabel(f"wall-clock time [{unit}]", fontsize=9)
     names = [STAGE_LABELS.get(name, name) for name in Stages.model_fields]
-    stack_per_device(axes, dict(zip(names, seconds * scale, strict=True)), STAGE_COLOURS)
+    layers = dict(zip(names, seconds * scale, strict=True))
+    if run.started.radio == "ideal":  # without a channel, that stage only unpacks frames
+        layers["decode"] = layers["decode"] + layers.pop("channel")
+    if run.started.clock != "paced":
+        layers["wait"] = layers["wait"] + layers.pop("pacing")
+    stack_per_device(axes, layers, STAGE_COLOURS)
 
 
-def _draw_rounds(
-    axes: Axes, curves: Mapping[str, DeviceCurve], runs: Mapping[str, History], *, nothing: str
-) -> None:
+def _draw_rounds(axes: Axes, curves: Mapping[str, DeviceCurve], runs: Mapping[str, History]) -> None:
     """Draw curves over rounds, with a legend if there are several runs or devices were lost or left."""
-    if not any(curve.rounds.size for curve in curves.values()):
-        say(axes, nothing)
-        return
     num_rounds = max(run.num_rounds for run in runs.values())
     pad = max(0.03 * (num_rounds - 1), 0.4)
     for number, (name, curve) in enumerate(curves.items()):
@@ -360,24 +385,24 @@ def _ratio(run: History) -> str:
     return "mean SINR" if interfered else "mean SNR"
 
 
-def _draw_links(axes: Axes, links: list[LinkLoss], places_m: Floats, *, label: str) -> list[Line2D]:
-    """Draw the links with their colour bar; return legend entries for the dashes that occur."""
-    if not links:
-        return []
+def _draw_links(axes: Axes, links: list[LinkLoss], places: Floats, *, snr_label: str | None) -> list[Line2D]:
+    """Draw the links, with a colour bar if they have an SNR; return legend entries for their dashes."""
     shares = [link.lost if link.packets_sent else link.expected for link in links]
     styles = [next(style for style in LOSS_STYLES if share <= style[0]) for share in shares]
     lines = LineCollection(
-        [places_m[list(link.devices)] for link in links],
-        array=[link.snr_db for link in links],
-        cmap=SNR_COLOURS,
+        [places[list(link.devices)] for link in links],
+        colors=PALE if snr_label is None else None,
         linestyles=[dash for _, dash, _ in styles],
         linewidths=1.8 if len(links) <= 100 else 1.0,
     )
     axes.add_collection(lines)
-    bar = axes.figure.colorbar(lines, ax=axes, fraction=0.04, pad=0.02)
-    bar.set_label(label, fontsize=9)
-    bar.ax.tick_params(labelsize=8)
-    bar.outline.set_visible(False)
+    if snr_label is not None:
+        lines.set_array([link.snr_db for link in links])
+        lines.set_cmap(SNR_COLOURS)
+        bar = axes.figure.colorbar(lines, ax=axes, fraction=0.04, pad=0.02)
+        bar.set_label(snr_label, fontsize=9)
+        bar.ax.tick_params(labelsize=8)
+        bar.outline.set_visible(False)
     return [
         Line2D([], [], color=INK, linestyle=dash, label=label)
         for limit, dash, label in LOSS_STYLES

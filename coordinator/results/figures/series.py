@@ -20,7 +20,7 @@ class LinkLoss:
 
     devices: tuple[int, int]
     snr_db: float
-    """Mean SNR of both directions; interference counts as noise."""
+    """Mean SNR of both directions; interference counts as noise. It is nan without a simulated radio."""
     expected: float
     """Expected packet loss at one attempt, mean of both directions: both carry the same number of packets."""
     packets_sent: int
@@ -68,7 +68,7 @@ def link_losses(run: History) -> list[LinkLoss]:
         found.append(
             LinkLoss(
                 devices=link,
-                snr_db=fmean(edge.mean_sinr_db),
+                snr_db=fmean(np.array(edge.mean_sinr_db, dtype=float)),
                 expected=fmean(edge.packet_loss),
                 packets_sent=num_sent,
                 transmissions=on_air[link],

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping
 
 from coordinator.network.network import Network
+from coordinator.results.history.graph_layout import has_positions
 from coordinator.results.log.events import Edge, Started
 from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.stored import StoredData
@@ -28,12 +29,13 @@ def start_event(
     """Return the start of a run; devices that are not in `ready` are absent."""
     devices, graph, first = range(experiment.devices), network.graph, ready[min(ready)]
     num_test = tuple(ready[d].num_test if d in ready else 0 for d in devices)
+    has_radio = experiment.radio.kind != "ideal"
     edges = [
         Edge(
             devices=(a, b),
             weight=network.weights[a, b],
-            mean_snr_db=(link["mean_snr_db"][a], link["mean_snr_db"][b]),
-            mean_sinr_db=(link["mean_sinr_db"][a], link["mean_sinr_db"][b]),
+            mean_snr_db=(link["mean_snr_db"][a], link["mean_snr_db"][b]) if has_radio else (None, None),
+            mean_sinr_db=(link["mean_sinr_db"][a], link["mean_sinr_db"][b]) if has_radio else (None, None),
             packet_loss=(link["packet_loss"][a], link["packet_loss"][b]),
         )
         for a, b, link in graph.edges(data=True)
@@ -56,6 +58,7 @@ def start_event(
         correction_step=correction_step,
         uses_gpus=uses_gpus,
         positions_m=tuple(graph.nodes[d]["position_m"] for d in devices),
+        has_positions=has_positions(experiment),
         edges=tuple(edges),
         has_measured_links=bool(network.deliveries),
         links_change=network.rounds is not None,

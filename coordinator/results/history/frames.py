@@ -169,11 +169,12 @@ def links(run: History) -> pd.DataFrame:
     """Return one row per directed link, from `sender` to `receiver`, with totals of the run.
 
     `mean_snr_db` and `mean_sinr_db` are planned values at the receiver, without and with interference.
+    They are NaN without a simulated radio.
     Only a run with links between hosts has the columns of `RealLink`, which are NaN for its other links.
     """
     reported = run.links
     planned = {
-        (edge.devices[1 - k], edge.devices[k]): (edge.mean_snr_db[k], edge.mean_sinr_db[k])
+        (edge.devices[1 - k], edge.devices[k]): (_or_nan(edge.mean_snr_db[k]), _or_nan(edge.mean_sinr_db[k]))
         for edge in run.started.edges
         for k in (0, 1)
         if not run.started.links_change or edge.devices in reported or edge.devices[::-1] in reported
@@ -193,6 +194,10 @@ def links(run: History) -> pd.DataFrame:
         real = real.astype({"throughput_bytes_per_s": float, "round_trip_wall_s": float})
         table = table.merge(real, how="outer", on=["sender", "receiver"])
     return _simulated(run, table, ("tx_air_s", "joules"))
+
+
+def _or_nan(value: float | None) -> float:
+    return nan if value is None else value
 
 
 def _traffic(sent: LinkTotals, received: LinkTotals) -> dict[str, float]:

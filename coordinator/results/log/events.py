@@ -24,9 +24,9 @@ class Edge(Message):
 
     devices: tuple[NonNegativeInt, NonNegativeInt]
     weight: float
-    mean_snr_db: tuple[float, float]
-    """SNR of the other device's signal, mean over the fading."""
-    mean_sinr_db: tuple[float, float] = Field(default_factory=lambda edge: edge["mean_snr_db"])
+    mean_snr_db: tuple[float | None, float | None]
+    """SNR of the other device's signal, mean over the fading; None over the ideal radio, from format 6 on."""
+    mean_sinr_db: tuple[float | None, float | None] = Field(default_factory=lambda edge: edge["mean_snr_db"])
     """The same with the interference of devices in the same slot; missing in older logs."""
     packet_loss: tuple[float, float]
     """Expected share of the other device's packets that fail at one attempt."""
@@ -62,6 +62,8 @@ class Started(Message):
     clock: Literal["virtual", "paced", "wall"] = "virtual"
     """Simulated time: computed without waiting (virtual), waited for (paced) or not computed (wall)."""
     positions_m: tuple[tuple[float, float], ...]
+    has_positions: bool = True
+    """Whether `positions_m` have an effect on the run; true in logs before format 6."""
     edges: tuple[Edge, ...]
     has_measured_links: bool = False
     """Whether losses are those of a trace; an SNR is then the one at which the radio would lose as much."""

@@ -69,6 +69,8 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """Key -> the value that the run has chosen for a setting such as `aggregation.correction = "auto"`."""
     transport: str
     """Transport of the frames; over `memory`, devices take turns in one process."""
+    radio: Literal["ideal", "digital", "analog"] | None = None
+    """Kind of radio; None in summaries of releases up to 0.5."""
     devices: int
     """Number of devices at the start."""
     devices_lost: tuple[int, ...]

@@ -46,14 +46,16 @@ def verdict_tables(summary: SummaryFields) -> list[Table]:
             show_edge=False,
             pad_edge=False,
         )
-        for name in ("device", "rows", *get_args(Candidate)):
+        scored = {name for verdict in summary.verdicts.values() for name in verdict.scores.get(metric, {})}
+        models = [name for name in get_args(Candidate) if name in scored]
+        for name in ("device", "rows", *models):
             table.add_column(name, justify="right", no_wrap=True)
         table.add_column("joining")
         for device, verdict in summary.verdicts.items():
             scores = verdict.scores.get(metric, {})
             cells = [
                 score_text(metric, scores.get(name)) + ("*" if name == verdict.in_use else " ")
-                for name in get_args(Candidate)
+                for name in models
             ]
             table.add_row(str(device), f"{verdict.num_test:,}", *cells, verdict.joining)
         tables.append(table)

@@ -92,6 +92,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         reach=reach_of(run, experiment),
         choices=run_choices(run, experiment),
         transport=experiment.transport.kind,
+        radio=experiment.radio.kind,
         devices=experiment.devices,
         devices_lost=tuple(sorted(e.device for e in run.died)),
         devices_left=tuple(sorted(e.device for e in run.left_early)),

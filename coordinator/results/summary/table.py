@@ -61,7 +61,10 @@ def summary_parts(summary: SummaryFields) -> list[Table | Text]:
 
 
 def summary_table(summary: SummaryFields) -> Table:
-    """Return the table: one column for the run, and one for each run that it is compared with."""
+    """Return the table: one column for the run, and one for each run that it is compared with.
+
+    A row is left out if it applies to none of the runs.
+    """
     columns = {"run": summary} | summary.compare
     runs = list(columns.values())
     notes = [f"{name}: {_CONDITIONS[name]}" for name in summary.compare if name in _CONDITIONS]
@@ -82,8 +85,8 @@ def summary_table(summary: SummaryFields) -> Table:
         "privacy": _privacy_rows(summary),
         "policy": _policy_rows(runs),
         "communication": _communication_rows(runs),
-        "time": _time_rows(),
-        "energy": _energy_rows(),
+        "time": _time_rows(runs),
+        "simulated energy": _energy_rows(runs),
         **status,
     }
     add_groups_(
@@ -130,27 +133,33 @@ def _policy_rows(runs: Sequence[SummaryFields]) -> Rows:
 
     if not any(s.policy for s in runs):
         return {}
+    of_radio = {
+        "  power, mean (dBm)": mean("tx_power_dbm", ".1f"),
+        "  share of the band, mean": mean("band_share", ".1%"),
+    }
     return {
         "devices that train": mean("trains", ".1%"),
         "  local steps, mean": mean("local_steps", ".3g"),
         "devices that send": mean("sends", ".1%"),
-        "  power, mean (dBm)": mean("tx_power_dbm", ".1f"),
-        "  share of the band, mean": mean("band_share", ".1%"),
+        **(of_radio if _has_radio(runs) else {}),
         "  bits per parameter, mean": mean("bits", ".3g"),
     }
 
 
+def _has_radio(runs: Sequence[SummaryFields]) -> bool:
+    return any(s.radio != "ideal" for s in runs)
+
+
 def _communication_rows(runs: Sequence[SummaryFields]) -> Rows:
-    """Return the rows of the traffic; counts of rare events appear only if some run has one."""
-    rows: Rows = {
-        "bytes sent": lambda s: f"{s.bytes_sent:,}",
-        "packets sent": lambda s: f"{s.packets_sent:,}",
-        "packets lost, either direction": lambda s: _share(s.packets_lost, s.packets_sent),
+    """Return the rows of the traffic; counts of errors appear only if some run has one."""
+    rows: Rows = {"bytes sent": lambda s: f"{s.bytes_sent:,}"}
+    if any(s.packets_lost or (s.packets_sent and s.radio != "ideal") for s in runs):
+        rows["packets sent"] = lambda s: f"{s.packets_sent:,}"
+        rows["packets lost, either direction"] = lambda s: _share(s.packets_lost, s.packets_sent)
+    rare: Rows = {
         "packets with CRC errors": lambda s: _share(s.packets_corrupted, s.packets_sent + s.packets_resent),
         "packets retransmitted": lambda s: f"{s.packets_resent:,}",
         "bit errors": lambda s: f"{s.bit_errors:,}",
-    }
-    rare: Rows = {
         "frames past the round deadline": lambda s: f"{s.frames_missing_air:,}",
         "frames not delivered by the host": lambda s: f"{s.frames_missing_wall:,}",
         "frames of lost or ended devices": lambda s: f"{s.frames_missing_dead:,}",
@@ -165,12 +174,15 @@ def _communication_rows(runs: Sequence[SummaryFields]) -> Rows:
     return rows
 
 
-def _time_rows() -> Rows:
+def _time_rows(runs: Sequence[SummaryFields]) -> Rows:
+    simulated = {
+        "simulated time (s)": ("air_s", ".2f"),
+        "  computing, mean (s)": ("compute_air_s", ".2f"),
+        "  waiting for slots, mean (s)": ("slot_wait_air_s", ".2f"),
+        "airtime, all devices (s)": ("tx_air_s", ".2f"),
+    }
     return {
-        "simulated time (s)": lambda s: or_dash(s.air_s, ".2f"),
-        "  computing, mean (s)": lambda s: or_dash(s.compute_air_s, ".2f"),
-        "  waiting for slots, mean (s)": lambda s: or_dash(s.slot_wait_air_s, ".2f"),
-        "airtime, all devices (s)": lambda s: or_dash(s.tx_air_s, ".2f"),
+        **_cost_rows(runs, simulated),
         "wall-clock time (s)": lambda s: f"{s.wall_s:.2f}",
         "  round, median (s)": lambda s: or_dash(s.round_wall_s_p50, ".4f"),
         "  round, 95th percentile (s)": lambda s: or_dash(s.round_wall_s_p95, ".4f"),
@@ -178,13 +190,27 @@ def _time_rows() -> Rows:
     }
 
 
-def _energy_rows() -> Rows:
+def _energy_rows(runs: Sequence[SummaryFields]) -> Rows:
+    simulated = {
+        "energy, all devices (J)": ("joules", ".4g"),
+        "  computing (J)": ("joules_compute", ".3g"),
+        "  sending (J)": ("joules_tx", ".3g"),
+        "  receiving (J)": ("joules_rx", ".3g"),
+        "  idling (J)": ("joules_idle", ".3g"),
+    }
+    return _cost_rows(runs, simulated)
+
+
+def _cost_rows(runs: Sequence[SummaryFields], costs: Mapping[str, tuple[str, str]]) -> Rows:
+    """Return the rows of the simulated costs that some run has; costs: field and format by label."""
+
+    def cost(field: str, form: str) -> Callable[[SummaryFields], str]:
+        return lambda s: or_dash(getattr(s, field), form)
+
     return {
-        "energy, all devices (J)": lambda s: or_dash(s.joules, ".4g"),
-        "  computing (J)": lambda s: or_dash(s.joules_compute, ".3g"),
-        "  sending (J)": lambda s: or_dash(s.joules_tx, ".3g"),
-        "  receiving (J)": lambda s: or_dash(s.joules_rx, ".3g"),
-        "  idling (J)": lambda s: or_dash(s.joules_idle, ".3g"),
+        label: cost(field, form)
+        for label, (field, form) in costs.items()
+        if any(getattr(s, field) for s in runs)
     }
 
 

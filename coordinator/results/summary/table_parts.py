@@ -1,6 +1,6 @@
 """Shared parts of the tables in a terminal: alignment, missing numbers, and rows grouped under headings."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from functools import partial
 
 from rich.table import Table
@@ -17,11 +17,25 @@ def or_dash(value: float | None, form: str = "") -> str:
     return "-" if value is None else format(value, form)
 
 
+def with_values(cells: Mapping[str, Sequence[str]]) -> dict[str, Sequence[str]]:
+    """Return the named rows or columns in which some cell is neither a dash nor empty."""
+    return {name: texts for name, texts in cells.items() if set(texts) - {"-", ""}}
+
+
+def add_columns_(table: Table, columns: Mapping[str, Sequence[str]], *, left: Container[str] = ()) -> None:
+    """Fill a table with the columns that have values; left: those that are aligned to the left."""
+    shown = with_values(columns)
+    for name in shown:
+        table.add_column(name, justify="left" if name in left else "right")
+    for row in zip(*shown.values(), strict=True):
+        table.add_row(*row)
+
+
 def add_groups_(table: Table, groups: Mapping[str, Mapping[str, Sequence[str]]]) -> None:
-    """Add a section for each group that has rows: its heading, then each label with its values."""
+    """Add a section for each group: its heading, then its rows. Those without a value are left out."""
     for heading, rows in groups.items():
-        if rows:
+        if shown := with_values(rows):
             table.add_row(heading, style=HEADING)
-            for label, values in rows.items():
+            for label, values in shown.items():
                 table.add_row(f"  {label}", *values)
             table.add_section()

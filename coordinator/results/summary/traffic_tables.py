@@ -3,7 +3,7 @@
 from rich.table import Table
 
 from coordinator.results.history.real_traffic import RealTraffic, slowest_first
-from coordinator.results.summary.table_parts import left_table
+from coordinator.results.summary.table_parts import add_columns_, left_table
 
 MAX_ROWS = 24
 
@@ -11,24 +11,28 @@ MAX_ROWS = 24
 def traffic_tables(traffic: RealTraffic, of_what: str = "") -> list[Table]:
     """Return the tables of links and of devices; of many, the slowest links and the busiest devices."""
     links, devices = list(traffic.links), list(traffic.devices)
-    of_links = _table(
-        f"links between hosts{of_what}",
-        ("link", "route", "sent (MB)", "throughput (Mbit/s)", "round trip (ms)"),
-        f"the slowest {MAX_ROWS} of {len(links):,}" if len(links) > MAX_ROWS else None,
+    of_links = left_table(
+        title=f"links between hosts{of_what}",
+        caption=f"the slowest {MAX_ROWS} of {len(links):,}" if len(links) > MAX_ROWS else None,
+        min_width=60,
     )
-    for link in slowest_first(links)[:MAX_ROWS] if len(links) > MAX_ROWS else links:
-        of_links.add_row(
-            f"{link.sender} to {link.receiver}",
-            link.route,
-            _scaled(link.real_bytes, 1e-6),
-            _scaled(link.throughput_bytes_per_s, 8e-6),
-            _scaled(link.round_trip_wall_s, 1e3),
-        )
-    of_devices = _table(
-        f"real traffic in MB, sent / received{of_what}",
-        ("device", "all", "links", "control", "checkpoints, files"),
-        f"the {MAX_ROWS} of {len(devices):,} that sent most" if len(devices) > MAX_ROWS else None,
+    if len(links) > MAX_ROWS:
+        links = slowest_first(links)[:MAX_ROWS]
+    columns: dict[str, list[str]] = {
+        "link": [f"{link.sender} to {link.receiver}" for link in links],
+        "route": [link.route for link in links],
+        "sent (MB)": [_scaled(link.real_bytes, 1e-6) for link in links],
+        "throughput (Mbit/s)": [_scaled(link.throughput_bytes_per_s, 8e-6) for link in links],
+        "round trip (ms)": [_scaled(link.round_trip_wall_s, 1e3) for link in links],
+    }
+    add_columns_(of_links, columns, left=("link", "route"))
+    of_devices = left_table(
+        title=f"real traffic in MB, sent / received{of_what}",
+        caption=f"the {MAX_ROWS} of {len(devices):,} that sent most" if len(devices) > MAX_ROWS else None,
+        min_width=60,
     )
+    for name in ("device", "all", "links", "control", "checkpoints, files"):
+        of_devices.add_column(name, justify="right")
     if len(devices) > MAX_ROWS:
         devices = sorted(devices, key=lambda one: -one.real_bytes_sent)[:MAX_ROWS]
     for one in devices:
@@ -40,13 +44,6 @@ def traffic_tables(traffic: RealTraffic, of_what: str = "") -> list[Table]:
         )
         of_devices.add_row(str(one.device), *(f"{_scaled(a, 1e-6)} / {_scaled(b, 1e-6)}" for a, b in pairs))
     return [of_links, of_devices]
-
-
-def _table(title: str, columns: tuple[str, ...], caption: str | None) -> Table:
-    table = left_table(title=title, caption=caption, min_width=60)
-    for name in columns:
-        table.add_column(name, justify="left" if name in ("link", "route") else "right")
-    return table
 
 
 def _scaled(value: float | None, factor: float) -> str:

@@ -92,11 +92,14 @@ function trend(values) {
 /** The server decides which links are bad. Otherwise the highest loss is given beside its expectation. */
 function worstLink(run) {
   const links = rowsOf(run.links).filter(({ failed }) => failed !== null);
-  if (links.length === 0) return ["", "None in use", "No packet was sent."];
+  if (links.length === 0) return ["", "None in use", "The devices have exchanged nothing."];
   const bad = links.filter((link) => link.is_bad);
   const { a, b, loss, missing, failed, planned_loss: planned, snr_db: snr } = bad[0] ?? links[0];
-  if (failed === 0) return ["good", "None", `No packet was lost on ${plural(links.length, "link")}.`];
-  const expected = [
+  if (failed === 0) {
+    const nothing = run.has_radio ? "No packet was lost" : "No frame was missing";
+    return ["good", "None", `${nothing} on ${plural(links.length, "link")}.`];
+  }
+  const expected = !run.has_radio ? "" : [
     isNumber(planned) && `expected ${percent(planned)} per attempt`,
     isNumber(planned) && run.moves
       ? "at the start"
@@ -111,7 +114,10 @@ function worstLink(run) {
     // A loss that is no surprise is still a loss, so only the best grade gets a tick.
     const tone = { good: "good", warn: "", bad: "warn" }[GRADES[gradeOf(failed)].tone];
     const note = collisions || (failed > (planned ?? Infinity) ? " The excess is not significant." : "");
-    return [tone, "None worse than predicted", `The worst link, ${a} – ${b}, ${what}.${note}`];
+    const worst = `The worst link, ${a} – ${b}, ${what}.`;
+    return run.has_radio
+      ? [tone, "None worse than predicted", worst + note]
+      : [tone, "None stands out", worst];
   }
   const more = bad.length > 1 ? ` and ${count(bad.length - 1)} more` : "";
   const others = links.length > 1

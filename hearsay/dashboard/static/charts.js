@@ -16,6 +16,7 @@ export const AXES = {
 };
 export const METRICS = "metrics/";
 export const MEAN_MODEL = "mean_model_";
+export const NOT_TOGETHER = "Devices that did not learn together cannot form the averaged model.";
 const LOG_FROM_DECADES = 2;
 const MOST_TICKS = 5;
 const MARKERS_UP_TO = 12;
@@ -29,11 +30,27 @@ let loading = null;
 const labelOf = (metric) =>
   metric.startsWith(MEAN_MODEL) ? `${metric.slice(MEAN_MODEL.length)}, averaged model` : metric;
 
+/** Return the most points that any of some runs or conditions has in each curve, by its key. */
+export function countPoints(allCurves, lengthOf) {
+  const counts = new Map();
+  for (const [key, curve] of allCurves.flatMap(Object.entries)) {
+    counts.set(key, Math.max(counts.get(key) ?? 0, lengthOf(curve)));
+  }
+  return counts;
+}
+
+/**
+ * After a warning that the devices did not learn together, their own scores come first.
+ * But if those were evaluated only at the end, only the averaged model has a learning curve.
+ */
+export const prefersAveraged = (score, numPoints, isTogether) =>
+  isTogether || !(numPoints.get(METRICS + score) > 1);
+
 /** Offer the metrics among the names of some curves, and their axes; return the chosen ones. */
-export function chooseCurves(score, names, hasAxis, view, prefersAveraged = true) {
+export function chooseCurves(score, names, hasAxis, view, isAveraged = true) {
   const others = names.filter((name) => name.startsWith(METRICS)).map((name) => name.slice(METRICS.length));
   const metrics = [...new Set([score, ...others])];
-  const usual = prefersAveraged && metrics.includes(MEAN_MODEL + score) ? MEAN_MODEL + score : score;
+  const usual = isAveraged && metrics.includes(MEAN_MODEL + score) ? MEAN_MODEL + score : score;
   const metric = metrics.includes(view.metric) ? view.metric : usual;
   const isOffered = (name) => name === "round" || (Object.hasOwn(AXES, name) && hasAxis(name));
   const axis = isOffered(view.axis) ? view.axis : "round";
@@ -51,9 +68,10 @@ export function curveOf(curves, key) {
 /**
  * linesOf(key): the lines of a curve, each {label, style, x, y, band}, where band is [low, high] or null.
  * markOf(key): where a vertical line stands. version: changes with the lines.
+ * numPoints: as `countPoints` returns it.
  * fitsMeans: whether wide bands are cut off, so that they do not flatten the lines.
  */
-export function drawCharts({ id, version, metric, axis, linesOf, markOf, fitsMeans }, redraw) {
+export function drawCharts({ id, version, metric, axis, numPoints, linesOf, markOf, fitsMeans }, redraw) {
   loading ??= loadPlotly().then((loaded) => {
     library = loaded;
     redraw();
@@ -63,9 +81,11 @@ export function drawCharts({ id, version, metric, axis, linesOf, markOf, fitsMea
     ["loss", "loss", "training loss"],
     ["consensus", "consensus", "consensus distance"],
   ];
+  arrange(numPoints, metric);
   for (const [kind, key, name] of charts) {
-    const lines = linesOf(key);
     const chart = byId(`chart-${kind}`);
+    if (chart.parentElement.hidden) continue;
+    const lines = linesOf(key);
     const course = lines.length === 1
       ? `from ${number(lines[0].y[0])} to ${number(lines[0].y.at(-1))}`
       : `${lines.length} lines`;
@@ -104,6 +124,21 @@ export function drawCharts({ id, version, metric, axis, linesOf, markOf, fitsMea
     const bands = lines.flatMap((line) => (line.band ? bandOf(line, lines.length, floor) : []));
     library.react(chart, [...bands, ...lines.map((line) => traceOf(line, lines.length))], layout, CONFIG);
   }
+}
+
+/** Hide the charts without values, and give the large place to the loss if the metric has no curve. */
+function arrange(numPoints, metric) {
+  const [score, loss, consensus] = ["score", "loss", "consensus"].map((kind) =>
+    byId(`chart-${kind}`).parentElement
+  );
+  const hasMetrics = [...numPoints.keys()].some((key) => key.startsWith(METRICS));
+  loss.hidden = !numPoints.has("loss");
+  consensus.hidden = !numPoints.has("consensus");
+  score.hidden = !hasMetrics && !loss.hidden; // one chart stays, and says that there are no values
+  const isLossFirst = score.hidden || (numPoints.get("loss") > 1 && !(numPoints.get(METRICS + metric) > 1));
+  score.classList.toggle("wide", !isLossFirst);
+  loss.classList.toggle("wide", isLossFirst);
+  score.parentElement.dataset.count = [score, loss, consensus].filter((one) => !one.hidden).length;
 }
 
 export const shadeOf = ({ colour }, numLines) => colour + (numLines > MAX_LINES ? "12" : "2e");

@@ -8,6 +8,7 @@ import { roundsOf } from "./frames.js";
 const PX_PER_ROUND = 14;
 const FAINTEST = 0.2;
 const short = (value) => (isNumber(value) ? `${Number(value.toPrecision(3))}` : number(value));
+const OF_RADIO = ["tx_power_dbm", "band_share"];
 const FIELDS = {
   sends: ["sends", percent],
   trains: ["trains", percent],
@@ -21,7 +22,10 @@ export function drawChoices(run, allFrames, view) {
   const card = byId("policy");
   card.hidden = !run.summary?.policy;
   if (card.hidden) return;
-  const field = view.decision;
+  const applies = (key) => run.has_radio || !OF_RADIO.includes(key);
+  const fields = Object.entries(FIELDS).filter(([key]) => applies(key));
+  for (const option of byId("decision").options) option.hidden = !applies(option.value);
+  const field = applies(view.decision) ? view.decision : "sends";
   const isShare = field === "sends" || field === "trains";
   const [name, format] = FIELDS[field];
   byId("decision").value = field;
@@ -35,9 +39,7 @@ export function drawChoices(run, allFrames, view) {
 
   const cell = (period, place, device) => {
     const value = period[field][device];
-    const texts = Object.entries(FIELDS).map(([key, [label, text]]) =>
-      `${label} ${text(period[key][device])}`
-    );
+    const texts = fields.map(([key, [label, text]]) => `${label} ${text(period[key][device])}`);
     return svg(
       "rect",
       {
@@ -60,7 +62,7 @@ export function drawChoices(run, allFrames, view) {
       view.device,
       [],
       html("td", { class: "grow" }, svg("svg", { class: "bar", role: "img", "aria-label": label }, cells)),
-      Object.entries(FIELDS).map(([key, [, text]]) => html("td", {}, text(one.choices?.[key]))),
+      fields.map(([key, [, text]]) => html("td", {}, text(one.choices?.[key]))),
     );
   };
   const ends = periods.length ? [`round ${count(periods[0].first)}`, count(periods.at(-1).round)] : [];
@@ -69,7 +71,7 @@ export function drawChoices(run, allFrames, view) {
     {},
     html("th", { class: "prose" }, "device"),
     html("th", { class: "ends" }, html("div", {}, ends.map((text) => html("span", {}, text)))),
-    Object.values(FIELDS).map(([label]) => html("th", {}, label)),
+    fields.map(([, [label]]) => html("th", {}, label)),
   );
   const rows = listed(run.devices, (one) => one.choices?.sends ?? 0, view).map(row);
   fill(card.querySelector("table"), html("thead", {}, head), html("tbody", {}, rows));

@@ -78,7 +78,7 @@ export function offer(id, options, chosen) {
 export function check(id, chosen, isOffered = () => true) {
   for (const button of byId(id).elements) {
     button.checked = button.value === chosen;
-    button.disabled = !isOffered(button.value);
+    button.parentElement.hidden = !isOffered(button.value);
   }
 }
 

@@ -1,6 +1,17 @@
 // The curves of the compared runs.
 
-import { AXES, chooseCurves, curveOf, drawCharts, MEAN_MODEL, METRICS, shadeOf } from "./charts.js";
+import {
+  AXES,
+  chooseCurves,
+  countPoints,
+  curveOf,
+  drawCharts,
+  MEAN_MODEL,
+  METRICS,
+  NOT_TOGETHER,
+  prefersAveraged,
+  shadeOf,
+} from "./charts.js";
 import { byId, fill, html, svg } from "./dom.js";
 import { sampleOf, styleOf } from "./lines.js";
 
@@ -10,7 +21,15 @@ const isAveraged = (key) => key.startsWith(METRICS + MEAN_MODEL);
 export function drawCurves(run, compared, view, redraw) {
   const hasAxis = (name) => Object.values(run.curves).every((curve) => curve[name] !== null);
   const isTogether = compared.every(({ run: one }) => !one?.summary?.reach?.warnings.length);
-  const { metric, axis } = chooseCurves(run.score.name, Object.keys(run.curves), hasAxis, view, isTogether);
+  const numPoints = countPoints(compared.map(({ run: one }) => one?.curves ?? {}), ({ mean }) => mean.length);
+  const showsAveraged = prefersAveraged(run.score.name, numPoints, isTogether);
+  const { metric, axis } = chooseCurves(
+    run.score.name,
+    Object.keys(run.curves),
+    hasAxis,
+    view,
+    showsAveraged,
+  );
   const isAlone = compared.length === 1;
   const linesOf = (key) =>
     compared.flatMap(({ label, run: one }, place) => {
@@ -25,11 +44,11 @@ export function drawCurves(run, compared, view, redraw) {
     return view.round !== null && own?.[axis][own.round.findLastIndex((round) => round <= view.round)];
   };
   const version = compared.map(({ label, run: one }) => [label, one?.id, one?.version]);
-  drawKey(run, compared, METRICS + metric, axis);
-  drawCharts({ id: run.id, version, metric, axis, linesOf, markOf }, redraw);
+  drawKey(run, compared, METRICS + metric, axis, isTogether);
+  drawCharts({ id: run.id, version, metric, axis, numPoints, linesOf, markOf }, redraw);
 }
 
-function drawKey(run, compared, key, axis) {
+function drawKey(run, compared, key, axis, isTogether) {
   const band = svg(
     "svg",
     { width: 16, height: 12 },
@@ -58,5 +77,6 @@ function drawKey(run, compared, key, axis) {
         html("span", {}, sampleOf(styleOf(place)), label + lacks(one))
       ),
     block > 1 && html("span", {}, `each point is the mean of ${block} rounds`),
+    !isTogether && isAveraged(key) && html("span", {}, NOT_TOGETHER),
   );
 }

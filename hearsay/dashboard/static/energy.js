@@ -9,9 +9,12 @@ const PARTS = { compute: "compute", tx: "send", rx: "receive", idle: "idle" };
 export function drawEnergy(run, view) {
   const card = byId("energy");
   const devices = run.devices.filter((one) => one.joules);
+  card.hidden = !devices.some((one) => one.joules.total > 0);
+  if (card.hidden) return;
+  const used = Object.entries(PARTS).filter(([kind]) => devices.some((one) => one.joules[kind] > 0));
   const most = largest(devices.map((one) => one.joules.total)) || 1;
   const row = (one) => {
-    const parts = Object.entries(PARTS).map((
+    const parts = used.map((
       [kind, name],
     ) => [kind, one.joules[kind] / most, `${name} ${joules(one.joules[kind])}`]);
     return deviceRow(
@@ -23,26 +26,15 @@ export function drawEnergy(run, view) {
     );
   };
   const isCut = devices.length > FEW_ROWS && !view.hasAllRows;
-  const isSimulated = devices.length > 0;
   fill(
     card.querySelector("table"),
-    isSimulated
-      ? [
-        html(
-          "thead",
-          {},
-          html("tr", {}, html("th", { class: "prose" }, "device"), html("td"), html("th", {}, "total")),
-        ),
-        html("tbody", {}, listed(devices, (one) => one.joules.total, view).map(row)),
-      ]
-      : html("caption", {}, 'With runtime.clock = "wall", energy is not simulated.'),
+    html(
+      "thead",
+      {},
+      html("tr", {}, html("th", { class: "prose" }, "device"), html("td"), html("th", {}, "total")),
+    ),
+    html("tbody", {}, listed(devices, (one) => one.joules.total, view).map(row)),
   );
-  write(
-    card.querySelector(".note"),
-    isSimulated ? `${isCut ? `top ${FEW_ROWS}, ` : ""}whole run` : "",
-  );
-  fill(
-    card.querySelector(".key"),
-    isSimulated && Object.entries(PARTS).map(([kind, name]) => keyOf(kind, name)),
-  );
+  write(card.querySelector(".note"), `${isCut ? `top ${FEW_ROWS}, ` : ""}whole run`);
+  fill(card.querySelector(".key"), used.map(([kind, name]) => keyOf(kind, name)));
 }

@@ -36,18 +36,22 @@ export function chosenLinks(run, frame, { span, device }) {
 }
 
 export function drawLinks(run, frame, view) {
+  // Without a radio, the table has something to say only if a link has failed.
+  const hasLosses = run.links.loss.some((loss) => loss > 0);
+  byId("links").hidden = !(run.has_radio || hasLosses || run.links.missing.some((share) => share > 0));
   const links = chosenLinks(run, frame, view);
+  const countsPackets = run.has_radio || hasLosses;
   const columns = [
-    ["loss", "packets lost", percent],
-    ["planned_loss", "expected per attempt", percent],
+    countsPackets && ["loss", "packets lost", percent],
+    run.has_radio && ["planned_loss", "expected per attempt", percent],
     ["missing", "frames missing", percent],
     [
       "snr_db",
       run.moves ? "SNR at the start" : "mean SNR",
       (snr) => (isNumber(snr) ? `${snr.toFixed(1)} dB` : "–"),
     ],
-    ["packets", "packets sent", count],
-  ].filter(([key]) => links.length > 0 && key in links[0]);
+    countsPackets && ["packets", "packets sent", count],
+  ].filter(Boolean).filter(([key]) => links.some((link) => isNumber(link[key])));
   const rows = links.slice(0, MAX_ROWS).map((link) =>
     html(
       "tr",

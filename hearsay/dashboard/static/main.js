@@ -153,11 +153,11 @@ function drawDetails(run, compared) {
   const frames = known.frames.upTo(view.round);
   const span = view.span ?? (run.moves ? "round" : "run");
   drawControls(run, frames.at(-1), span);
+  drawEnergy(run, view); // first, since the timeline takes its room if it is hidden
   drawMap(run, frames, { ...view, span }, choose);
   drawVerdicts(run);
   drawChoices(run, frames, view);
   drawTimeline(run, frames, view);
-  drawEnergy(run, view);
   drawLinks(run, frames.at(-1), { ...view, span });
   drawTraffic(run, view);
   const entries = compared.map((id) => known.index.runs.find((entry) => entry.id === id));

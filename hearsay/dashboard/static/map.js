@@ -1,8 +1,8 @@
 // The map of devices and links.
 
 import { byId, fill, html, svg } from "./dom.js";
-import { amount, count, isNumber, number, percent, plural } from "./format.js";
-import { chosenLinks, gradeOf, GRADES } from "./links.js";
+import { amount, count, isNumber, largest, number, percent, plural, smallest } from "./format.js";
+import { chosenLinks, gradeOf, GRADES, rowsOf } from "./links.js";
 import { spread } from "./spread.js";
 
 const ALL_LINKS_UP_TO = 80;
@@ -24,12 +24,15 @@ export function drawMap(run, frames, view, choose) {
   const all = chosenLinks(run, frame, view);
   const isDense = all.length > ALL_LINKS_UP_TO;
   const links = isDense ? all.slice(0, WORST_LINKS).filter(isLossy) : all;
-  drawKey(marks, run.moves, isDense ? `highlighted: the worst ${links.length} of ${count(all.length)}` : "");
+  drawKey(run, marks, isDense ? `highlighted: the worst ${links.length} of ${count(all.length)}` : "");
 
   // The map gets the room that its key leaves.
   const { width, height } = map.getBoundingClientRect();
-  const { place, pxPerM } = project(run.bounds_m, width, height - MARGIN_PX / 2);
-  const placeIn = ({ x_m, y_m }, device) => place(x_m[device], y_m[device]);
+  // A run whose positions have no effect has a layout of its graph instead, without a scale.
+  const { layout } = run;
+  const { place, pxPerM } = project(layout ? boundsOf(layout) : run.bounds_m, width, height - MARGIN_PX / 2);
+  const placeIn = ({ x_m, y_m }, device) =>
+    layout ? place(...layout[device]) : place(x_m[device], y_m[device]);
 
   // Likewise, of many devices only those have their number that the page speaks of.
   const worst = links.slice(0, MAX_LABELS).filter(isLossy);
@@ -91,11 +94,16 @@ export function drawMap(run, frames, view, choose) {
     lines,
     devices,
     labels(worst, points, covered, radius),
-    scaleBar(pxPerM, width, height),
+    !layout && scaleBar(pxPerM, width, height),
   );
 }
 
 const isLossy = ({ failed }) => gradeOf(failed ?? 0) > 0;
+
+function boundsOf(points) {
+  const [xs, ys] = [0, 1].map((axis) => points.map((point) => point[axis]));
+  return [smallest(xs), smallest(ys), largest(xs), largest(ys)];
+}
 
 /** Fit a box in metres into one in pixels, with the same scale on both axes. */
 function project([x0, y0, x1, y1], width, height) {
@@ -146,13 +154,14 @@ function symbol(mark, r, text) {
   );
 }
 
-function describe({ score }, frame, device, mark) {
+function describe({ score, layout }, frame, device, mark) {
+  const place = layout ? "" : ` at (${number(frame.x_m[device], 3)}, ${number(frame.y_m[device], 3)}) m`;
   return [
-    `device ${device} at (${number(frame.x_m[device], 3)}, ${number(frame.y_m[device], 3)}) m`,
+    `device ${device}${place}`,
     ...namesOf(mark),
-    `${score.name} ${number(frame.score[device])}`,
-    `loss ${number(frame.loss[device])}`,
-  ].join(", ");
+    isNumber(frame.score[device]) && `${score.name} ${number(frame.score[device])}`,
+    isNumber(frame.loss[device]) && `loss ${number(frame.loss[device])}`,
+  ].filter(Boolean).join(", ");
 }
 
 /** Write the losses of the worst links on them, where that covers neither a device nor another label. */
@@ -187,20 +196,21 @@ function scaleBar(pxPerM, width, height) {
   );
 }
 
-function drawKey(marks, moves, note) {
+function drawKey(run, marks, note) {
+  const hasGrades = run.has_radio || rowsOf(run.links).some(({ failed }) => failed > 0);
   const entry = (picture, name) => html("span", {}, picture, name);
   const line = (kind) => svg("svg", { width: 26, height: 12 }, svg("path", { class: kind, d: "M1,6H25" }));
   fill(
     byId("map-key"),
-    html("span", {}, "Packet loss"),
-    GRADES.map(({ name }, grade) => entry(line(`link grade-${grade}`), name)),
+    hasGrades && html("span", {}, run.has_radio ? "Packet loss" : "Not delivered"),
+    hasGrades && GRADES.map(({ name }, grade) => entry(line(`link grade-${grade}`), name)),
     [...new Set(marks.flatMap(namesOf))].map((name) =>
       entry(
         svg("svg", { width: 20, height: 20, viewBox: "-10 -10 20 20" }, symbol({ [name]: true }, 5, "")),
         name === "lost" ? "device lost" : name,
       )
     ),
-    moves && entry(line("trail"), "trajectory"),
+    run.moves && entry(line("trail"), "trajectory"),
     note && html("span", {}, note),
   );
 }

@@ -70,7 +70,8 @@ function drawAlerts(run) {
   }
 }
 
-export function drawTotals({ summary }) {
+export function drawTotals({ summary, has_radio: hasRadio }) {
+  const countsPackets = summary?.packets_sent > 0 && (hasRadio || summary.packets_lost > 0);
   const totals = [
     ["loss_mean", "training loss", number],
     ["consensus_distance", "consensus distance", number],
@@ -78,11 +79,11 @@ export function drawTotals({ summary }) {
     ["round_wall_s_p50", "round time, p50", seconds],
     ["round_wall_s_p95", "round time, p95", seconds],
     ["air_s", "simulated time", seconds],
-    ["joules", "energy", joules],
+    ["joules", "simulated energy", joules],
     ["bytes_sent", "bytes sent", bytes],
-    ["packets_lost", "packet loss", (lost) => percent(lost / summary.packets_sent)],
+    countsPackets && ["packets_lost", "packet loss", (lost) => percent(lost / summary.packets_sent)],
     ["epsilon", summary?.epsilon_caveats?.length ? "epsilon (no guarantee)" : "epsilon", number],
-  ];
+  ].filter(Boolean);
   fill(
     byId("totals"),
     totals.filter(([key]) => isNumber(summary?.[key])).map(([key, name, format]) =>
@@ -104,16 +105,11 @@ export function drawNotes(run) {
   const rows = [...run.incidents.toReversed(), ...attacks].map(({ round, text }) =>
     html("tr", {}, html("td", {}, `${round ?? ""}`), html("td", { class: "prose" }, text))
   );
+  byId("incidents").hidden = rows.length === 0;
   fill(
     byId("incidents").querySelector("table"),
-    rows.length === 0 ? html("caption", {}, "No device failures, divergence or attackers.") : [
-      html(
-        "thead",
-        {},
-        html("tr", {}, html("th", {}, "round"), html("th", { class: "prose" }, "event")),
-      ),
-      html("tbody", {}, rows),
-    ],
+    html("thead", {}, html("tr", {}, html("th", {}, "round"), html("th", { class: "prose" }, "event"))),
+    html("tbody", {}, rows),
   );
   byId("sample").hidden = !run.sample;
   write(byId("sample").querySelector("pre"), run.sample ?? "");

@@ -1,7 +1,15 @@
 // The dashboard of a sweep: the headline, the mean curve of each condition, and the table of conditions.
 
 import { answer } from "./answers.js";
-import { chooseCurves, curveOf, drawCharts } from "./charts.js";
+import {
+  chooseCurves,
+  countPoints,
+  curveOf,
+  drawCharts,
+  MEAN_MODEL,
+  NOT_TOGETHER,
+  prefersAveraged,
+} from "./charts.js";
 import { byId, fill, html, refill, write } from "./dom.js";
 import { bytes, count, isNumber, joules, largest, number, plural, seconds, smallest } from "./format.js";
 import { MAX_LINES, sampleOf, styleOf } from "./lines.js";
@@ -183,10 +191,20 @@ function drawConditions(sweep, best, omitted, choose) {
 }
 
 function drawMeans(sweep, view, redraw) {
-  const names = sweep.conditions.flatMap(({ curves }) => Object.keys(curves));
+  const numPoints = countPoints(
+    sweep.conditions.map(({ curves }) => curves),
+    ({ round }) => round?.x.length ?? 0,
+  );
   const hasAxis = (name) =>
     sweep.conditions.some(({ curves }) => Object.values(curves).some((one) => name in one));
-  const { metric, axis } = chooseCurves(sweep.score.name, names, hasAxis, view, sweep.learned_together);
+  const showsAveraged = prefersAveraged(sweep.score.name, numPoints, sweep.learned_together);
+  const { metric, axis } = chooseCurves(
+    sweep.score.name,
+    [...numPoints.keys()],
+    hasAxis,
+    view,
+    showsAveraged,
+  );
   const plotted = sweep.conditions.filter(({ label }) => !view.omitted.includes(label));
   const linesOf = (key) =>
     plotted.flatMap(({ label, style, curves }) => {
@@ -209,7 +227,9 @@ function drawMeans(sweep, view, redraw) {
       html("span", {}, "Mean over seeds with its 95 % confidence interval."),
     axis === "round" && all.some((curve) => curve.is_cut) &&
       html("span", {}, "A curve ends where its shortest run ends or diverges."),
+    !sweep.learned_together && metric.startsWith(MEAN_MODEL) &&
+      html("span", {}, NOT_TOGETHER),
   );
   const version = [sweep.version, view.omitted];
-  drawCharts({ id: sweep.id, version, metric, axis, linesOf, fitsMeans: true }, redraw);
+  drawCharts({ id: sweep.id, version, metric, axis, numPoints, linesOf, fitsMeans: true }, redraw);
 }

@@ -10,12 +10,14 @@ export function drawVerdicts(run) {
   const verdicts = Object.entries(run.summary?.verdicts ?? {});
   const card = byId("verdicts");
   card.hidden = !verdicts.length;
+  const scored = verdicts.flatMap(([, { scores }]) => Object.values(scores));
+  const models = MODELS.filter((name) => scored.some((scores) => name in scores));
   const words = (tag, ...texts) => texts.map((text) => html(tag, { class: "prose" }, text));
   const head = html(
     "tr",
     {},
     words("th", "device", "joining", "in use", "metric"),
-    ["test rows", ...MODELS].map((name) => html("th", {}, name)),
+    ["test rows", ...models].map((name) => html("th", {}, name)),
   );
   const rows = verdicts.map(([device, verdict]) =>
     Object.entries(verdict.scores).map(([metric, scores], place) =>
@@ -25,7 +27,7 @@ export function drawVerdicts(run) {
         place ? words("td", "", "", "") : words("td", device, verdict.joining, verdict.in_use),
         words("td", TITLES[metric] ?? metric),
         html("td", {}, count(verdict.num_test)),
-        MODELS.map((name) => html("td", {}, number(scores[name]))),
+        models.map((name) => html("td", {}, number(scores[name]))),
       )
     )
   );

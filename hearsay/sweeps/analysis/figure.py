@@ -20,6 +20,7 @@ from coordinator.results.figures.drawing import (
     count,
     default_style,
     dress,
+    grid_shape,
     log_scale_if_wide,
     note_aside,
     plain,
@@ -32,7 +33,7 @@ from hearsay.sweeps.analysis.quantities import (
     Quantity,
     axis_label,
     interval_note,
-    quantities,
+    measured_quantities,
 )
 from hearsay.sweeps.points.grid import apart_from_seed, label
 from hearsay.sweeps.points.intervals import Estimate
@@ -40,6 +41,8 @@ from hearsay.sweeps.points.record import Cell, SweepRecord
 from protocol.arrays import Floats
 
 MAX_LINES = len(COLOURS)
+PANEL_WIDTH_IN = 4.6
+PANEL_HEIGHT_IN = 4
 MIN_TICK_GAP = 0.09
 """Share of an axis that must lie between any two values for each to have its own tick."""
 SLANTED = 24
@@ -66,7 +69,9 @@ def missing_figure_reason(record: SweepRecord) -> str:
         return f"{len(keys)} axes besides the seed; at most two can be drawn"
     if (num_lines := len(lines_of(record))) > MAX_LINES:
         return f"{num_lines} lines; at most {MAX_LINES} can be distinguished, so name {keys[1]} first"
-    return "" if record.num_finished else "no finished points"
+    if not record.num_finished:
+        return "no finished points"
+    return "" if measured_quantities(record) else "no run has a score or a simulated cost"
 
 
 @default_style()
@@ -74,18 +79,22 @@ def missing_figure_reason(record: SweepRecord) -> str:
 def draw(record: SweepRecord, path: Path) -> None:
     """Draw a sweep into a PNG file, which is replaced atomically."""
     keys = apart_from_seed(record.keys)
-    figure = Figure(figsize=(13.8, 8), dpi=140, layout="constrained")
+    shown = measured_quantities(record)
+    has_key = len(keys) > 1
+    num_rows, num_columns = grid_shape(len(shown) + has_key)
+    size_in = (PANEL_WIDTH_IN * max(num_columns, 2), PANEL_HEIGHT_IN * num_rows)
+    figure = Figure(figsize=size_in, dpi=140, layout="constrained")
     failed = f"; {count(len(record.failed), 'point')} failed" if record.failed else ""
     note = interval_note(cell.num_finished for cell in record.cells)
     title = f"{record.name}: a sweep over {' and '.join(keys)}\n{note}{failed}"
     figure.suptitle(title, x=0.008, ha="left", fontsize=11, color=INK)
-    shown = quantities(record)
-    grid = figure.add_gridspec(2, len(shown) // 2 + 1)
-    *panels, rest = (figure.add_subplot(grid[place]) for place in range(len(shown) + 1))
+    grid = figure.add_gridspec(num_rows, num_columns)
+    panels = [figure.add_subplot(grid[place]) for place in range(len(shown))]
     for axes, quantity in zip(panels, shown, strict=True):
         draw_quantity(axes, record, quantity)
-    rest.set_axis_off()
-    if len(keys) > 1:
+    if has_key:
+        rest = figure.add_subplot(grid[len(shown)])
+        rest.set_axis_off()
         draw_key(rest, panels, axis_label(keys[1]))
     save_whole(figure, path)
 
@@ -101,9 +110,6 @@ def draw_quantity(axes: Axes, record: SweepRecord, quantity: Quantity) -> None:
     """Draw means and intervals of one quantity; unfinished and non-finite points are gaps."""
     key, *_ = apart_from_seed(record.keys)
     dress(axes, quantity.title, axis_label(key), quantity.axis)
-    if not _found(record, quantity.name):
-        say(axes, quantity.nothing)
-        return
     values = _values(record, key)
     numeric = _is_numeric(values)
     lines = [(line, *_columns(line.cells, quantity.name)) for line in lines_of(record)]

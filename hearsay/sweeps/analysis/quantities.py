@@ -20,23 +20,20 @@ class Quantity(NamedTuple):
     """Label of its axis, with the unit."""
     form: str
     """Number format."""
-    nothing: str
-    """Text in an empty panel: why no run has this quantity."""
     is_share: bool = False
     """Whether values are at most 1."""
 
 
 MEAN_MODEL_SCORE = "mean_model_score"
 COSTS = (
-    Quantity("joules", "energy", "energy (J)", "all devices, whole run [J]", ".4g", "not simulated"),
-    Quantity("air_s", "simulated time", "simulated time (s)", "whole run [s]", ".4g", "not simulated"),
+    Quantity("joules", "energy", "energy (J)", "all devices, whole run [J]", ".4g"),
+    Quantity("air_s", "simulated time", "simulated time (s)", "whole run [s]", ".4g"),
     Quantity(
         "consensus_distance",
         "consensus distance",
         "consensus distance",
         "L2 distance to the mean parameters",
         ".4g",
-        "no parameters were written",
     ),
     Quantity(
         "packet_loss",
@@ -44,7 +41,6 @@ COSTS = (
         "packet loss",
         "fraction of packets sent",
         ".3g",
-        "no packets over a digital radio",
         is_share=True,
     ),
 )
@@ -63,12 +59,25 @@ def quantities(record: SweepRecord) -> tuple[Quantity, ...]:
     """Return the quantities of a sweep: the score of its task, and what it costs."""
     name = record.score.name
     is_share = name == "accuracy"
-    nothing = f"no test {name} was measured"
-    score = Quantity("score_mean", f"test {name}", name, name, ".4f", nothing, is_share=is_share)
+    score = Quantity("score_mean", f"test {name}", name, name, ".4f", is_share=is_share)
     if not any(MEAN_MODEL_SCORE in cell.estimates for cell in record.cells):
         return (score, *COSTS)
     column = f"{name}, averaged model"
     return (score, score._replace(name=MEAN_MODEL_SCORE, title=f"test {column}", column=column), *COSTS)
+
+
+def measured_quantities(record: SweepRecord) -> list[Quantity]:
+    """Return the quantities that some run of a sweep has."""
+    return [one for one in quantities(record) if any(one.name in cell.estimates for cell in record.cells)]
+
+
+def costs_to_target(record: SweepRecord) -> dict[str, str]:
+    """Return the entries of `TO_TARGET` that apply to a sweep; simulated costs need a simulated clock."""
+    if record.target is None:
+        return {}
+    measured = {one.name for one in measured_quantities(record)}
+    lacking = {f"{name}_to_target" for name in ("air_s", "joules") if name not in measured}
+    return {name: unit for name, unit in TO_TARGET.items() if name not in lacking}
 
 
 def axis_label(key: str) -> str:

@@ -13,6 +13,7 @@ from matplotlib.figure import Figure
 from coordinator.results.figures import report as report_module
 from coordinator.results.figures.cost_panels import (
     MAX_NAMED_LINKS,
+    cost_panels,
     draw_energy,
     draw_energy_per_link,
     draw_simulated_time,
@@ -327,16 +328,19 @@ def test_many_rounds_are_averaged():
     assert axes.get_xlabel() == "round (mean of 4 rounds)"
 
 
-def test_panels_without_data():
+def titles_of(run):
+    figure = draw_report({"run": run}, title="run")
+    return [title for axes in figure.axes if (title := axes.get_title(loc="left"))]
+
+
+def test_panels_without_data_are_left_out():
     untrained = run_of(2, reports=[report(d, 0, loss=None, accuracy=None) for d in range(2)])
-    for draw_panel, reason in (
-        (draw_score, "no round was evaluated"),
-        (draw_loss, "no round was trained"),
-        (draw_consensus, "no round was completed"),
-    ):
-        axes = panel(draw_panel, {"run": untrained})
-        assert texts_of(axes) == [reason]
-        assert not axes.lines
+    assert titles_of(untrained) == ["wall-clock time per round"]
+
+
+def test_run_without_rounds_or_links_has_one_panel():
+    [axes] = draw_report({"run": run_of(2)}, title="run").axes
+    assert texts_of(axes) == ["no round was evaluated"]
 
 
 # Packet loss
@@ -504,9 +508,8 @@ def test_packet_loss_before_the_first_report():
     assert legend_of(axes) == ["expected per attempt: 10.4 % of all"]
 
 
-def test_packet_loss_of_isolated_devices():
-    axes = panel(draw_packet_loss, usual(edges=()))
-    assert texts_of(axes) == ["no links: devices exchange nothing"]
+def test_isolated_devices_have_no_panels_of_links():
+    assert titles_of(usual(edges=()))[2:] == ["consensus distance", "wall-clock time per round"]
 
 
 # The graph
@@ -557,15 +560,6 @@ def test_graph_panel_with_lost_devices():
     assert legend_of(panel(draw_graph, usual())) == ["above 10 %"]
 
 
-def test_graph_panel_without_links():
-    for run in (usual(edges=()), run_of(1, reports=[report(0, 0)])):
-        axes = panel(draw_graph, run)
-        assert axes.figure.axes == [axes]
-        assert legend_of(axes) == []
-        assert aside_of(axes) == ""
-        assert len(axes.texts) == run.num_devices
-
-
 def test_graph_panel_of_many_devices():
     assert len(panel(draw_graph, run_of(MAX_LABELLED)).texts) == MAX_LABELLED
     assert not panel(draw_graph, run_of(MAX_LABELLED + 1)).texts
@@ -600,11 +594,13 @@ def test_mean_stages():
 
 
 def test_stages_panel():
-    run = run_of(3, reports=[report(d, 0, stages=STAGES | {"wait": 0.01 * d}) for d in range(3)])
+    run = run_of(
+        3, reports=[report(d, 0, stages=STAGES | {"wait": 0.01 * d}) for d in range(3)], clock="paced"
+    )
     axes = panel(draw_stages, run)
-    names = ["train", "encode", "send", "wait", "channel", "decode", "mix", "pacing", "checkpoint"]
+    names = ["train", "encode", "send", "wait", "channel", "decode", "pacing"]  # the others took no time
     assert [patch.get_label() for patch in axes.patches] == names
-    assert len({to_hex(patch.get_facecolor()) for patch in axes.patches}) == len(STAGES)
+    assert len({to_hex(patch.get_facecolor()) for patch in axes.patches}) == len(names)
     assert sum(layers_of(axes).values()) == pytest.approx([70, 80, 90])
     assert axes.get_ylabel() == "wall-clock time [ms]"
     assert legend_of(axes) == names[::-1]
@@ -616,8 +612,10 @@ def test_stages_panel_of_long_rounds():
     assert axes.patches[0].get_data().values == pytest.approx([2.5])
 
 
-def test_stages_panel_without_rounds():
-    assert texts_of(panel(draw_stages, run_of(2))) == ["no round was completed"]
+def test_stages_without_a_radio_or_a_paced_clock():
+    layers = layers_of(panel(draw_stages, run_of(1, reports=[report(0, 0)], radio="ideal")))
+    assert list(layers) == ["train", "encode", "send", "wait", "decode"]
+    assert sum(layers.values()) == pytest.approx([90])
 
 
 # Simulated time and energy
@@ -672,7 +670,7 @@ def test_simulated_time_of_parallel_links():
     busy = cost(0, 0, links={1: make_link(tx_air_s=3.0), 2: make_link(tx_air_s=3.0)})
     layers = layers_of(panel(draw_simulated_time, run_of(3, reports=[busy])))
     assert layers["sending"][0] == 6.0
-    assert layers["receiving, waiting"][0] == 0.0
+    assert "receiving, waiting" not in layers
 
 
 def test_energy_panel():
@@ -709,32 +707,14 @@ def test_energy_per_link_panel_of_many_links():
     assert len(named.get_xticklabels()) == MAX_NAMED_LINKS
 
 
-COSTS = pytest.mark.parametrize("draw_panel", [draw_simulated_time, draw_energy, draw_energy_per_link])
+def test_only_costs_that_a_run_has_get_a_panel():
+    def shown(run):
+        return [draw_panel for draw_panel, applies in cost_panels(run).items() if applies]
 
-
-@COSTS
-def test_cost_panels_with_the_wall_clock(draw_panel):
-    timeless = report(0, 0, links={1: make_link(tx_air_s=0.5, tx_j=0.125)})
-    axes = panel(draw_panel, run_of(2, reports=[timeless], clock="wall"))
-    assert texts_of(axes) == ["not simulated (runtime.clock = wall)"]
-    assert not axes.patches
-
-
-@COSTS
-def test_cost_panels_without_rounds(draw_panel):
-    assert texts_of(panel(draw_panel, run_of(2))) == ["no round was completed"]
-
-
-def test_cost_panels_without_costs():
-    free = run_of(1, reports=[report(0, 0)])
-    assert texts_of(panel(draw_simulated_time, free)) == ["no simulated time has passed"]
-    assert texts_of(panel(draw_energy, free)) == ["no energy was used"]
-
-
-def test_energy_of_isolated_devices():
-    alone = run_of(1, reports=[cost(0, 0, links={})])
-    assert texts_of(panel(draw_energy_per_link, alone)) == ["no energy was used on links"]
-    assert layers_of(panel(draw_energy, alone))["computing"] == pytest.approx([0.5])
+    assert shown(costs()) == [draw_simulated_time, draw_energy, draw_energy_per_link]
+    assert shown(run_of(1, reports=[cost(0, 0, links={})])) == [draw_simulated_time, draw_energy]
+    assert shown(run_of(3, reports=[cost(0, 0)], clock="wall")) == []
+    assert shown(run_of(1, reports=[report(0, 0)])) == []
 
 
 # The whole page
@@ -771,6 +751,8 @@ PAGES = {
     "one link, no report": lambda: {"run": without_reports(edges=[(0, 1, 20.0, 0.1)])},
     "all diverged, one dead": lambda: {"run": diverged()},
 }
+SHAPES = ((3, 2), (3, 1), (2, 1), (3, 2))
+"""Columns and rows of panels on each of these pages."""
 
 
 def global_settings():
@@ -778,12 +760,14 @@ def global_settings():
     return {name: mpl.rcParams[name] for name in mpl.rcParams if name != "backend"}
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_pages(page):
+@pytest.mark.parametrize(
+    ("page", "columns", "rows"), [(page, *shape) for page, shape in zip(PAGES, SHAPES, strict=True)]
+)
+def test_pages(page, columns, rows):
     settings = global_settings()
     figure = draw_report(PAGES[page](), title="quickstart-20250101-120000-abcd")
     figure.draw_without_rendering()
-    assert tuple(figure.bbox.size) == pytest.approx((1960, 1764))
+    assert tuple(figure.bbox.size) == pytest.approx((1960 * columns / 3, 1764 * rows / 3))
     assert global_settings() == settings
     assert "matplotlib.pyplot" not in sys.modules
 

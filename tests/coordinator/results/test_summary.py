@@ -353,7 +353,7 @@ def test_table_shows_energy_and_simulated_time():
 
 
 def test_table_begins_with_the_score_unless_it_is_invalid():
-    valid = summary_of(*COST)
+    valid = summary_of(*COST).model_copy(update={"score_mean": 0.5})
     assert printed(valid)[4] == "learning"
     assert printed(valid)[5].startswith("test accuracy, mean")
     assert printed(valid.model_copy(update={"valid": False}))[4:6] == ["status", "results INVALID"]
@@ -373,9 +373,11 @@ def test_table_says_that_an_ideal_radio_costs_nothing():
 
 def test_table_with_wall_clock():
     lines = printed(summary_of(*COST, runtime={"clock": "wall"}))
-    assert "simulated time (s) -" in lines
-    assert "energy, all devices (J) -" in lines
-    assert {"computing (J) -", "sending (J) -", "receiving (J) -", "idling (J) -"} <= set(lines)
+    assert not any("simulated" in line or "(J)" in line for line in lines)
+    compared = summary_of(*COST).model_copy(
+        update={"compare": {"real": summary_of(runtime={"clock": "wall"})}}
+    )
+    assert "energy, all devices (J) 354 -" in printed(compared)
 
 
 def test_table_of_compared_runs():

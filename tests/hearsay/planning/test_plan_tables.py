@@ -1,5 +1,9 @@
 """Tables of a plan: which values they show, and which they omit."""
 
+import json
+import re
+from math import isnan
+
 import pytest
 from rich.console import Console
 
@@ -36,6 +40,19 @@ def test_exactness_by_codec(planned, codec, exact):
     table = [line.split() for line in printed(planned(f"codec.kind={codec}"))]
     [ring] = [words for words in table if words[:1] == ["ring"]]
     assert " ".join(ring[6:]) == exact
+
+
+@pytest.mark.parametrize("kind", ["gossip", "tree", "ring"])
+@pytest.mark.parametrize("clock", ["virtual", "wall"])
+def test_ideal_radio(planned, kind, clock):
+    plan = planned("radio.kind=ideal", f"aggregation.kind={kind}", f"runtime.clock={clock}")
+    text = "\n".join([*printed(plan), repr(plan)])
+    assert not re.search(r"SNR|distance|packet|airtime|superframe|\b0 J", text)
+    assert ("simulated" in text) == ("(J)" in text) == (clock == "virtual")
+    assert "bytes per frame" in text
+    assert kind == "gossip" or f"\n{kind}: " in text
+    assert all(map(isnan, plan.links[0].mean_snr_db + plan.links[0].mean_sinr_db))
+    assert json.loads(plan.model_dump_json())["links"][0]["mean_snr_db"] == [None, None]
 
 
 def test_duration_of_a_round(planned):

@@ -334,20 +334,26 @@ def test_failed_and_diverged_points_are_gaps(sweep):
     assert panel(record, "joules").get_title(loc="right") == ""
 
 
-def test_empty_panel_gives_reason(sweep):
+def test_figure_has_only_measured_quantities(sweep, monkeypatch):
     record = sweep(
         "radio.tx_power_dbm=0:5:5",
         came=lambda power: {"joules": None, "consensus_distance": NAN},
         sets=["radio.kind=analog"],
     )
-    for name, why in (
-        ("joules", "not simulated"),
-        ("packet_loss", "no packets over a digital radio"),
-        ("consensus_distance", "no mean is finite"),
-    ):
-        axes = panel(record, name)
-        assert [text.get_text() for text in axes.texts] == [why]
-        assert not axes.lines
+    figures = []
+    monkeypatch.setattr("hearsay.sweeps.analysis.figure.save_whole", lambda figure, _: figures.append(figure))
+    draw(record, "sweep.png")
+    panels = figures[0].axes
+    titles = [axes.get_title(loc="left") for axes in panels]
+    assert titles == ["test accuracy", "simulated time", "consensus distance"]
+    assert [text.get_text() for text in panels[-1].texts] == ["no mean is finite"]
+    assert not panels[-1].lines
+
+
+def test_costs_to_a_target_without_a_simulated_clock(sweep):
+    record = sweep("rounds=1:2", came=lambda _: {"joules": None, "air_s": None})
+    headers = [column.header for column in results_table(record.model_copy(update={"target": 0.5})).columns]
+    assert [header for header in headers if header.endswith("to 0.5")] == ["rounds to 0.5", "bytes to 0.5"]
 
 
 def test_logarithmic_scales(sweep):
