@@ -174,5 +174,6 @@ def _long_rounds(run: History) -> int:
 
 def some(names: Sequence[str]) -> str:
     """Return a list of the first names, and the number of the others."""
-    more = [f"{len(names) - MAX_NAMED} more"] if len(names) > MAX_NAMED else []
-    return ", ".join([*names[:MAX_NAMED], *more])
+    if len(names) <= MAX_NAMED + 1:  # "1 more" would be no shorter than the last name
+        return ", ".join(names)
+    return f"{', '.join(names[:MAX_NAMED])} and {len(names) - MAX_NAMED} more"
