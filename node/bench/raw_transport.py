@@ -9,6 +9,8 @@ import numpy as np
 import torch
 from torch.distributed import FileStore, PrefixStore, ProcessGroupGloo, Work  # type: ignore[attr-defined]
 
+from node.host.addresses import interface_of
+
 WAIT_WALL_S = 600.0
 
 
@@ -37,7 +39,7 @@ class RawTransport:
 
         x, shape (num_values,): the vector to send, with its values at the time of sending.
         """
-        os.environ["GLOO_SOCKET_IFNAME"] = "lo"
+        os.environ["GLOO_SOCKET_IFNAME"] = interface_of("127.0.0.1")
         keys = FileStore(str(store), num_devices)
         groups = []
         # Link i joins devices i and i + 1. Each end waits for the other, so all devices use the same order.
