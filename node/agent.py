@@ -70,6 +70,7 @@ class Agent:
             outcome = self.averager.end_round(round_, learned)
             if self.slowdown:
                 self.slowdown.end_round(round_)
+            self.averager.watch.lap("mix")  # the correction, such as an outer step
         stop_reason = self._validate(round_)
         if stop_reason or self.is_last(round_):
             self._choose_final_model()

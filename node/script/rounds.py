@@ -510,6 +510,7 @@ class ScriptRounds:
         model.scatter_()
         if follows_after_return:
             [self._received] = snapshot([model.x])
+        averager.watch.lap("mix")  # the correction, and the copy back into the script's tensors
         self._pending = self._reporter.prepare(
             self.rounds_done, learned, outcome, averager.faults_met, is_last=False
         )
