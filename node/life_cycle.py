@@ -43,6 +43,7 @@ from protocol.errors import EndedAlone, HearsayError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.sized import method_of
+from protocol.host.benchmarking import is_benchmarked
 from protocol.host.notes import say, take_warnings
 from protocol.host.progress import on_progress
 from protocol.host.status import StatusKeeper, own_status
@@ -265,6 +266,8 @@ def take_part(
             is_site=session.place.is_site,
             on_connected=take_first_model,
         )
+        if is_benchmarked():
+            averager.watch.include_pending_work([model.x, *model.module.parameters()])
         yield Participant(session, welcome, start, transport, files, averager, ready.score.name)
 
 

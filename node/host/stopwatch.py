@@ -1,7 +1,10 @@
 """Measures the wall time of each stage of a round."""
 
+from collections.abc import Callable, Iterable
 from time import perf_counter
 from typing import Literal, TypeAlias
+
+import torch
 
 from protocol.wire.messages.from_device import Stages
 
@@ -13,16 +16,33 @@ class Stopwatch:
     """Adds up wall seconds per stage; a lap ends the stage that it names."""
 
     def __init__(self) -> None:
+        self._now: Callable[[], float] = perf_counter
         self.restart()
+
+    def include_pending_work(self, tensors: Iterable[torch.Tensor]) -> None:
+        """From now on, wait for the GPUs of these tensors before reading the clock.
+
+        Kernels run asynchronously, so their time would otherwise count in a later stage, or in none.
+        """
+        gpus = {tensor.device for tensor in tensors if tensor.is_cuda}
+
+        def now() -> float:
+            for gpu in gpus:
+                # Waiting for the whole GPU would include transfers of nccl, which depend on other devices.
+                torch.cuda.current_stream(gpu).synchronize()
+            return perf_counter()
+
+        if gpus:
+            self._now = now
 
     def restart(self) -> None:
         """Reset all stages to zero for a new round."""
-        self._lap = perf_counter()
+        self._lap = self._now()
         self._spent = dict.fromkeys(_STAGES, 0.0)
 
     def lap(self, stage: Stage) -> None:
         """Add the time since the last lap to a stage."""
-        now = perf_counter()
+        now = self._now()
         self._spent[stage] += now - self._lap
         self._lap = now
 
@@ -33,7 +53,7 @@ class Stopwatch:
 
     def skip(self) -> None:
         """Leave out the time since the last lap."""
-        self._lap = perf_counter()
+        self._lap = self._now()
 
     def stages(self) -> dict[str, float]:
         """Return the seconds of each stage so far."""

@@ -284,6 +284,7 @@ def install(patch):
         "device": on_device,
         "is_bf16_supported": lambda: True,
         "current_device": lambda: _thread.gpu,
+        "current_stream": lambda gpu=None: SimpleNamespace(synchronize=_synchronise),
         "memory_reserved": lambda gpu=None: 0,
         "cudart": lambda: SimpleNamespace(cudaHostRegister=lambda *_: NOT_SUPPORTED),
         "manual_seed_all": _seed_all,
