@@ -60,6 +60,15 @@ class Work:
     rounds: int
     repeats: int
     store: Path | None = None
+    hidden: tuple[int, ...] = ()
+    """The hidden layers of a perceptron that replaces the model of `params`."""
+
+    @property
+    def size(self) -> Size:
+        """The model, its samples and its batch size."""
+        if self.hidden:
+            return Size(Model(kind="mlp", hidden=self.hidden, norm="none"), (784,), 32)
+        return SIZES[self.params]
 
     @property
     def parts(self) -> tuple[str, ...]:
@@ -74,6 +83,9 @@ def main() -> None:
     )
     parser.add_argument("--devices", type=int, default=8, help="devices on the ring, 3 or more (default: 8)")
     parser.add_argument("--params", choices=tuple(SIZES), default="100k", help="model size in parameters")
+    parser.add_argument(
+        "--hidden", type=int, nargs="+", default=(), help="widths of a perceptron, instead of --params"
+    )
     parser.add_argument("--rounds", type=int, default=50, help="rounds per part and repeat (default: 50)")
     parser.add_argument("--repeats", type=int, default=3, help="interleaved repeats (default: 3)")
     parser.add_argument(
@@ -83,9 +95,13 @@ def main() -> None:
     args = parser.parse_args()
     if args.devices < 3 or args.rounds < 1 or args.repeats < 1:
         parser.error("--devices must be 3 or more, --rounds and --repeats 1 or more")
+    if not all(1 <= width <= 100_000 for width in args.hidden):
+        parser.error("each width of --hidden must be from 1 to 100,000")
     with tempfile.TemporaryDirectory() as folder:
         store = Path(folder) / "store" if args.raw else None
-        result = measure(Work(args.devices, args.params, args.rounds, args.repeats, store))
+        result = measure(
+            Work(args.devices, args.params, args.rounds, args.repeats, store, tuple(args.hidden))
+        )
     if args.json:
         sys.stdout.write(json.dumps(result) + "\n")
     else:
@@ -151,7 +167,7 @@ def _receive(end: "Connection[object, object]") -> object:
 def _device(work: Work, device: int, parent: "Connection[object, object]") -> None:
     torch.set_num_threads(1)
     ring = ((device - 1) % work.devices, (device + 1) % work.devices)
-    size = SIZES[work.params]
+    size = work.size
     model = build(size.model, size.sample_shape, CLASSES, seed=1)
     optimiser = torch.optim.SGD(model.module.parameters(), lr=1e-3)
     generator = torch.Generator().manual_seed(device)

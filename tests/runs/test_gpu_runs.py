@@ -31,6 +31,13 @@ gpu.install(pytest.MonkeyPatch())
 real = gpus.TRIAL
 gpus.TRIAL = dataclasses.replace(real, words=("true",))  # a new Python would not have the stand-in
 """
+NOTES_WAITS = """\
+import os, pathlib, torch, types
+def synchronize():
+    pathlib.Path(f"waited-{os.getpid()}").touch()
+    gpu._synchronise()
+torch.cuda.current_stream = lambda number: types.SimpleNamespace(synchronize=synchronize)
+"""
 LIBRARIES = """\
 import node.learning.pretrained.preload, sklearn.datasets
 from transformers import BertModel, LlamaModel, ResNetModel
@@ -310,3 +317,23 @@ def test_doctor_trains_on_gpus(host, gpu_shell, monkeypatch):
         (check, "green") for check in ("gpu 0", "gpu 1", "nccl")
     ]
     assert runs == [("zmq", set()), ("zmq", {"0"}), ("memory", {"1"}), ("nccl", {"0", "1"})]
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_benchmark_on_gpus(commands, tmp_path):
+    """Devices wait for their GPUs with every transport, but not in a later run of the same process."""
+    host = Host(commands, tmp_path)
+    host.first += NOTES_WAITS
+    shell = Shell(host, tmp_path)
+    cases = "--devices 3 --params 2k --radio ideal --processor gpu --transport zmq,tcp,gloo,nccl,memory"
+    try:
+        code, stdout, stderr = shell(
+            "bench", "latency", *cases.split(), "--rounds=2", "--repeats=1", "--json"
+        )
+        assert code == 0, stderr
+        train(host, shell, VECTORS)
+    finally:
+        end_session(shell.process)
+    assert [case["measurements"][0]["uses_gpus"] for case in json.loads(stdout)["cases"]] == [True] * 5
+    assert len(list(tmp_path.glob("waited-*"))) == 4 * 3 + 1

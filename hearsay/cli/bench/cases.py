@@ -1,16 +1,24 @@
 """The cases of a benchmark: their sizes, their experiments and the order of measurement."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from itertools import product
+from pathlib import Path
 from typing import Literal, TypeAlias, get_args
 
 from pydantic import BaseModel, ConfigDict
 
+from coordinator.launch.scripts.user_script import UserScript
+from hearsay.cli.bench.models import NUM_FEATURES, QUICKSTART, hidden_layers, parse_params
 from hearsay.deploy.compose import ComposeInput
 from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
+from protocol.experiment.files.methods import METHODS
+from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.resolve import parse
+from protocol.experiment.files.toml_file import dump
+from protocol.experiment.files.toml_text import parse_toml
 from protocol.experiment.sections.radio import Radio
 from protocol.experiment.sections.runtime import Transport
 
@@ -19,6 +27,7 @@ WARMUP_ROUNDS = 5
 caches; in the next ones buffers are touched for the first time."""
 MIN_DEVICES, MAX_DEVICES = 3, 1024
 """A ring has at least three devices, and each device of the baseline needs two different neighbours."""
+MIN_ROUNDS = 2
 MAX_ROUNDS, MAX_REPEATS = 100_000, 1000
 PATIENCE_WALL_S = 600.0
 """Timeout of devices that wait for each other. It is long, because a slow device on a busy host is a result
@@ -32,15 +41,8 @@ _TRANSPORTS: dict[str, Table] = {
 """`tcp` is `zmq` as between hosts."""
 TRANSPORTS = tuple(_TRANSPORTS)
 RADIOS: tuple[str, ...] = get_args(Radio.model_fields["kind"].annotation)
-
-_MLP: Table = {"kind": "mlp", "norm": "none"}
-_MODELS: dict[str, Table] = {
-    "100k": _MLP | {"hidden": [126]},
-    "1.6M": _MLP | {"hidden": [1000, 800]},
-    "quickstart": {"kind": "cnn"},
-}
-"""The models of `node.bench.baseline`; a test compares the two."""
-PARAMS = tuple(_MODELS)
+_GPUS = {"cpu": "none", "gpu": "all"}
+"""The value of `resources.gpus` for each value of `--processor`."""
 Launch: TypeAlias = Literal["local", "compose"]
 
 
@@ -51,7 +53,7 @@ class Size(BaseModel):
 
     devices: int
     params: str
-    """One of PARAMS, or the name of the user's experiment file."""
+    """A value of `--params`, or the name of the user's script or experiment file."""
 
     def __str__(self) -> str:
         return f"{self.devices} devices, {self.params}"
@@ -64,11 +66,21 @@ class Case(Size):
     radio: str
     launcher: Launch = "local"
     """`local`: no containers are started; also with external devices."""
+    method: str = ""
+    """A value of `--method`; empty without that option."""
+    processor: str = ""
+    """A value of `--processor`; empty without that option."""
+
+    @property
+    def needs_gpus(self) -> bool:
+        """Whether the case cannot run on CPUs."""
+        return self.processor == "gpu" or self.transport == "nccl"
 
     @property
     def way(self) -> str:
-        """The transport, and the launcher if that is compose."""
-        return f"{self.transport} in compose" if self.launcher == "compose" else self.transport
+        """The transport, with the processor if that was chosen, and the launcher if that is compose."""
+        way = f"{self.transport} on {self.processor}" if self.processor else self.transport
+        return f"{way} in compose" if self.launcher == "compose" else way
 
     @property
     def local(self) -> "Case":
@@ -81,7 +93,7 @@ class Case(Size):
         return Size(devices=self.devices, params=self.params)
 
     def __str__(self) -> str:
-        return f"{self.size}, {self.way}, {self.radio}"
+        return ", ".join(filter(None, (str(self.size), self.method, self.way, self.radio)))
 
 
 @dataclass(frozen=True)
@@ -95,6 +107,37 @@ class Options:
     rounds: str
     repeats: str
     compose: bool = False
+    method: str = ""
+    processor: str = ""
+
+
+@dataclass(frozen=True)
+class Choice:
+    """One value of each option that applies to any experiment; empty if the option was not given."""
+
+    devices: str
+    method: str
+    processor: str
+    transport: str
+    radio: str
+
+    @property
+    def flags(self) -> str:
+        """The options that choose only this combination."""
+        return " ".join(f"--{option} {value}" for option, value in vars(self).items() if value)
+
+    @property
+    def overrides(self) -> tuple[str, ...]:
+        """The settings for which the options stand, as `KEY=VALUE`."""
+        values = {
+            "devices": self.devices,
+            "method": self.method,
+            "resources.gpus": _GPUS.get(self.processor),
+            "transport.kind": "zmq" if self.transport == "tcp" else self.transport,
+            "transport.shared_memory": {"zmq": "true", "tcp": "false"}.get(self.transport),
+            "radio.kind": self.radio,
+        }
+        return tuple(f"{key}={value}" for key, value in values.items() if value)
 
 
 @dataclass(frozen=True)
@@ -105,8 +148,18 @@ class Request:
     """The experiment of each case, with the rounds of the warm-up."""
     rounds: int
     repeats: int
-    source: ComposeInput | None = None
-    """The user's file that the cases come from; None for built-in cases, which alone have a baseline."""
+    file: Path | None = None
+    """The user's experiment file."""
+    script: UserScript | None = None
+    overrides: tuple[str, ...] = ()
+    """Settings that the user and the measurement have changed in all cases."""
+    sources: Mapping[Case, ComposeInput] = field(default_factory=dict)
+    """That file with all overrides of each case, from which containers read the experiment."""
+
+    @property
+    def is_built_in(self) -> bool:
+        """Whether the cases are built-in ones, which alone have a baseline."""
+        return self.file is None and self.script is None
 
     @property
     def cases(self) -> tuple[Case, ...]:
@@ -128,27 +181,56 @@ class Step:
 
 
 def parse_request(options: Options) -> Request:
-    """Parse the options of `hearsay bench latency`; raises BadInput."""
-    devices = [
-        _whole("devices", text, MIN_DEVICES, MAX_DEVICES) for text in _several("devices", options.devices)
-    ]
-    if len(set(devices)) < len(devices):
-        raise BadInput(f"--devices {options.devices}: list each number only once")
+    """Return the request for built-in cases; raises BadInput."""
+    for option in ("devices", "radio"):
+        _several(option, getattr(options, option))  # they have no file to fall back on
+    sizes = [parse_params(text) for text in _several("params", options.params)]
+    if len(set(sizes)) < len(sizes):
+        raise BadInput(f"--params {options.params}: list each size only once")
     cases = tuple(
-        Case(devices=number, params=params, transport=transport, radio=radio, launcher=launcher)
-        for params in _chosen("params", options.params, PARAMS)
-        for number in devices
-        for transport in _chosen("transport", options.transport, TRANSPORTS)
-        for radio in _chosen("radio", options.radio, RADIOS)
+        Case(
+            devices=int(choice.devices),
+            params=params,
+            transport=choice.transport,
+            radio=choice.radio,
+            launcher=launcher,
+            method=choice.method,
+            processor=choice.processor,
+        )
+        for params in sizes
+        for choice in choices(options, min_devices=MIN_DEVICES)
         for launcher in launchers(compose=options.compose)
     )
     rounds, repeats = parse_counts(options.rounds, options.repeats)
     return Request({case: experiment(case, WARMUP_ROUNDS + rounds) for case in cases}, rounds, repeats)
 
 
+def choices(options: Options, *, min_devices: int) -> list[Choice]:
+    """Return all combinations of the options, except for nccl on CPUs; raises BadInput."""
+    devices = [""]
+    if options.devices:
+        texts = _several("devices", options.devices)
+        devices = [str(_whole("devices", text, min_devices, MAX_DEVICES)) for text in texts]
+    if len(set(devices)) < len(devices):
+        raise BadInput(f"--devices {options.devices}: list each number only once")
+    transports = _chosen("transport", options.transport, TRANSPORTS)
+    processors = _chosen("processor", options.processor, tuple(_GPUS))
+    if "nccl" in transports and processors == ["cpu"]:
+        raise BadInput("--transport nccl: needs GPUs; use --processor gpu, or another transport")
+    combinations = product(
+        devices,
+        _chosen("method", options.method, tuple(METHODS)),
+        processors,
+        transports,
+        _chosen("radio", options.radio, RADIOS),
+    )
+    found = [Choice(*values) for values in combinations]
+    return [choice for choice in found if (choice.transport, choice.processor) != ("nccl", "cpu")]
+
+
 def parse_counts(rounds: str, repeats: str) -> tuple[int, int]:
     """Parse `--rounds` and `--repeats`; raises BadInput."""
-    return _whole("rounds", rounds, 2, MAX_ROUNDS), _whole("repeats", repeats, 1, MAX_REPEATS)
+    return _whole("rounds", rounds, MIN_ROUNDS, MAX_ROUNDS), _whole("repeats", repeats, 1, MAX_REPEATS)
 
 
 def launchers(*, compose: bool) -> tuple[Launch, ...]:
@@ -163,7 +245,7 @@ def order(request: Request) -> list[Step]:
     """
     forwards: list[Case | Size] = []
     for size in request.sizes:
-        forwards += [] if request.source else [size]
+        forwards += [size] if request.is_built_in else []
         forwards += [case for case in request.cases if case.size == size]
     return [
         Step(repeat, what)
@@ -174,7 +256,13 @@ def order(request: Request) -> list[Step]:
 
 def experiment(case: Case, rounds: int) -> Experiment:
     """Return the experiment of a case; raises BadInput."""
-    return parse(settings(case, rounds), source=f"hearsay bench: {case}")
+    source = f"hearsay bench: {case}"
+    plain = parse(settings(case, rounds), source=source)
+    if not case.method:
+        return plain
+    table = parse_toml(dump(plain))  # without settings that have no effect, which a file may not have
+    overrides = [f"method={case.method}", f"radio.kind={case.radio}"]  # the radio outranks a method's own
+    return with_overrides(table, overrides, source=source, tell=lambda _: None)
 
 
 def settings(case: Case, rounds: int) -> Table:
@@ -183,26 +271,29 @@ def settings(case: Case, rounds: int) -> Table:
     Links do not fade and have the same SNR, so that percentiles describe the host. A round in a deep fade
     takes long, since every flipped bit is drawn, and the number of such rounds would depend on the seed.
     """
-    image = case.params == "quickstart"
+    image = case.params == QUICKSTART
     synthetic: Table = {
         "kind": "synthetic",
-        "num_features": 784,
+        "num_features": NUM_FEATURES,
         "num_samples": max(2000, 64 * case.devices),
     }
     digits: Table = {"kind": "digits"}
+    model: Table = {"kind": "cnn"}
+    if not image:
+        model = {"kind": "mlp", "norm": "none", "hidden": list(hidden_layers(case.params))}
     return {
         "name": "bench",
         "devices": case.devices,
         "rounds": rounds,
         "data": (digits if image else synthetic) | {"max_test_samples": 1},
-        "model": _MODELS[case.params],
+        "model": model,
         # 128 devices have 11 digits each: a batch of 8 is one that every device can fill.
         "training": {"local_steps": 1, "evaluate_every": 0, "batch_size": 8 if image else 32},
         "aggregation": {"correction": "none"},  # as the baseline
         "graph": {"kind": "ring"},
         "radio": {"kind": case.radio, "fading": "none", "snr": "given", "snr_db": SNR_DB},
         "transport": _TRANSPORTS[case.transport],
-        "resources": {"gpus": "auto" if case.transport == "nccl" else "none"},  # else as the baseline
+        "resources": {"gpus": "all" if case.needs_gpus else "none"},
         "runtime": {
             "liveness_wall_s": PATIENCE_WALL_S,
             "join_wall_s": PATIENCE_WALL_S,
@@ -219,6 +310,8 @@ def _several(option: str, text: str) -> list[str]:
 
 
 def _chosen(option: str, text: str, known: Sequence[str]) -> list[str]:
+    if not text:
+        return [""]
     words = _several(option, text)
     for word in words:
         if word not in known:

@@ -8,18 +8,25 @@ import typer
 
 from hearsay.cli.exits import EXIT_SIGNAL, report_errors
 from hearsay.cli.options import AsJson, Overrides
+from hearsay.cli.script_command import WithScript, command_after_dashes
 
 bench = typer.Typer(help="Benchmark rounds on this host, and compare benchmarks.", no_args_is_help=True)
 
+_CASES = "Cases: lists separated by commas"
+_QUICK_CASES = {"devices": "4", "params": "1.6M"}
+_QUICK_COUNTS = {"rounds": "15", "repeats": "2"}
+_MANY_RUNS = 100
 
-@bench.command()
+
+@bench.command(cls=WithScript)
 def latency(
     context: typer.Context,
     file: Annotated[
         Path | None,
         typer.Argument(
             metavar="FILE",
-            help="Experiment file (TOML) to measure instead of the built-in cases.",
+            help="Experiment file (TOML) to measure instead of the built-in cases, or the network "
+            "of a script.",
             show_default=False,
         ),
     ] = None,
@@ -28,31 +35,61 @@ def latency(
         str,
         typer.Option(
             metavar="NUMBERS",
-            help="Numbers of devices on a ring, each at least 3.",
-            rich_help_panel="Built-in cases",
+            help="Numbers of devices; built-in cases need at least 3.",
+            rich_help_panel=_CASES,
         ),
     ] = "4,8,16",
     params: Annotated[
         str,
         typer.Option(
             metavar="SIZES",
-            help="Model sizes in parameters: 100k, 1.6M, or quickstart (the model of that experiment).",
-            rich_help_panel="Built-in cases",
+            help="Parameters of the built-in model, such as 100k or 25M, or quickstart (the model of that "
+            "experiment).",
+            rich_help_panel=_CASES,
         ),
     ] = "100k,1.6M",
     transport: Annotated[
         str,
         typer.Option(
             metavar="KINDS",
-            help="Values of transport.kind, or `tcp` for zmq without shared memory (default: all; zmq with "
-            "--compose or --listen).",
-            rich_help_panel="Built-in cases",
+            help="Values of transport.kind, or `tcp` for zmq without shared memory (default: all but nccl; "
+            "zmq with --compose or --listen).",
+            rich_help_panel=_CASES,
             show_default=False,
         ),
     ] = "",
     radio: Annotated[
-        str, typer.Option(metavar="KINDS", help="Values of radio.kind.", rich_help_panel="Built-in cases")
+        str, typer.Option(metavar="KINDS", help="Values of radio.kind.", rich_help_panel=_CASES)
     ] = "ideal,digital",
+    method: Annotated[
+        str,
+        typer.Option(
+            metavar="NAMES",
+            help="Values of method, such as dpsgd or diloco (default: dpsgd).",
+            rich_help_panel=_CASES,
+            show_default=False,
+        ),
+    ] = "",
+    processor: Annotated[
+        str,
+        typer.Option(
+            metavar="KINDS",
+            help="Where devices compute: cpu or gpu (default: cpu; gpu with nccl).",
+            rich_help_panel=_CASES,
+            show_default=False,
+        ),
+    ] = "",
+    quick: Annotated[
+        bool,
+        typer.Option(
+            "--quick",
+            help="Use defaults that take less than a minute: --rounds 15 --repeats 2, and for built-in cases "
+            "--devices 4 --params 1.6M --transport zmq.",
+        ),
+    ] = False,
+    details: Annotated[
+        bool, typer.Option("--details", help="Also print all stages, memory, CPU time and traffic.")
+    ] = False,
     rounds: Annotated[
         str, typer.Option(metavar="NUMBER", help="Measured rounds per run, after a warm-up.")
     ] = "50",
@@ -91,72 +128,85 @@ def latency(
     ] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Measure the wall-clock time of rounds against a minimal baseline.
+    """Measure the wall-clock time of a round, and name its bottleneck.
 
-    Runs every combination of the given cases, breaks a round down into its phases, and writes bench.json and
-    a figure. The defaults take about 15 minutes. See `hearsay docs bench`.
+    Measures built-in cases against a minimal baseline, an experiment FILE, or a training script whose command
+    follows two dashes. Runs every combination of the cases; with a file or a script, options that you leave
+    out keep the experiment's settings. Writes bench.json and a figure. The defaults take about 15 minutes.
+    See `hearsay docs bench`.
 
-    Example: hearsay bench latency --devices 8,16,32 --params quickstart --transport zmq --radio ideal
+    Example: hearsay bench latency --quick --method dpsgd,diloco
     """
     with report_errors(result_on_stdout=as_json):
         from coordinator.control.interrupt import Interrupt
         from coordinator.launch.launcher import ExternalLauncher, LocalLauncher
-        from hearsay.cli.bench.cases import TRANSPORTS, Options, order, parse_request
+        from coordinator.launch.scripts.user_script import UserScript
+        from hearsay.cli.bench.answer import print_bench
+        from hearsay.cli.bench.capacity import require_capacity
+        from hearsay.cli.bench.cases import Options, order, parse_request
         from hearsay.cli.bench.containers import require_containers
         from hearsay.cli.bench.custom_file import file_request
         from hearsay.cli.bench.latency import Bench, bench_folder, measure_all
-        from hearsay.cli.bench.table import print_bench
         from hearsay.terminal.console import open_console
         from hearsay.terminal.delayed_progress import DelayedProgress
         from protocol.errors import BadInput, Interrupted
+        from protocol.host.benchmarking import VARIABLE
+        from protocol.host.notes import note
 
+        command = command_after_dashes(context)
+        script = None if command is None else UserScript.of(command)
         if bool(listen) != bool(secret):
             raise BadInput("--listen, --secret: one needs the other; devices rejoin for each run")
         if listen and compose:
             raise BadInput("--listen, --compose: devices are external or in containers; choose one")
-        if file is not None:
-            _refuse_case_options(context)
-            request = file_request(file, overrides or (), rounds=rounds, repeats=repeats, compose=compose)
-        elif overrides:
-            raise BadInput(f"--set {overrides[0]}: changes an experiment file; name one")
-        elif listen and "," in devices:
+        if script and (listen or compose):
+            flag = "--listen" if listen else "--compose"
+            raise BadInput(f"{flag}: a script is measured in processes of this host; leave the option out")
+        is_built_in = file is None and script is None
+        if is_built_in and overrides:
+            raise BadInput(f"--set {overrides[0]}: changes an experiment file; name one, or a script")
+        defaults = {"devices": "", "params": "", "radio": ""}
+        if is_built_in:
+            transport = transport or ("zmq" if listen or compose or quick else "zmq,memory,gloo,tcp")
+            defaults = _QUICK_CASES if quick else {}
+        if quick:
+            defaults = defaults | _QUICK_COUNTS
+        options = Options(devices, params, transport, radio, rounds, repeats, compose, method, processor)
+        left_out = {name: value for name, value in defaults.items() if not _is_given(context, name)}
+        options = Options(**(vars(options) | left_out))
+        if listen and "," in options.devices:
             raise BadInput(f"--devices {devices}: name only the number of devices that join at --listen")
-        else:
-            transports = transport or ("zmq" if listen or compose else ",".join(TRANSPORTS))
-            request = parse_request(Options(devices, params, transports, radio, rounds, repeats, compose))
+        request = (
+            parse_request(options) if is_built_in else file_request(file, overrides or (), options, script)
+        )
         launcher = ExternalLauncher(listen, secret=secret) if listen else LocalLauncher()
         num_steps = len(order(request))
-        what = f"measuring {request.repeats * len(request.cases)} runs"
+        num_runs = request.repeats * len(request.cases)
+        what = f"measuring {num_runs} runs" if num_runs > 1 else "measuring one run"
         with bench_folder(out) as folder, Interrupt.caught() as interrupt:
             with suppress(Interrupted):  # the measurement then ends before its first run
+                require_capacity(request, interrupt, is_local=not listen)
                 require_containers(request, interrupt)
+            if listen and any(wanted.may_use_gpus for wanted in request.experiments.values()):
+                note(f"note: start devices on GPUs with {VARIABLE}=1, so that times include pending work")
+            if num_runs > _MANY_RUNS and not quick:
+                note(f"note: {num_runs} runs take many minutes; --quick answers within one")
             made = Bench(request, folder, interrupt, launcher)
             with DelayedProgress(open_console(stderr=True), what, num_steps) as patience:
                 record = measure_all(made, lambda _: patience.advance(1))
             if record.cases:
                 if as_json:
                     typer.echo(record.model_dump_json())
-                print_bench(record, made, open_console(stderr=as_json))
+                print_bench(record, made, open_console(stderr=as_json), details=details)
             else:
                 typer.echo("hearsay: interrupted before a run was finished; nothing was kept", err=True)
         if interrupt.count:
             raise typer.Exit(EXIT_SIGNAL + interrupt.number)
 
 
-def _refuse_case_options(context: typer.Context) -> None:
-    """Raise BadInput for an option of the built-in cases, which an experiment file would ignore."""
-    from protocol.errors import BadInput
-
-    keys = {
-        "devices": "devices",
-        "params": "model.kind",
-        "transport": "transport.kind",
-        "radio": "radio.kind",
-    }
-    for option, key in keys.items():
-        source = context.get_parameter_source(option)
-        if source is not None and source.name == "COMMANDLINE":
-            raise BadInput(f"--{option}: selects built-in cases; with a file use --set {key}=VALUE")
+def _is_given(context: typer.Context, option: str) -> bool:
+    source = context.get_parameter_source(option)
+    return source is not None and source.name == "COMMANDLINE"
 
 
 @bench.command()

@@ -8,6 +8,8 @@ from math import inf
 from pathlib import Path
 from secrets import token_hex
 
+import yaml
+
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.describe import survey
 from coordinator.results.folder.run_folder import SUMMARY
@@ -17,10 +19,11 @@ from coordinator.results.outcome import Outcome, read_summary
 from hearsay.cli.bench.cases import Request
 from hearsay.cli.bench.program import output_of
 from hearsay.deploy.compose import ComposeInput, render_compose
-from hearsay.deploy.containers import parse_cores, refuse_in_containers
+from hearsay.deploy.containers import parse_cores, refuse_in_containers, to_yaml
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import dump
+from protocol.host.benchmarking import VARIABLE
 from protocol.host.storage.user_folders import expand_home, user_folder
 
 IMAGES = ("hearsay-coordinator", "hearsay-node")
@@ -44,8 +47,9 @@ def require_containers(request: Request, interrupt: Interrupt) -> None:
         # Compose would ask a public registry for a missing image, where anyone may own its name.
         remedy = "build the images in the sources: docker compose -f docker/compose.yaml build"
         _require(("image", "inspect", *IMAGES), remedy, interrupt)
-    if contained and request.source:
-        _rendered(contained[0], request.source)
+    for case, source in request.sources.items():
+        if case.launcher == "compose":
+            _rendered(request.experiments[case], source)
 
 
 def require_docker(interrupt: Interrupt) -> None:
@@ -111,7 +115,11 @@ def _data_folder() -> Path:
 
 def _rendered(wanted: Experiment, source: ComposeInput) -> str:
     """Return the Compose file without the page, which nobody opens, and which some engines refuse."""
-    return render_compose(wanted, _survey(wanted), source, cores=parse_cores("", wanted), has_page=False)
+    text = render_compose(wanted, _survey(wanted), source, cores=parse_cores("", wanted), has_page=False)
+    document = yaml.safe_load(text)
+    for service in document["services"].values():
+        service["environment"] = service.get("environment", {}) | {VARIABLE: "1"}
+    return to_yaml(document)
 
 
 def _require(words: tuple[str, ...], remedy: str, interrupt: Interrupt) -> None:

@@ -1,38 +1,100 @@
-"""The request for an experiment file of the user: one case, for which there is no baseline."""
+"""The request for an experiment file or a script of the user, for which there is no baseline."""
 
 from collections.abc import Sequence
 from pathlib import Path
 
-from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, Request, launchers, parse_counts
+from coordinator.launch.scripts.user_script import EXAMPLE, UserScript
+from hearsay.cli.bench.cases import (
+    WARMUP_ROUNDS,
+    Case,
+    Choice,
+    Options,
+    Request,
+    choices,
+    launchers,
+    parse_counts,
+)
 from hearsay.deploy.compose import ComposeInput
 from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
+from protocol.experiment.files.toml_text import TomlSource, TomlText
 
 _OWN_LOG = ("log.keep_every=1", "log.sinks=[]")
 """The log must keep every round, and the user's dashboards should not get the runs of a measurement."""
+_NETWORK = TomlText('devices = 4\nradio.kind = "ideal"\nruntime.clock = "wall"\n')
+"""The experiment of a script without a file."""
 
 
 def file_request(
-    file: Path, overrides: Sequence[str], *, rounds: str, repeats: str, compose: bool = False
+    file: Path | None, overrides: Sequence[str], options: Options, script: UserScript | None = None
 ) -> Request:
-    """Return the request to measure a file; arguments as typed. Raises BadInput."""
-    num_rounds, num_repeats = parse_counts(rounds, repeats)
+    """Return the request to measure a file, a script, or both; empty options keep the file's settings.
+
+    Raises BadInput.
+    """
+    num_rounds, num_repeats = parse_counts(options.rounds, options.repeats)
+    source = file or _NETWORK
+    _check(source, overrides, script)
+    if options.params:
+        own = "a script has its own model" if script else "with a file use --set model.kind=VALUE"
+        raise BadInput(f"--params: selects built-in cases; {own}")
+    common = (*overrides, *_OWN_LOG)
+    if script is None:  # the probe stops a script
+        common += (f"rounds={WARMUP_ROUNDS + num_rounds}",)
+    experiments = {}
+    own_overrides = {}
+    for choice in choices(options, min_devices=1):
+        wanted = _load(source, common, choice, script)
+        kind = wanted.transport.kind
+        for launcher in launchers(compose=options.compose):
+            case = Case(
+                devices=wanted.devices,
+                params=_name_of(script) if script else Path(str(source)).name,
+                transport="tcp" if kind == "zmq" and not wanted.transport.shared_memory else kind,
+                radio=wanted.radio.kind,
+                launcher=launcher,
+                method=choice.method,
+                processor=choice.processor,
+            )
+            experiments[case] = wanted
+            own_overrides[case] = choice.overrides
+    return Request(
+        experiments,
+        num_rounds,
+        num_repeats,
+        file=file,
+        script=script,
+        overrides=common,
+        sources={case: ComposeInput(file, (*common, *own)) for case, own in own_overrides.items() if file},
+    )
+
+
+def _check(source: TomlSource, overrides: Sequence[str], script: UserScript | None) -> None:
+    """Raise BadInput if the experiment, as the user has written it, cannot be measured."""
     for override in overrides:
         if override.partition("=")[0].strip() == "rounds":
             raise BadInput(f"--set {override}: a measurement has its own number of rounds; use --rounds")
-    if load(file, overrides).fault:
-        raise BadInput(f"{file}: has planned faults, which make times invalid; add --set 'fault=[]'")
-    source = ComposeInput(file, (*overrides, *_OWN_LOG, f"rounds={WARMUP_ROUNDS + num_rounds}"))
-    wanted = load(file, source.overrides, notes=False)
-    kind = wanted.transport.kind
-    cases = (
-        Case(
-            devices=wanted.devices,
-            params=file.name,
-            transport="tcp" if kind == "zmq" and not wanted.transport.shared_memory else kind,
-            radio=wanted.radio.kind,
-            launcher=launcher,
-        )
-        for launcher in launchers(compose=compose)
-    )
-    return Request(dict.fromkeys(cases, wanted), num_rounds, num_repeats, source)
+    written = load(source, overrides, for_script=script is not None)
+    if written.has_script and script is None:
+        raise BadInput(f"{source}: its devices are scripts; add the script's command, as in {EXAMPLE}")
+    if written.fault:
+        raise BadInput(f"{source}: has planned faults, which make times invalid; add --set 'fault=[]'")
+
+
+def _load(source: TomlSource, common: Sequence[str], choice: Choice, script: UserScript | None) -> Experiment:
+    """Return the experiment of a case; raises BadInput that names the options which have chosen it."""
+    try:
+        return load(source, (*common, *choice.overrides), notes=False, for_script=script is not None)
+    except BadInput as error:
+        reason = str(error).removeprefix(f"{source} with --set: ")
+        raise BadInput(f"{source} with {choice.flags or '--rounds'}: {reason}") from error
+
+
+def _name_of(script: UserScript) -> str:
+    """Return a short name for a command: that of its Python file or module, or else of its program."""
+    words = script.words
+    for before, word in zip(("", *words), words, strict=False):
+        if before == "-m" or word.endswith(".py"):
+            return Path(word).name
+    return Path(words[0]).name

@@ -5,6 +5,7 @@ from itertools import cycle
 from math import isnan
 from pathlib import Path
 from statistics import median
+from textwrap import fill
 
 import numpy as np
 from matplotlib.axes import Axes
@@ -25,6 +26,7 @@ from coordinator.results.figures.drawing import (
     plain,
     save_whole,
 )
+from hearsay.cli.bench.bottleneck import share
 from hearsay.cli.bench.record import BenchRecord, CaseRecord, middle
 from hearsay.cli.bench.rounds import shown_stages
 
@@ -41,22 +43,28 @@ other lines could not be told apart."""
 def draw(record: BenchRecord, path: Path) -> None:
     """Draw a record with at least one case into a PNG file, which is replaced atomically."""
     params = list(dict.fromkeys(case.case.params for case in record.cases))
-    figure = Figure(figsize=(19, 1.2 + 4.6 * len(params)), dpi=120, layout="constrained")
-    noisy = next((f"\n{warning}" for warning in record.noise_warnings), "")
-    devices = "devices" if record.file else "devices on a ring"
+    has_curves = len({case.case.devices for case in record.cases}) > 1
+    row_height = 4.6 if has_curves else 1.6 + 0.35 * len(record.cases) / len(params)
+    width = 19 if has_curves else 11
+    figure = Figure(figsize=(width, 1.2 + row_height * len(params)), dpi=120, layout="constrained")
+    noisy = next((f"\n{fill(warning, 12 * width)}" for warning in record.noise_warnings), "")
     figure.suptitle(
-        f"Wall-clock time and memory of {devices}, medians over repeats ({_repeats(record)}) of "
+        f"Wall-clock time of a round, medians over repeats ({_repeats(record)}) of "
         f"{record.rounds} rounds\n{record.environment.machine}{noisy}",
         x=0.008,
         ha="left",
         fontsize=11,
         color=RED if noisy else INK,
     )
-    for row, size in zip(figure.subplots(len(params), 4, squeeze=False), params, strict=True):
+    rows = figure.subplots(len(params), 4 if has_curves else 2, squeeze=False)
+    for row, size in zip(rows, params, strict=True):
         cases = [case for case in record.cases if case.case.params == size]
         name = f"{size} ({cases[0].num_parameters:,} parameters)"
-        _draw_rounds(row[0], record, cases, name)
         _draw_stages(row[1], cases)
+        if not has_curves:
+            _draw_bars(row[0], record, cases, name)
+            continue
+        _draw_rounds(row[0], record, cases, name)
         _draw_each(row[2], cases, _round_ms_per_device)
         dress(row[2], "median round divided by devices", "devices", "wall-clock ms per device")
         if all(isnan(_memory_mb(case)) for case in cases):  # the devices were on other hosts
@@ -105,6 +113,22 @@ def _draw_rounds(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord], n
     axes.set_ylim(low, high * (high / low) ** 0.35 if axes.get_yscale() == "log" else 1.35 * high)
 
 
+def _draw_bars(axes: Axes, record: BenchRecord, cases: Sequence[CaseRecord], name: str) -> None:
+    """Draw the same for a single number of devices, with a horizontal bar for each case."""
+    dress(axes, f"round, {name}", "wall-clock ms: median, line to p95", "")
+    y = np.arange(len(cases))[::-1]
+    p50 = np.array([1e3 * middle(case, lambda m: m.all_devices.round.p50) for case in cases])
+    p95 = np.array([1e3 * middle(case, lambda m: m.all_devices.round.p95) for case in cases])
+    axes.barh(y, p50, color=COLOURS[0], height=0.75)
+    axes.hlines(y, p50, np.fmax(p50, p95), color=INK)
+    axes.set_yticks(y, [f"{case.case.devices}, {_label(case)}" for case in cases], fontsize=7)
+    axes.grid(visible=False, axis="y")
+    if limits := record.limits_of(cases[0].case).values():
+        baseline_ms = 1e3 * median(one.baseline_wall_s for one in limits)
+        axes.axvline(baseline_ms, color=COLOURS[1], linestyle=DASHES[1], label="baseline")
+        _legend_below(axes, 1)
+
+
 def _draw_stages(axes: Axes, cases: Sequence[CaseRecord]) -> None:
     """Draw the share of each stage in the mean round of every case."""
     dress(axes, "stages of a round", "share of the mean round (%)", "")
@@ -112,18 +136,24 @@ def _draw_stages(axes: Axes, cases: Sequence[CaseRecord]) -> None:
     left = np.zeros(len(cases))
     stages = shown_stages(cases)
     for stage, colour in zip(stages, cycle(COLOURS)):
-        share = np.array([100 * _share(case, stage) for case in cases])
-        axes.barh(y, share, left=left, color=colour, label=stage, height=0.75)
-        left += share
+        percent = np.array([100 * share(case, [stage]) for case in cases])
+        axes.barh(y, percent, left=left, color=colour, label=stage, height=0.75)
+        left += percent
     axes.set_yticks(y, [f"{case.case.devices}, {_label(case)}" for case in cases], fontsize=7)
     axes.set_xlim(0, 100)
     axes.grid(visible=False, axis="y")
+    _legend_below(axes, len(stages))
+
+
+def _legend_below(axes: Axes, num_columns: int) -> None:
+    """Put the legend under the label of the x axis, whatever the height of the panel."""
     axes.legend(
         fontsize=7,
         frameon=False,
-        ncols=len(stages),
+        ncols=num_columns,
         loc="upper center",
-        bbox_to_anchor=(0.4, -0.11),
+        bbox_to_anchor=(0.45, 0),
+        borderaxespad=5,
         columnspacing=1,
         handlelength=1,
     )
@@ -151,9 +181,9 @@ def _memory_mb(case: CaseRecord) -> float:
 
 def _lines(cases: Sequence[CaseRecord]) -> list[list[CaseRecord]]:
     """Group cases that differ in the number of devices only, the fewest devices first."""
-    groups: dict[tuple[str, str], list[CaseRecord]] = {}
+    groups: dict[str, list[CaseRecord]] = {}
     for case in sorted(cases, key=lambda record: record.case.devices):
-        groups.setdefault((case.case.way, case.case.radio), []).append(case)
+        groups.setdefault(_label(case), []).append(case)
     return list(groups.values())
 
 
@@ -163,13 +193,7 @@ def _style(number: int) -> tuple[str, Dash, str]:
 
 def _label(case: CaseRecord) -> str:
     lock = ", one process" if case.bound_by_interpreter_lock else ""
-    return f"{case.case.way}, {case.case.radio}{lock}"
-
-
-def _share(case: CaseRecord, stage: str) -> float:
-    """Return the share of a stage in the total time of all rounds of a case."""
-    times = [measurement.all_devices for measurement in case.measurements]
-    return sum(one.stages[stage].mean for one in times) / sum(one.round.mean for one in times)
+    return ", ".join(filter(None, (case.case.method, case.case.way, case.case.radio))) + lock
 
 
 def _scale_devices(axes: Axes, cases: Sequence[CaseRecord]) -> None:

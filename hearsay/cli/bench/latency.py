@@ -18,6 +18,7 @@ from hearsay.cli.bench.measure import (
     cold_startup_wall_s,
     measure_containers,
     measure_run,
+    measure_script,
 )
 from hearsay.cli.bench.record import RECORD, BenchRecord, CaseRecord, Limits, SizeRecord, write
 from protocol.errors import BadInput, Interrupted, RunError
@@ -68,15 +69,16 @@ def measure_all(bench: Bench, note: Callable[[Step], None]) -> BenchRecord:
     """Run all steps and return their record; after an interrupt, return what was measured before it.
 
     note is called after each step. The record is saved after each step, so a later failure loses nothing.
-    Raises RunError at the first step that fails.
+    Raises BadInput or RunError at the first step that fails.
     """
     request, interrupt = bench.request, bench.interrupt
     first = request.experiments[request.cases[0]]
     record = BenchRecord(
         began=datetime.now(UTC).isoformat(timespec="seconds"),
         environment=describe_environment(first.runtime.torch_threads),
-        file=str(request.source.file.absolute()) if request.source else "",
-        overrides=request.source.overrides if request.source else (),
+        file=str(request.file.absolute()) if request.file else "",
+        command=request.script.record().command if request.script else (),
+        overrides=request.overrides,
         rounds=request.rounds,
         warmup_rounds=WARMUP_ROUNDS,
         repeats=request.repeats,
@@ -84,7 +86,7 @@ def measure_all(bench: Bench, note: Callable[[Step], None]) -> BenchRecord:
     )
     step = Step(0, request.cases[0])
     try:
-        if bench.launcher.starts_devices and not interrupt.count:
+        if bench.launcher.starts_devices and not (request.script or interrupt.count):
             warm_up(*request.experiments.values())
             cold_s = cold_startup_wall_s(first, bench.folder, interrupt)
             record = record.model_copy(update={"cold_startup_wall_s": cold_s})
@@ -98,6 +100,10 @@ def measure_all(bench: Bench, note: Callable[[Step], None]) -> BenchRecord:
     except RunError as error:
         kept = f"; earlier measurements are in {bench.record_file}" if record.cases else ""
         raise RunError(f"{step.what}: {error}{kept}") from error
+    except BadInput as error:
+        if not record.cases:
+            raise
+        raise BadInput(f"{step.what}: {error}; earlier measurements are in {bench.record_file}") from error
     return record
 
 
@@ -116,7 +122,11 @@ def _measured(bench: Bench, record: BenchRecord, step: Step) -> BenchRecord:
 def _measure_case(bench: Bench, case: Case, repeat: int) -> RunMeasurement:
     wanted, folder, interrupt = bench.request.experiments[case], bench.folder, bench.interrupt
     if case.launcher == "compose":
-        return measure_containers(wanted, bench.request.source, folder, repeat=repeat, interrupt=interrupt)
+        source = bench.request.sources.get(case)
+        return measure_containers(wanted, source, folder, repeat=repeat, interrupt=interrupt)
+    if script := bench.request.script:
+        rounds = bench.request.rounds
+        return measure_script(wanted, script, folder, rounds=rounds, repeat=repeat, interrupt=interrupt)
     return measure_run(wanted, folder, repeat=repeat, interrupt=interrupt, launcher=bench.launcher)
 
 

@@ -5,6 +5,7 @@ import sys
 
 from coordinator.control.interrupt import Interrupt
 from hearsay.cli.bench.cases import Size
+from hearsay.cli.bench.models import PARAMS, hidden_layers
 from hearsay.cli.bench.program import output_of
 from hearsay.cli.bench.record import Limits
 
@@ -16,11 +17,11 @@ MAX_BASELINE_ROUNDS = 100
 def measure_limits(size: Size, *, rounds: int, repeat: int, interrupt: Interrupt) -> Limits:
     """Run the baseline once; raises Interrupted, or RunError if it fails or takes too long."""
     command = [sys.executable, "-m", "node.bench.baseline", "--raw", "--json", "--repeats=1"]
-    command += [
-        f"--devices={size.devices}",
-        f"--params={size.params}",
-        f"--rounds={min(rounds, MAX_BASELINE_ROUNDS)}",
-    ]
+    command += [f"--devices={size.devices}", f"--rounds={min(rounds, MAX_BASELINE_ROUNDS)}"]
+    if size.params in PARAMS:
+        command.append(f"--params={size.params}")
+    else:
+        command += ["--hidden", *map(str, hidden_layers(size.params))]
     answer = output_of(f"the baseline of {size}", command, interrupt, timeout_wall_s=BASELINE_TIMEOUT_WALL_S)
     found = json.loads(answer)
     return Limits(

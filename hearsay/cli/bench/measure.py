@@ -4,22 +4,27 @@ import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from math import inf
 from pathlib import Path
 from statistics import median
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.launcher import Launcher
+from coordinator.launch.scripts.launcher import ScriptLauncher
+from coordinator.launch.scripts.user_script import UserScript
+from coordinator.results.log.events import Died, Finished
 from coordinator.results.outcome import Outcome
 from coordinator.run import HERE, run
-from hearsay.cli.bench.cases import WARMUP_ROUNDS
+from hearsay.cli.bench.cases import MIN_ROUNDS, WARMUP_ROUNDS
 from hearsay.cli.bench.containers import run_in_containers
 from hearsay.cli.bench.probe import Probe
 from hearsay.cli.bench.record import Measurement
 from hearsay.cli.bench.rounds import after_warmup, times
 from hearsay.deploy.compose import ComposeInput
-from protocol.errors import Interrupted, RunError
+from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
+from protocol.host.benchmarking import benchmarking
 
 
 @dataclass(frozen=True)
@@ -39,10 +44,80 @@ def measure_run(
     Raises Interrupted, or RunError if the run failed, lost a device or missed a frame.
     """
     probe = Probe(wanted, sees_devices=launcher.starts_devices)
-    with run_folder(folder) as place:
+    with run_folder(folder) as place, benchmarking():
         outcome = run(wanted, place, lambda: nullcontext(probe), interrupt, launcher)
         _require_valid(outcome)
+        _require_no_loss(outcome, probe)
         return _read(outcome, probe, repeat)
+
+
+def measure_script(
+    wanted: Experiment, script: UserScript, folder: Path, *, rounds: int, repeat: int, interrupt: Interrupt
+) -> RunMeasurement:
+    """Like measure_run, with copies of a script, which are stopped after the warm-up and so many rounds.
+
+    Raises BadInput if the script ends earlier.
+    """
+    probe = Probe(wanted, num_rounds=WARMUP_ROUNDS + rounds)
+    launcher = ScriptLauncher(script)
+    with run_folder(folder) as place, benchmarking():
+        outcome = run(wanted, place, lambda: nullcontext(probe), _Stop(interrupt, probe), launcher)
+        if interrupt.count and not probe.is_complete:
+            raise Interrupted
+        _require_all_rounds(outcome, probe, rounds)
+        measured = _read(outcome, probe, repeat, rounds)
+    return replace(
+        measured, measurement=measured.measurement.model_copy(update={"uses_gpus": launcher.gives_gpus})
+    )
+
+
+class _Stop(Interrupt):
+    """Ends a run as Ctrl-C does: when the user asks for that, or when no more rounds can be measured."""
+
+    def __init__(self, interrupt: Interrupt, probe: Probe) -> None:
+        self._interrupt = interrupt
+        self._probe = probe
+
+    @property
+    def count(self) -> int:  # type: ignore[override]  # no signal handler writes it
+        is_due = self._probe.is_complete or self._probe.early_end is not None
+        return max(self._interrupt.count, int(is_due))
+
+
+def _require_no_loss(outcome: Outcome, probe: Probe) -> None:
+    """Raise RunError if a device was lost, even if it has returned, which the summary does not count."""
+    if isinstance(end := probe.early_end, Died):
+        raise RunError(
+            f"device {end.device} was lost ({end.reason}), so the times are not valid; see the logs in "
+            f"{outcome.folder}"
+        )
+
+
+def _require_all_rounds(outcome: Outcome, probe: Probe, rounds: int) -> None:
+    """Raise BadInput if a script lacks measured rounds, and RunError if its times are not valid."""
+    if probe.first_round:
+        raise BadInput(
+            f"the script continues from a checkpoint, at round {probe.first_round}; keep checkpoints in "
+            "$HEARSAY_OUT, which is a new folder for each run"
+        )
+    end = probe.early_end
+    if isinstance(end, Finished):
+        remedy = "let it train longer, or lower training.local_steps"
+        if end.rounds - WARMUP_ROUNDS >= MIN_ROUNDS:
+            remedy = f"use --rounds {end.rounds - WARMUP_ROUNDS}, {remedy}"
+        raise BadInput(
+            f"--rounds {rounds}: the script of device {end.device} ends after {end.rounds} rounds, and the "
+            f"warm-up takes {WARMUP_ROUNDS}; {remedy}"
+        )
+    _require_no_loss(outcome, probe)
+    reports = [report for device in after_warmup(outcome.history, WARMUP_ROUNDS, rounds) for report in device]
+    if not probe.is_complete:
+        reason = "a script has left the run early"
+    elif any(report.is_out_of_step for report in reports):
+        reason = "the host did not deliver all frames"
+    else:
+        return
+    raise RunError(f"{reason}, so the times are not valid; see the logs in {outcome.folder}")
 
 
 def measure_containers(
@@ -96,9 +171,10 @@ def _require_valid(outcome: Outcome) -> None:
         )
 
 
-def _read(outcome: Outcome, probe: Probe | None, repeat: int) -> RunMeasurement:
-    """Return what a run has measured; probe: None if its processes could not be watched."""
-    summary, devices = outcome.summary, after_warmup(outcome.history, WARMUP_ROUNDS)
+def _read(outcome: Outcome, probe: Probe | None, repeat: int, rounds: float = inf) -> RunMeasurement:
+    """Return what so many rounds of a run have measured; probe: None if its processes were not watched."""
+    summary = outcome.summary
+    devices = after_warmup(outcome.history, WARMUP_ROUNDS, rounds)
     reports = [report for device in devices for report in device]
     # All devices send at the same time, so their duration is a mean and not a sum.
     seconds = sum(report.wall_s for report in reports) / summary.devices
@@ -120,6 +196,7 @@ def _read(outcome: Outcome, probe: Probe | None, repeat: int) -> RunMeasurement:
         coordinator_pss_bytes=probe.coordinator_pss_bytes if probe else None,
         device_cpu_s=usage.devices_cpu_s / summary.devices if usage and sees_devices else None,
         coordinator_cpu_s=usage.coordinator_cpu_s if usage else None,
+        uses_gpus=outcome.history.started.uses_gpus,
     )
     return RunMeasurement(
         measurement, summary.num_parameters, frame_bytes=outcome.history.started.payload_bytes

@@ -4,7 +4,7 @@ import os
 from dataclasses import dataclass
 from time import process_time
 
-from coordinator.results.log.events import Event, Started
+from coordinator.results.log.events import Died, Event, Finished, Started
 from protocol.errors import RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.system import cpu_s, process_memory_bytes
@@ -32,36 +32,50 @@ class Probe:
     """Measures the processes of one run, as the view of that run in the thread that serves it.
 
     CPU time is read whenever all pending reports have been processed. Memory is read once, when the last
-    round is reported: then all devices wait for each other, and nothing is timed any more.
+    round is reported: from then on nothing is timed any more.
     """
 
     shows_scores = False
 
-    def __init__(self, experiment: Experiment, *, sees_devices: bool = True) -> None:
+    def __init__(self, experiment: Experiment, *, sees_devices: bool = True, num_rounds: int = 0) -> None:
+        """num_rounds: the rounds to watch, if they are not those of the experiment."""
         self.sees_devices = sees_devices
         """Whether the devices are processes of this host."""
         self.readings: list[Reading] = []
         self.devices_pss_bytes = 0
         self.coordinator_pss_bytes = 0
-        self._last_round = experiment.rounds - 1
+        self._last_round = (num_rounds or experiment.rounds) - 1
         self._newest = [-1] * experiment.devices
         self._pids: set[int] = set()
+        self.early_end: Died | Finished | None = None
+        """The first event by which a device has ended before the last round."""
+        self.first_round = 0
+        """The latest round with which a device has begun, as a script does that loads a checkpoint."""
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all devices have reported the last round."""
+        return min(self._newest) >= self._last_round
 
     def show(self, event: Event) -> None:
         """Process an event of the run."""
         if isinstance(event, Started):
             self._pids = set(event.pids if self.sees_devices else ())
             self._read()
+        if isinstance(event, Died | Finished) and event.rounds <= self._last_round:
+            self.early_end = self.early_end or event
         if isinstance(event, Report):
+            if self._newest[event.device] < 0:
+                self.first_round = max(self.first_round, event.round)
             self._newest[event.device] = event.round
-            if min(self._newest) == self._last_round:
+            if self.is_complete and not self.coordinator_pss_bytes:
                 self._read()
                 self.devices_pss_bytes = sum(pss_bytes(pid) for pid in self._pids)
                 self.coordinator_pss_bytes = pss_bytes(os.getpid())
 
     def tick(self) -> None:
         """Read CPU time if all devices have finished another round."""
-        if self.readings and self.readings[-1].round < min(self._newest) < self._last_round:
+        if self.readings and self.readings[-1].round < min(self._newest):
             self._read()
 
     def usage(self, warmup_rounds: int) -> Usage:

@@ -85,6 +85,8 @@ class Measurement(Strict):
     device_cpu_s: float | None
     """CPU seconds of a round: all threads of a device, mean over devices. None likewise."""
     coordinator_cpu_s: float | None
+    uses_gpus: bool | None = None
+    """Whether the devices were given GPUs; None if they chose themselves, as on other hosts."""
 
 
 class Limits(Strict, WithFormerNames):
@@ -142,9 +144,11 @@ class BenchRecord(Strict):
     """Start of the measurement, ISO 8601, UTC."""
     environment: Environment
     file: str = ""
-    """The user's experiment file; empty for built-in cases, which alone have a baseline."""
+    """The user's experiment file; empty without one."""
+    command: tuple[str, ...] = ()
+    """The command of the user's script; empty without one."""
     overrides: tuple[str, ...] = ()
-    """Settings that were changed in that file, by the user and by the measurement."""
+    """Settings that were changed in all cases, by the user and by the measurement."""
     rounds: int
     """Measured rounds of each run."""
     warmup_rounds: int
@@ -155,6 +159,11 @@ class BenchRecord(Strict):
     """Start-up of a run that had to load torch first; None if that run was interrupted."""
     sizes: tuple[SizeRecord, ...] = ()
     cases: tuple[CaseRecord, ...] = ()
+
+    @property
+    def is_built_in(self) -> bool:
+        """Whether the cases are built-in ones, which alone have a baseline."""
+        return not (self.file or self.command)
 
     def limits_of(self, case: Case) -> dict[int, Limits]:
         """Return the limits for the size of a case, by repeat."""
@@ -176,7 +185,7 @@ class BenchRecord(Strict):
                 f"repeats ({worst.size}); above {MAX_BASELINE_SPREAD:.0%} the machine has other load, and "
                 f"differences of that size mean nothing"
             )
-        own = self.cases if self.file else ()
+        own = () if self.is_built_in else self.cases
         said += [
             f"NOISY: the median round varied by {case.spread:.0%} between repeats ({case.case}); "
             f"differences of that size mean nothing"
@@ -188,7 +197,8 @@ class BenchRecord(Strict):
     @property
     def warnings(self) -> list[str]:
         """Reasons not to trust the record."""
-        said, own = self.noise_warnings, self.cases if self.file else ()
+        said = self.noise_warnings
+        own = () if self.is_built_in else self.cases
         num_repeats = [len(size.limits) for size in self.sizes] + [len(case.measurements) for case in own]
         if 1 in num_repeats:
             said.append("one repeat does not show how noisy the machine is; use --repeats 3")

@@ -1,6 +1,7 @@
 """Quantiles of rounds and stages, from the event log of a run."""
 
 from collections.abc import Sequence
+from math import inf
 
 import numpy as np
 
@@ -36,10 +37,10 @@ def times(reports: Sequence[Report]) -> Times:
     )
 
 
-def after_warmup(run: History, warmup_rounds: int) -> list[list[Report]]:
-    """Return each device's reports without the rounds of the warm-up."""
+def after_warmup(run: History, warmup_rounds: int, rounds: float = inf) -> list[list[Report]]:
+    """Return each device's reports of so many rounds after the warm-up."""
     devices: list[list[Report]] = [[] for _ in range(run.num_devices)]
     for report in run.reports:
-        if report.round >= warmup_rounds:
+        if warmup_rounds <= report.round < warmup_rounds + rounds:
             devices[report.device].append(report)
     return devices

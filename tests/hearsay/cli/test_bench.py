@@ -3,6 +3,8 @@
 import os
 import re
 from collections import Counter
+from contextlib import nullcontext
+from dataclasses import replace
 from io import StringIO
 from time import process_time
 
@@ -16,9 +18,10 @@ from coordinator.control.interrupt import Interrupt
 from coordinator.results.history.history import history
 from coordinator.results.log.events import Ended, Started
 from hearsay.cli.bench import latency
+from hearsay.cli.bench import limits as baselines
 from hearsay.cli.bench import probe as probes
+from hearsay.cli.bench.capacity import require_capacity
 from hearsay.cli.bench.cases import (
-    PARAMS,
     RADIOS,
     TRANSPORTS,
     Case,
@@ -30,6 +33,7 @@ from hearsay.cli.bench.cases import (
 )
 from hearsay.cli.bench.figure import draw
 from hearsay.cli.bench.measure import RunMeasurement
+from hearsay.cli.bench.models import PARAMS, num_parameters, parse_params
 from hearsay.cli.bench.probe import Probe, Reading, pss_bytes
 from hearsay.cli.bench.record import (
     BenchRecord,
@@ -46,7 +50,7 @@ from hearsay.cli.bench.record import (
 )
 from hearsay.cli.bench.rounds import STAGES, after_warmup, times
 from hearsay.cli.bench.table import bench_tables, heading
-from node.bench.baseline import CLASSES, SIZES
+from node.bench.baseline import CLASSES, SIZES, Work
 from node.learning.model.flat_model import build
 from node.learning.trained import build_model
 from protocol.errors import BadInput, RunError
@@ -139,6 +143,72 @@ def test_cases_match_their_baselines():
     assert SIZES.keys() == set(PARAMS)
 
 
+@pytest.mark.parametrize(
+    ("text", "name", "number"),
+    [
+        ("1000", "1k", 1e3),
+        ("1.7k", "1.7k", 1700),
+        ("2500K", "2.5M", 2.5e6),
+        ("1e7", "10M", 1e7),
+        ("10g", "10B", 1e10),
+    ],
+)
+def test_any_size(text, name, number):
+    assert parse_params(text) == name
+    assert num_parameters(name) == pytest.approx(number, rel=0.01)
+
+
+def test_other_size_matches_its_baseline(monkeypatch):
+    case = Case(devices=4, params="30k", transport="zmq", radio="ideal")
+    commands = []
+
+    def answer(name, command, interrupt, timeout_wall_s):
+        commands.append(command)
+        raise RunError("enough")
+
+    monkeypatch.setattr(baselines, "output_of", answer)
+    with pytest.raises(RunError):
+        baselines.measure_limits(case.size, rounds=2, repeat=0, interrupt=Interrupt())
+    hidden = tuple(map(int, commands[0][commands[0].index("--hidden") + 1 :]))
+    baseline = Work(4, "100k", 1, 1, hidden=hidden).size
+    settings = experiment(case, 1)
+    ours = build_model(settings, schema_of(settings))
+    assert ours.schema_hash == build(baseline.model, baseline.sample_shape, CLASSES, seed=1).schema_hash
+    assert len(ours.x) == num_parameters("30k")
+
+
+def test_methods_and_processors():
+    options = Options("4", "100k", "zmq,nccl", "ideal", "2", "1", method="diloco,adpsgd", processor="cpu")
+    request = parse_request(replace(options, transport="zmq"))
+    found = [
+        (one.aggregation.kind, one.graph.kind, one.resources.gpus) for one in request.experiments.values()
+    ]
+    assert found == [("tree", "ring", "none"), ("gossip", "random_pairs", "none")]
+    request = parse_request(replace(options, method="", processor="cpu,gpu"))
+    found = [(one.transport.kind, one.resources.gpus) for one in request.experiments.values()]
+    assert found == [("zmq", "none"), ("zmq", "all"), ("nccl", "all")]
+
+
+@pytest.mark.parametrize(
+    ("changes", "what"),
+    [
+        (
+            {"params": "100k,9B"},
+            r"^--params 9B: 8 devices need about 3,4\d\d.\d GB of memory, and 8.0 GB are",
+        ),
+        ({"params": "10M", "devices": "3", "method": "scaffold"}, None),
+        ({"processor": "cpu,gpu"}, r"^--processor gpu: this host has no GPU \(no nvidia-smi\)"),
+        ({"transport": "zmq,nccl"}, "^transport.kind = nccl: each device needs a GPU of its own"),
+    ],
+)
+def test_capacity(changes, what, monkeypatch, tmp_path):
+    monkeypatch.setattr("protocol.host.memory.free_memory_bytes", lambda: 8e9)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    request = parse_request(replace(SMALL, **changes))
+    with pytest.raises(BadInput, match=what) if what else nullcontext():
+        require_capacity(request, Interrupt(), is_local=True)
+
+
 def test_largest_quickstart_fills_its_batches():
     settings = experiment(Case(devices=128, params="quickstart", transport="zmq", radio="ideal"), 1)
     assert 0.8 * 1797 // settings.devices >= settings.training.batch_size
@@ -183,7 +253,13 @@ BAD = {
     "too few for a ring": ({"devices": "2"}, "--devices 2: expected a whole number from 3 to 1,024"),
     "an empty value": ({"devices": "4,,8"}, "--devices 4,,8: expected values separated by commas"),
     "a number twice": ({"devices": "4,4"}, "--devices 4,4: list each number"),
-    "an unknown size": ({"params": "1.7M"}, "--params 1.7M: unknown value; did you mean '1.6M'?"),
+    "an unknown size": ({"params": "quikstart"}, "--params quikstart: expected a size such as 25M; did you"),
+    "too small a size": ({"params": "25"}, "--params 25: expected a number of parameters from 1k to 10B"),
+    "an unknown unit": ({"params": "25MB"}, "--params 25MB: expected a number of parameters"),
+    "a size twice": ({"params": "100k,0.1M"}, "--params 100k,0.1M: list each size only once"),
+    "an unknown method": ({"method": "dilco"}, "--method dilco: unknown value; did you mean 'diloco'?"),
+    "nccl on CPUs": ({"transport": "nccl", "processor": "cpu"}, "--transport nccl: needs GPUs"),
+    "no radio": ({"radio": ""}, "--radio : expected values"),
     "an unknown transport": ({"transport": "zmp"}, "--transport zmp: unknown value; did you mean 'zmq'?"),
     "a transport twice": ({"transport": "zmq,zmq"}, "--transport zmq,zmq: list each value"),
     "an unknown radio": ({"radio": "digitl"}, "--radio digitl: unknown value; did you mean 'digital'?"),
@@ -411,7 +487,7 @@ def test_names_of_cases_and_sizes():
 
 
 def test_record_keys_are_documented():
-    page = (ROOT / "docs/developers/benchmarks.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/bench-reference.md").read_text(encoding="utf-8")
     table = page.partition("## bench.json")[2].partition("\n\n| field")[2]
     named = {name.lstrip("….") for name in re.findall(r"`(.+?)`", table)}
     models = (BenchRecord, Environment, SizeRecord, Limits, CaseRecord, Measurement, Times, Quantiles, Case)

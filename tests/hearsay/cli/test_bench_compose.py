@@ -34,7 +34,9 @@ def test_containers_are_measured_beside_local_run():
 def test_cluster_has_no_page(tmp_path, monkeypatch):
     monkeypatch.setattr("hearsay.cli.bench.containers._survey", lambda _: SURVEY)
     file = _write_cluster(experiment(**ALIKE), None, tmp_path)
-    assert list(yaml.safe_load(file.read_text())["services"]) == ["coordinator", "node"]
+    services = yaml.safe_load(file.read_text())["services"]
+    assert list(services) == ["coordinator", "node"]
+    assert services["node"]["environment"].items() >= {"HEARSAY_BENCH": "1", "HEARSAY_DATA": "/data"}.items()
 
 
 def test_ratio_to_local_run():
@@ -88,7 +90,9 @@ def remains():
 @in_containers
 def test_case_in_containers(images, shell, tmp_path):
     tiny = ("--devices", "3", "--params", "100k", "--radio", "ideal", "--rounds", "4", "--repeats", "1")
-    code, stdout, stderr = shell("bench", "latency", *tiny, "--compose", "--json", "--out", tmp_path / "out")
+    code, stdout, stderr = shell(
+        "bench", "latency", *tiny, "--compose", "--details", "--json", "--out", tmp_path / "out"
+    )
     assert code == 0, stderr
     local, contained = json.loads(stdout)["cases"]
     assert contained["case"] == local["case"] | {"launcher": "compose"}

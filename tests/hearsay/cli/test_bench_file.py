@@ -6,13 +6,14 @@ from io import StringIO
 import pytest
 from rich.console import Console
 
-from hearsay.cli.bench.cases import Case, order
+from hearsay.cli.bench.cases import Case, Options, order
 from hearsay.cli.bench.comparison.compare import compare_records
 from hearsay.cli.bench.custom_file import file_request
 from hearsay.cli.bench.record import SizeRecord
 from hearsay.cli.bench.rounds import shown_stages
 from hearsay.cli.bench.table import bench_tables
 from protocol.errors import BadInput
+from protocol.experiment.files.toml_file import load
 from tests.support.bench_records import make_case, make_limits, make_measurement, make_quantiles, make_record
 from tests.support.runs import NUM_PARAMETERS, SMALL
 
@@ -32,7 +33,8 @@ def own_record(*rounds_s):
 
 
 def test_request_of_file(file):
-    request = file_request(file, ["devices=5", "transport.shared_memory=false"], rounds="7", repeats="2")
+    options = Options("", "", "", "", rounds="7", repeats="2")
+    request = file_request(file, ["devices=5", "transport.shared_memory=false"], options)
     [(case, wanted)] = request.experiments.items()
     assert case == Case(devices=5, params="mine.toml", transport="tcp", radio="digital")
     assert (wanted.rounds, wanted.model.hidden) == (5 + 7, (16,))
@@ -40,9 +42,19 @@ def test_request_of_file(file):
     assert [step.what for step in order(request)] == [case, case]
 
 
+def test_options_change_the_file(file):
+    options = Options("2,3", "", "gloo", "ideal", rounds="7", repeats="2", method="diloco", compose=True)
+    request = file_request(file, [], options)
+    assert [case.devices for case in request.cases] == [2, 2, 3, 3]
+    for case, wanted in request.experiments.items():
+        assert (wanted.devices, wanted.aggregation.kind) == (case.devices, "tree")
+        assert (wanted.transport.kind, wanted.radio.kind) == ("gloo", "ideal")
+        assert load(file, request.sources[case].overrides) == wanted  # as containers read it
+
+
 def test_bad_input_leaves_no_files(file, shell):
     faults = {
-        (file, "--devices", "4,8,16"): "--devices: selects built-in cases; with a file use --set devices=",
+        (file, "--params", "1M"): "--params: selects built-in cases; with a file use --set model.kind=",
         (file, "--set", "rounds=3"): "--set rounds=3: a measurement has its own number of rounds",
         (file, "--set", "fault=[{kind='kill', devices=[0], round=1}]"): "has planned faults",
         (file, "--compose", "--set", "transport.kind=memory"): "containers need zmq",
@@ -95,7 +107,7 @@ def test_files_are_compared_as_measured():
 def test_file_is_measured(file, shell):
     out = file.parent / "bench"
     code, stdout, stderr = shell(
-        "bench", "latency", file, "--rounds", "2", "--repeats", "2", "--json", "--out", out
+        "bench", "latency", file, "--rounds", "2", "--repeats", "2", "--details", "--json", "--out", out
     )
     assert code == 0, stderr
     found = json.loads(stdout)

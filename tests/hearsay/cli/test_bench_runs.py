@@ -9,7 +9,10 @@ import subprocess
 import sys
 
 import pytest
+from typer.testing import CliRunner
 
+from hearsay.cli.app import app
+from protocol.errors import RunError
 from tests.support.runs import RUN_WALL_S, new_python
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
@@ -53,6 +56,25 @@ def test_benchmark_files(measured):
     assert limits["copy_wall_s"] < limits["zmq_wall_s"]
     assert "take turns in one process" in stderr
     assert f"data: {out / 'bench.json'}" in stderr
+
+
+def test_defaults_of_options(monkeypatch, tmp_path):
+    """`--quick` changes only the options that are left out, and the default transports need no GPU."""
+    requests = []
+
+    def measure(bench, note):
+        requests.append(bench.request)
+        raise RunError("enough")
+
+    monkeypatch.setattr("hearsay.cli.bench.latency.measure_all", measure)
+    for options in ("", "--quick", "--quick --devices 4,8,16 --rounds 50"):
+        result = CliRunner().invoke(app, ["bench", "latency", *options.split(), "--out", str(tmp_path)])
+        assert result.stderr.endswith("hearsay: enough\n")
+    assert [(len(one.cases), one.rounds, one.repeats) for one in requests] == [
+        (48, 50, 3),
+        (2, 15, 2),
+        (6, 50, 2),
+    ]
 
 
 def test_external_devices(shell, tmp_path):

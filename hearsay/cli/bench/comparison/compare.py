@@ -39,7 +39,7 @@ class Comparison(Strict):
     same_machine: bool
     same_versions: bool
     has_baseline: bool
-    """Whether seconds were divided by a baseline; experiment files have none."""
+    """Whether seconds were divided by a baseline; experiment files and scripts have none."""
     machines: tuple[str, str]
     repeats: tuple[int, int]
     """Repeats of the case that has fewest, in a and in b."""
@@ -65,11 +65,11 @@ def compare_records(a: BenchRecord, b: BenchRecord, *, names: tuple[str, str]) -
         )
     cases_a, cases_b = ({record.case: record for record in one.cases} for one in (a, b))
     common = [case for case in cases_a if case in cases_b]
-    if not common or bool(a.file) != bool(b.file):
+    if not common or a.is_built_in != b.is_built_in:
         same = (
-            "file name, devices, transport and radio"
-            if a.file or b.file
-            else "--devices, --params, --transport and --radio"
+            "--devices, --params, --transport, --radio, --method and --processor"
+            if a.is_built_in and b.is_built_in
+            else "script or file name, devices, transport, radio, --method and --processor"
         )
         raise BadInput(
             f"{name_b}: no case in common with {name_a}; measure one again with the other's {same}"
@@ -104,7 +104,7 @@ def compare_records(a: BenchRecord, b: BenchRecord, *, names: tuple[str, str]) -
         b=name_b,
         same_machine=(where_a.machine, where_a.memory_bytes) == (where_b.machine, where_b.memory_bytes),
         same_versions=where_a.versions == where_b.versions,
-        has_baseline=not a.file,
+        has_baseline=a.is_built_in,
         machines=(where_a.machine, where_b.machine),
         repeats=(
             min(len(values[case, ROUND][0]) for case in enough),
@@ -145,7 +145,7 @@ def _repeats(record: BenchRecord, case: CaseRecord, quantity: str) -> list[float
     not measured, as for devices on other hosts. An experiment file has no baseline, and keeps its seconds.
     """
     limits, number = record.limits_of(case.case), QUANTITIES[quantity]
-    if record.file:
+    if not record.is_built_in:
         return [value for measurement in case.measurements if (value := number(measurement)) is not None]
     return [
         value / (1 if quantity == MEMORY else limits[measurement.repeat].baseline_wall_s)

@@ -21,7 +21,7 @@ def comparison_table(comparison: Comparison) -> Table:
             case = found.case
             table.add_row(
                 str(case.devices),
-                escape(case.params),
+                escape(f"{case.params} {case.method}".strip()),
                 case.way,
                 case.radio,
                 found.quantity,
@@ -44,7 +44,7 @@ def _captions(comparison: Comparison) -> list[str]:
         "B / A: seconds are divided by the baseline of their repeat, which removes the speed of the machine; "
         "bytes are not. A, B: medians as measured"
         if comparison.has_baseline
-        else "B / A: as measured. An experiment file has no baseline, so other load on the machine matters",
+        else "B / A: as measured. A file or a script has no baseline, so other load on the machine matters",
     ]
     if not comparison.same_machine:
         lines.append(f"DIFFERENT MACHINES: A {comparison.machines[0]}; B {comparison.machines[1]}")

@@ -1,0 +1,112 @@
+"""What `hearsay bench latency` prints: one table, and one sentence on the bottleneck."""
+
+from rich import box
+from rich.console import Console
+from rich.table import Table
+from rich.text import Text
+
+from hearsay.cli.bench.bottleneck import PARTS, bottleneck, share, slowest
+from hearsay.cli.bench.latency import PICTURE, Bench
+from hearsay.cli.bench.record import BenchRecord, CaseRecord, middle, over_limit
+from hearsay.cli.bench.table import LOCK_MARK, LOCK_NOTE, milliseconds, or_dash, print_details
+
+MIN_CHECKPOINTS_SHARE = 0.005
+"""Checkpoints get a column from this share of a round on, which is shown as 1 %."""
+
+
+def print_bench(record: BenchRecord, made: Bench, console: Console, *, details: bool = False) -> None:
+    """Draw and print a record with at least one case, and name the files that were written."""
+    from hearsay.cli.bench.figure import draw  # loads matplotlib: only after the measurement
+
+    draw(record, made.folder / PICTURE)
+    if details:
+        print_details(record, console)
+        console.print()
+    else:
+        for warning in record.warnings:
+            console.print(Text(warning))
+    console.print(Text(title(record)), answer_table(record))
+    if any(case.bound_by_interpreter_lock for case in record.cases) and not details:
+        console.print(Text(LOCK_NOTE))
+    console.print()
+    console.print(Text(sentence(record, made)))
+    lines = [f"figure: {made.folder / PICTURE}", f"data: {made.record_file}"]
+    if made.interrupt.count:
+        num_done = sum(len(case.measurements) for case in record.cases)
+        num_runs = len(made.request.cases) * made.request.repeats
+        lines.append(f"interrupted: {num_done} of {num_runs} runs were finished and are kept")
+    console.print(Text("\n".join(lines)), soft_wrap=True)
+
+
+def title(record: BenchRecord) -> str:
+    """Return the title of the table, with what all cases have in common."""
+    varying = _varying(record)
+    first = _traits(record.cases[0])
+    first["devices"] += " device" if first["devices"] == "1" else " devices"
+    if record.is_built_in and first["params"] != "quickstart":
+        first["params"] += " parameters"
+    first["radio"] += " radio"
+    first["launcher"] = ""  # containers are always measured beside a local run
+    common = [value for name, value in first.items() if value and name not in varying]
+    return f"Wall-clock time of a round: {', '.join(common)}" if common else "Wall-clock time of a round"
+
+
+def answer_table(record: BenchRecord) -> Table:
+    """Return a table with a row for each case, which begins with the traits in which the cases differ."""
+    varying = _varying(record)
+    parts = dict(PARTS)
+    if all(share(case, PARTS["checkpoints"]) < MIN_CHECKPOINTS_SHARE for case in record.cases):
+        del parts["checkpoints"]
+    table = Table(box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, collapse_padding=True)
+    if varying:
+        table.add_column(", ".join(varying), overflow="fold")
+    headers = ["median\n(ms)", "p95\n(ms)", *parts]
+    if record.is_built_in:
+        is_on_gpus = any(case.case.needs_gpus for case in record.cases)
+        headers.append("vs CPU\nbaseline" if is_on_gpus else "vs\nbaseline")
+    for header in headers:
+        table.add_column(header, justify="right", no_wrap=True)
+    for case in record.cases:
+        cells = [_label(case, varying)] if varying else []
+        cells.append(milliseconds(middle(case, lambda m: m.all_devices.round.p50)))
+        cells.append(milliseconds(middle(case, lambda m: m.all_devices.round.p95)))
+        cells += [f"{share(case, stages):.0%}" for stages in parts.values()]
+        if record.is_built_in:
+            cells.append(or_dash(over_limit(record, case, "baseline_wall_s"), ".2f"))
+        table.add_row(*map(Text, cells))
+    return table
+
+
+def sentence(record: BenchRecord, made: Bench) -> str:
+    """Return the sentence on the bottleneck of the slowest case."""
+    case = slowest(record)
+    num_cores = record.environment.num_cores if made.launcher.starts_devices else None
+    found = bottleneck(case, made.request.experiments[case.case], num_cores)
+    if varying := _varying(record):
+        return f"Bottleneck of the slowest case ({_label(case, varying)}): {found}."
+    return f"Bottleneck: {found}."
+
+
+def _traits(record: CaseRecord) -> dict[str, str]:
+    case = record.case
+    return {
+        "devices": str(case.devices),
+        "params": case.params,
+        "method": case.method,
+        "processor": case.processor,
+        "transport": case.transport + (LOCK_MARK if record.bound_by_interpreter_lock else ""),
+        "radio": case.radio,
+        "launcher": case.launcher,
+    }
+
+
+def _varying(record: BenchRecord) -> list[str]:
+    traits = [_traits(case) for case in record.cases]
+    return [name for name in traits[0] if len({one[name] for one in traits}) > 1]
+
+
+def _label(case: CaseRecord, varying: list[str]) -> str:
+    traits = _traits(case)
+    if varying == ["devices"]:
+        return f"{traits['devices']} devices"
+    return ", ".join(traits[name] for name in varying)

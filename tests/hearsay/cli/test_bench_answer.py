@@ -1,0 +1,140 @@
+"""The default output of `hearsay bench latency`: one table, and a sentence on the bottleneck."""
+
+import re
+from io import StringIO
+
+import pytest
+from rich.console import Console
+
+from coordinator.control.interrupt import Interrupt
+from hearsay.cli.bench.answer import print_bench
+from hearsay.cli.bench.bottleneck import PARTS, bottleneck
+from hearsay.cli.bench.cases import Case, Request, experiment
+from hearsay.cli.bench.latency import Bench
+from hearsay.cli.bench.record import SizeRecord, Times
+from hearsay.cli.bench.rounds import STAGES
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.inactive import flat
+from protocol.experiment.files.toml_file import load
+from protocol.experiment.files.toml_text import TomlText
+from tests.support.bench_records import (
+    CASES,
+    drawn_record,
+    make_case,
+    make_limits,
+    make_measurement,
+    make_quantiles,
+    make_record,
+)
+
+
+def times_of(**stages_s):
+    stages = {stage: make_quantiles(stages_s.get(stage, 0.0)) for stage in STAGES}
+    return Times(round=make_quantiles(sum(stages_s.values())), stages=stages)
+
+
+def run_of(*devices, repeat=0, **changes):
+    """Return a measurement from the seconds of the stages of each device."""
+    means = {stage: sum(one.get(stage, 0) for one in devices) / len(devices) for stage in STAGES}
+    each = tuple(times_of(**one) for one in devices)
+    return make_measurement(repeat, all_devices=times_of(**means), each_device=each, **changes)
+
+
+@pytest.fixture
+def printed(monkeypatch, tmp_path):
+    monkeypatch.setattr("hearsay.cli.bench.figure.draw", lambda record, path: None)
+
+    def show(record, **options):
+        request = Request({case.case: experiment(CASES[0], 9) for case in record.cases}, 4, 3)
+        console = Console(width=80, file=StringIO())
+        print_bench(record, Bench(request, tmp_path, Interrupt()), console, **options)
+        return console.file.getvalue().partition("figure: ")[0]
+
+    return show
+
+
+def test_numbers_of_a_row(printed):
+    stages = {"train": 0.005, "encode": 0.001, "air": 0.001, "mix": 0.001, "wait": 0.011, "pace": 0.001}
+    case = make_case(CASES[0], [run_of(stages, repeat=repeat) for repeat in range(2)])
+    size = SizeRecord(size=case.case.size, limits=(make_limits(0, 0.008), make_limits(1, 0.008)))
+    text = " ".join(printed(make_record([case], [size])).split())
+    assert text.startswith("Wall-clock time of a round: 4 devices, 100k parameters, zmq, ideal radio")
+    assert "training exchange waiting baseline" in text
+    assert " 20 30 25% 15% 60% 2.50 Bottleneck: waiting takes 60% of a round, mostly for the CPU" in text
+    assert sorted(stage for stages in PARTS.values() for stage in stages) == sorted(STAGES)
+
+
+def test_default_cases_have_a_line_each(printed):
+    record = drawn_record(1, std=0.01, slower={CASES[-1]: 9})
+    record = record.model_copy(
+        update={
+            "cases": [
+                make_case(case.case, [run_of({"train": 0.1 + k})]) for k, case in enumerate(record.cases)
+            ]
+        }
+    )
+    text = printed(record)
+    assert max(map(len, text.splitlines())) <= 80
+    assert len(
+        re.findall(r"^\d+, \S+, \S+, \w+ +\d+ +\d+ +100% +0% +0% +[\d.]+$", text, re.MULTILINE)
+    ) == len(CASES)
+    assert "Bottleneck of the slowest case (16, 1.6M, memory*, digital): training" in text
+    assert "p99" not in text
+    assert "p99" in printed(record, details=True)
+
+
+def test_own_names_stay_text(printed):
+    case = Case(devices=2, params="[b]:x:.py", transport="zmq", radio="ideal")
+    text = printed(make_record([make_case(case, [run_of({"checkpoint": 1.0})])], command=("python", "x")))
+    assert "2 devices, [b]:x:.py" in text
+    assert "checkpoints\n" in text
+    assert "baseline" not in text
+
+
+WAITS = {"train": 2, "send": 1, "wait": 4}
+TRAINS = {"train": 5, "wait": 2}
+ADVICE = {
+    "more devices than cores": ([WAITS] * 4, "", 2, "mostly for the CPU, since 4 devices share 2 cores"),
+    "more threads than cores": ([WAITS] * 4, "runtime.torch_threads=2", 4, "lower runtime.torch_threads"),
+    "enough cores": ([WAITS] * 4, "", 4, "waiting takes 57% of a round, for other devices and their"),
+    "other hosts": ([WAITS] * 4, "", None, "their messages; raise training.local_steps"),
+    "workers": ([WAITS] * 4, "resources.devices_per_process=2", 2, "resources.devices_per_process = 1"),
+    "paced": ([{"train": 1, "pace": 9}] * 4, "runtime.clock=paced", 2, "lower runtime.time_scale"),
+    "straggler": (
+        [WAITS, WAITS, {"train": 7}, WAITS],
+        "",
+        2,
+        "device 2, which trains longest; runtime.round",
+    ),
+    "straggler among ranks": ([WAITS, {"train": 7}], "transport.kind=gloo", 8, "a faster processor"),
+    "server": ([{"mix": 7}, WAITS, WAITS], "method=fedavg", 8, "device 0, which takes longest for its exch"),
+    "idle cores": ([TRAINS] * 4, "", 8, "training takes 71% of a round; raise runtime.torch_threads"),
+    "no core for more threads": ([TRAINS] * 4, "", 7, "lower training.local_steps"),
+    "a single step": ([TRAINS] * 4, "training.local_steps=1", 4, "lower training.batch_size"),
+    "training on shared cores": ([TRAINS] * 4, "", 2, "4 devices share 2 cores"),
+    "radio": ([{"train": 2, "air": 3, "send": 1}] * 4, "", 4, "simulate the radio; radio.kind = ideal"),
+    "codec": ([{"train": 2, "encode": 3}] * 4, "codec.kind=int8", 4, "codec.kind = float32"),
+    "no codec": ([{"train": 2, "encode": 3}] * 4, "", 4, "exchange takes 60% of a round; raise training"),
+    "checkpoints": ([{"train": 2, "checkpoint": 3}] * 4, "", 4, "raise runtime.checkpoint_every"),
+}
+
+
+@pytest.mark.parametrize("name", ADVICE)
+def test_bottleneck(name):
+    devices, setting, num_cores, expected = ADVICE[name]
+    wanted = load(TomlText("devices = 4"), setting.split(), notes=False)
+    said = bottleneck(make_case(CASES[0], [run_of(*devices)]), wanted, num_cores)
+    assert expected in said
+    assert set(re.findall(r"[a-z]+\.[a-z_]+", said)) <= flat(Experiment()).keys()
+
+
+def test_gpus_are_not_mistaken_for_cores():
+    wanted = Experiment(devices=4)
+    waiting, training = (make_case(CASES[0], [run_of(one, uses_gpus=True)]) for one in (WAITS, TRAINS))
+    assert "CPU" not in bottleneck(waiting, wanted, 2)
+    assert "training.precision" in bottleneck(training, wanted, 2)
+
+
+def test_straggler_of_one_repeat_is_noise():
+    runs = [run_of(WAITS, WAITS, {"train": 7}), run_of(WAITS, WAITS, WAITS, repeat=1)]
+    assert "device 2" not in bottleneck(make_case(CASES[0], runs), Experiment(devices=3), 2)

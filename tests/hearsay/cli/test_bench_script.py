@@ -1,0 +1,118 @@
+"""`hearsay bench latency -- COMMAND`: the user's script, which is stopped after the measured rounds."""
+
+import json
+import sys
+
+import pytest
+
+from coordinator.launch.scripts.user_script import UserScript
+from hearsay.cli.bench.cases import Options, order
+from hearsay.cli.bench.custom_file import file_request
+from hearsay.cli.bench.record import read
+from tests.support import ROOT
+from tests.support.runs import RUN_WALL_S, end_session
+
+FAKE = ROOT / "tests/support/fake_script.py"
+ENDLESS = """\
+import itertools, json, pathlib, time, torch, hearsay
+
+model = torch.nn.Linear(4, 2)
+peer = hearsay.join(model)
+saved = pathlib.Path(__file__).with_name(f"saved-{peer.device}.pt")
+if saved.exists():
+    peer.load_state_dict(torch.load(saved))
+began_s = []
+try:
+    for step in itertools.count():
+        began_s.append(time.perf_counter())
+        time.sleep(0.02)
+        with torch.no_grad():
+            model.bias += peer.device + 1
+        peer.step()
+        if step == 3:
+            torch.save(peer.state_dict(), saved)
+finally:
+    if not saved.with_suffix(".json").exists():
+        saved.with_suffix(".json").write_text(json.dumps(began_s))
+"""
+
+
+@pytest.mark.parametrize(
+    ("words", "name"),
+    [("python src/train.py --net a.py", "train.py"), ("python -m lab.train", "lab.train"), ("sh x", "sh")],
+)
+def test_request_without_file(words, name, tmp_path):
+    options = Options("", "", "zmq,tcp", "", rounds="7", repeats="1", method="dpsgd,diloco")
+    request = file_request(
+        None, ["training.local_steps=3"], options, UserScript(tuple(words.split()), tmp_path)
+    )
+    assert [step.what for step in order(request)] == list(request.cases)  # no baseline
+    assert {(case.params, case.devices, case.radio) for case in request.cases} == {(name, 4, "ideal")}
+    found = [
+        (one.has_script, one.training.local_steps, one.aggregation.kind, one.transport.shared_memory)
+        for one in request.experiments.values()
+    ]
+    assert found == [(True, 3, kind, is_shared) for kind in ("gossip", "tree") for is_shared in (True, False)]
+
+
+def test_bad_input_leaves_no_files(shell, tmp_path):
+    file = tmp_path / "net.toml"
+    file.write_text('training.loop = "script"\n')
+    command = ("--", sys.executable, FAKE)
+    faults = {
+        (file,): "net.toml: its devices are scripts; add the script's command, as in -- python train.py",
+        (file, "--transport", "memory", *command): "net.toml with --transport memory: transport.kind",
+        ("--params", "1M", *command): "--params: selects built-in cases; a script has its own model",
+        ("--compose", *command): "--compose: a script is measured in processes of this host",
+        ("--",): "no command",
+    }
+    for arguments, what in faults.items():
+        code, stdout, stderr = shell("bench", "latency", "--out", tmp_path / "bench", *arguments)
+        assert (code, stdout, len(stderr.splitlines())) == (2, "", 1)
+        assert what in stderr
+    assert list(tmp_path.iterdir()) == [file]
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("arguments", "exit_code", "what"),
+    [
+        (
+            ["8"],
+            2,
+            "--rounds 9999: the script of device 0 ends after 8 rounds, and the warm-up takes 5; use ",
+        ),
+        (["99999", "crash"], 1, "device 1 was lost (ValueError: boom)"),
+    ],
+)
+def test_script_that_ends_early(arguments, exit_code, what, commands, tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    options = ("--devices", "2", "--rounds", "9999", "--", sys.executable, FAKE, *arguments)
+    bench = commands.start("bench", "latency", *options, cwd=tmp_path)
+    try:
+        _, stderr = bench.communicate(timeout=RUN_WALL_S)
+    finally:
+        end_session(bench)
+    assert bench.returncode == exit_code, stderr
+    assert what in stderr.splitlines()[-1]
+
+
+@pytest.mark.long
+@pytest.mark.processes
+def test_endless_script(shell, tmp_path):
+    """Its second run continues from the checkpoint of the first, so its rounds are not those to measure."""
+    (tmp_path / "train.py").write_text(ENDLESS)
+    options = ("--devices", "2", "--rounds", "6", "--repeats", "2", "--set", "training.local_steps=1")
+    command = (sys.executable, tmp_path / "train.py")
+    code, _, stderr = shell("bench", "latency", *options, "--out", tmp_path / "bench", "--", *command)
+    assert code == 2, stderr
+    assert "continues from a checkpoint, at round 4; keep checkpoints in $HEARSAY_OUT" in stderr
+    record = read(tmp_path / "bench")
+    [case] = record.cases
+    [measurement] = case.measurements
+    assert (record.command, record.sizes, case.num_parameters) == (tuple(map(str, command)), (), 10)
+    for device, times in enumerate(measurement.each_device):
+        began_s = json.loads((tmp_path / f"saved-{device}.json").read_text())
+        # The six measured rounds contain the script's steps 6 to 10, and lie within its steps 4 to 11.
+        assert times.stages["train"].p50 >= 0.02
+        assert began_s[10] - began_s[5] - 0.02 < 6 * times.round.mean < began_s[11] - began_s[4]
