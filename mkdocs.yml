@@ -106,6 +106,7 @@ nav:  # docs/site_files.py adds the pages of decisions/, and makes study.md of e
       - commands.md
       - api.md
       - run-folder.md
+      - bench-reference.md
       - Detailed rules:
           - rules/radio.md
           - rules/training.md
