@@ -1,10 +1,10 @@
 """Flower's FedAvg over plain gRPC on 127.0.0.1; `benchmarks.flower` starts it in Flower's environment.
 
 The server is this process, and each client is a process with one torch thread. In a round every client takes
-the SGD step of the baseline. Nothing is evaluated or logged. Prints the duration of each round, as JSON.
+one SGD step. Nothing is evaluated or logged. Prints the duration of each round, as JSON.
 
-`start_server` and `start_client` are deprecated, but they keep one stream open for each client. Their
-successors, SuperLink and SuperNode, poll for messages, and their rounds would mostly measure that interval.
+`start_server` and `start_client` are deprecated, but they keep a process and a stream for each client, which
+makes them Flower's fastest runtime. `benchmarks.flower_superlink` runs their successors.
 """
 
 import argparse
@@ -16,40 +16,38 @@ from collections.abc import Callable
 from itertools import pairwise
 from time import perf_counter
 
+import numpy as np
 import torch
 from flwr.client import NumPyClient, start_client  # type: ignore[import-not-found]
 from flwr.common import NDArrays, Parameters, Scalar, ndarrays_to_parameters  # type: ignore[import-not-found]
 from flwr.server import ServerConfig, start_server  # type: ignore[import-not-found]
 from flwr.server.strategy import FedAvg  # type: ignore[import-not-found]
-from torch.nn.functional import cross_entropy
 
+from benchmarks.flower_client import BATCH_SIZE, Learner
+from benchmarks.runs import HIDDEN
 from node.bench.baseline import CLASSES, SIZES
 from node.learning.model.flat_model import build
 
 ROUND_WALL_S = 120.0
 
 
+def first_arrays(params: str) -> list[np.ndarray]:
+    """Return the initial weights and biases of a model size."""
+    size = SIZES[params]
+    module = build(size.model, size.sample_shape, CLASSES, seed=1).module
+    return [tensor.numpy() for tensor in module.state_dict().values()]
+
+
 class Client(NumPyClient):  # type: ignore[misc]
-    """A client that keeps its model, optimiser and batch between rounds."""
+    """A client that keeps its batch between rounds."""
 
     def __init__(self, params: str, device: int) -> None:
-        size = SIZES[params]
-        self._module = build(size.model, size.sample_shape, CLASSES, seed=1).module
-        self._optimiser = torch.optim.SGD(self._module.parameters(), lr=1e-3)
-        generator = torch.Generator().manual_seed(device)
-        self._samples = torch.randn(size.batch_size, *size.sample_shape, generator=generator)
-        self._labels = torch.randint(CLASSES, (size.batch_size,), generator=generator)
-        self.arrays = [tensor.numpy() for tensor in self._module.state_dict().values()]
-        """Views of the model's tensors."""
+        self._learner = Learner(device, first_arrays(params))
 
     def fit(self, parameters: NDArrays, config: object) -> tuple[NDArrays, int, dict[str, Scalar]]:
         """Take one SGD step from the server's parameters."""
-        for own, received in zip(self.arrays, parameters, strict=True):
-            own[...] = received
-        self._optimiser.zero_grad()
-        cross_entropy(self._module(self._samples), self._labels).backward()  # type: ignore[no-untyped-call]
-        self._optimiser.step()
-        return self.arrays, len(self._labels), {}
+        self._learner.step(parameters)
+        return parameters, BATCH_SIZE, {}
 
 
 class TimedFedAvg(FedAvg):  # type: ignore[misc]
@@ -85,7 +83,7 @@ def main() -> None:
     """Serve all rounds and print their durations in seconds."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.flower_peer", description=__doc__)
     parser.add_argument("--devices", type=int, required=True, help="clients")
-    parser.add_argument("--params", choices=tuple(SIZES), required=True, help="model size")
+    parser.add_argument("--params", choices=tuple(HIDDEN), required=True, help="model size")
     parser.add_argument("--rounds", type=int, required=True, help="rounds, with the warm-up")
     args = parser.parse_args()
     _set_up()
@@ -94,13 +92,13 @@ def main() -> None:
         address = f"127.0.0.1:{probe.getsockname()[1]}"
     # A process cannot be forked once it uses gRPC; the fork server has only imported it.
     context = multiprocessing.get_context("forkserver")
-    context.set_forkserver_preload(["torch._dynamo", "flwr.compat.client.app", "benchmarks.flower_peer"])
+    context.set_forkserver_preload(["flwr.compat.client.app", "benchmarks.flower_peer"])
 
     def start_clients() -> None:
         for device in range(args.devices):
             context.Process(target=_client, args=(address, args.params, device), daemon=True).start()
 
-    strategy = TimedFedAvg(args.devices, Client(args.params, 0).arrays, start_clients)
+    strategy = TimedFedAvg(args.devices, first_arrays(args.params), start_clients)
     config = ServerConfig(num_rounds=args.rounds, round_timeout=ROUND_WALL_S)
     start_server(server_address=address, config=config, strategy=strategy)
     print(json.dumps([end_s - start_s for start_s, end_s in pairwise(strategy.clock_s)]))
