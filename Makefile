@@ -14,7 +14,7 @@
 # make docs       regenerate the reference pages, and build the site in site/; its search needs a server
 # make bench      wall-clock benchmarks, each against its goal; lists all misses at the end
 # make flower     the environment in which the benchmarks run Flower
-# make peers      the environment in which they run Decent-DP and hivemind
+# make peers      the environment in which they run Decent-DP, hivemind and torchft
 
 PYTHON ?= python3
 VENV := .venv

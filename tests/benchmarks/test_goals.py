@@ -46,6 +46,7 @@ def test_no_program_is_left_out():
     """The last four measure what is learned, not speed."""
     files = (file for file in (ROOT / "benchmarks").glob("*.py") if "\nif __name__" in file.read_text())
     helpers = {"__main__", "flower_peer", "hand_written", "large_ranks", "own_loop", "peer_ranks"}
+    helpers |= {"diloco_ranks", "flower_superlink"}
     assert {file.stem for file in files} == {
         *PROGRAMS,
         *helpers,
