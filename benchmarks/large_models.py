@@ -28,7 +28,7 @@ class Row(NamedTuple):
     baseline: str = ""
 
 
-TWO_BITS = Row("CPU ns per parameter, two bits", "two_bits", "cpu_ns")
+TWO_BITS = Row("CPU ns per parameter, two bits", "two_bits", "cpu_ns", 18)
 ROWS = (
     Row("peak memory, dpsgd, 2 devices", "dpsgd", "memory", 3),
     Row("peak memory, dpsgd, 4 devices", "complete", "memory", 3),
@@ -43,6 +43,7 @@ ROWS = (
     Row("copies to the host, DiLoCo", "diloco_nccl", "to_host", 0.01),
     Row("copies to the GPU, DiLoCo", "diloco_nccl", "to_gpu", 0.01),
     Row("copies to the host, exact average", "exact_nccl", "to_host", 0.01),
+    Row("copies to the GPU, exact average", "exact_nccl", "to_gpu", 0.01),
     TWO_BITS,
     Row("gloo over isend and irecv, wall clock", "gloo", "wall_ns", 1.1, "plain_gossip"),
     Row("gloo over isend and irecv, CPU", "gloo", "cpu_ns", None, "plain_gossip"),

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from statistics import median
-from time import time
+from time import perf_counter, time
 from typing import Any
 
 import psutil
@@ -52,6 +52,7 @@ def main() -> None:
         "ratio": median(b / a for a, b in pairs),
         "resume_ratio_16": median(resume_ratio(16) for _ in range(args.repeats)),
         "own_memory_mb": own_memory_mb(),
+        "help_wall_s": median(help_wall_s() for _ in range(args.repeats)),
     }
     if args.json:
         print(json.dumps({"environment": environment()} | result))
@@ -63,6 +64,7 @@ def main() -> None:
         Goal("start of 32 devices over that of 8", result["ratio"], 2),
         Goal("resume of 16 devices over their start, until round 1", result["resume_ratio_16"], 1.5),
         Goal("own (unshared) memory of a device in MB, 100k parameters", result["own_memory_mb"], 40),
+        Goal("hearsay --help (wall s)", result["help_wall_s"], 0.5),
     ]
     judge(goals, as_json=args.json)
 
@@ -85,6 +87,13 @@ def own_memory_mb() -> float:
         with running("run", write_experiment(folder, 8), "--out", out) as run:
             pids = pids_after_round(out, 50, run)
             return max(psutil.Process(pid).memory_full_info().uss for pid in pids) / 1e6
+
+
+def help_wall_s() -> float:
+    """Return the seconds that `hearsay --help` takes."""
+    began_s = perf_counter()
+    subprocess.run([sys.executable, "-m", "coordinator", "--help"], stdout=subprocess.DEVNULL, check=True)
+    return perf_counter() - began_s
 
 
 def write_experiment(folder: str, devices: int) -> Path:
