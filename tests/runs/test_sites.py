@@ -74,6 +74,10 @@ def contents(out):
     return {file: file.read_bytes() for file in files}
 
 
+def test_a_comparison_says_that_test_sets_are_local(whole):
+    assert "tested only on its own data, which favours isolated" in " ".join(whole[1].split())
+
+
 def test_sites_train_together(whole, shell):
     out, text = whole
     schema, summary = read_schema(out), json.loads((out / "summary.json").read_text())

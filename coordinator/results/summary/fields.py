@@ -112,6 +112,8 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """With `rounds = 0`: the metrics of each device on its test set; empty for one that reported none."""
     num_test_per_device: tuple[int, ...] = ()
     """With `rounds = 0`: the test samples of each device."""
+    has_local_tests: bool = False
+    """Whether each device has a data file, and is tested only on samples of its own."""
     best_round: int | None = None
     """With validation: the round of the final models, counted from 1; of isolated devices, the latest."""
     verdicts: dict[int, SiteVerdict] = {}

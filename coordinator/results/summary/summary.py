@@ -27,6 +27,7 @@ from coordinator.results.summary.validity import (
     privacy_spent,
     spent_budgets,
 )
+from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.wire.class_counts import ROC_AUC
 from protocol.wire.link_counts import LINK_COUNTS
@@ -113,6 +114,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         roc_auc_per_device=tuple(map(aucs.get, range(run.num_devices))) if aucs else (),
         metrics_per_device=tuple(one.metrics for one in run.devices) if experiment.is_evaluation else (),
         num_test_per_device=run.started.num_test if experiment.is_evaluation else (),
+        has_local_tests=is_per_device(experiment.data.test_file or experiment.data.file),
         best_round=max((one.best_round for one in run.validated.values()), default=None),
         verdicts={device: one.verdict for device, one in sorted(run.validated.items()) if one.verdict},
         mean_model_score=of_mean.get(score.name),

@@ -68,6 +68,11 @@ def summary_table(summary: SummaryFields) -> Table:
     columns = {"run": summary} | summary.compare
     runs = list(columns.values())
     notes = [f"{name}: {_CONDITIONS[name]}" for name in summary.compare if name in _CONDITIONS]
+    if "isolated" in summary.compare and summary.has_local_tests:
+        notes.append(
+            "each device is tested only on its own data, which favours isolated devices; "
+            "data.test_file gives them a common test set"
+        )
     if summary.transport == "memory":
         notes.append("wall-clock times are those of devices that take turns in one process")
     table = left_table(

@@ -25,6 +25,7 @@ _COMMON_NAMES = {
     "resources.gpus": "accelerator cuda gpu num_gpus",
     "rounds": "epochs max_epochs num_epochs num_rounds num_server_rounds",
     "task.kind": "criterion loss",
+    "training": "train trainer",
     "training.adamw_betas": "betas",
     "training.batch_size": "batch",
     "training.clip_norm": "max_grad_norm",
@@ -88,6 +89,8 @@ def suggest_key(section: str, name: str, known: Collection[str]) -> str:
         if meant in known and meant != name:
             return f"did you mean {meant!r}?"
     keys = settings_called(word)
+    if not section:  # as [train], which is also the short name of model.train
+        keys = [key for key in known if word in _COMMON_NAMES.get(key, "").split()] or keys
     is_other_word_for_kind = word in ("type", "scheme") or keys == [section]  # as graph.topology
     if is_other_word_for_kind and "kind" in known:
         return "did you mean 'kind'?"

@@ -83,6 +83,7 @@ FILES = {
     "rounds = 3\nrounds = 4": "remove one of the two lines",
     "[data]\n[model]\n[data]": "section exists already",
     "[radio]\nmethod = 'fedavg'": "'method', outside of any section",
+    "[train]\nlocal_steps = 2": "did you mean 'training'?",
     "[[graph]]\nkind = 'ring'": "write [graph]",
     "[fault]\nkind = 'kill'": "write [[fault]]",
     "[devices]\ncount = 4": "write devices = VALUE",
