@@ -2,9 +2,11 @@
 
 import shlex
 from itertools import takewhile
+from pathlib import Path
 from typing import Any
 
 import typer
+from typer.core import TyperOption
 
 from hearsay.cli.usage import WithSettings, script_command
 
@@ -26,15 +28,30 @@ class WithScript(WithSettings):
         """Blame the missing dashes if the unknown option follows a script, whose option it then is."""
         option = getattr(error, "option_name", "")
         before = list(takewhile(lambda word: word.partition("=")[0] != option, args))
-        scripts = [place for place, word in enumerate(before) if word.endswith(".py")]
-        if option and scripts and _KEY not in ctx.meta:
-            start = scripts[0]
-            if start and args[start - 1].startswith("python"):
-                start -= 1
+        start = self._start_of_script(before)
+        if option and start is not None and _KEY not in ctx.meta:
             own = shlex.join(args[:start]) or "experiment.toml"
             name = ctx.command_path.removeprefix(ctx.find_root().command_path).strip()
             return f"{NEEDS_DASHES}: hearsay {name} {own} -- {script_command(args[start:])}"
         return super()._explain(ctx, args, error)
+
+    def _start_of_script(self, words: list[str]) -> int | None:
+        """Return the place of the first word that is no option, value, experiment or axis of a sweep."""
+        options = [one for one in self.params if isinstance(one, TyperOption) and not one.is_flag]
+        with_value = {name for one in options for name in one.opts}
+        for place, word in enumerate(words):
+            is_value = place > 0 and words[place - 1] in with_value
+            if (
+                is_value
+                or word.startswith("-")
+                or word.endswith(".toml")
+                or "=" in word
+                or Path(word).is_dir()
+            ):
+                continue
+            is_script = word.startswith("python") or any(one.endswith(".py") for one in words[place:])
+            return place if is_script else None
+        return None
 
     def collect_usage_pieces(self, ctx: Any) -> list[str]:  # noqa: ANN401
         """Add the script's command to the usage line."""

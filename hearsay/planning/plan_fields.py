@@ -1,6 +1,9 @@
 """The fields of a plan."""
 
-from typing import ClassVar, Literal
+from math import nan
+from typing import Annotated, ClassVar, Literal, TypeAlias
+
+from pydantic import BeforeValidator
 
 from coordinator.results.models import Frozen, FrozenWithInf
 from hearsay.planning.aggregation import PlannedAggregation
@@ -8,6 +11,9 @@ from hearsay.planning.convergence.theory import PlannedTheory
 from hearsay.planning.profile_costs import ComparedProfiles
 from hearsay.planning.work import PlannedRun
 from protocol.former_fields import former_name
+
+SnrDb: TypeAlias = Annotated[float, BeforeValidator(lambda value: nan if value is None else value)]
+"""An SNR, whose NaN is null in JSON."""
 
 
 class PlannedLink(Frozen):
@@ -20,9 +26,9 @@ class PlannedLink(Frozen):
     """The mean over both directions and all rounds, if it differs between them."""
     directed_weights: tuple[float, float] | None = None
     """On a fixed directed graph: the weight that each device gives to the other."""
-    mean_snr_db: tuple[float, float]
+    mean_snr_db: tuple[SnrDb, SnrDb]
     """NaN over the ideal radio, like the next one."""
-    mean_sinr_db: tuple[float, float]
+    mean_sinr_db: tuple[SnrDb, SnrDb]
     """With interference from devices in the same slot."""
     packet_loss: tuple[float, float]
 

@@ -20,6 +20,8 @@ _REFERENCE = ("api", "combinations", "commands", "settings", "rules/")
 """Pages that mention nearly every word. A guide that matches equally well comes first."""
 _REFERENCE_WEIGHT = 0.7
 _FILLER_WORDS = {"a", "an", "can", "do", "does", "how", "i", "is", "my", "the", "to", "use", "what", "why"}
+_MAX_WORDS = 20
+"""SQLite takes minutes for a pasted text."""
 _WIDTH = 96
 
 
@@ -39,6 +41,7 @@ def search(query: str, pages: Mapping[str, Path], limit: int) -> list[Hit]:
     """Return the best pages with a section that has all words of the query, in any inflection."""
     words = re.findall(r"[^\W_][\w.-]*", query.lower())
     words = [word for word in words if word not in _FILLER_WORDS] or words
+    words = list(dict.fromkeys(words))[:_MAX_WORDS]
     if not words:
         return []
     # The manual has British spelling, and the names of PyTorch.

@@ -18,13 +18,13 @@ _COMMON_NAMES = {
     "data.kind": "dataset",
     "data.partition": "partitioner",
     "devices": "clients n_clients nodes nproc nproc_per_node num_clients num_devices num_nodes "
-    "num_partitions num_supernodes workers world_size",
+    "num_partitions num_supernodes world_size",
     "graph": "topology",
     "method": "algorithm server strategy",
     "radio.max_attempts": "max_retries",
     "resources.gpus": "accelerator cuda gpu num_gpus",
     "rounds": "epochs max_epochs num_epochs num_rounds num_server_rounds",
-    "task.kind": "criterion loss",
+    "task.kind": "criterion loss_fn",
     "training": "train trainer",
     "training.adamw_betas": "betas",
     "training.batch_size": "batch",
@@ -38,6 +38,8 @@ _COMMON_NAMES = {
     "transport.kind": "backend",
 }
 """Setting or section -> the names that it has elsewhere."""
+_AMBIGUOUS_NAMES = ("alpha", "mu", "path", "root")
+"""Those of these names that mean something else in each section."""
 _COMMON_VALUES = {
     "adam": "adamw",
     "all_reduce": "ring",
@@ -83,8 +85,10 @@ def suggest_key(section: str, name: str, known: Collection[str]) -> str:
     if not section:
         known = {*known, "method", "stage"}
     word = _normalised(name)
-    if (section, word) == ("resources", "workers"):  # elsewhere the word means devices
-        return "did you mean 'devices_per_process'?"
+    if word == "workers":
+        return f"did you mean {_seen_from(section, 'resources.devices_per_process')}?"
+    if word == "path" and "file" in known:
+        return "did you mean 'file'?"
     for meant in (word, f"{word}s"):
         if meant in known and meant != name:
             return f"did you mean {meant!r}?"
@@ -94,7 +98,9 @@ def suggest_key(section: str, name: str, known: Collection[str]) -> str:
     is_other_word_for_kind = word in ("type", "scheme") or keys == [section]  # as graph.topology
     if is_other_word_for_kind and "kind" in known:
         return "did you mean 'kind'?"
-    keys = [key for key in keys if key.rpartition(".")[0] == section] or keys
+    in_section = [key for key in keys if key.rpartition(".")[0] == section]
+    if in_section or (section and word in _AMBIGUOUS_NAMES):
+        keys = in_section
     if 0 < len(keys) <= _MAX_SUGGESTED:
         return f"did you mean {' or '.join(_seen_from(section, key) for key in keys)}?"
     known = sorted(set(known) - {name})
@@ -150,11 +156,15 @@ def suggest_number(key: str, text: object, unit: str) -> str:
         return "give each setting its own --set"
     if text.lower() in ("none", "null"):
         return "expected a number; leave the setting out for its default"
+    if re.fullmatch(r"[1-9]\d{0,2}(,000)+", text):
+        return f"expected one number, without commas; write {text.replace(',', '')}"
+    if re.fullmatch(r"0,\d+", text) and key != "seed":
+        return f"expected one number, with a decimal point; write {text.replace(',', '.')}"
     if re.fullmatch(rf"{NUMBER}(,{NUMBER})+", text):
         return f"expected one number, without commas; to try several, use hearsay sweep FILE {key}={text}"
-    if percent := re.fullmatch(rf"({NUMBER}) ?%", text):
+    if not unit and (percent := re.fullmatch(rf"({NUMBER}) ?%", text)):
         return f"expected a number; write {float(percent[1]) / 100:g}"
-    if re.fullmatch(rf"{NUMBER} ?[A-Za-z/]+", text):
+    if re.fullmatch(rf"{NUMBER} ?[A-Za-z/%]+", text):
         return f"expected a number{f' in {unit}' if unit else ''}, without a unit or a suffix"
     return ""
 
@@ -168,7 +178,7 @@ def _other_setting(key: str, value: str) -> str:
     """Return a hint if a value belongs to another setting."""
     word = _normalised(value)
     if key == "aggregation.kind" and word.startswith("fed"):
-        return f'named methods are set by method = "{word}", outside of any section'
+        return 'named methods, such as method = "fedavg", are set outside of any section'
     if key == "radio.kind" and word in _RADIOS:
         return f'real radios are set by radio.profile = "{_RADIOS[word]}"'
     if key == "data.kind" and word.endswith((".csv", ".parquet", ".xlsx", ".npz")):

@@ -78,6 +78,11 @@ def test_json_round_trip(planned):
     assert json.loads(plan.model_dump_json())["run"]["devices"][0]["joules_share"] < 1
 
 
+def test_json_round_trip_without_snrs(planned):
+    text = planned("radio.kind=ideal").model_dump_json()
+    assert Plan.model_validate_json(text).model_dump_json() == text
+
+
 def test_gossip_costs_by_hand(planned):
     aggregation = planned(*LOSSLESS).aggregation
     assert (aggregation.kind, aggregation.reason) == ("gossip", "aggregation.kind = gossip")
