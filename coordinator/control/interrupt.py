@@ -24,6 +24,11 @@ class Interrupt:
         self.number = signal.SIGINT
         self._first_s = inf
 
+    @property
+    def grace_wall_s(self) -> float:
+        """Additional time that devices get to end; a user who interrupts does not want to wait."""
+        return 0.0
+
     @classmethod
     @contextmanager
     def caught(cls) -> "Iterator[Interrupt]":

@@ -221,7 +221,8 @@ class Server:
                 self._send(self._roster.stop())
                 stop_deadline = min(stop_deadline, now_s + STOP_WALL_S)
                 next_stop_s = now_s + STOP_AGAIN_WALL_S
-            if interrupt.count > 1 or now_s > max(stop_deadline, self._last_written_s + STOP_WALL_S):
+            kill_s = max(stop_deadline, self._last_written_s + STOP_WALL_S) + interrupt.grace_wall_s
+            if interrupt.count > 1 or now_s > kill_s:
                 for member in [m for m in self._roster.members if m.active]:
                     processes.kill(member.device)
                     self._lose(member.device, Loss("did not stop in time"))

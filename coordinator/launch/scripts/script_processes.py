@@ -200,7 +200,7 @@ class ScriptProcesses:
                     if copy.end_s == inf:  # else it was lost during the run
                         self.failures.append(f"device {device}: {_how(code)}; see {self._log(device)}")
             for copy in self._copies.values() if interrupt.count else ():
-                copy.end_s = min(copy.end_s, self._clock() + END_WALL_S)
+                copy.end_s = min(copy.end_s, self._clock() + END_WALL_S + interrupt.grace_wall_s)
             if self._copies and self._clock() > note_s:
                 note_s, number = inf, len(self._copies)
                 sys.stderr.write(

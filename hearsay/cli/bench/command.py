@@ -140,6 +140,7 @@ def latency(
     with report_errors(result_on_stdout=as_json):
         from coordinator.control.interrupt import Interrupt
         from coordinator.launch.launcher import ExternalLauncher, LocalLauncher
+        from coordinator.launch.scripts.launcher import RUNS_AGAIN
         from coordinator.launch.scripts.user_script import UserScript
         from hearsay.cli.bench.answer import print_bench
         from hearsay.cli.bench.capacity import require_capacity
@@ -187,6 +188,8 @@ def latency(
             with suppress(Interrupted):  # the measurement then ends before its first run
                 require_capacity(request, interrupt, is_local=not listen)
                 require_containers(request, interrupt)
+            if script:
+                note(f"note: {RUNS_AGAIN}")
             if listen and any(wanted.may_use_gpus for wanted in request.experiments.values()):
                 note(f"note: start devices on GPUs with {VARIABLE}=1, so that times include pending work")
             if num_runs > _MANY_RUNS and not quick:

@@ -26,6 +26,9 @@ from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.benchmarking import benchmarking
 
+GRACE_WALL_S = 600.0
+"""Time for a stopped script to reach its next step, and then again to end; it may be saving a large model."""
+
 
 @dataclass(frozen=True)
 class RunMeasurement:
@@ -62,7 +65,7 @@ def measure_script(
     launcher = ScriptLauncher(script)
     with run_folder(folder) as place, benchmarking():
         outcome = run(wanted, place, lambda: nullcontext(probe), _Stop(interrupt, probe), launcher)
-        if interrupt.count and not probe.is_complete:
+        if interrupt.count and not probe.has_all_rounds:
             raise Interrupted
         _require_all_rounds(outcome, probe, rounds)
         measured = _read(outcome, probe, repeat, rounds)
@@ -72,7 +75,7 @@ def measure_script(
 
 
 class _Stop(Interrupt):
-    """Ends a run as Ctrl-C does: when the user asks for that, or when no more rounds can be measured."""
+    """Ends a run when the user asks for that, or when no more rounds can be measured."""
 
     def __init__(self, interrupt: Interrupt, probe: Probe) -> None:
         self._interrupt = interrupt
@@ -80,8 +83,13 @@ class _Stop(Interrupt):
 
     @property
     def count(self) -> int:  # type: ignore[override]  # no signal handler writes it
-        is_due = self._probe.is_complete or self._probe.early_end is not None
+        probe = self._probe
+        is_due = probe.has_all_rounds or probe.early_end is not None or probe.first_round > 0
         return max(self._interrupt.count, int(is_due))
+
+    @property
+    def grace_wall_s(self) -> float:
+        return 0.0 if self._interrupt.count else GRACE_WALL_S
 
 
 def _require_no_loss(outcome: Outcome, probe: Probe) -> None:

@@ -46,6 +46,9 @@ class Probe:
         self.coordinator_pss_bytes = 0
         self._last_round = (num_rounds or experiment.rounds) - 1
         self._newest = [-1] * experiment.devices
+        self._local_steps = experiment.training.nominal_local_steps
+        self._num_whole = [0] * experiment.devices
+        """Rounds of each script without its closing rounds: an unfinished one, and those without steps."""
         self._pids: set[int] = set()
         self.early_end: Died | Finished | None = None
         """The first event by which a device has ended before the last round."""
@@ -57,17 +60,30 @@ class Probe:
         """Whether all devices have reported the last round."""
         return min(self._newest) >= self._last_round
 
+    @property
+    def has_all_rounds(self) -> bool:
+        """Whether all scripts have reported the last round, and either finished its steps or gone on."""
+        return all(
+            max(newest, num_whole) > self._last_round
+            for newest, num_whole in zip(self._newest, self._num_whole, strict=True)
+        )
+
     def show(self, event: Event) -> None:
         """Process an event of the run."""
         if isinstance(event, Started):
             self._pids = set(event.pids if self.sees_devices else ())
             self._read()
+        if isinstance(event, Finished):
+            event = Finished(device=event.device, rounds=self._num_whole[event.device])
         if isinstance(event, Died | Finished) and event.rounds <= self._last_round:
             self.early_end = self.early_end or event
         if isinstance(event, Report):
             if self._newest[event.device] < 0:
                 self.first_round = max(self.first_round, event.round)
             self._newest[event.device] = event.round
+            if event.local_steps:
+                is_whole = event.local_steps >= self._local_steps
+                self._num_whole[event.device] = event.round + 1 if is_whole else event.round
             if self.is_complete and not self.coordinator_pss_bytes:
                 self._read()
                 self.devices_pss_bytes = sum(pss_bytes(pid) for pid in self._pids)

@@ -2,14 +2,25 @@
 
 import json
 import sys
+from types import SimpleNamespace
 
 import pytest
 
+from coordinator.control.interrupt import Interrupt
+from coordinator.launch.scripts.launcher import RUNS_AGAIN
 from coordinator.launch.scripts.user_script import UserScript
+from coordinator.results.log.events import Finished
 from hearsay.cli.bench.cases import Options, order
 from hearsay.cli.bench.custom_file import file_request
+from hearsay.cli.bench.measure import RunMeasurement, _require_all_rounds, _Stop, measure_script
+from hearsay.cli.bench.probe import Probe
 from hearsay.cli.bench.record import read
+from protocol.errors import BadInput, RunError
+from protocol.experiment.files.toml_file import load
+from protocol.experiment.files.toml_text import TomlText
 from tests.support import ROOT
+from tests.support.bench_records import make_measurement
+from tests.support.builders import make_link, make_report
 from tests.support.runs import RUN_WALL_S, end_session
 
 FAKE = ROOT / "tests/support/fake_script.py"
@@ -87,14 +98,86 @@ def test_bad_input_leaves_no_files(shell, tmp_path):
 )
 def test_script_that_ends_early(arguments, exit_code, what, commands, tmp_path, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
-    options = ("--devices", "2", "--rounds", "9999", "--", sys.executable, FAKE, *arguments)
-    bench = commands.start("bench", "latency", *options, cwd=tmp_path)
+    options = ("--devices", "2", "--rounds", "9999", "--set", "training.local_steps=1")
+    bench = commands.start("bench", "latency", *options, "--", sys.executable, FAKE, *arguments, cwd=tmp_path)
     try:
         _, stderr = bench.communicate(timeout=RUN_WALL_S)
     finally:
         end_session(bench)
     assert bench.returncode == exit_code, stderr
     assert what in stderr.splitlines()[-1]
+    assert RUNS_AGAIN in stderr.splitlines()[0]
+
+
+def network(local_steps):
+    text = TomlText('devices = 2\nradio.kind = "ideal"\nruntime.clock = "wall"')
+    return load(text, [f"training.local_steps={local_steps}"], for_script=True)
+
+
+@pytest.mark.processes
+def test_stopped_script_has_time_to_save(tmp_path, monkeypatch):
+    """After Ctrl-C, it would get no time at all with these limits."""
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    monkeypatch.setattr("coordinator.control.server.STOP_WALL_S", 0.0)
+    monkeypatch.setattr("coordinator.launch.scripts.script_processes.END_WALL_S", 0.0)
+    monkeypatch.setattr("coordinator.launch.scripts.script_processes.TERMINATE_WALL_S", 0.0)
+    measured = RunMeasurement(make_measurement(0), 10, 40)  # the rounds of the fake script take no time
+    monkeypatch.setattr("hearsay.cli.bench.measure._read", lambda *_: measured)
+    saves = '"$0" "$1" 99999; sleep 0.5; touch model-$HEARSAY_DEVICE'
+    script = UserScript(("sh", "-c", saves, sys.executable, str(FAKE)), tmp_path)
+    measure_script(network(1), script, tmp_path, rounds=2, repeat=0, interrupt=Interrupt())
+    assert sorted(file.name for file in tmp_path.glob("model-*")) == ["model-0", "model-1"]
+
+
+def watched(steps, *, rounds, **changes):
+    """Return the probe and the outcome of two scripts whose rounds have so many of four local steps."""
+    probe = Probe(network(4), num_rounds=5 + rounds)
+    reports = [
+        make_report(device, round_, local_steps=number, **changes)
+        for round_, number in enumerate(steps)
+        for device in range(2)
+    ]
+    for report in reports:
+        probe.show(report)
+    return probe, SimpleNamespace(history=SimpleNamespace(num_devices=2, reports=reports), folder="run")
+
+
+def test_ctrl_c_ends_the_wait_for_scripts():
+    interrupt = Interrupt()
+    stop = _Stop(interrupt, watched([4] * 7, rounds=2)[0])
+    assert stop.count == 1
+    assert stop.grace_wall_s >= 60
+    interrupt.count = 1
+    assert stop.grace_wall_s == 0
+
+
+def test_script_that_resumes_is_stopped_at_its_first_report():
+    probe = Probe(network(4), num_rounds=50)
+    probe.show(make_report(0, 3))
+    assert _Stop(Interrupt(), probe).count == 1
+
+
+@pytest.mark.parametrize(("num_whole", "remedy"), [(6, "let it train longer"), (7, "use --rounds 2, ")])
+def test_unfinished_closing_round_is_not_measured(num_whole, remedy):
+    rounds = num_whole + 1 - 5
+    probe, outcome = watched([4] * num_whole + [1], rounds=rounds)
+    assert not _Stop(Interrupt(), probe).count  # a stop would hide that the script has ended
+    probe.show(Finished(device=0, rounds=num_whole + 1))
+    with pytest.raises(BadInput, match=f"ends after {num_whole} rounds, and the warm-up takes 5; {remedy}"):
+        _require_all_rounds(outcome, probe, rounds)
+
+
+def test_short_round_within_the_loop_is_measured():
+    """A script may call `peer.average()` after each epoch."""
+    probe, outcome = watched([4] * 6 + [1, 1], rounds=2)
+    assert _Stop(Interrupt(), probe).count == 1
+    _require_all_rounds(outcome, probe, 2)
+
+
+def test_frame_that_the_host_did_not_deliver():
+    probe, outcome = watched([4] * 7, rounds=2, links={1: make_link(missing="wall")})
+    with pytest.raises(RunError, match="the host did not deliver all frames"):
+        _require_all_rounds(outcome, probe, 2)
 
 
 @pytest.mark.long
