@@ -22,6 +22,7 @@ from hearsay.cli.bench.measure import (
 )
 from hearsay.cli.bench.record import RECORD, BenchRecord, CaseRecord, Limits, SizeRecord, write
 from protocol.errors import BadInput, Interrupted, RunError
+from protocol.experiment.experiment import Experiment
 from protocol.host.extras import require_torch
 
 PICTURE = "bench.png"
@@ -114,7 +115,8 @@ def _measured(bench: Bench, record: BenchRecord, step: Step) -> BenchRecord:
         raise Interrupted
     if isinstance(step.what, Case):
         measured = _measure_case(bench, step.what, step.repeat)
-        return record.model_copy(update={"cases": _with_case(record.cases, step.what, measured)})
+        wanted = bench.request.experiments[step.what]
+        return record.model_copy(update={"cases": _with_case(record.cases, step.what, wanted, measured)})
     limits = measure_limits(step.what, rounds=rounds, repeat=step.repeat, interrupt=interrupt)
     return record.model_copy(update={"sizes": _with_limits(record.sizes, step.what, limits)})
 
@@ -130,7 +132,9 @@ def _measure_case(bench: Bench, case: Case, repeat: int) -> RunMeasurement:
     return measure_run(wanted, folder, repeat=repeat, interrupt=interrupt, launcher=bench.launcher)
 
 
-def _with_case(cases: tuple[CaseRecord, ...], case: Case, measured: RunMeasurement) -> tuple[CaseRecord, ...]:
+def _with_case(
+    cases: tuple[CaseRecord, ...], case: Case, wanted: Experiment, measured: RunMeasurement
+) -> tuple[CaseRecord, ...]:
     before = {record.case: record for record in cases}
     earlier = before[case].measurements if case in before else ()
     before[case] = CaseRecord(
@@ -138,6 +142,7 @@ def _with_case(cases: tuple[CaseRecord, ...], case: Case, measured: RunMeasureme
         bound_by_interpreter_lock=case.transport == "memory",
         num_parameters=measured.num_parameters,
         frame_bytes=measured.frame_bytes,
+        has_correction=wanted.correction != "none",
         measurements=(*earlier, measured.measurement),
     )
     return tuple(before.values())

@@ -115,6 +115,9 @@ class CaseRecord(Strict):
     num_parameters: int
     frame_bytes: int
     """Bytes of one frame without its header."""
+    has_correction: bool | None = None
+    """Whether a correction, such as an outer step, follows the mixing. None in records of release 0.5 and
+    earlier, whose times leave it out."""
     measurements: tuple[Measurement, ...]
 
     @property

@@ -102,6 +102,46 @@ def test_files_are_compared_as_measured():
         compare_records(a, built_in, names=("a", "b"))
 
 
+def warnings_of(a, b):
+    return compare_records(a, b, names=("a", "b")).warnings
+
+
+def with_case(record, **changes):
+    return record.model_copy(update={"cases": (record.cases[0].model_copy(update=changes),)})
+
+
+def test_different_workloads_get_a_warning():
+    def on(uses_gpus):
+        runs = [make_measurement(repeat, uses_gpus=uses_gpus) for repeat in range(2)]
+        return make_record([make_case(CASE, runs)], command=("python", "a.py"), overrides=("x=1", "y=2"))
+
+    a = on(uses_gpus=False)
+    others = {
+        "command: python a.py in A, python a.py --big in B": a.model_copy(
+            update={"command": ("python", "a.py", "--big")}
+        ),
+        "overrides: y=2 in A, y=3 in B": a.model_copy(update={"overrides": ("x=1", "y=3")}),
+        "num_parameters: 100180 in A, 7 in B": with_case(a, num_parameters=7),
+        "uses_gpus: False in A, True in B": on(uses_gpus=True),
+    }
+    for what, b in others.items():
+        [warning] = warnings_of(a, b)
+        assert what in warning
+    assert not warnings_of(a, on(uses_gpus=None))
+    assert not warnings_of(a, a.model_copy(update={"overrides": ("y=2", "x=1")}))
+
+
+def test_corrections_that_one_record_leaves_out():
+    old = own_record(0.100, 0.101)
+    corrected = with_case(old, has_correction=True)
+    [warning] = warnings_of(old, corrected)
+    assert warning.startswith("a: release 0.5 and earlier left corrections")
+    assert warnings_of(corrected, old)[0].startswith("b: ")
+    assert not warnings_of(corrected, corrected)
+    assert not warnings_of(old, old)
+    assert not warnings_of(old, with_case(old, has_correction=False))
+
+
 @pytest.mark.long
 @pytest.mark.processes
 def test_file_is_measured(file, shell):
@@ -113,6 +153,7 @@ def test_file_is_measured(file, shell):
     found = json.loads(stdout)
     [case] = found["cases"]
     assert (found["file"], found["sizes"], case["num_parameters"]) == (str(file), [], NUM_PARAMETERS)
+    assert case["has_correction"] is (load(file).correction != "none")
     assert [len(one["each_device"]) for one in case["measurements"]] == [4, 4]
     assert {path.name for path in out.iterdir()} == {"bench.json", "bench.png"}
     assert "mine.toml has no baseline" in stderr

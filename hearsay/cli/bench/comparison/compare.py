@@ -5,6 +5,7 @@ from statistics import median
 
 from coordinator.results.models import Strict
 from hearsay.cli.bench.cases import Case
+from hearsay.cli.bench.comparison.mismatches import mismatches
 from hearsay.cli.bench.comparison.welch import MIN_REPEATS, ratios_of, real
 from hearsay.cli.bench.record import BenchRecord, CaseRecord, Measurement, middle, read
 from protocol.errors import BadInput
@@ -112,8 +113,9 @@ def compare_records(a: BenchRecord, b: BenchRecord, *, names: tuple[str, str]) -
         ),
         differences=tuple(differences),
         left_out=tuple(left_out),
-        warnings=tuple(
-            f"{name}: {said}" for name, one in ((name_a, a), (name_b, b)) for said in one.warnings
+        warnings=(
+            *mismatches(a, b, enough, names),
+            *(f"{name}: {said}" for name, one in ((name_a, a), (name_b, b)) for said in one.warnings),
         ),
     )
 
