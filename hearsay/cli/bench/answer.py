@@ -81,7 +81,7 @@ def sentence(record: BenchRecord, made: Bench) -> str:
     """Return the sentence on the bottleneck of the slowest case."""
     case = slowest(record)
     num_cores = record.environment.num_cores if made.launcher.starts_devices else None
-    found = bottleneck(case, made.request.experiments[case.case], num_cores)
+    found = bottleneck(case, made.request.experiments[case.case], num_cores, is_built_in=record.is_built_in)
     if varying := _varying(record):
         return f"Bottleneck of the slowest case ({_label(case, varying)}): {found}."
     return f"Bottleneck: {found}."

@@ -37,7 +37,8 @@ def run_of(*devices, repeat=0, **changes):
     """Return a measurement from the seconds of the stages of each device."""
     means = {stage: sum(one.get(stage, 0) for one in devices) / len(devices) for stage in STAGES}
     each = tuple(times_of(**one) for one in devices)
-    return make_measurement(repeat, all_devices=times_of(**means), each_device=each, **changes)
+    busy = {"device_cpu_s": sum(means.values()) / 2}  # four such devices fill two cores
+    return make_measurement(repeat, all_devices=times_of(**means), each_device=each, **(busy | changes))
 
 
 @pytest.fixture
@@ -95,7 +96,7 @@ WAITS = {"train": 2, "send": 1, "wait": 4}
 TRAINS = {"train": 5, "wait": 2}
 ADVICE = {
     "more devices than cores": ([WAITS] * 4, "", 2, "mostly for the CPU, since 4 devices share 2 cores"),
-    "more threads than cores": ([WAITS] * 4, "runtime.torch_threads=2", 4, "lower runtime.torch_threads"),
+    "more threads than cores": ([WAITS] * 4, "runtime.torch_threads=2", 2, "lower runtime.torch_threads"),
     "enough cores": ([WAITS] * 4, "", 4, "waiting takes 57% of a round, for other devices and their"),
     "other hosts": ([WAITS] * 4, "", None, "their messages; raise training.local_steps"),
     "workers": ([WAITS] * 4, "resources.devices_per_process=2", 2, "resources.devices_per_process = 1"),
@@ -115,6 +116,12 @@ ADVICE = {
     "radio": ([{"train": 2, "air": 3, "send": 1}] * 4, "", 4, "simulate the radio; radio.kind = ideal"),
     "codec": ([{"train": 2, "encode": 3}] * 4, "codec.kind=int8", 4, "codec.kind = float32"),
     "no codec": ([{"train": 2, "encode": 3}] * 4, "", 4, "exchange takes 60% of a round; raise training"),
+    "nobody waits": ([{"train": 1}] * 3 + [{"train": 3}], "method=adpsgd", 8, "training takes 100%"),
+    "no deadline": ([WAITS, {"train": 7}], "method=gradient_tracking", 8, "a faster processor"),
+    "no deadline with lead": ([WAITS, {"train": 7}], "method=lead", 8, "a faster processor"),
+    "codec of the method": ([{"encode": 3}] * 4, "method=sparseloco", 4, "codec; raise training.local_steps"),
+    "more epochs": ([WAITS] * 4, "training.local_epochs=1", 4, "raise training.local_epochs"),
+    "fewer epochs": ([TRAINS] * 4, "training.local_epochs=2", 4, "lower training.local_epochs"),
     "checkpoints": ([{"train": 2, "checkpoint": 3}] * 4, "", 4, "raise runtime.checkpoint_every"),
 }
 
@@ -138,3 +145,25 @@ def test_gpus_are_not_mistaken_for_cores():
 def test_straggler_of_one_repeat_is_noise():
     runs = [run_of(WAITS, WAITS, {"train": 7}), run_of(WAITS, WAITS, WAITS, repeat=1)]
     assert "device 2" not in bottleneck(make_case(CASES[0], runs), Experiment(devices=3), 2)
+
+
+@pytest.mark.parametrize("stages", [WAITS, TRAINS])
+def test_idle_cores_are_no_bottleneck(stages):
+    case = make_case(CASES[0], [run_of(*[stages] * 4, device_cpu_s=0.001)])
+    assert "share 2 cores" not in bottleneck(case, Experiment(devices=4), 2)
+
+
+def test_script_need_not_use_the_gpu_that_it_sees():
+    wanted = load(TomlText("devices = 4"), notes=False, for_script=True)
+    runs = [run_of(*[TRAINS] * 4, uses_gpus=True)]
+    assert "4 devices share 2 cores" in bottleneck(make_case(CASES[0], runs), wanted, 2)
+    assert "lower training.local_steps" in bottleneck(make_case(CASES[0], runs), wanted, 8)
+    on_gpus = CASES[0].model_copy(update={"processor": "gpu"})
+    assert "torch.autocast" in bottleneck(make_case(on_gpus, runs), wanted, 2)
+
+
+def test_settings_belong_in_an_own_experiment(printed):
+    cases = [make_case(CASES[0], [run_of({"send": 1.0})])]
+    built_in = " ".join(printed(make_record(cases)).split())
+    assert "; in your own experiment, raise training.local_steps" in built_in
+    assert "your own" not in " ".join(printed(make_record(cases, file="mine.toml")).split())
