@@ -197,6 +197,10 @@ def test_methods_and_processors():
             r"^--params 9B: 8 devices need about 3,4\d\d.\d GB of memory, and 8.0 GB are",
         ),
         ({"params": "10M", "devices": "3", "method": "scaffold"}, None),
+        (  # the baseline fits, but the run does not
+            {"params": "40M", "devices": "4", "method": "gradient_tracking", "radio": "digital"},
+            r"^--params 40M: 4 devices need about 1\d.\d GB of memory",
+        ),
         ({"processor": "cpu,gpu"}, r"^--processor gpu: this host has no GPU \(no nvidia-smi\)"),
         ({"transport": "zmq,nccl"}, "^transport.kind = nccl: each device needs a GPU of its own"),
     ],
