@@ -118,7 +118,7 @@ def network(local_steps):
 def test_stopped_script_has_time_to_save(tmp_path, monkeypatch):
     """After Ctrl-C, it would get no time at all with these limits."""
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
-    monkeypatch.setattr("coordinator.control.server.STOP_WALL_S", 0.0)
+    monkeypatch.setattr("coordinator.control.server.STOP_WALL_S", -1.0)
     monkeypatch.setattr("coordinator.launch.scripts.script_processes.END_WALL_S", 0.0)
     monkeypatch.setattr("coordinator.launch.scripts.script_processes.TERMINATE_WALL_S", 0.0)
     measured = RunMeasurement(make_measurement(0), 10, 40)  # the rounds of the fake script take no time
