@@ -25,13 +25,13 @@ class WithScript(WithSettings):
         return super().parse_args(ctx, args)
 
     def _explain(self, ctx: Any, args: list[str], error: Exception) -> str:  # noqa: ANN401
-        """Blame the missing dashes if the unknown option follows a script, whose option it then is."""
+        """Blame the missing dashes if a script comes before the unknown option or the surplus words."""
         option = getattr(error, "option_name", "")
         before = list(takewhile(lambda word: word.partition("=")[0] != option, args))
         start = self._start_of_script(before)
-        if option and start is not None and _KEY not in ctx.meta:
-            own = shlex.join(args[:start]) or "experiment.toml"
+        if start is not None and _KEY not in ctx.meta and not isinstance(error, typer.BadParameter):
             name = ctx.command_path.removeprefix(ctx.find_root().command_path).strip()
+            own = shlex.join(args[:start]) or "experiment.toml"
             return f"{NEEDS_DASHES}: hearsay {name} {own} -- {script_command(args[start:])}"
         return super()._explain(ctx, args, error)
 

@@ -96,11 +96,18 @@ def test_verdicts_on_both_schemes(fault, expected):
 
 
 def test_both_schemes_tune_their_step_among_equally_many_candidates():
-    arms = both_schemes(channels=schemes.CHANNELS, has_pilot=True).arms[len(schemes.REFERENCES) :]
+    comparison = both_schemes(channels=schemes.CHANNELS, has_pilot=True, num_parameters=16_050)
+    arms = comparison.arms[len(schemes.REFERENCES) :]
     assert {len(arm.candidates) for arm in arms} == {8}
     for arm in arms:
         one_bit = [one for one in arm.candidates if one.get("codec.bits", 1) == 1]
         assert {one["aggregation.step"] for one in one_bit} >= {0.7, 1.0}
+
+
+def test_no_candidate_exceeds_the_capacity_of_a_channel_without_fading():
+    comparison = both_schemes(channels=(schemes.NO_FADING,), has_pilot=True, num_parameters=19_786)
+    [digital] = [arm for arm in comparison.arms if arm.name.startswith(schemes.DIGITAL)]
+    assert 0.9 < max(one["radio.spectral_efficiency"] for one in digital.candidates) <= 1
 
 
 @pytest.mark.parametrize(("num_models", "expected"), [(1, "supported"), (2, "inconclusive")])

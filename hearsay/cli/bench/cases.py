@@ -315,7 +315,8 @@ def _chosen(option: str, text: str, known: Sequence[str]) -> list[str]:
     words = _several(option, text)
     for word in words:
         if word not in known:
-            raise BadInput(f"--{option} {word}: unknown value; {nearest(word, known)}")
+            meant = "gpu" if word == "cuda" else word  # by its letters, cpu would be nearer
+            raise BadInput(f"--{option} {word}: unknown value; {nearest(meant, known)}")
     if len(set(words)) < len(words):
         raise BadInput(f"--{option} {text}: list each value only once")
     return words

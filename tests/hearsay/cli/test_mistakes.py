@@ -43,6 +43,8 @@ COMMAND_LINES = {
     "launch experiment.toml torchrun train.py --lr 3": "experiment.toml -- torchrun train.py --lr 3",
     "launch experiment.toml python -u train.py": "experiment.toml -- python -u train.py",
     "launch experiment.toml --set model.kind=a.py --lr 3": "use --set training.learning_rate=3",
+    "bench latency --quick python train.py": "hearsay bench latency --quick -- python train.py",
+    "bench latency --processor cuda": "did you mean 'gpu'?",
     "launch --nproc_per_node=4 train.py": "use --set devices=4",
     "sweep experiment.toml --seeds 3": "seed=1:3",
     "train experiment.toml": "use hearsay run experiment.toml",

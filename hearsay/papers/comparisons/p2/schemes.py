@@ -3,8 +3,9 @@
 from collections.abc import Mapping, Sequence
 from functools import partial
 from itertools import product
+from math import log2
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
 import hearsay
 from hearsay.papers.comparison import (
@@ -81,6 +82,11 @@ class Channel(NamedTuple):
         """Return the name of a scheme's arm. Channels that differ only in estimates share the digital one."""
         return f"{scheme}, {self if scheme == ANALOG else self._replace(gain_error_variance=0.0)}"
 
+    def can_carry(self, candidate: Settings) -> bool:
+        """Say whether any packet arrives at a candidate's rate. Without fading, none does above capacity."""
+        rate = cast(float, candidate["radio.spectral_efficiency"])
+        return self.fading != "none" or rate <= log2(1 + 10 ** (self.snr_db / 10))
+
     def radio(self, scheme: str) -> Settings:
         """Return the radio settings of a scheme on this channel."""
         less_db = BACK_OFF_DB[self.fading] if scheme == ANALOG else 0.0
@@ -122,6 +128,7 @@ def digital_against_analog(
     for channel in channels:
         codecs = product(channel.codecs, DIGITAL_STEPS)
         digital = [_digital(base, num_parameters, *codec, step) for codec, step in codecs]
+        digital = [one for one in digital if channel.can_carry(one)]
         analog = [_analog(*one) for one in PAYLOADS]
         if not has_pilot:
             digital = [_digital(base, num_parameters, *channel.codecs[1], 1.0)]
