@@ -68,7 +68,8 @@ class Receptions:
     def _draw(self, key: TransmissionKey, layout: Layout, access: Access, gain_db: float = 0.0) -> Reception:
         if (delivery := self._links[key.sender].delivery) is not None:
             return replay_channel(layout, delivery, key, seed=self._seed, receiver=self._receiver)
-        snr, table = self._links[key.sender].snr(key, layout, access), self._tables.get(key.modulation)
+        snr = self._links[key.sender].compact_snr(key, layout, access)
+        table = self._tables.get(key.modulation)
         if gain_db:
             snr = snr * 10 ** (gain_db / 10)
         return apply_channel(

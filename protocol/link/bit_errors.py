@@ -70,7 +70,7 @@ class Reception(NamedTuple):
 
 
 def receive(layout: Layout, ber: Floats, rng: np.random.Generator, *, keep: bool = False) -> Reception:
-    """Apply random bit errors at rates ber, shape (num_packets,), and check every CRC."""
+    """Apply random bit errors at rates ber, shape (num_packets,) or (1,), and check every CRC."""
     counts = rng.binomial(layout.packet_bits, ber)
     if not keep and 8 * layout.packet_bytes <= SURE_PACKET_BITS and counts.max() <= SURE_ERRORS:
         return Reception(counts == 0, int(counts.sum()))  # wherever the errors are

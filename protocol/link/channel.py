@@ -39,6 +39,7 @@ from protocol.topology.places import Places, lag_rounds, mean_snrs_vary
 from protocol.wire.codecs.codec import MAX_PAYLOAD_BYTES, Chunk, Layout
 from protocol.wire.codecs.split import SplitLayout
 
+_FIRST_BLOCK = np.zeros(1, dtype=np.int64)
 _ROUNDING = 1e-9
 """Tolerance as a share of a coherence block: a packet that starts this close before a block belongs to it."""
 
@@ -153,6 +154,8 @@ class LinkChannel:
         time."""
         self._num_blocks = 1 + ceil(exchanges_s(experiment, access) / self._block_s) if self._block_s else 1
         """Coherence blocks per round."""
+        self._is_flat = not self._block_s or radio.fade.kind == "none"
+        """Whether all packets of a round have the same gain."""
         self._fading: BlockFading | ClarkeFading
         if isinf(radio.doppler_hz):
             self._fading = BlockFading(
@@ -203,6 +206,13 @@ class LinkChannel:
         """Return the instantaneous Es/N0 (linear) of each packet of a transmission, shape (num_packets,)."""
         mean_snr_db = self.mean_snr_db(transmission.round, transmission.sender)
         return 10 ** (mean_snr_db / 10) * self.gains(transmission, layout, access)
+
+    def compact_snr(self, transmission: TransmissionKey, layout: Layout, access: Access) -> Floats:
+        """Return `snr`, but with the shape (1,) if all packets have the same, which saves work for each."""
+        if not self._is_flat:
+            return self.snr(transmission, layout, access)
+        mean_snr_db = self.mean_snr_db(transmission.round, transmission.sender)
+        return 10 ** (mean_snr_db / 10) * self._gains(transmission.round, _FIRST_BLOCK)
 
     def gains(self, transmission: TransmissionKey, layout: Layout, access: Access | None = None) -> Floats:
         """Return the power gain of each packet: that of the coherence block in which its airtime begins.
@@ -267,7 +277,10 @@ def apply_channel(
     receiver: int,
     table: PacketErrorTable | None = None,
 ) -> Reception:
-    """Simulate the channel for packets with Es/N0 snr, shape (num_packets,), and return which are intact."""
+    """Simulate the channel for packets with Es/N0 snr, and return which are intact.
+
+    snr has the shape (num_packets,), or (1,) if it is the same for all.
+    """
     rng, keep = (
         _receiver_stream(Purpose.BIT_ERRORS, transmission, seed, receiver),
         radio.bad_packets == "accept",
