@@ -18,6 +18,7 @@ import numpy as np
 import torch
 
 from node.host.stopwatch import Stopwatch
+from node.peers.frame_filter import Frame
 from node.peers.inbox import SyncInbox
 from node.peers.neighbours import NOTHING, Peers, Stamp
 from node.radio.buckets import Bucket, Inbound, Outbound, ReceivedAttempt
@@ -41,6 +42,7 @@ class _RadioInbound(Inbound):
     turn: int
     deadline_air_s: float
     receiving: Receiving
+    is_acknowledged: bool
     has_unread: bool = False
     """Whether the codec has refused intact packets. They are not acknowledged."""
 
@@ -70,6 +72,7 @@ class LinkLayer(Link):
         self._outbounds: list[Outbound] = []
         self._inbounds: list[_RadioInbound] = []
         self._waives_acks = False
+        self._retransmits = False
         self._free_air_s: dict[int, float] = {}
         """Simulated time from which each turn of this device's slot is free again [s]."""
 
@@ -87,6 +90,7 @@ class LinkLayer(Link):
         self._waives_acks = waives_acks
         self.peers.inbox.begin(round_, gossip_step)
         self._phy.begin(round_, grid, acknowledged=acknowledged)
+        self._retransmits = self._phy.config.attempts > 1
         self._outbounds = []
         self._inbounds = []
         self._free_air_s = {}
@@ -125,8 +129,7 @@ class LinkLayer(Link):
                 self.radio.counters(device).packets_sent += bucket.layout.num_packets
         if acknowledged:
             self.peers.inbox.await_(outbound.reached, Kind.ACK, part=bucket.part)
-            for device in turns:
-                self._receive_ack(outbound, device)  # gives up receivers that are gone or were not reached
+            self._receive_acks(outbound)  # gives up receivers that are gone or were not reached
         outbound.start_air_s = min(starts)
         return outbound
 
@@ -153,6 +156,7 @@ class LinkLayer(Link):
             turn=turn,
             deadline_air_s=min(deadline_air_s, self.radio.until_air_s),
             receiving=receiving,
+            is_acknowledged=self._is_acknowledged(device),
         )
         self._inbounds.append(inbound)
         self.radio.counters(device)  # a neighbour that stays silent is in the report, too
@@ -165,13 +169,12 @@ class LinkLayer(Link):
             while inbound.is_open and self._receive_frame(inbound, watch):
                 pass
         self._inbounds = [inbound for inbound in self._inbounds if inbound.is_open]
-        if not self._is_acknowledged(self.peers.device):
-            return
         for outbound in self._outbounds:
-            for device in outbound.turns:
-                self._receive_ack(outbound, device)
-            for retransmission in outbound.sending.retransmissions():
-                self._retransmit(outbound, retransmission)
+            self._receive_acks(outbound)
+            if self._retransmits and (retransmissions := outbound.sending.retransmissions()):
+                for retransmission in retransmissions:
+                    self._retransmit(outbound, retransmission)
+                self._receive_acks(outbound)  # gives up receivers that are gone
                 watch.lap("send")
 
     def is_pending(self, inbound: Inbound) -> bool:
@@ -180,9 +183,9 @@ class LinkLayer(Link):
 
     def awaits_ack(self, outbound: Outbound, device: int) -> bool:
         """Return whether a neighbour may still acknowledge a frame, or need a retransmission of it."""
-        return outbound.sending.wants(device) or self.peers.inbox.may_come(
-            device, Kind.ACK, outbound.bucket.part
-        )
+        if self._retransmits and outbound.sending.wants(device):
+            return True
+        return self.peers.inbox.may_come(device, Kind.ACK, outbound.bucket.part)
 
     def _is_acknowledged(self, sender: int) -> bool:
         return self._phy.acknowledged and not self._phy.is_free(sender)
@@ -203,7 +206,12 @@ class LinkLayer(Link):
         counters = self.radio.counters(inbound.device)
         arrival_air_s, reception = self._phy.receive(attempt.header, attempt.frame_format, turn=inbound.turn)
         watch.lap("air")
-        on_time = self._is_on_time(inbound, arrival_air_s)
+        on_time = arrival_air_s <= inbound.deadline_air_s
+        ack_start_air_s = arrival_air_s
+        if inbound.is_acknowledged:  # the attempt counts only if this device has time left for its ACK
+            grid = self._grid
+            ack_start_air_s = grid.access.ack_start_s(arrival_air_s, grid.slot, grid.turns[inbound.device])
+            on_time &= ack_start_air_s + grid.access.ack_turn_s <= self.radio.until_air_s
         self._decode(inbound, attempt, reception, on_time=on_time)
         counters.attempts += 1
         counters.packets_corrupted += reception.num_corrupted
@@ -214,8 +222,8 @@ class LinkLayer(Link):
         watch.lap("decode")
         if self._waives_acks and attempt.header.flags & FLAG_FINAL:
             self._presume_ack(inbound.device, inbound.bucket)
-        elif self._is_acknowledged(inbound.device):
-            ack_end_air_s = self._acknowledge(inbound, arrival_air_s)
+        elif inbound.is_acknowledged:
+            ack_end_air_s = self._acknowledge(inbound, ack_start_air_s)
             if on_time:  # a late frame is acknowledged after the round has ended
                 self.end_air_s = max(self.end_air_s, ack_end_air_s)
             watch.lap("send")
@@ -231,26 +239,18 @@ class LinkLayer(Link):
             return None
         if number == 0:
             inbound.header = frame.header
+        if not frame.is_void:
+            if number == 0:
+                inbound.payload = frame.payload
+            return ReceivedAttempt.of(frame, whole)
         if frame.is_silent:
             inbound.is_silent = True
             inbound.is_open = False
             inbound.end_air_s = max(inbound.end_air_s, min(frame.header.air_s, inbound.deadline_air_s))
             self.end_air_s = max(self.end_air_s, inbound.end_air_s)
-            return None
-        if frame.is_void:
+        else:
             inbound.mark_late()
-            return None
-        if number == 0:
-            inbound.payload = frame.payload
-        return ReceivedAttempt.of(frame, whole)
-
-    def _is_on_time(self, inbound: _RadioInbound, arrival_air_s: float) -> bool:
-        """Return whether an attempt meets the deadline, and this device has time left for the ACK."""
-        on_time = arrival_air_s <= inbound.deadline_air_s
-        if not self._is_acknowledged(inbound.device):
-            return on_time
-        ack_end_air_s = self._ack_start_s(inbound, arrival_air_s) + self._phy.grid.access.ack_turn_s
-        return on_time and ack_end_air_s <= self.radio.until_air_s
+        return None
 
     def _decode(
         self, inbound: _RadioInbound, attempt: ReceivedAttempt, reception: Reception, *, on_time: bool
@@ -273,10 +273,10 @@ class LinkLayer(Link):
                 if inbound.not_finite is None:
                     inbound.not_finite = np.zeros_like(receiving.intact)
                 inbound.not_finite[packets] |= fresh & ~finite(x, layout)
-        if receiving.complete and on_time:
+        inbound.is_open = not receiving.complete
+        if on_time and not inbound.is_open:
             for flips in reception.bad:
                 self._accept(inbound, flips.apply(attempt.payload, layout), packets)
-        inbound.is_open = not receiving.complete
         if inbound.is_open:
             part = inbound.bucket.part
             following = receiving.attempt + 1
@@ -301,23 +301,18 @@ class LinkLayer(Link):
         inbound.receiving.intact[which] = True
         inbound.pieces.append((x, wanted, fresh))
 
-    def _ack_start_s(self, inbound: _RadioInbound, arrival_air_s: float) -> float:
-        turn = self._phy.grid.turns[inbound.device]
-        return self._phy.grid.access.ack_start_s(arrival_air_s, self._phy.grid.slot, turn)
-
-    def _acknowledge(self, inbound: _RadioInbound, arrival_air_s: float) -> float:
+    def _acknowledge(self, inbound: _RadioInbound, start_air_s: float) -> float:
         """Tell a neighbour which of its packets have arrived; return when the ACK has ended [s]."""
         access = self._phy.grid.access
         receiving = inbound.receiving
         device = inbound.device
-        start_air_s = self._ack_start_s(inbound, arrival_air_s)
         if not self.radio.can_send_until(start_air_s + access.ack_turn_s):
             stamp = Stamp(start_air_s, inbound.bucket.part, receiving.attempt)
             self.peers.send_void((device,), Kind.ACK, stamp)
-            return arrival_air_s
+            return inbound.arrival_air_s
         bitmap = SendBuffer(np.packbits(receiving.intact))
         part = inbound.bucket.part
-        final = receiving.complete
+        final = not inbound.is_open
         stamp = Stamp(start_air_s, part, receiving.attempt, final=final, unread=inbound.has_unread)
         if self.peers.send((device,), Kind.ACK, bitmap, stamp):
             self.radio.ledger.transmit((device,), access.ack_turn_s, start_air_s=start_air_s)
@@ -331,17 +326,18 @@ class LinkLayer(Link):
                 got = frame_format.without_errors.intact
                 outbound.sending.record_ack(device, got, final=True, air_s=outbound.start_air_s)
 
-    def _receive_ack(self, outbound: Outbound, device: int) -> None:
-        sending = outbound.sending
+    def _receive_acks(self, outbound: Outbound) -> None:
+        """Take the ACKs of a frame that have arrived since the last call."""
+        inbox = self.peers.inbox
         part = outbound.bucket.part
-        attempt = sending.unacknowledged(device)
-        if attempt is None:
-            return
-        frame = self.peers.inbox.get(device, Kind.ACK, part=part, attempt=attempt)
-        if frame is None:
-            if not self.peers.inbox.may_come(device, Kind.ACK, part):
-                sending.give_up(device)  # otherwise retransmissions to others would wait for it
-            return
+        for device, attempt in tuple(outbound.sending.unanswered.items()):
+            if frame := inbox.get(device, Kind.ACK, part=part, attempt=attempt):
+                self._take_ack(outbound, device, frame)
+            elif self._retransmits and not inbox.may_come(device, Kind.ACK, part):
+                outbound.sending.give_up(device)  # otherwise retransmissions to others would wait for it
+
+    def _take_ack(self, outbound: Outbound, device: int, frame: Frame) -> None:
+        sending = outbound.sending
         if frame.is_void:
             sending.cancel_retransmission(device)  # it received nothing in this attempt
             return
@@ -369,4 +365,3 @@ class LinkLayer(Link):
                 self.peers.inbox.await_((device,), Kind.ACK, part=whole.part, attempt=attempt)
             else:
                 outbound.sending.cancel_retransmission(device)
-            self._receive_ack(outbound, device)

@@ -33,8 +33,6 @@ class _Receiver:
     final: bool = False
     attempt: int = 0
     """Last attempt that was addressed to it."""
-    acknowledged: bool = False
-    """Whether it has acknowledged this attempt."""
     given_up: bool = False
     ack_air_s: float = 0.0
     """Simulated time at which its last ACK arrived [s]."""
@@ -45,13 +43,14 @@ class Sending:
 
     def __init__(self, receivers: Iterable[int], *, max_attempts: int, together: bool) -> None:
         self._receivers = {device: _Receiver() for device in receivers}
+        self.unanswered = dict.fromkeys(self._receivers, 0)
+        """The attempt that each receiver has not acknowledged yet, even if it was given up."""
         self._max_attempts = max_attempts
         self._together = together
 
     def unacknowledged(self, device: int) -> int | None:
         """Return the attempt that a receiver has not acknowledged yet, if any, even if it was given up."""
-        receiver = self._receivers.get(device)
-        return None if receiver is None or receiver.acknowledged else receiver.attempt
+        return self.unanswered.get(device)
 
     def wants(self, device: int) -> bool:
         """Return whether a receiver still needs retransmissions."""
@@ -61,13 +60,15 @@ class Sending:
     def got(self, device: int) -> Mask | None:
         """Return the packets that a receiver had at its last ACK; None if it never sent one."""
         receiver = self._receivers.get(device)
-        return None if receiver is None or (receiver.given_up and not receiver.acknowledged) else receiver.got
+        return None if receiver is None or (receiver.given_up and device in self.unanswered) else receiver.got
 
     def record_ack(self, device: int, got: Mask, *, final: bool, air_s: float) -> None:
         """Record a receiver's ACK of the awaited attempt; it arrived at air_s."""
         receiver = self._receivers[device]
-        receiver.got, receiver.final, receiver.acknowledged = got, final, True
+        receiver.got = got
+        receiver.final = final
         receiver.ack_air_s = air_s
+        self.unanswered.pop(device, None)
 
     def give_up(self, device: int) -> None:
         """Stop waiting for a receiver and sending to it; a late ACK is still accepted."""
@@ -75,8 +76,8 @@ class Sending:
 
     def cancel_retransmission(self, device: int) -> None:
         """Cancel a retransmission that could not be sent; the receiver's last ACK becomes final."""
-        receiver = self._receivers[device]
-        receiver.acknowledged = receiver.final = True
+        self._receivers[device].final = True
+        self.unanswered.pop(device, None)
 
     def retransmissions(self) -> list[Retransmission]:
         """Return the retransmissions to send now; from here on the ACKs of their receivers are awaited."""
@@ -85,7 +86,7 @@ class Sending:
         return [again for group in groups if (again := self._retransmit(group)) is not None]
 
     def _retransmit(self, group: list[int]) -> Retransmission | None:
-        if not all(self._receivers[d].acknowledged or self._receivers[d].given_up for d in group):
+        if any(device in self.unanswered and not self._receivers[device].given_up for device in group):
             return None
         wanting = [device for device in group if self._wants_more(self._receivers[device])]
         if not wanting:
@@ -99,8 +100,8 @@ class Sending:
             if receiver.attempt == attempt - 1
         )
         for device in wanting:
-            receiver = self._receivers[device]
-            receiver.attempt, receiver.acknowledged = attempt, False
+            self._receivers[device].attempt = attempt
+            self.unanswered[device] = attempt
         missing = np.flatnonzero(~np.logical_and.reduce(masks))
         return Retransmission(attempt, missing, tuple(wanting), ready_air_s)
 
