@@ -71,10 +71,21 @@ class Reception(NamedTuple):
 
 def receive(layout: Layout, ber: Floats, rng: np.random.Generator, *, keep: bool = False) -> Reception:
     """Apply random bit errors at rates ber, shape (num_packets,) or (1,), and check every CRC."""
-    counts = rng.binomial(layout.packet_bits, ber)
+    counts = _count_errors(layout, ber, rng)
     if not keep and 8 * layout.packet_bytes <= SURE_PACKET_BITS and counts.max() <= SURE_ERRORS:
         return Reception(counts == 0, int(counts.sum()))  # wherever the errors are
     return apply_errors(layout, counts, rng, keep=keep)
+
+
+def _count_errors(layout: Layout, ber: Floats, rng: np.random.Generator) -> Counts:
+    """Draw the bit errors of each packet. From scalars, NumPy draws the same numbers twice as fast."""
+    bits = layout.packet_bits
+    if ber.shape != (1,) or layout.num_exact:
+        return rng.binomial(bits, ber)
+    counts = np.empty_like(bits)
+    counts[:-1] = rng.binomial(bits[0], ber[0], size=layout.num_packets - 1)
+    counts[-1] = rng.binomial(bits[-1], ber[0])
+    return counts
 
 
 def apply_errors(

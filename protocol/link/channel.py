@@ -207,7 +207,9 @@ class LinkChannel:
         mean_snr_db = self.mean_snr_db(transmission.round, transmission.sender)
         return 10 ** (mean_snr_db / 10) * self.gains(transmission, layout, access)
 
-    def compact_snr(self, transmission: TransmissionKey, layout: Layout, access: Access) -> Floats:
+    def compact_snr(
+        self, transmission: TransmissionKey, layout: Layout, access: Access | None = None
+    ) -> Floats:
         """Return `snr`, but with the shape (1,) if all packets have the same, which saves work for each."""
         if not self._is_flat:
             return self.snr(transmission, layout, access)

@@ -58,10 +58,10 @@ def constellation(modulation: Modulation) -> Constellation:
 def bit_error_probability(modulation: Modulation, snr: Floats) -> Floats:
     """Return the bit-error probability over AWGN at instantaneous Es/N0 snr (linear), any shape."""
     terms = constellation(modulation)
-    ber = np.zeros_like(snr, dtype=np.float64)
+    ber = np.zeros(np.shape(snr))
     for weight, slope in zip(terms.weights, terms.slopes, strict=True):
         ber += weight * scipy.special.erfc(np.sqrt(slope * snr))
-    return np.clip(ber, 0.0, 0.5)
+    return np.minimum(np.maximum(ber, 0.0), 0.5)
 
 
 def mean_bit_error_probability(modulation: Modulation, mean_snr: float, fading: Fading) -> float:

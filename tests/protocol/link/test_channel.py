@@ -393,6 +393,23 @@ def crossed(radio, sent=SENT, *, seed=1, receiver=4, mean_snr_db=9.0):
     return reception.bit_errors, reception.intact.tolist()
 
 
+@pytest.mark.parametrize(
+    ("radio", "is_flat"),
+    [
+        (Radio(), True),
+        (Radio(fading="none", coherence_packets=5), True),
+        (Radio(doppler_hz=10, burst_packets=3), True),
+        (Radio(coherence_packets=5), False),
+    ],
+)
+def test_one_snr_for_all_packets_gives_the_same_errors(radio, is_flat):
+    snr = link_of(radio, (SENT.sender, 4)).compact_snr(SENT, FRAME)
+    assert len(snr) == (1 if is_flat else FRAME.num_packets)
+    reception = apply_channel(FRAME, radio, snr, SENT, seed=1, receiver=4)
+    assert reception.bit_errors > 0
+    assert (reception.bit_errors, reception.intact.tolist()) == crossed(radio)
+
+
 def test_reception_is_deterministic():
     radio = Radio(coherence_packets=5, modulation="bpsk")
     others = [
