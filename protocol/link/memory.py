@@ -98,6 +98,9 @@ class Copy:
         layout, packets = sent.layout, sent.packets
         assert isinstance(layout, DifferenceLayout)
         said = layout.trailers(sent.payload)["stamp"].astype(np.int64)
+        if intact.all() and self._accept_whole(said):  # as after each step without losses
+            self.is_settling.fill(False)
+            return self.propose(sent.payload, step), intact
         stamps = said & ~SETTLING
         self.is_settling[packets[intact]] = said[intact] >= SETTLING
         self.follow(packets[intact], stamps[intact])
@@ -115,8 +118,26 @@ class Copy:
         self.proposal_stamps[packets[readable]] = step.stamp
         return values.reshape(-1)[: layout.num_values], readable
 
+    def propose(self, payload: Bytes, step: Step) -> Float32s:
+        """Return the proposal in a whole frame, all of whose packets refer to the present memory."""
+        values = self.proposal.ravel()
+        self._layout.expand(payload, self.memory.ravel(), step.drawn, values)
+        self.proposal_stamps.fill(step.stamp)
+        return values[: self._layout.num_values]
+
+    def _accept_whole(self, stamps: Counts) -> bool:
+        """Make the last proposal the memory if a frame has all its stamps; return whether it has."""
+        if stamps.tobytes() != self.proposal_stamps.tobytes():
+            return False
+        self.memory, self.proposal = self.proposal, self.memory
+        self.stamps[:] = stamps
+        self.proposal_stamps.fill(_NOTHING)
+        return True
+
     def follow(self, packets: Counts, stamps: Counts) -> None:
         """Give packets the memory with the sender's stamps, as far as its values are known here."""
+        if self._accept_whole(stamps):
+            return
         accepted = np.zeros(len(self.memory), dtype=np.bool_)
         accepted[packets] = stamps == self.proposal_stamps[packets]
         if 2 * np.count_nonzero(accepted) > len(accepted):  # swapping saves a pass
@@ -179,8 +200,9 @@ class Sender:
         self._has_begun = True
         self.copy.follow(every, self._stamps)
         layout.compress(x, self.copy.memory.reshape(-1), step.drawn, payload)
-        layout.trailers(payload)["stamp"] = self._stamps | SETTLING * (self._unsettled > 0)
-        proposal, _ = self.copy.read(Selection(every, layout, payload), every >= 0, step)
+        self.copy.is_settling = self._unsettled > 0
+        layout.trailers(payload)["stamp"] = self._stamps | SETTLING * self.copy.is_settling
+        proposal = self.copy.propose(payload, step)
         self._is_finite = finite_packets(proposal, layout)
         return proposal
 
