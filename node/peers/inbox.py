@@ -232,7 +232,8 @@ class SyncInbox:
 
     def feed(self, frame: Frame) -> FrameStatus:
         """Store a frame, or drop and count it; TAKEN means that it belongs to this round."""
-        verdict = self._judge(frame)
+        position = self._expected.position(frame.header)
+        verdict = self._judge(frame, position)
         if verdict in (FrameStatus.TAKEN, FrameStatus.EARLY):
             sender, header = self._senders[frame.header.sender], frame.header
             if header.kind is Kind.ROUND_PASSED:
@@ -242,7 +243,7 @@ class SyncInbox:
                     sender.position = max(sender.position, (header.round, SCHEDULED))
                 return verdict
             sender.keep(frame, is_of_this_round=verdict is FrameStatus.TAKEN)
-            sender.position = max(sender.position, self._expected.position(header))
+            sender.position = max(sender.position, position)
             sender.await_again()
             if header.flags & FLAG_LEAVES:
                 sender.last_round = min(sender.last_round, header.round)
@@ -369,7 +370,7 @@ class SyncInbox:
             for (_, kind), attempts in sender.missing.items()
         )
 
-    def _judge(self, frame: Frame) -> FrameStatus:
+    def _judge(self, frame: Frame, position: Position) -> FrameStatus:
         header, expected = frame.header, self._expected
         sender = self._senders.get(header.sender)
         refusal = expected.refusal(frame, sender.incarnation if sender else None, self._scheduled)
@@ -377,7 +378,6 @@ class SyncInbox:
             return refusal or FrameStatus.NOT_A_NEIGHBOUR
         if header.kind is Kind.ROUND_PASSED:
             return FrameStatus.TAKEN
-        position = expected.position(header)
         if position > sender.position:
             sender.advance(header)
         if position < self._position:

@@ -92,6 +92,8 @@ class Peers(Generic[InboxT_co]):
         inbox: InboxT_co,
     ) -> None:
         self._me = welcome
+        self.device = welcome.device
+        """This device's number."""
         self._transport = transport
         self._bundles = Bundles(transport, max_bytes=2 * layout.payload_bytes)
         self._outlet = FrameFaults(self._bundles, welcome.experiment.fault, welcome.device)
@@ -124,11 +126,6 @@ class Peers(Generic[InboxT_co]):
         self.on_model: Callable[[Header], None] = lambda _: None
         self.on_notice: Callable[[int, Notice], None] = lambda *_: None
         self.on_start: Callable[[Notice], None] = lambda _: None
-
-    @property
-    def device(self) -> int:
-        """This device's number."""
-        return self._me.device
 
     def begin_round(self, partners: tuple[int, ...]) -> None:
         """Do nothing: all neighbours take part in each round."""

@@ -94,6 +94,9 @@ class Phy:
         self.acknowledged = False
         """Whether receivers acknowledge frames in the current exchange."""
         self._round = 0
+        self._timed: tuple[Access, FrameFormat, Modulation, Tuning] | None = None
+        self._timed_s = 0.0
+        """Airtime of the last kind of frame. In gossip, all frames of all rounds are usually of one kind."""
         self._ideal = radio.config.kind == "ideal"
         self._receptions = Receptions(
             radio.links, radio.tables, seed=radio.seed, receiver=peers.device, num_rounds=radio.num_rounds
@@ -199,9 +202,13 @@ class Phy:
         return self.grid.access.side_airtime_s(frame_format.side_bits)
 
     def _airtime_s(self, frame_format: FrameFormat, modulation: Modulation, tuning: Tuning) -> float:
-        return self._access(tuning).frame_airtime_s(
-            frame_format.layout, modulation, side_bits=frame_format.side_bits
-        )
+        conditions = (self.grid.access, frame_format, modulation, tuning)
+        if conditions != self._timed:
+            self._timed = conditions
+            self._timed_s = self._access(tuning).frame_airtime_s(
+                frame_format.layout, modulation, side_bits=frame_format.side_bits
+            )
+        return self._timed_s
 
     def _choose(self, transmission: Transmission, tuning: Tuning) -> Modulation:
         """Return the highest modulation that meets the target loss at every receiver, else the slowest."""

@@ -93,7 +93,7 @@ class Layout:
         """Layout of the numbers that the codec encodes: all, unless statistics are sent apart (split.py)."""
         return self
 
-    @property
+    @cached_property
     def num_exact(self) -> int:
         """Running statistics that follow the `coded` numbers, in float32 packets of their own."""
         return self.num_values - self.coded.num_values
@@ -107,7 +107,7 @@ class Layout:
             ),
         )
 
-    @property
+    @cached_property
     def has_scales(self) -> bool:
         """Whether packets have scales: with all formats of 8 bits."""
         return self.kind not in ("float32", "float16")
@@ -160,7 +160,7 @@ class Layout:
         """Indices of these numbers, shape (num_packets, num_scalar_places)."""
         return np.cumsum(self.values_of_each())[:, None] + np.arange(-self.num_scalar_places, 0)
 
-    @property
+    @cached_property
     def packs_scalars(self) -> bool:
         """Whether packets have scalars in another format than their numbers."""
         return self.num_scalar_places > self.scalars_per_packet

@@ -6,6 +6,7 @@ keeps the memories; the formats are in rotated.py and sparse.py.
 
 from abc import ABC, abstractmethod
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, TypeAlias
 
 import numpy as np
@@ -23,7 +24,7 @@ Drawn: TypeAlias = npt.NDArray[Any]
 class DifferenceLayout(Layout, ABC):
     """Layout and compressor of such packets. Memories are flat, and padded to whole packets."""
 
-    @property
+    @cached_property
     def has_scales(self) -> bool:
         """Whether packets have the scales of an 8-bit format: never."""
         return False

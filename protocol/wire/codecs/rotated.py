@@ -54,11 +54,11 @@ class RotatedLayout(DifferenceLayout):
         """Return the size of a packet with one block."""
         return BLOCK_VALUES * bits // 8 + 2 + STAMP_BYTES + 4 * checked
 
-    @property
+    @cached_property
     def _block_bytes(self) -> int:
         return BLOCK_VALUES * self.bits // 8
 
-    @property
+    @cached_property
     def _num_blocks(self) -> int:
         return -(-self.num_values // BLOCK_VALUES)
 
@@ -117,7 +117,7 @@ class RotatedLayout(DifferenceLayout):
         scales = np.zeros(self.num_packets * self.scales_per_packet, dtype=np.uint16)
         room = np.empty((2, min(_BATCH_BLOCKS, self._num_blocks), BLOCK_VALUES), dtype=np.float32)
         with np.errstate(over="ignore", invalid="ignore"):  # a diverged model
-            for blocks, values in self._batches():
+            for blocks, values in self._batches:
                 d, spare = room[:, : blocks.stop - blocks.start]
                 given = x[values]
                 np.subtract(given, memory[values][: len(given)], out=d.reshape(-1)[: len(given)])
@@ -138,7 +138,7 @@ class RotatedLayout(DifferenceLayout):
         scales = _from_bfloat16(self.trailers(payload)["scale"].reshape(-1))
         room = np.empty((2, min(_BATCH_BLOCKS, self._num_blocks), BLOCK_VALUES), dtype=np.float32)
         with np.errstate(over="ignore", invalid="ignore"):  # the step of a diverged model
-            for blocks, values in self._batches():
+            for blocks, values in self._batches:
                 q, spare = room[:, : blocks.stop - blocks.start]
                 levels = q.reshape(len(q), self._block_bytes, -1)
                 _levels(self.bits).take(body[blocks], axis=0, out=levels, mode="wrap")
@@ -148,8 +148,9 @@ class RotatedLayout(DifferenceLayout):
                 flat = q.reshape(-1)
                 out[values] = np.add(memory[values], flat, out=flat)  # only a copy writes without reading
 
+    @cached_property
     def _batches(self) -> list[tuple[slice, slice]]:
-        """Return the blocks of each batch, and their numbers."""
+        """The blocks of each batch, and their numbers."""
         starts = range(0, self._num_blocks, _BATCH_BLOCKS)
         spans = [(start, min(start + _BATCH_BLOCKS, self._num_blocks)) for start in starts]
         return [(slice(a, b), slice(a * BLOCK_VALUES, b * BLOCK_VALUES)) for a, b in spans]
