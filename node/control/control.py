@@ -280,9 +280,10 @@ class Control:
             lost, self._introduction = self._introduction, []
             for parts in lost:
                 self._send(parts)
-        one = follower.connection if is_there else None
-        is_stuck = one is not None and one.refresh() and (self._awaits_welcome or one.is_stalled)
-        self._path.update(self._clock(), is_stuck=is_stuck)
+        if (now_s := self._clock()) >= self._path.next_look_s:
+            one = follower.connection if is_there else None
+            is_stuck = one is not None and one.refresh() and (self._awaits_welcome or one.is_stalled)
+            self._path.update(now_s, is_stuck=is_stuck)
 
     def join(
         self,

@@ -13,6 +13,8 @@ from protocol.host.notes import warn
 
 PATIENCE_WALL_S = 12.0
 """How long a message must be stuck before a knock, and again after its answer."""
+LOOK_WALL_S = 1.0
+"""Time between two looks at the connection, each of which takes several system calls."""
 
 
 @dataclass
@@ -21,11 +23,13 @@ class PathCheck:
 
     lifeline: Socket
     url: str
+    next_look_s: float = -inf
     _knock_s: float | None = None
     _warn_s: float = inf
 
     def update(self, now_s: float, *, is_stuck: bool) -> None:
         """Take the next step; there is one warning for as long as the message stays stuck."""
+        self.next_look_s = now_s + LOOK_WALL_S
         with suppress(zmq.Again):
             if not is_stuck:
                 self._knock_s, self._warn_s = None, inf
