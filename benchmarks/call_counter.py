@@ -13,14 +13,14 @@ from pathlib import Path
 from types import CodeType, FrameType
 
 VARIABLE = "CALL_COUNTER"
-"""Has a JSON list: the folder for the counts, the rounds to leave out, and the rounds to count."""
+"""Has a JSON list: the rounds to leave out, and those to count. Counts go into the folder of this file."""
 
 
 class CallCounter:
     """A profile function for all threads of a process, which writes its counts after their last round."""
 
-    def __init__(self, folder: str, warmup_rounds: int, rounds: int) -> None:
-        self._file = Path(folder) / f"{os.getpid()}.json"
+    def __init__(self, warmup_rounds: int, rounds: int) -> None:
+        self._file = Path(__file__).with_name(f"{os.getpid()}.json")
         self._first, self._end = warmup_rounds, warmup_rounds + rounds
         self._round = -1
         self._calls = Counter[tuple[int, CodeType | str]]()

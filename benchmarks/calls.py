@@ -2,32 +2,32 @@
 
 Eight devices train the model with 100k parameters of `hearsay bench latency`; counts are means over devices
 and rounds. As in cProfile, resuming a generator is a call; operators, numpy's ufuncs and types written in C
-are none. Threads beside that of the round work by the clock, so their count grows on a slow machine.
+are none. Threads beside that of the round work by the clock, so their count grows on a slow machine. So does
+that of the round, by up to a tenth, since it looks after the coordinator by the clock.
 """
 
 import argparse
 import json
 import os
-import sys
-import tempfile
 from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
 
-import tomli_w
-
 from benchmarks import call_counter
+from benchmarks.checkouts import THIS_CHECKOUT, add_beside, finished_run, parse_checkout
+from benchmarks.goals import Goal, judge
 from benchmarks.measuring import measuring
-from benchmarks.runs import RUN_WALL_S, TREE
+from benchmarks.runs import TREE
 from coordinator.control.interrupt import Interrupt
 from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, settings
-from hearsay.cli.bench.program import output_of
-from protocol.errors import BadInput, RunError
+from protocol.errors import RunError
 from protocol.experiment.files.custom_options import Table
 
 DEVICES = 8
 CASES: dict[str, Table] = {"ideal": {"radio": {"kind": "ideal"}}, "digital": {}, "tree": TREE}
 """Sections in which a case differs from gossip over the digital radio."""
+GOALS = {"digital": 1400}
+"""Most calls in a round, by case."""
 COLUMNS = ("all", "Python", "of these own", "C", "other threads")
 
 
@@ -42,28 +42,33 @@ class Calls:
 
 
 def main() -> None:
-    """Count the calls of each case, and print them."""
+    """Count the calls of each case, and print them; exit with 1 if a case misses its goal."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.calls", description=__doc__)
     parser.add_argument(
-        "--checkout", type=Path, default=Path(__file__).parents[1], help="sources to run (default: these)"
+        "--checkout", type=parse_checkout, default=THIS_CHECKOUT, help="sources to run (default: these)"
     )
+    add_beside(parser, "each case")
     parser.add_argument("--case", choices=tuple(CASES), help="(default: all)")
     parser.add_argument("--rounds", type=int, default=20, help="after the warm-up (default: %(default)s)")
     parser.add_argument("--top", type=int, default=0, metavar="N", help="list the N most called functions")
     args = parser.parse_args()
     if args.rounds < 1:
         parser.error("--rounds must be 1 or more")
-    checkout = args.checkout.resolve()
+    checkouts = [args.checkout, args.beside] if args.beside else [args.checkout]
+    goals = []
     with measuring() as (_, interrupt):
-        if not (checkout / "coordinator" / "__main__.py").is_file():
-            raise BadInput(f"--checkout {checkout}: not the sources of Hearsay")
-        print(f"calls in a round of a device, {DEVICES} devices, 100k, {checkout}")
+        print(f"calls in a round of a device, {DEVICES} devices, 100k")
         print(" " * 8, *(f"{column:>14}" for column in COLUMNS))
         for case in [args.case] if args.case else CASES:
-            calls = count_calls(checkout, case_settings(case, DEVICES), args.rounds, interrupt)
-            print(f"{case:8}", *(f"{total:14,.0f}" for total in totals(calls, checkout)), flush=True)
-            for one in [one for one in calls if one.in_round][: args.top]:
-                print(f"{one.count:23.1f}  {one.name}  {_short(one.file, checkout)}")
+            for checkout in checkouts:
+                calls = count_calls(checkout, case_settings(case, DEVICES), args.rounds, interrupt)
+                sums = totals(calls, checkout)
+                print(f"{case:8}", *(f"{total:14,.0f}" for total in sums), f" {checkout}", flush=True)
+                for one in [one for one in calls if one.in_round][: args.top]:
+                    print(f"{one.count:23.1f}  {one.name}  {_short(one.file, checkout)}")
+                if case in GOALS and checkout is args.checkout:
+                    goals.append(Goal(f"calls in a round, {case}", sums[0], GOALS[case]))
+    judge(goals)
 
 
 def case_settings(case: str, devices: int) -> Table:
@@ -76,19 +81,10 @@ def count_calls(checkout: Path, table: Table, rounds: int, interrupt: Interrupt)
 
     Raises Interrupted or RunError.
     """
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        (folder / "sitecustomize.py").symlink_to(call_counter.__file__)
-        file = folder / "calls.toml"
-        # The backward pass of one more round ends the count.
-        file.write_text(tomli_w.dumps(table | {"rounds": WARMUP_ROUNDS + rounds + 1}), encoding="utf-8")
-        command = [sys.executable, "-P", "-m", "coordinator", "run", str(file), "--no-figure", "--json"]
-        variables = os.environ | {
-            "PYTHONPATH": f"{folder}{os.pathsep}{checkout}",
-            call_counter.VARIABLE: json.dumps([name, WARMUP_ROUNDS, rounds]),
-        }
-        command.append(f"--out={folder / 'run'}")
-        output_of("the run", command, interrupt, timeout_wall_s=RUN_WALL_S, variables=variables)
+    # The backward pass of one more round ends the count.
+    table = table | {"rounds": WARMUP_ROUNDS + rounds + 1}
+    options = json.dumps([WARMUP_ROUNDS, rounds])
+    with finished_run(checkout, table, interrupt, probe=call_counter, options=options) as folder:
         devices = [json.loads(counts.read_bytes()) for counts in folder.glob("*.json")]
     if len(devices) != table["devices"]:
         raise RunError(f"{len(devices)} of {table['devices']} devices had a backward pass in every round")

@@ -1,21 +1,28 @@
 """Median round of gossip against the baseline program: `python -m benchmarks.rounds`.
 
-The cases are those of `hearsay bench latency` that have a goal. All use keys.
+The cases are those of `hearsay bench latency` that have a goal. All use keys. With `--beside`, they are only
+those with shared memory and the digital radio, and both checkouts share each run of the baseline.
 """
 
 import argparse
+import json
 from dataclasses import replace
+from pathlib import Path
+from statistics import median
 
+from benchmarks.checkouts import THIS_CHECKOUT, add_beside, finished_run, in_turns
 from benchmarks.goals import Goal, judge
 from benchmarks.measuring import latency, measuring
-from hearsay.cli.bench.cases import Case, Options, Request, parse_request
+from coordinator.control.interrupt import Interrupt
+from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, Options, Request, parse_request, settings
+from hearsay.cli.bench.limits import measure_limits
 from hearsay.cli.bench.record import BenchRecord, over_limit
 
 GOALS = {
     ("100k", "zmq", "ideal"): 1.5,
-    ("100k", "zmq", "digital"): 2.3,
+    ("100k", "zmq", "digital"): 1.8,
     ("1.6M", "zmq", "ideal"): 0.8,
-    ("1.6M", "zmq", "digital"): 1.1,
+    ("1.6M", "zmq", "digital"): 1.0,
     ("1.6M", "tcp", "ideal"): 2.2,
     ("1.6M", "tcp", "digital"): 2.5,
 }
@@ -30,11 +37,44 @@ def main() -> None:
     parser.add_argument("--params", default="100k,1.6M", choices=("100k", "1.6M", "100k,1.6M"), help="sizes")
     parser.add_argument("--rounds", default="50", help="rounds per run (default: %(default)s)")
     parser.add_argument("--repeats", default="5", help="interleaved repeats (default: %(default)s)")
+    add_beside(parser, "the digital radio over shared memory")
     args = parser.parse_args()
     with measuring() as (folder, interrupt):
         options = Options(args.devices, args.params, "zmq,tcp", "ideal,digital", args.rounds, args.repeats)
-        record = latency(with_goals(parse_request(options)), folder, interrupt)
-    judge(goals_of(record))
+        if args.beside:
+            request = parse_request(replace(options, transport="zmq", radio="digital"))
+            goals = [compare(case, request, args.beside, interrupt) for case in request.cases]
+        else:
+            goals = goals_of(latency(with_goals(parse_request(options)), folder, interrupt))
+    judge(goals)
+
+
+def compare(case: Case, request: Request, other: Path, interrupt: Interrupt) -> Goal:
+    """Print the ratios of this checkout and of another one to the baseline; return the goal of this one."""
+    checkouts = [THIS_CHECKOUT, other]
+    baselines_s: list[float] = []
+    rounds_s: list[list[float]] = [[], []]
+    for number in in_turns([0, None, 1], request.repeats):  # the baseline runs between the two
+        if number is None:
+            limits = measure_limits(case.size, rounds=request.rounds, repeat=0, interrupt=interrupt)
+            baselines_s.append(limits.baseline_wall_s)
+        else:
+            rounds_s[number].append(median_round_s(checkouts[number], case, request.rounds, interrupt))
+    print(f"{case}: the baseline takes {1000 * median(baselines_s):.1f} ms")
+    medians = []
+    for checkout, own_s in zip(checkouts, rounds_s, strict=True):
+        ratios = [round_s / baseline_s for round_s, baseline_s in zip(own_s, baselines_s, strict=True)]
+        medians.append(median(ratios))
+        print(f"  {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f}): {checkout}", flush=True)
+    return _goal(case, medians[0])
+
+
+def median_round_s(checkout: Path, case: Case, rounds: int, interrupt: Interrupt) -> float:
+    """Run a case with the code of a checkout; return its median round after the warm-up."""
+    with finished_run(checkout, settings(case, WARMUP_ROUNDS + rounds), interrupt) as folder:
+        lines = (folder / "run" / "events.jsonl").read_bytes().splitlines()
+    reports = [event for event in map(json.loads, lines) if event["kind"] == "report"]
+    return median(float(report["wall_s"]) for report in reports if report["round"] >= WARMUP_ROUNDS)
 
 
 def with_goals(request: Request) -> Request:
@@ -49,9 +89,13 @@ def goals_of(record: BenchRecord) -> list[Goal]:
     for measured in record.cases:
         case, ratio = measured.case, over_limit(record, measured, "baseline_wall_s")
         assert ratio is not None
-        name = f"{WAYS[case.transport]} over the baseline, {case.size}, {case.radio}"
-        goals.append(Goal(name, ratio, GOALS[_key(case)]))
+        goals.append(_goal(case, ratio))
     return goals
+
+
+def _goal(case: Case, ratio: float) -> Goal:
+    name = f"{WAYS[case.transport]} over the baseline, {case.size}, {case.radio}"
+    return Goal(name, ratio, GOALS[_key(case)])
 
 
 def _key(case: Case) -> tuple[str, str, str]:
