@@ -403,11 +403,11 @@ def crossed(radio, sent=SENT, *, seed=1, receiver=4, mean_snr_db=9.0):
     ],
 )
 def test_one_snr_for_all_packets_gives_the_same_errors(radio, is_flat):
-    snr = link_of(radio, (SENT.sender, 4)).compact_snr(SENT, FRAME)
+    snr = link_of(radio, (SENT.sender, 4), mean_snr_db=0.0).compact_snr(SENT, FRAME)
     assert len(snr) == (1 if is_flat else FRAME.num_packets)
     reception = apply_channel(FRAME, radio, snr, SENT, seed=1, receiver=4)
     assert reception.bit_errors > 0
-    assert (reception.bit_errors, reception.intact.tolist()) == crossed(radio)
+    assert (reception.bit_errors, reception.intact.tolist()) == crossed(radio, mean_snr_db=0.0)
 
 
 def test_reception_is_deterministic():
