@@ -13,7 +13,7 @@ PROGRAMS = (
     *("channel", "rounds", "compose", "flower", "calls", "startup", "arq", "analog", "consensus"),
     *("averaging", "planning", "language", "lora", "data", "coordinator", "devices", "strangers"),
     *("rotation", "two_bits", "moving", "policy", "page", "networks", "scripts", "peers", "workers"),
-    *("metered", "checks", "large_models", "memory", "diloco"),
+    *("metered", "checks", "large_models", "memory", "diloco", "exchange"),
 )
 
 

@@ -69,5 +69,5 @@ def test_goals_of_rounds():
     assert {goal.name for goal in goals if not goal.is_met} == {
         f"shared memory over the baseline, {devices} devices, {case}"
         for devices in (8, 16)
-        for case in ("100k, ideal", "1.6M, ideal", "1.6M, digital")
+        for case in ("100k, ideal", "100k, digital", "1.6M, ideal", "1.6M, digital")
     }
