@@ -140,18 +140,19 @@ class Peer:
         with self._leaving_on_error():
             return self._open().mean(number)
 
-    def log(self, named: Mapping[str, object] | None = None, /, **metrics: object) -> None:
+    def log(self, *named: Mapping[str, object], **metrics: object) -> None:
         """Record metrics with the last finished round.
 
         Args:
-            named: Metrics as a dict, such as `{"val/loss": 0.3}`.
+            *named: Metrics as a dict, such as `{"val/loss": 0.3}`.
             **metrics: Numbers by name. A vector `recall` is recorded as `recall/0`, `recall/1` and so on.
         """
-        if named is not None and not isinstance(named, Mapping):
+        if not all(isinstance(one, Mapping) for one in named):
             raise _in_one_line(BadInput("peer.log: a metric needs a name, as in peer.log(accuracy=0.9)"))
         if self._rounds is not None:
+            given = {str(name): value for one in named for name, value in one.items()}
             with explained():
-                self._open(logs=True).log({str(name): one for name, one in (named or {}).items()} | metrics)
+                self._open(logs=True).log(given | metrics)
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state for a checkpoint, as tensors and plain values.

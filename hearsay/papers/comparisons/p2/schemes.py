@@ -104,7 +104,7 @@ class Channel(NamedTuple):
 WEAK = Channel("rayleigh", 0, ((1, 8), (1, 4), (2, 6), (1, 2)), analog_step=0.6)
 MEDIUM = Channel("rayleigh", 10, ((1, 2), (2, 3), (2, 2), (1, 1)))
 STRONG = Channel("rayleigh", 20, ((2, 2), (1, 1), (4, 2), (2, 1)))
-NO_FADING = Channel("none", 0, ((1, 3), (1, 2), (2, 4), (4, 8)))
+NO_FADING = Channel("none", 0, ((1, 3), (1, 2), (2, 4), (4, 8)), analog_step=0.6)
 CHANNELS = (WEAK, MEDIUM, STRONG, MEDIUM._replace(gain_error_variance=0.1), NO_FADING)
 
 

@@ -97,7 +97,7 @@ def test_unclear_times(tmp_path, times, said):
             "not read: column 4, column 5. It takes time from",
         ),
         ("contacts", "0 CONN a b up wifi 7\n200 CONN a c up\n", "not read: column 7"),
-        ("positions", POSITIONS.replace("\n", ",1\n").replace("y,1", "y,z", 1), "not read: 'z'"),
+        ("positions", POSITIONS.replace("\n", ",1\n").replace("y,1", "y,speed", 1), "not read: 'speed'"),
         ("positions", "device,x,y,floor\na,0,0,1\nb,9,0,1\nc,0,9,2\n", "not read: 'floor'"),
         ("links", LINKS.replace("tx_count", "direction"), "not read: 'direction'"),
         (
