@@ -56,10 +56,18 @@ def test_all_candidates_have_the_same_airtime_and_local_steps():
 
 
 @pytest.mark.processes
-@pytest.mark.parametrize("channel", [schemes.STRONG, schemes.NO_FADING], ids=str)
-def test_ledgers_of_both_schemes_agree(tmp_path, channel):
-    comparison = both_schemes(channels=(channel,))
-    small = {"data.max_samples": 200, "training.batch_size": 4}
+@pytest.mark.parametrize(
+    ("channel", "model", "num_parameters"),
+    [
+        (schemes.STRONG, {}, NUM_PARAMETERS),
+        (schemes.NO_FADING, {"model.kind": "mlp", "model.hidden": [213]}, 16_411),
+    ],
+    ids=["quick page", "no fading"],
+)
+def test_ledgers_of_both_schemes_agree(tmp_path, channel, model, num_parameters):
+    """Each channel has the model size of its page, since the share of side information depends on it."""
+    comparison = both_schemes(channels=(channel,), num_parameters=num_parameters)
+    small = {"data.max_samples": 200, "training.batch_size": 4, **model}
     digital, analog = (
         Run(
             arm.name,
@@ -69,7 +77,7 @@ def test_ledgers_of_both_schemes_agree(tmp_path, channel):
         )
         for k, arm in enumerate(comparison.arms[len(schemes.REFERENCES) :])
     )
-    assert digital.summary.num_parameters == NUM_PARAMETERS
+    assert digital.summary.num_parameters == num_parameters
     for name, resource in schemes.RESOURCES.items():
         assert resource(analog) == pytest.approx(resource(digital), rel=schemes.SLACK), name
 

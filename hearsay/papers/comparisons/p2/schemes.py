@@ -43,7 +43,7 @@ RADIOS: Mapping[str, Settings] = {
 POWER_DBM = 20.0
 BACK_OFF_DB = {"rayleigh": 1.2, "none": 2.6}
 """In a ring, a digital broadcast has one turn, and an analog sender has two. It uses about two thirds of its
-power in each with fading, and nearly all of it without."""
+power in each with fading, and nearly all of it without. The latter is for 16,000 to 20,000 parameters."""
 DIGITAL_STEPS = (1.0, 0.7)
 """The steps of mixing that are tried with each codec."""
 PAYLOADS = (
