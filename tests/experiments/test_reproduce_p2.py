@@ -60,7 +60,7 @@ def test_all_candidates_have_the_same_airtime_and_local_steps():
     ("channel", "model", "num_parameters"),
     [
         (schemes.STRONG, {}, NUM_PARAMETERS),
-        (schemes.NO_FADING, {"model.kind": "mlp", "model.hidden": [213]}, 16_411),
+        (schemes.NO_FADING, {"model.kind": "mlp", "model.hidden": [208]}, 16_026),
     ],
     ids=["quick page", "no fading"],
 )
