@@ -29,7 +29,7 @@ from node.radio.phy import FrameFormat, Phy, Transmission
 from node.radio.radio import RadioState, SlotTiming
 from node.transport.payloads import SendBuffer
 from protocol.link.arq import Receiving, Retransmission, Sending
-from protocol.link.bit_errors import Counts, Reception
+from protocol.link.bit_errors import Counts, Mask, Reception
 from protocol.wire.codecs.codec import Selection, pack_selection
 from protocol.wire.frame import FLAG_FINAL, FLAG_UNREAD, Kind
 
@@ -52,6 +52,14 @@ class _RadioInbound(Inbound):
         self.is_late = True
         self.missed_deadline = self.receiving.attempt == 0
 
+    def add_piece(self, x: torch.Tensor, attempt: ReceivedAttempt, fresh: Mask) -> None:
+        """Store the values of an attempt, and record which of its new packets are not finite."""
+        self.pieces.append((x, attempt.selection, fresh))
+        if not is_finite(x):
+            if self.not_finite is None:
+                self.not_finite = np.zeros_like(self.intact)
+            self.not_finite[attempt.packets] |= fresh & ~finite(x, attempt.frame_format.layout)
+
 
 def select_packets(
     whole: FrameFormat, outgoing: SendBuffer, retransmission: Retransmission, turn: int
@@ -71,8 +79,10 @@ class LinkLayer(Link):
         self._phy = Phy(peers, radio)
         self._outbounds: list[Outbound] = []
         self._inbounds: list[_RadioInbound] = []
+        self.postponed: list[tuple[_RadioInbound, ReceivedAttempt]] = []
         self._waives_acks = False
         self._retransmits = False
+        self._postpones = False
         self._free_air_s: dict[int, float] = {}
         """Simulated time from which each turn of this device's slot is free again [s]."""
 
@@ -84,6 +94,7 @@ class LinkLayer(Link):
         *,
         acknowledged: bool,
         waives_acks: bool = False,
+        may_postpone: bool = False,
     ) -> None:
         """Start an exchange with no frames in flight."""
         self._grid = grid
@@ -91,8 +102,10 @@ class LinkLayer(Link):
         self.peers.inbox.begin(round_, gossip_step)
         self._phy.begin(round_, grid, acknowledged=acknowledged)
         self._retransmits = self._phy.config.attempts > 1
+        self._postpones = may_postpone and not self._retransmits
         self._outbounds = []
         self._inbounds = []
+        self.postponed = []
         self._free_air_s = {}
         self.end_air_s = self.radio.air_s
 
@@ -177,6 +190,14 @@ class LinkLayer(Link):
                 self._receive_acks(outbound)  # gives up receivers that are gone
                 watch.lap("send")
 
+    def decode_postponed(self) -> None:
+        """Decode the frames that have been acknowledged without it."""
+        for inbound, attempt in self.postponed:
+            x, _ = inbound.codec.decode(inbound, attempt.payload, None, inbound.intact)
+            if x is not None:
+                inbound.add_piece(x, attempt, inbound.intact)
+        self.postponed = []
+
     def is_pending(self, inbound: Inbound) -> bool:
         """Return whether more of a neighbour's frame can come."""
         return self.peers.inbox.may_come(inbound.device, Kind.PARAMETERS, inbound.bucket.part)
@@ -259,7 +280,14 @@ class LinkLayer(Link):
         receiving = inbound.receiving
         layout = attempt.frame_format.layout
         packets = attempt.packets
-        x, readable = inbound.codec.decode(inbound, attempt.payload, attempt.selection, reception.intact)
+        codec = inbound.codec
+        may_wait = self._postpones and on_time and not reception.bad
+        if may_wait and codec.is_sure_to_read(inbound, attempt.payload):
+            self.postponed.append((inbound, attempt))
+            x = None
+            readable = reception.intact
+        else:
+            x, readable = codec.decode(inbound, attempt.payload, attempt.selection, reception.intact)
         if readable is not reception.intact and not np.array_equal(readable, reception.intact):
             inbound.has_unread = True
         fresh = receiving.take(attempt.header.attempt, packets, readable, on_time=on_time)
@@ -268,11 +296,7 @@ class LinkLayer(Link):
         if not on_time:
             inbound.mark_late()
         if x is not None:
-            inbound.pieces.append((x, attempt.selection, fresh))
-            if not is_finite(x):
-                if inbound.not_finite is None:
-                    inbound.not_finite = np.zeros_like(receiving.intact)
-                inbound.not_finite[packets] |= fresh & ~finite(x, layout)
+            inbound.add_piece(x, attempt, fresh)
         inbound.is_open = not receiving.complete
         if on_time and not inbound.is_open:
             for flips in reception.bad:

@@ -32,6 +32,9 @@ from protocol.wire.codecs.codec import Layout, side_bytes
 from protocol.wire.device_stats import STATS_BYTES, DeviceStats
 from protocol.wire.frame import Kind
 
+MAX_POSTPONED_VALUES = 2**17
+"""Frames up to this size are decoded and mixed together once all have arrived, which is faster because code
+and data stay in the processor's caches. Larger ones are decoded while the device waits for the others."""
 _NO_VALUES = torch.empty(0)
 
 
@@ -169,10 +172,15 @@ class DigitalExchange:
         if self._radio.links_change:
             self._grid = self._radio.grid
         waives_acks = self.codec.waives_acks and isinf(self._radio.until_air_s)
-        self._link.begin(
-            round_, gossip_step, self._grid, acknowledged=self._acknowledged, waives_acks=waives_acks
-        )
         first = self._buckets[0]
+        self._link.begin(
+            round_,
+            gossip_step,
+            self._grid,
+            acknowledged=self._acknowledged,
+            waives_acks=waives_acks,
+            may_postpone=first.frame.num_values <= MAX_POSTPONED_VALUES,
+        )
         if first.side_bits and gossip_step == 0:
             own_weight = max(1 - sum(self._radio.row.weights.values()), 0.0)
             self.mean_stats = DeviceStats().joined(self._stats, own_weight)
@@ -189,13 +197,14 @@ class DigitalExchange:
             if self._num_sent < self._num_buckets:
                 self._fill_window(watch)
             oldest = self._in_flight[0]
+            if link.postponed and not any(self._awaits(oldest, inbound) for inbound in oldest.inbounds):
+                link.decode_postponed()
             while oldest.inbounds:
                 inbound = oldest.inbounds[0]
-                outbound = oldest.outbounds.get(inbound.device) if self._acknowledged else None
-                if link.is_pending(inbound) or (outbound and link.awaits_ack(outbound, inbound.device)):
+                if link.postponed or self._awaits(oldest, inbound):
                     watch.lap("decode")
                     return False
-                self._mix(inbound, outbound)
+                self._mix(inbound, oldest.outbounds.get(inbound.device) if self._acknowledged else None)
                 del oldest.inbounds[0]
             self._finish_oldest(watch)
         return True
@@ -205,6 +214,13 @@ class DigitalExchange:
         self._messages = None
         self._own = _NO_VALUES
         return self._link.end_air_s
+
+    def _awaits(self, sent: _InFlight, inbound: Inbound) -> bool:
+        """Return whether more of a neighbour's bucket can arrive, or its ACK of this device's bucket."""
+        if self._link.is_pending(inbound):
+            return True
+        outbound = sent.outbounds.get(inbound.device) if self._acknowledged else None
+        return outbound is not None and self._link.awaits_ack(outbound, inbound.device)
 
     def _current_cost(self) -> _Cost:
         """Return the costs of gossip with the neighbours of this round."""
