@@ -147,6 +147,8 @@ def _ask(question: str, experiment: Experiment, wall_s: float, interrupt: Interr
 
 def answer_question(node: str, question: str, file: str, answer: str, messages: Connection) -> None:
     """Turn this new process into `python -m node QUESTION FILE`, with its output in the file `answer`."""
+    if question == "--measure":  # Ctrl-C kills it anyway, and Python would first print a traceback
+        signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT, signal.SIGTERM, signal.SIGHUP})
     with Path(answer).open("wb") as stdout:
         os.dup2(stdout.fileno(), 1)

@@ -104,8 +104,7 @@ def test_verdicts_on_both_schemes(fault, expected):
 
 
 def test_both_schemes_tune_their_step_among_equally_many_candidates():
-    comparison = both_schemes(channels=schemes.CHANNELS, has_pilot=True, num_parameters=16_050)
-    arms = comparison.arms[len(schemes.REFERENCES) :]
+    arms = both_schemes(channels=schemes.CHANNELS, has_pilot=True).arms[len(schemes.REFERENCES) :]
     assert {len(arm.candidates) for arm in arms} == {8}
     for arm in arms:
         one_bit = [one for one in arm.candidates if one.get("codec.bits", 1) == 1]

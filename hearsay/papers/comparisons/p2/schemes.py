@@ -67,7 +67,8 @@ class Channel(NamedTuple):
     fading: str
     snr_db: float
     codecs: tuple[tuple[int, int], ...]
-    """Digital candidates: bits per parameter, and the number of analog rounds that one round replaces."""
+    """Digital candidates: bits per parameter, and the number of analog rounds that one round replaces.
+    The first four that the channel can carry are tried."""
     gain_error_variance: float = 0.0
     """The error of the analog senders' channel estimates. Digital senders use no estimate."""
     analog_step: float = 1.0
@@ -104,7 +105,7 @@ class Channel(NamedTuple):
 WEAK = Channel("rayleigh", 0, ((1, 8), (1, 4), (2, 6), (1, 2)), analog_step=0.6)
 MEDIUM = Channel("rayleigh", 10, ((1, 2), (2, 3), (2, 2), (1, 1)))
 STRONG = Channel("rayleigh", 20, ((2, 2), (1, 1), (4, 2), (2, 1)))
-NO_FADING = Channel("none", 0, ((1, 3), (1, 2), (2, 4), (4, 8)), analog_step=0.6)
+NO_FADING = Channel("none", 0, ((1, 3), (1, 2), (2, 4), (4, 8), (1, 4)), analog_step=0.6)
 CHANNELS = (WEAK, MEDIUM, STRONG, MEDIUM._replace(gain_error_variance=0.1), NO_FADING)
 
 
@@ -128,7 +129,7 @@ def digital_against_analog(
     for channel in channels:
         codecs = product(channel.codecs, DIGITAL_STEPS)
         digital = [_digital(base, num_parameters, *codec, step) for codec, step in codecs]
-        digital = [one for one in digital if channel.can_carry(one)]
+        digital = [one for one in digital if channel.can_carry(one)][: len(PAYLOADS)]
         analog = [_analog(*one) for one in PAYLOADS]
         if not has_pilot:
             digital = [_digital(base, num_parameters, *channel.codecs[1], 1.0)]
