@@ -87,9 +87,8 @@ def custom_loss_db(distance_m: float, radio: Radio, link: LinkInRound | None, *,
         number = min(number, MAX_LOSS_DB)
     if not isfinite(number) or (wanted and number < 0):
         shown = " ".join(str(loss_db).split())[:60]
-        raise BadInput(
-            f"{name}: returns {shown} {where}; return the loss in dB" + ", not a gain" * (number < 0)
-        )
+        hint = ", not a gain" if number < 0 else ""
+        raise BadInput(f"{name}: returns {shown} {where}; return the loss in dB{hint}")
     return number
 
 
