@@ -317,7 +317,7 @@ def join(
             optimiser = optimizer
         elif optimizer is not None:
             raise BadInput("hearsay.join: got both optimiser and optimizer; pass one, or a list of several")
-        _check_file_argument(optimiser, file)
+        _check_positional_arguments(model, optimiser, file)
         with _without_collections():
             run = _find_run(
                 None if file is None else Path(file),
@@ -356,14 +356,17 @@ def join(
     return peer
 
 
-def _check_file_argument(optimiser: object, file: object) -> None:
-    """Explain a third argument of `join` that is no path, and a path in place of the second one."""
+def _check_positional_arguments(model: object, optimiser: object, file: object) -> None:
+    """Explain arguments of `join` that are in the wrong position."""
     if not isinstance(file, str | os.PathLike | None):
         raise BadInput(
             f"hearsay.join: the third argument is a {type(file).__name__}; pass the path of an experiment "
             "file or an invitation, or leave it out"
         )
-    if isinstance(optimiser, str | os.PathLike):  # only a run refuses it; alone, it would be ignored
+    # Only a run refuses these. A script that runs alone would ignore them.
+    if hasattr(model, "param_groups") and not hasattr(model, "parameters"):
+        note("hearsay.join: the first argument is the model; write hearsay.join(model, optimiser)")
+    if isinstance(optimiser, str | os.PathLike):
         note(f"hearsay.join: the second argument is the optimiser; write file={str(optimiser)!r}")
 
 

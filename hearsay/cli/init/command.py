@@ -21,6 +21,7 @@ from hearsay.cli.init.examples import (
     read_example,
 )
 from protocol.errors import BadInput
+from protocol.host.notes import note
 
 FILE = "experiment.toml"
 BEST_COMMENT = "2-bit gossip; or dpsgd, fedavg"
@@ -89,6 +90,8 @@ def init(
         files = {FILE: commented(text, SCRIPT_FOOT if command == "launch" else FOOT).encode()} | files
         _write_new(folder, files)
         typer.echo(f"wrote {', '.join(str(folder / name) for name in files)}")
+        if folder.suffix == ".toml":
+            note(f"note: {folder} is a folder, since init takes the folder in which to write {FILE}")
         script = ["--", "python", str(folder / SCRIPT_FILE)] if command == "launch" else []
         typer.echo(f"next: hearsay {command} {shlex.join([str(folder / FILE), *script])}")
 

@@ -157,6 +157,12 @@ def test_folder_stands_for_its_experiment():
         load(Path())
 
 
+def test_init_says_that_it_takes_a_folder():
+    assert "study.toml is a folder" in invoke("init", "study.toml").stderr
+    assert hearsay.load_experiment("study.toml").devices == 8
+    assert invoke("init", "study").stderr == ""
+
+
 def test_suggestions_exist():
     words = {word for field in all_fields().values() for word in choices_of(field.annotation)}
     assert suggestions._COMMON_NAMES.keys() <= {*all_fields(), *suggestions.PRESETS}
@@ -184,6 +190,11 @@ def test_arguments_of_a_script(monkeypatch, capsys):
     model = torch.nn.Linear(1, 1)
     with pytest.raises(BadInput, match="the third argument is a dict"):
         hearsay.join(model, None, {"devices": 4})
+    optimiser = torch.optim.SGD(model.parameters())
+    hearsay.join(model, optimiser)
+    assert capsys.readouterr().err == ""
+    hearsay.join(optimiser, model)
+    assert "write hearsay.join(model, optimiser)" in capsys.readouterr().err
     peer = hearsay.join(model, "experiment.toml")
     assert "write file='experiment.toml'" in capsys.readouterr().err
     with pytest.raises(BadInput, match="needs a name"):
