@@ -1,5 +1,6 @@
 """Queries to `python -m node`: answers, progress, faults and timeouts."""
 
+import signal
 from types import SimpleNamespace
 
 import pytest
@@ -110,3 +111,10 @@ def test_interrupted_download(answering, tmp_path):
     with pytest.raises(Interrupted):
         run.run(FILES, tmp_path / "out", lambda: None, SimpleNamespace(count=1))
     assert not (tmp_path / "out").exists()
+
+
+def test_ctrl_c_ends_the_measurement_without_a_traceback(answering, tmp_path, capsys):
+    (tmp_path / "stand_in.py").write_text("import signal\nsignal.raise_signal(signal.SIGINT)\n")
+    with pytest.raises(RunError, match=f"exit code {-signal.SIGINT}"):
+        device.measure(Experiment(resources=CPU))
+    assert capsys.readouterr().err == ""

@@ -8,6 +8,7 @@ from typer.main import get_command
 from typer.testing import CliRunner
 
 from hearsay.cli.app import app
+from hearsay.cli.docs.search import search
 from hearsay.cli.docs.settings import explain_settings
 from protocol.experiment.files.descriptions import description, summary
 from protocol.experiment.files.fields import all_fields
@@ -111,6 +112,14 @@ def test_docs_searches_the_manual(words, page):
     pages = re.findall(r"^  hearsay docs (\S+) ", invoke("docs", words).stdout, re.MULTILINE)
     assert page in pages[:2]
     assert len(pages) <= 5
+
+
+def test_search_reads_only_the_beginning_of_a_pasted_text(tmp_path):
+    words = [f"word{number}" for number in range(20)]
+    page = tmp_path / "page.md"
+    page.write_text(f"# Title\n\n{' '.join(words)}\n")
+    assert len(search(" ".join([*words, "absent"]), {"page": page}, 5)) == 1
+    assert search(" ".join(["absent", *words]), {"page": page}, 5) == []
 
 
 def test_pages_that_the_source_names_exist():
