@@ -121,7 +121,7 @@ def _measure(sites: Path, options: str, case: dict[str, object]) -> CaseResult:
             check=False,
         )
     if done.returncode:
-        raise SystemExit(f"{case}, {options}: {done.stderr}")
+        raise SystemExit(f"{case}, {options}: {sites} ended with exit code {done.returncode}\n{done.stderr}")
     return CaseResult(**json.loads(done.stdout))
 
 
