@@ -2,7 +2,7 @@
 
 import os
 import shlex
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Annotated
@@ -74,7 +74,8 @@ def init(
             raise BadInput("--set: needs a table; add --data FILE, or give the setting to `hearsay run`")
         if example == NOTEBOOK:
             _write_new(folder, {NOTEBOOK_FILE.name: NOTEBOOK_FILE.read_bytes()})
-            typer.echo(f"wrote {folder / NOTEBOOK_FILE.name}\nnext: open it in Jupyter or in your editor")
+            _report_written(folder, [NOTEBOOK_FILE.name])
+            typer.echo("next: open it in Jupyter or in your editor")
             return
         _refuse_existing(folder / FILE)  # before a table is read, which takes seconds
         if data:
@@ -89,11 +90,16 @@ def init(
         command = {SITES: "invite", SCRIPT: "launch"}.get(example.removesuffix(".toml"), "run")
         files = {FILE: commented(text, SCRIPT_FOOT if command == "launch" else FOOT).encode()} | files
         _write_new(folder, files)
-        typer.echo(f"wrote {', '.join(str(folder / name) for name in files)}")
-        if folder.suffix == ".toml":
-            note(f"note: {folder} is a folder, since init takes the folder in which to write {FILE}")
+        _report_written(folder, list(files))
         script = ["--", "python", str(folder / SCRIPT_FILE)] if command == "launch" else []
         typer.echo(f"next: hearsay {command} {shlex.join([str(folder / FILE), *script])}")
+
+
+def _report_written(folder: Path, names: Sequence[str]) -> None:
+    """Print the new files, and a note if the name of their folder looks like that of a file."""
+    typer.echo(f"wrote {', '.join(str(folder / name) for name in names)}")
+    if folder.suffix in (".toml", NOTEBOOK_FILE.suffix):
+        note(f"note: {folder} is a folder, since init takes the folder in which to write {names[0]}")
 
 
 def _write_new(folder: Path, files: Mapping[str, bytes]) -> None:

@@ -161,6 +161,7 @@ def test_init_says_that_it_takes_a_folder():
     assert "study.toml is a folder" in invoke("init", "study.toml").stderr
     assert hearsay.load_experiment("study.toml").devices == 8
     assert invoke("init", "study").stderr == ""
+    assert "study.ipynb is a folder" in invoke("init", "study.ipynb", "--example", "notebook").stderr
 
 
 def test_suggestions_exist():
@@ -192,6 +193,10 @@ def test_arguments_of_a_script(monkeypatch, capsys):
         hearsay.join(model, None, {"devices": 4})
     optimiser = torch.optim.SGD(model.parameters())
     hearsay.join(model, optimiser)
+    assert capsys.readouterr().err == ""
+    grouped = torch.nn.Linear(1, 1)
+    grouped.param_groups = lambda: [{"params": grouped.parameters()}]
+    hearsay.join(grouped, torch.optim.SGD(grouped.param_groups()))
     assert capsys.readouterr().err == ""
     hearsay.join(optimiser, model)
     assert "write hearsay.join(model, optimiser)" in capsys.readouterr().err
