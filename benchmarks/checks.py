@@ -7,6 +7,7 @@ divided by the wall-clock time of that run; this needs a quiet machine.
 """
 
 import argparse
+import gc
 import sys
 from collections.abc import Callable
 from itertools import product
@@ -34,7 +35,10 @@ class Timer:
         """Return the function with its time counted."""
 
         def call(*args: object, **kwargs: object) -> object:
-            self.began_s = self.began_s or process_time()
+            if not self.began_s:
+                # Collecting the objects of the imports could otherwise count as the cost of a check.
+                gc.collect(1)
+                self.began_s = process_time()
             earlier_s, began_s = thread_time(), thread_time()  # reading this clock is a system call
             result = function(*args, **kwargs)
             self.cpu_s += thread_time() - began_s - (began_s - earlier_s)
