@@ -6,6 +6,7 @@
 4  has further fields, which a reader of format 3 would take for damage.
 5  likewise, among them the sources of each round. The reach of earlier runs is unknown.
 6  likewise. The state of a peer keeps the tensors that a new peer lacks beside its text.
+7  has further fields in checkpoints and run folders, which a reader of format 6 would ignore or refuse.
 """
 
 import json
@@ -14,7 +15,7 @@ from pathlib import Path
 from protocol.errors import BadInput
 from protocol.host.storage.files import atomic_file, read_stored
 
-FORMAT = 6
+FORMAT = 7
 FORMAT_FILE = "format.json"
 
 
