@@ -1,34 +1,35 @@
 """A device with the built-in trainer: builds its components, and lets an `Agent` run the rounds."""
 
-from contextlib import closing, nullcontext
-from dataclasses import replace
+from contextlib import AbstractContextManager, closing
+from dataclasses import dataclass, replace
 from functools import partial
+from pathlib import Path
 
 import torch
 
 from node.agent import Agent
 from node.aggregation.collective.final_average import FinalAverage
 from node.aggregation.duties import Duties
+from node.agreed_data import AgreedData, has_own_test, load_agreed_data
 from node.connecting import Session
 from node.control.control import Leave, Terminated
 from node.control.earlier_models import fetch_teacher, open_start_files
 from node.control.heartbeats import Heartbeats
 from node.control.run_files import RunFiles
-from node.control.supervisor import Startup, Supervisor
+from node.control.supervisor import Supervisor
 from node.custom_components import has_custom_exchange, try_averaging_parts
-from node.host.checkpoint import Stateful
 from node.host.processor import prepare_cuda, select_processor
 from node.host.turns import once, pass_turn, without_globals
-from node.learning.data.datasets import DeviceData, forget_data, open_data, require_fit
-from node.learning.data.flipped import as_attacked
-from node.learning.data.leakage import warn_of_leakage
+from node.learning.data.datasets import forget_data
+from node.learning.data.source import Share
 from node.learning.global_state.device_globals import require_own_tensors, separate_variables
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import FlatModel, as_begun
 from node.learning.model.passes import advance_with
-from node.learning.privacy.steps import private_steps
+from node.learning.privacy.steps import PrivateSteps, private_steps
 from node.learning.slowdown import SlowdownMeter
 from node.learning.supervised import reports_progress
+from node.learning.task import Task
 from node.learning.tasks import create_task, introduce, score_of
 from node.learning.trained import build_model, build_untrained, find_custom_components
 from node.learning.training import Trainer
@@ -41,37 +42,54 @@ from node.records.mean_model import MeanModelClient
 from node.records.outputs import save_sample
 from node.records.privacy_ledger import PrivacyLedger
 from node.site.comparison import judge_model
-from node.site.statistics import (
-    check_schema,
-    describe_statistics,
-    header_of,
-    released_summary,
-    require_enough_rows,
-    sends_summary,
-    with_min_count,
-)
 from node.site.verdict import Verdict
 from node.validation.best_round import BestRound
-from node.validation.checks import check_validation
 from node.validation.personal import PersonalModels, remove_verdict
-from protocol.data.schema import DataSummary, Schema, agree
-from protocol.data.stored import StoredData, as_decoded
+from protocol.data.schema import Schema
+from protocol.data.stored import StoredData
 from protocol.errors import BadInput
 from protocol.experiment.cycles import with_flops
-from protocol.experiment.evaluation import OWN_TEST_SETS, evaluates_mean, is_evaluated_throughout
+from protocol.experiment.evaluation import evaluates_mean, is_evaluated_throughout
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.participation import learners
 from protocol.experiment.sized import with_sizes
 from protocol.host.notes import say, warn
 from protocol.host.progress import on_progress
-from protocol.host.status import own_status
 from protocol.host.system import return_free_memory
 from protocol.random_streams import Purpose, sub_seed
 from protocol.stored.earlier_run import MISSING_MODEL_REMEDY
 from protocol.stored.fixed_schema import require_same_encoding
 from protocol.wire.messages.from_coordinator import Welcome
+from protocol.wire.messages.from_device import Done
 from protocol.wire.messages.validation import SiteVerdict
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Learner:
+    """What a device loads and builds before it joins the run."""
+
+    task: Task
+    data: AgreedData
+    model: FlatModel
+    trainer: Trainer
+    private: PrivateSteps | None
+    personal: PersonalModels | None
+    flops_per_sample: float
+    warnings: tuple[str, ...]
+    needs_parameters: bool
+    """Whether the device lacks the model of `model.start_from`, so that a neighbour has to send it."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Ending:
+    """How the rounds of a device have ended."""
+
+    verdict: SiteVerdict | None = None
+    is_terminated: bool = False
+    """Whether a signal has stopped the device."""
+    is_orphaned: bool = False
+    """Whether the device has stopped early while its coordinator was absent."""
 
 
 def run_device(session: Session[Supervisor]) -> None:
@@ -83,46 +101,66 @@ def run_device(session: Session[Supervisor]) -> None:
 
 
 def _run_device(session: Session[Supervisor], heartbeats: Heartbeats) -> None:
-    control, coordinator, place = session.supervisor, session.coordinator, session.place
     welcome = accept_run(session)
-    experiment, device = welcome.experiment, welcome.device
+    learner = _load_learner(session, welcome)
+    return_free_memory()  # of reading the data, and of the trial
+    heartbeats.advance()  # the devices of a worker load one after the other
+    with _join_run(replace(session, welcome=welcome), learner, heartbeats) as participant:
+        agent = _create_agent(participant, learner)
+        _start_or_resume(participant, agent, learner)
+        ending = _run_rounds(participant, agent, learner)
+        done = _finish(participant, agent, learner, ending.verdict)
+    if session.place.is_site:
+        _require_success(done, ending, session.place.folder)
+
+
+def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
+    """Load task, data and model, try a training step, and create the trainer; raises BadInput."""
+    experiment = welcome.experiment
+    device = welcome.device
     prepare_cuda(welcome)
     prepare_custom_components(experiment)
     torch.set_num_threads(experiment.runtime.torch_threads)
-    processor = select_processor(welcome, place.torchrun)
-    task = create_task(experiment.task, partial(fetch_teacher, coordinator, welcome, place))
-    before = welcome.data_before
-    encodes_pixels = before is None or before.encoding.pixels is not None
-    data = open_data(as_decoded(experiment, before), task.label_kind, device, encodes_pixels=encodes_pixels)
-    summary = data.summary
-    has_own_test = summary.is_local and not summary.common_test
-    if has_own_test and evaluates_mean(experiment):  # only a device knows this of a user's function
-        raise BadInput(OWN_TEST_SETS)
-    schema = agree_on_data(control, welcome, _summary_to_send(session, data))
-    own_status().update(state="starting", detail="")
-    if place.policy:
-        check_schema(place.policy, data, schema)
-    check_validation(experiment, task, schema)
-    if experiment.task.balances_decisions and not schema.class_shares:
-        warn(
-            "task.decision_rule = balanced has no effect, since a site policy or an earlier schema withholds "
-            "the sizes of the classes; list task.class_weights instead"
-        )
-    mine = as_attacked(data.share(schema), experiment, schema.labels, device)
-    if mine.validation and summary.is_local:
-        require_enough_rows(summary.model_copy(update={"num_train": len(mine.train)}), session.gate.min_count)
-    if experiment.is_evaluation and before:
-        warn_of_leakage(data, mine, before)
-    if not summary.is_local:  # in a worker, only the first device has called a custom function for them
-        separate_variables("loaded", experiment)
-    is_untried = summary.is_local or (experiment.data.is_users and not device_parts(experiment))
-    flops_per_sample = try_step(experiment, mine.train, schema, device, checks=is_untried)
-    unused = unused_results(experiment, task, mine.train, schema) if device == 0 else ()
-    with open_start_files(coordinator, welcome, place.folder) as earlier:
+    processor = select_processor(welcome, session.place.torchrun)
+    task = create_task(experiment.task, partial(fetch_teacher, session.coordinator, welcome, session.place))
+
+    data = load_agreed_data(session, welcome, task)
+    is_untried = data.summary.is_local or (experiment.data.is_users and not device_parts(experiment))
+    flops_per_sample = try_step(experiment, data.share.train, data.schema, device, checks=is_untried)
+    warnings = unused_results(experiment, task, data.share.train, data.schema) if device == 0 else ()
+    model, needs_parameters = _load_model(session, welcome, data.schema)
+    # A device keeps its share, and not those of the others. Building the model may still have read them.
+    if data.summary.is_local or not session.place.worker:  # a worker opens common data once
+        forget_data()
+
+    data = replace(data, share=data.share.on(processor))
+    model = model.on(processor)
+    advance_with(model.module, only_layers=reports_progress(task))
+    introduce(task, model.module, data.share)
+    private = private_steps(experiment, model.module, len(data.share.train), device)
+    has_verdict = experiment.has_verdict and device in learners(experiment)
+    return _Learner(
+        task=task,
+        data=data,
+        model=model,
+        private=private,
+        trainer=_create_trainer(welcome, model, data.share, task, private),
+        personal=PersonalModels(welcome, model, data.share, task) if has_verdict else None,
+        flops_per_sample=flops_per_sample,
+        warnings=warnings,
+        needs_parameters=needs_parameters,
+    )
+
+
+def _load_model(session: Session[Supervisor], welcome: Welcome, schema: Schema) -> tuple[FlatModel, bool]:
+    """Return the initial model, and whether a neighbour still has to send its parameters."""
+    experiment = welcome.experiment
+    device = welcome.device
+    with open_start_files(session.coordinator, welcome, session.place.folder) as earlier:
         if needs_parameters := bool(experiment.model.start_from) and not earlier:
             model = build_untrained(experiment, schema, device)
         else:
-            if earlier and not before and not welcome.is_running:
+            if earlier and not welcome.data_before and not welcome.is_running:
                 require_same_encoding(experiment, schema, next(iter(earlier)).parent)
             model = build_model(experiment, schema, device, earlier)
     model = as_begun(model, welcome.num_parameters)
@@ -132,122 +170,170 @@ def _run_device(session: Session[Supervisor], heartbeats: Heartbeats) -> None:
             f"neighbours send no frozen weights; {MISSING_MODEL_REMEDY}"
         )
     require_own_tensors(model)
-    # A device keeps its share, and not those of the others. Building the model may still have read them.
-    del data
-    if summary.is_local or not place.worker:  # a worker opens common data once
-        forget_data()
-    mine, model = mine.on(processor), model.on(processor)
-    advance_with(model.module, only_layers=reports_progress(task))
-    introduce(task, model.module, mine)
-    private = private_steps(experiment, model.module, len(mine.train), device)
-    trainer = Trainer(
+    return model, needs_parameters
+
+
+def _create_trainer(
+    welcome: Welcome, model: FlatModel, share: Share, task: Task, private: PrivateSteps | None
+) -> Trainer:
+    experiment = welcome.experiment
+    return Trainer(
         model,
-        mine,
+        share,
         experiment.training,
         task,
         seed=experiment.seed,
-        device=device,
+        device=welcome.device,
         num_rounds=experiment.rounds,
         averages_exactly=averages_exactly(experiment),
         private=private,
         compute=experiment.device.compute,
     )
-    personal = None
-    if experiment.has_verdict and device in learners(experiment):
-        personal = PersonalModels(welcome, model, mine, task)
-    return_free_memory()  # of reading the data, and of the trial
-    heartbeats.advance()  # the devices of a worker load one after the other
-    with take_part(
-        replace(session, welcome=welcome),
-        model,
-        model.schema_hash,
+
+
+def _join_run(
+    session: Session[Supervisor], learner: _Learner, heartbeats: Heartbeats
+) -> AbstractContextManager[Participant]:
+    """Announce the model and the data of this device, and wait for the run to start."""
+    data = learner.data
+    trains = session.welcome.device in learners(session.welcome.experiment)
+    return take_part(
+        session,
+        learner.model,
+        learner.model.schema_hash,
         lambda declared, start: with_sizes(with_flops(declared, start.flops_per_sample), start.num_samples),
-        data=StoredData(is_local=summary.is_local, fingerprints=(), encoding=schema),
-        weight=lambda _: mine.weight,
+        data=StoredData(is_local=data.summary.is_local, fingerprints=(), encoding=data.schema),
+        weight=lambda _: data.share.weight,
         heartbeats=heartbeats,
-        num_samples=len(mine.train) if device in learners(experiment) else 0,
-        num_test=len(mine.test),
-        fingerprint=summary.fingerprint,
-        score=score_of(task),
-        flops_per_sample=flops_per_sample,
-        warnings=unused,
-        needs_parameters=needs_parameters,
-    ) as participant:
-        welcome, averager, files = participant.welcome, participant.averager, participant.files
-        experiment = welcome.experiment
-        saved: dict[str, Stateful] = {"model": model, "trainer": trainer, **averager.stateful_parts}
-        mean_model = final_average = slowdown = None
-        if experiment.training.is_fitted:
-            saved["slowdown"] = slowdown = SlowdownMeter(trainer, model, experiment.training, mine.weight)
-        if experiment.aggregation.final_average:
-            saved["final_average"] = final_average = FinalAverage(averager.collective)
-        best_round = None
-        if experiment.validation.is_on:
-            best_round = BestRound(trainer, averager, min_count=session.gate.min_count)
-            saved["best_round"] = best_round
-        if personal and files.own_folder:
-            remove_verdict(files.own_folder, device)
-        if evaluates_mean(experiment) and coordinator:
-            mean_model = MeanModelClient(
-                experiment, device, coordinator, model, trainer, averager.membership.wait
-            )
-        agent = Agent(
-            experiment=experiment,
-            trainer=trainer,
-            averager=averager,
-            duties=Duties(experiment, device, has_own_test=has_own_test),
-            checkpoints=Checkpoints(welcome, control, files, averager.watch, model.x.device, saved),
-            reporter=participant.create_reporter(has_own_test=has_own_test),
-            privacy=PrivacyLedger(experiment.privacy, private, files, device) if private else None,
-            mean_model=mean_model,
-            final_average=final_average,
-            best_round=best_round,
-            slowdown=slowdown,
-            evaluates_throughout=is_evaluated_throughout(experiment, device),
-            exchanging=without_globals
-            if place.worker and not has_custom_exchange(experiment)
-            else nullcontext,
+        num_samples=len(data.share.train) if trains else 0,
+        num_test=len(data.share.test),
+        fingerprint=data.summary.fingerprint,
+        score=score_of(learner.task),
+        flops_per_sample=learner.flops_per_sample,
+        warnings=learner.warnings,
+        needs_parameters=learner.needs_parameters,
+    )
+
+
+def _create_agent(participant: Participant, learner: _Learner) -> Agent:
+    """Return the training loop, with the optional components that the experiment asks for."""
+    session = participant.session
+    experiment = participant.welcome.experiment
+    device = participant.welcome.device
+    averager = participant.averager
+    trainer = learner.trainer
+    own_test = has_own_test(learner.data.summary)
+    agent = Agent(
+        experiment=experiment,
+        trainer=trainer,
+        averager=averager,
+        duties=Duties(experiment, device, has_own_test=own_test),
+        checkpoints=_create_checkpoints(participant, learner),
+        reporter=participant.create_reporter(has_own_test=own_test),
+        evaluates_throughout=is_evaluated_throughout(experiment, device),
+    )
+    if experiment.training.is_fitted:
+        agent.slowdown = SlowdownMeter(trainer, learner.model, experiment.training, learner.data.share.weight)
+        agent.checkpoints.parts["slowdown"] = agent.slowdown
+    if experiment.aggregation.final_average:
+        agent.final_average = FinalAverage(averager.collective)
+        agent.checkpoints.parts["final_average"] = agent.final_average
+    if experiment.validation.is_on:
+        agent.best_round = BestRound(trainer, averager, min_count=session.gate.min_count)
+        agent.checkpoints.parts["best_round"] = agent.best_round
+    if evaluates_mean(experiment) and session.coordinator:
+        agent.mean_model = MeanModelClient(
+            experiment, device, session.coordinator, learner.model, trainer, averager.membership.wait
         )
-        if averager.outages and not coordinator:
-            agent.checkpoints.outage = averager.outages.outage
-        own_seed = sub_seed(experiment.seed, Purpose.BATCHES, a=device)  # for dropout and draws of components
-        seed_generators(own_seed)
-        torch.cuda.manual_seed_all(own_seed)
-        if participant.start.resume:
-            agent.checkpoints.restore(participant.start.resume)
-        agent.rounds_done = participant.resume()
-        if place.folder and agent.rounds_done:
-            say(f"device {device} continues after round {agent.rounds_done}/{experiment.rounds}")
-        is_terminated = is_orphaned = False
-        verdict = None
-        try:
-            participant.find_routes(agent.rounds_done)
-            agent.run()
-            if personal and model.is_finite and averager.alone_after(agent.rounds_done) is None:
-                verdict = _give_verdict(participant, personal)
-        except Leave as reason:
-            is_terminated, is_orphaned = isinstance(reason, Terminated), control.absent
-            participant.transport.break_off()
-            participant.status.update(detail=str(reason))
-            if place.folder:  # a site, whose user does not see the output of a coordinator
-                say(f"device {device} ends after round {agent.rounds_done}/{experiment.rounds}: {reason}")
-        has_finished = bool(averager.planner.leave_reason) or agent.rounds_done == experiment.rounds
-        done = participant.finish(
-            agent.rounds_done,
-            has_finished=has_finished,
-            why_early=averager.planner.leave_reason,
-            best_round=best_round.round if best_round and has_finished else None,
-            site_verdict=verdict,
-            judge=partial(judge_model, place, welcome, schema, model, mine.test)
-            if place.is_site
-            else Verdict,
-            on_saved=partial(_inspect_model, model, trainer, files) if device == 0 else tuple,
-            attend=mean_model.evaluate_after_run if mean_model and has_finished else tuple,
-        )
-    if place.is_site and not is_terminated:
-        if is_orphaned:
-            raise Leave(f"device {device} has not finished the run (runtime.coordinator_grace_s)")
-        require_exchange(done, place.folder)
+    if learner.private:
+        agent.privacy = PrivacyLedger(experiment.privacy, learner.private, participant.files, device)
+    if session.place.worker and not has_custom_exchange(experiment):
+        agent.exchanging = without_globals
+    return agent
+
+
+def _create_checkpoints(participant: Participant, learner: _Learner) -> Checkpoints:
+    session = participant.session
+    averager = participant.averager
+    return Checkpoints(
+        welcome=participant.welcome,
+        control=session.supervisor,
+        files=participant.files,
+        watch=averager.watch,
+        processor=learner.model.x.device,
+        parts={"model": learner.model, "trainer": learner.trainer, **averager.stateful_parts},
+        outage=averager.outages.outage if averager.outages and not session.coordinator else None,
+    )
+
+
+def _start_or_resume(participant: Participant, agent: Agent, learner: _Learner) -> None:
+    """Seed the random generators, load any checkpoint, and set the agent's first round."""
+    experiment = participant.welcome.experiment
+    device = participant.welcome.device
+    if learner.personal and participant.files.own_folder:
+        remove_verdict(participant.files.own_folder, device)
+    own_seed = sub_seed(experiment.seed, Purpose.BATCHES, a=device)  # for dropout and draws of components
+    seed_generators(own_seed)
+    torch.cuda.manual_seed_all(own_seed)
+    if participant.start.resume:
+        agent.checkpoints.restore(participant.start.resume)
+    agent.rounds_done = participant.resume()
+    if participant.session.place.folder and agent.rounds_done:
+        say(f"device {device} continues after round {agent.rounds_done}/{experiment.rounds}")
+
+
+def _run_rounds(participant: Participant, agent: Agent, learner: _Learner) -> _Ending:
+    """Run the remaining rounds and give any verdict, unless the device is stopped before."""
+    try:
+        participant.find_routes(agent.rounds_done)
+        agent.run()
+    except Leave as reason:
+        return _break_off(participant, agent.rounds_done, reason)
+    has_ended_alone = participant.averager.alone_after(agent.rounds_done) is not None
+    if learner.personal and learner.model.is_finite and not has_ended_alone:
+        return _Ending(verdict=_give_verdict(participant, learner.personal))
+    return _Ending()
+
+
+def _break_off(participant: Participant, rounds_done: int, reason: Leave) -> _Ending:
+    """Abandon the current exchange, and report why the device stops."""
+    session = participant.session
+    welcome = participant.welcome
+    ending = _Ending(is_terminated=isinstance(reason, Terminated), is_orphaned=session.supervisor.absent)
+    participant.transport.break_off()
+    participant.status.update(detail=str(reason))
+    if session.place.folder:  # a site, whose user does not see the output of a coordinator
+        say(f"device {welcome.device} ends after round {rounds_done}/{welcome.experiment.rounds}: {reason}")
+    return ending
+
+
+def _finish(participant: Participant, agent: Agent, learner: _Learner, verdict: SiteVerdict | None) -> Done:
+    """Store the model, report the result, and wait until the other devices no longer need this one."""
+    welcome = participant.welcome
+    place = participant.session.place
+    leave_reason = participant.averager.planner.leave_reason
+    has_finished = bool(leave_reason) or agent.rounds_done == welcome.experiment.rounds
+    judge = partial(judge_model, place, welcome, learner.data.schema, learner.model, learner.data.share.test)
+    inspect = partial(_inspect_model, learner.model, learner.trainer, participant.files)
+    return participant.finish(
+        agent.rounds_done,
+        has_finished=has_finished,
+        why_early=leave_reason,
+        best_round=agent.best_round.round if agent.best_round and has_finished else None,
+        site_verdict=verdict,
+        judge=judge if place.is_site else Verdict,
+        on_saved=inspect if welcome.device == 0 else tuple,
+        attend=agent.mean_model.evaluate_after_run if agent.mean_model and has_finished else tuple,
+    )
+
+
+def _require_success(done: Done, ending: _Ending, folder: Path | None) -> None:
+    """Raise an error if a site has lost its coordinator or its neighbours, unless a signal stopped it."""
+    if ending.is_terminated:
+        return
+    if ending.is_orphaned:
+        raise Leave(f"device {done.device} has not finished the run (runtime.coordinator_grace_s)")
+    require_exchange(done, folder)
 
 
 def _give_verdict(participant: Participant, personal: PersonalModels) -> SiteVerdict | None:
@@ -278,46 +364,6 @@ def _inspect_model(model: FlatModel, trainer: Trainer, files: RunFiles) -> None:
         save_sample(trainer, files)
     if name := model.thawed():
         warn(f"{name!r} was frozen at the start but has changed since; to average it, set model.shared")
-
-
-def _summary_to_send(session: Session[Supervisor], data: DeviceData) -> DataSummary:
-    """Return the statistics that may leave the device, once the names of its columns are accepted."""
-    experiment = data.experiment
-    min_count = session.gate.min_count
-    if session.coordinator is None:  # they are only compared with the schema, on this host
-        require_enough_rows(data.summary, min_count)
-        return data.summary
-    fixed = None
-    own_status().update(state="waiting", detail="for the data of the other sites")
-    if experiment.data.kind == "table":
-        fixed = session.coordinator.offer_header(header_of(data), experiment.runtime.join_wall_s)
-    if fixed and session.place.policy:
-        check_schema(session.place.policy, data, fixed)
-    summary = with_min_count(released_summary(data, fixed), experiment, min_count)
-    is_remote = session.place.is_site or session.place.parts is not None
-    if is_remote and experiment.data.is_users and sends_summary(experiment, data.device, summary):
-        for line in summary.warnings:
-            say(f"warning: {line}")
-        say(f"sending to the coordinator: {describe_statistics(summary, data.found.label_columns)}")
-    return summary
-
-
-def agree_on_data(control: Startup, welcome: Welcome, summary: DataSummary) -> Schema:
-    """Return the schema of the run; for data of each device, the coordinator makes it of all summaries."""
-    experiment = welcome.experiment
-    if sends_summary(experiment, welcome.device, summary):
-        control.send_summary(summary)
-    if summary.is_local:
-        return control.wait_for_schema(experiment.runtime.join_wall_s)
-    if (before := welcome.data_before) and experiment.is_evaluation:
-        require_fit(summary, before.encoding, experiment)
-        return before.encoding
-    if before and before.fingerprint(welcome.device) == summary.fingerprint:
-        return before.encoding
-    if welcome.start_schema:
-        require_fit(summary, welcome.start_schema, experiment)
-        return welcome.start_schema.model_copy(update={"num_train": summary.num_train, "class_weights": ()})
-    return agree([summary], as_decoded(experiment, before).data, is_private=experiment.privacy.is_on)
 
 
 def prepare_custom_components(experiment: Experiment) -> None:

@@ -8,7 +8,7 @@ import pytest
 import torch
 from PIL import Image
 
-from node.assembly import agree_on_data
+from node.agreed_data import agree_on_data
 from node.learning.data.datasets import open_all
 from node.learning.prediction import predict
 from node.learning.pretrained.build import build_pretrained

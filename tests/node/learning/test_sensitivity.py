@@ -9,7 +9,7 @@ from torch.nn.utils import parameters_to_vector
 
 from coordinator.control.roster import Roster
 from coordinator.network.network import lay_out
-from node.assembly import agree_on_data
+from node.agreed_data import agree_on_data
 from node.learning.data.datasets import forget_data, open_all, open_data
 from node.learning.global_state.seeded import seeded
 from node.learning.privacy.steps import private_steps

@@ -1,0 +1,119 @@
+"""Loads the samples of a device in the encoding on which all devices of the run agree."""
+
+from dataclasses import dataclass
+
+from node.connecting import Session
+from node.control.supervisor import Startup, Supervisor
+from node.learning.data.datasets import DeviceData, open_data, require_fit
+from node.learning.data.flipped import as_attacked
+from node.learning.data.leakage import warn_of_leakage
+from node.learning.data.source import Share
+from node.learning.global_state.device_globals import separate_variables
+from node.learning.task import Task
+from node.site.statistics import (
+    check_schema,
+    describe_statistics,
+    header_of,
+    released_summary,
+    require_enough_rows,
+    sends_summary,
+    with_min_count,
+)
+from node.validation.checks import check_validation
+from protocol.data.schema import DataSummary, Schema, agree
+from protocol.data.stored import as_decoded
+from protocol.errors import BadInput
+from protocol.experiment.evaluation import OWN_TEST_SETS, evaluates_mean
+from protocol.experiment.experiment import Experiment
+from protocol.host.notes import say, warn
+from protocol.host.status import own_status
+from protocol.wire.messages.from_coordinator import Welcome
+
+
+@dataclass(frozen=True)
+class AgreedData:
+    """The samples of one device, with their statistics and the schema of the run."""
+
+    share: Share
+    summary: DataSummary
+    schema: Schema
+
+
+def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task) -> AgreedData:
+    """Read the data, agree on their schema, and encode this device's share; raises BadInput."""
+    experiment = welcome.experiment
+    device = welcome.device
+    before = welcome.data_before
+    encodes_pixels = before is None or before.encoding.pixels is not None
+    data = open_data(as_decoded(experiment, before), task.label_kind, device, encodes_pixels=encodes_pixels)
+    summary = data.summary
+    if has_own_test(summary) and evaluates_mean(experiment):  # only a device knows this of a user's function
+        raise BadInput(OWN_TEST_SETS)
+    schema = agree_on_data(session.supervisor, welcome, _summary_to_send(session, data))
+    own_status().update(state="starting", detail="")
+    if session.place.policy:
+        check_schema(session.place.policy, data, schema)
+    check_validation(experiment, task, schema)
+    _warn_of_unknown_class_sizes(experiment, schema)
+    share = as_attacked(data.share(schema), experiment, schema.labels, device)
+    if share.validation and summary.is_local:
+        without_validation = summary.model_copy(update={"num_train": len(share.train)})
+        require_enough_rows(without_validation, session.gate.min_count)
+    if experiment.is_evaluation and before:
+        warn_of_leakage(data, share, before)
+    if not summary.is_local:  # in a worker, only the first device has called a custom function for them
+        separate_variables("loaded", experiment)
+    return AgreedData(share, summary, schema)
+
+
+def has_own_test(summary: DataSummary) -> bool:
+    """Return whether the test samples of this device differ from those of the others."""
+    return summary.is_local and not summary.common_test
+
+
+def _warn_of_unknown_class_sizes(experiment: Experiment, schema: Schema) -> None:
+    if experiment.task.balances_decisions and not schema.class_shares:
+        warn(
+            "task.decision_rule = balanced has no effect, since a site policy or an earlier schema withholds "
+            "the sizes of the classes; list task.class_weights instead"
+        )
+
+
+def _summary_to_send(session: Session[Supervisor], data: DeviceData) -> DataSummary:
+    """Return the statistics that may leave the device, once the names of its columns are accepted."""
+    experiment = data.experiment
+    min_count = session.gate.min_count
+    if session.coordinator is None:  # they are only compared with the schema, on this host
+        require_enough_rows(data.summary, min_count)
+        return data.summary
+    fixed = None
+    own_status().update(state="waiting", detail="for the data of the other sites")
+    if experiment.data.kind == "table":
+        fixed = session.coordinator.offer_header(header_of(data), experiment.runtime.join_wall_s)
+    if fixed and session.place.policy:
+        check_schema(session.place.policy, data, fixed)
+    summary = with_min_count(released_summary(data, fixed), experiment, min_count)
+    is_remote = session.place.is_site or session.place.parts is not None
+    if is_remote and experiment.data.is_users and sends_summary(experiment, data.device, summary):
+        for line in summary.warnings:
+            say(f"warning: {line}")
+        say(f"sending to the coordinator: {describe_statistics(summary, data.found.label_columns)}")
+    return summary
+
+
+def agree_on_data(control: Startup, welcome: Welcome, summary: DataSummary) -> Schema:
+    """Return the schema of the run; for data of each device, the coordinator makes it of all summaries."""
+    experiment = welcome.experiment
+    if sends_summary(experiment, welcome.device, summary):
+        control.send_summary(summary)
+    if summary.is_local:
+        return control.wait_for_schema(experiment.runtime.join_wall_s)
+    if (before := welcome.data_before) and experiment.is_evaluation:
+        require_fit(summary, before.encoding, experiment)
+        return before.encoding
+    if before and before.fingerprint(welcome.device) == summary.fingerprint:
+        return before.encoding
+    if welcome.start_schema:
+        require_fit(summary, welcome.start_schema, experiment)
+        return welcome.start_schema.model_copy(update={"num_train": summary.num_train, "class_weights": ()})
+    return agree([summary], as_decoded(experiment, before).data, is_private=experiment.privacy.is_on)
