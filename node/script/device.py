@@ -25,10 +25,12 @@ from node.script.first_step import FirstStep
 from node.script.group import Group, find_group
 from node.script.joining import JoinArguments, is_deliberate
 from node.script.local_shards import is_sharded
+from node.script.local_steps import LocalSteps
 from node.script.model import FlattenedGpuModel, ScriptModel, adopt
 from node.script.optimiser_state import OptimiserState
 from node.script.optimisers import BiasHook, describe, has_bias, unwrap, with_wrappers
-from node.script.rounds import ScriptRounds, plain_torch
+from node.script.plain_torch import plain_torch
+from node.script.rounds import ScriptRounds
 from node.script.shard_record import Position, shard_record
 from node.script.weights import checked_size, device_weight
 from protocol.errors import EXIT_CANNOT_JOIN, BadInput, EndedAlone, HearsayError, PolicyRefusal
@@ -124,17 +126,11 @@ def _run_script(
         stack.callback(checks.remove)
         costs = StepCosts(welcome.experiment, model.joined, ranks.group.size if ranks else 1)
         stack.callback(costs.stop)
-        rounds = ScriptRounds(
-            experiment,
-            averager,
-            model,
-            _create_hook(experiment, model, optimisers, ranks),
-            reporter,
-            checks,
-            costs=costs,
-            group=group,
-            weight=weight(participant.start),
+        hook = _create_hook(experiment, model, optimisers, ranks)
+        steps = LocalSteps(
+            experiment, averager, model, checks, hook=hook, costs=costs, weight=weight(participant.start)
         )
+        rounds = ScriptRounds(experiment, averager, model, steps, reporter, checks, group)
         if not place.is_site:  # a site stores its model once, with the final score
             rounds.save = partial(save_parameters, model, participant.welcome, participant.files)
         if not ranks:

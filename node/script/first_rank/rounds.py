@@ -17,7 +17,8 @@ from node.script.joining import JoinArguments, RunInfo, is_deliberate
 from node.script.model import as_module
 from node.script.optimiser_state import OptimiserState
 from node.script.optimisers import unwrap, with_wrappers
-from node.script.rounds import ScriptRounds, plain_torch
+from node.script.plain_torch import plain_torch
+from node.script.rounds import ScriptRounds
 from node.script.shard_record import Position, shard_record
 from node.script.weights import as_size
 from protocol.errors import BadInput, HearsayError

@@ -85,9 +85,9 @@ def test_replicas_that_have_missed_different_buckets_fail(kind):
     def compared_without(bucket):
         def script(device):
             with hearsay.join(nn.Linear(30, 3)) as peer:
-                peer._rounds.group = Group(ranks=(0, 1))
+                peer._rounds._ranks.group = Group(ranks=(0, 1))
                 peer.step()
-                compared[device] = peer._rounds._mixed
+                compared[device] = peer._rounds._ranks._mixed
 
         def lets_through(sender, _, header):
             return (sender, header.kind, header.bucket) != (1, Kind.PARAMETERS, bucket)

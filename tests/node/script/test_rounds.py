@@ -16,7 +16,7 @@ from node.learning.supervised import Classification
 from node.learning.trained import build_model
 from node.script.model import adopt
 from node.script.optimisers import BiasHook
-from node.script.rounds import plain_torch
+from node.script.plain_torch import plain_torch
 from protocol.errors import BadInput, HearsayError
 from tests.support.gpu import CPU, GPU, StandIn, from_dlpack, on_device
 from tests.support.rehearsal import experiment_of, rehearse, scripted
