@@ -2,21 +2,18 @@
 
 from pathlib import Path
 
-import numpy as np
 import torch
 from torch import nn
 
 from node.host.process_info import ProcessInfo
 from node.learning.data.datasets import forget_data, open_data
 from node.learning.data.source import SampleSource
-from node.learning.inputs import forward
 from node.learning.model.flat_model import FlatModel
-from node.learning.model.modes import evaluating
-from node.learning.supervised import with_offsets
+from node.learning.scoring import Scorer, predict_labels, read_labels
 from node.learning.tasks import create_task
 from node.learning.trained import load_of_run, schema_of_run
 from node.site.statistics import check_schema
-from node.site.verdict import Labels, Predictions, Verdict
+from node.site.verdict import Predictions, Verdict
 from protocol.components.loader import locate_error
 from protocol.data.class_weights import decision_offsets
 from protocol.data.schema import Schema
@@ -27,11 +24,12 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.site_policy.checks import check_model
 from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.host.notes import say
-from protocol.host.progress import report_progress
 from protocol.host.status import own_status
 from protocol.stored.reading import stored_experiment
 from protocol.stored.site_models import held_models, site_models, snapshots
 from protocol.wire.messages.from_coordinator import Welcome
+
+_UNKNOWN_CLASS = -1
 
 
 def judge_model(
@@ -55,7 +53,7 @@ def judge_model(
             return Verdict(is_poor)
         new, old = _predict_with_both(in_use, site.device, welcome, schema, model, place.policy)
         if new.is_clearly_worse_than(old):
-            scores = f"{new} on {len(new.true):,} test rows, against {old}"
+            scores = f"{new} on {len(new.errors):,} test rows, against {old}"
             return Verdict(is_poor, f"it is no better than a constant, and worse than the old one ({scores})")
         line += ", but not clearly worse than the old one, which it replaces"
     except PolicyRefusal:
@@ -103,25 +101,26 @@ def _predict_with_both(
 def _predict(
     module: nn.Module, test: SampleSource, of_labels: Schema, of_outputs: Schema, experiment: Experiment
 ) -> Predictions:
-    true = []
-    predicted = []
-    with torch.no_grad(), evaluating(module):
-        for x, y in test.in_batches():
-            report_progress()
-            outputs = forward(module, x).reshape(len(y), -1)
-            if of_outputs.labels.kind == "classes":
-                outputs = with_offsets(outputs, decision_offsets(experiment, of_outputs))
-                outputs = outputs[:, : of_outputs.labels.num_outputs].argmax(1)
-            true.append(y.cpu())
-            predicted.append(outputs.cpu())
-    return Predictions(_decode(torch.cat(true), of_labels), _decode(torch.cat(predicted), of_outputs))
+    """Score a model whose outputs may have another encoding than the labels of the test rows."""
+    if of_labels.labels.kind == "numbers":
+        labels = read_labels(test, "regression") + _label_offsets(of_labels)
+        predicted = predict_labels(module, test, "regression") + _label_offsets(of_outputs)
+        return Predictions(Scorer(labels, "regression"), predicted)
+    # Zeros leave out any outputs that a model has beyond its classes.
+    offsets = decision_offsets(experiment, of_outputs) or (0.0,) * of_outputs.labels.num_outputs
+    predicted = predict_labels(module, test, "classification", offsets)
+    indices = {name: index for index, name in enumerate(_class_names(of_labels))}
+    as_label = torch.tensor([indices.get(name, _UNKNOWN_CLASS) for name in _class_names(of_outputs)])
+    scorer = Scorer(read_labels(test, "classification"), "classification")
+    return Predictions(scorer, as_label[predicted.long()].double())
 
 
-def _decode(labels: torch.Tensor, schema: Schema) -> Labels:
-    """Return labels in a form that does not depend on the run."""
+def _label_offsets(schema: Schema) -> torch.Tensor:
+    return torch.tensor(schema.labels.offsets or 0.0, dtype=torch.float64)
+
+
+def _class_names(schema: Schema) -> list[str]:
+    """Return the classes in a form that does not depend on the run."""
     code = schema.labels
-    if code.kind == "numbers":
-        return np.asarray(labels.double().reshape(len(labels), -1).numpy() + np.array(code.offsets or 0.0))
     classes = code.classes or schema.output_names or range(code.num_outputs)
-    names = np.array([str(value_key(name, match_case=code.match_case)) for name in classes])
-    return np.asarray(names[labels.numpy()])
+    return [str(value_key(name, match_case=code.match_case)) for name in classes]

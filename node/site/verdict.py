@@ -1,18 +1,14 @@
 """Decides from predictions on a site's test rows whether a new model may replace the one in use."""
 
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from math import inf
 
-import numpy as np
-import numpy.typing as npt
+import torch
 
-from protocol.arrays import Floats
+from node.learning.scoring import Scorer, is_clearly_positive
 from protocol.wire.class_counts import beats_majority
 
 MIN_ROWS = 10
-STANDARD_ERRORS = 2
-"""How clear a difference has to be. Of two equally good models, one seems worse in about 2 % of the runs."""
-Labels: TypeAlias = npt.NDArray[Any]
 
 
 @dataclass(frozen=True)
@@ -25,36 +21,26 @@ class Verdict:
     """Why the old model stays in use; empty if it does not."""
 
 
-@dataclass(frozen=True, eq=False)
 class Predictions:
-    """True and predicted labels of some rows: texts for classes, or a matrix of numbers."""
+    """The errors of one model on a site's test rows, in a classification or a regression."""
 
-    true: Labels
-    predicted: Labels
-
-    @property
-    def are_classes(self) -> bool:
-        """Whether the task is a classification."""
-        return self.true.dtype.kind == "U"
-
-    @property
-    def errors(self) -> Floats:
-        """For each row, 1 for a wrong class, or the mean squared error."""
-        if self.are_classes:
-            return np.asarray(self.true != self.predicted, np.float64)
-        errors: Floats = np.square(self.true - self.predicted).mean(axis=1)
-        return np.where(np.isnan(errors), np.inf, errors)
+    def __init__(self, scorer: Scorer, predicted: torch.Tensor) -> None:
+        self._scorer = scorer
+        self._are_classes = scorer.kind == "classification"
+        self.errors = scorer.errors(predicted).nan_to_num(nan=inf, posinf=inf)
 
     def is_poor(self, *, has_class_weights: bool) -> bool:
         """Return whether a constant is at least as good; False if the rows are too few, or all alike."""
-        _, sizes = np.unique(self.true, axis=0, return_counts=True)
-        if len(self.true) < MIN_ROWS or len(sizes) < 2:
+        scorer = self._scorer
+        if scorer.num_rows < MIN_ROWS or (scorer.labels == scorer.labels[0]).all():
             return False
-        if not self.are_classes:
-            return bool(self.errors.mean() >= self.true.var(axis=0).mean())
+        if not self._are_classes:
+            return bool(self.errors.mean() >= scorer.variance)
+        if scorer.labels.shape[1] > 1:  # with a class for each position, the rows have no majority class
+            return False
         return not beats_majority(
-            1 - self.errors.mean(),
-            sizes.max() / sizes.sum(),
+            1 - float(self.errors.mean()),
+            max(scorer.class_sizes) / scorer.num_rows,
             self._balanced_accuracy() if has_class_weights else None,
         )
 
@@ -63,24 +49,16 @@ class Predictions:
 
         Classes are also compared with equal weights: a constant has a high accuracy if one class is rare.
         """
-        signs = (self.errors > other.errors).astype(np.float64) - (self.errors < other.errors)
-        if self.are_classes:
-            return _is_clearly_positive(signs) or _is_clearly_positive(signs * self._balancing_weights())
-        return _is_clearly_positive(signs) and bool(self.errors.mean() > other.errors.mean())
+        signs = (self.errors > other.errors).double() - (self.errors < other.errors).double()
+        if self._are_classes:
+            balanced_signs = signs * self._scorer.weights(balanced=True)
+            return is_clearly_positive(signs) or is_clearly_positive(balanced_signs)
+        return is_clearly_positive(signs) and bool(self.errors.mean() > other.errors.mean())
 
     def __str__(self) -> str:
-        if self.are_classes:
+        if self._are_classes:
             return f"accuracy {1 - self.errors.mean():.3f}, balanced {self._balanced_accuracy():.3f}"
-        return f"RMSE {np.sqrt(self.errors.mean()):.4g}"
+        return f"RMSE {self.errors.mean().sqrt():.4g}"
 
     def _balanced_accuracy(self) -> float:
-        return 1 - float(np.average(self.errors, weights=self._balancing_weights()))
-
-    def _balancing_weights(self) -> Floats:
-        _, classes, sizes = np.unique(self.true, return_inverse=True, return_counts=True)
-        return 1 / sizes[classes]
-
-
-def _is_clearly_positive(terms: Floats) -> bool:
-    """Return whether a sum is larger than random signs of its terms would explain."""
-    return bool(terms.sum() > STANDARD_ERRORS * np.sqrt(np.square(terms).sum()))
+        return 1 - self._scorer.mean_error(self.errors, balanced=True)

@@ -20,7 +20,7 @@ from node.learning.model.flat_model import FlatModel
 from node.learning.model.model_file import save_model
 from node.learning.task import Task
 from node.learning.training import Trainer
-from node.validation.scores import Scorer
+from node.validation.scores import VerdictScores
 from protocol.experiment.sections.learning import Training
 from protocol.host.notes import warn
 from protocol.host.storage.files import atomic_file
@@ -52,7 +52,7 @@ class PersonalModels:
         self._share = replace(share, weight=1.0)
         self._task = task
         self._initial = model.copy_state()
-        self.scorer = Scorer(share, welcome.experiment.task)
+        self.scorer = VerdictScores(share, welcome.experiment.task)
 
     def judge(self, folder: Path | None, attend: Callable[[], object]) -> SiteVerdict:
         """Return the verdict, and leave the common model in place. Raises Leave.

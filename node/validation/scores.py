@@ -1,4 +1,4 @@
-"""Scores several models on the test samples of a device, and tests whether two of them differ."""
+"""What a verdict reports of the models of a device: their scores, and whether joining has helped."""
 
 from collections.abc import Mapping, Sequence
 from functools import cached_property
@@ -8,14 +8,10 @@ import torch
 from torch import nn
 
 from node.learning.data.source import Share
-from node.learning.inputs import forward
-from node.learning.model.modes import evaluating
-from node.learning.supervised import with_offsets
-from node.site.verdict import STANDARD_ERRORS
+from node.learning.scoring import Scorer, is_clearly_positive, predict_labels, read_labels
 from protocol.data.class_weights import balancing_offsets
 from protocol.data.labels import IGNORED
 from protocol.experiment.sections.learning import TaskSection
-from protocol.host.progress import report_progress
 from protocol.wire.class_counts import BALANCED_ACCURACY
 from protocol.wire.messages.validation import R2, Candidate, Finding
 
@@ -23,47 +19,25 @@ MIN_ROWS = 100
 """With fewer test rows, the standard error of an accuracy can exceed 0.05, which hides useful gains."""
 
 
-class Scorer:
-    """Computes the error of each test sample: its share of wrong labels, or its mean squared error."""
+class VerdictScores:
+    """The scores and the finding of a verdict, on the test samples of one device."""
 
     def __init__(self, share: Share, task: TaskSection) -> None:
         self._share = share
         self._task = task
-        labels = torch.cat([self._as_matrix(y) for _, y in share.test.in_batches()])
-        self._is_scored = (labels[:, 0] != IGNORED) | (task.kind != "classification")
-        self._labels = labels[self._is_scored]
-        self.num_rows = len(self._labels)
-        self.smallest_class = self.num_rows
+        self._scorer = Scorer(read_labels(share.test, task.kind), task.kind)
+        self.num_rows = self._scorer.num_rows
+        self.smallest_class = min(self._scorer.class_sizes, default=0)
         """The fewest test samples of a class that has any."""
-        weights = torch.ones(self.num_rows, dtype=torch.float64)
-        if task.kind == "classification":
-            _, classes, sizes = torch.unique(self._labels[:, 0], return_inverse=True, return_counts=True)
-            self.smallest_class = min(sizes.tolist(), default=0)
-            if task.favours_rare_classes:
-                weights /= sizes[classes]
-        elif task.kind == "multilabel":
-            sizes = torch.cat([self._labels.sum(0), (1 - self._labels).sum(0)])
-            self.smallest_class = int(sizes[sizes > 0].min())
-        self._weights = weights / weights.sum()
 
-    @torch.no_grad()
     def errors_of(self, module: nn.Module, decision_offsets: Sequence[float] = ()) -> torch.Tensor:
         """Return the errors of a model."""
-        predicted = []
-        with evaluating(module):
-            for x, _ in self._share.test.in_batches():
-                outputs = with_offsets(forward(module, x), decision_offsets)
-                predicted.append(self._as_matrix(outputs > 0 if self._task.kind == "multilabel" else outputs))
-                report_progress()
-        return self._errors(torch.cat(predicted)[self._is_scored])
+        predicted = predict_labels(module, self._share.test, self._task.kind, decision_offsets)
+        return self._scorer.errors(predicted)
 
     @cached_property
     def _train_labels(self) -> torch.Tensor:
-        batches = []
-        for _, y in self._share.train.in_batches():
-            batches.append(self._as_matrix(y))
-            report_progress()
-        return torch.cat(batches)
+        return read_labels(self._share.train, self._task.kind)
 
     def own_offsets(self) -> tuple[float, ...]:
         """Return the decision offsets for a model that has learned this device's class frequencies."""
@@ -74,18 +48,19 @@ class Scorer:
         """Return the errors of the mean, or the most frequent label, of the training samples."""
         labels = self._train_labels
         if self._task.kind == "regression":
-            return self._errors(labels.mean(0))
-        return self._errors(labels[labels[:, 0] != IGNORED].mode(0).values)
+            return self._scorer.errors(labels.mean(0))
+        return self._scorer.errors(labels[labels[:, 0] != IGNORED].mode(0).values)
 
     def scores(self, errors: Mapping[Candidate, torch.Tensor]) -> dict[str, dict[Candidate, float | None]]:
         """Return the score of each model by metric, beginning with the metric that `compare` tests."""
-        means = {name: float(one @ self._weights) for name, one in errors.items()}
+        balanced = self._task.favours_rare_classes
+        means = {name: self._scorer.mean_error(one, balanced=balanced) for name, one in errors.items()}
         if self._task.kind == "regression":
             found = {"rmse": {name: sqrt(mean) for name, mean in means.items()}}
-            if variance := float(self._labels.var(0, correction=0).mean()):
+            if variance := self._scorer.variance:
                 found[R2] = {name: 1 - mean / variance for name, mean in means.items()}
         else:
-            metric = BALANCED_ACCURACY if self._task.favours_rare_classes else "accuracy"
+            metric = BALANCED_ACCURACY if balanced else "accuracy"
             found = {metric: {name: round(1 - mean, 12) for name, mean in means.items()}}
         return {
             metric: {name: score if isfinite(score) else None for name, score in scores.items()}
@@ -93,23 +68,13 @@ class Scorer:
         }
 
     def compare(self, joined: torch.Tensor, alone: torch.Tensor) -> Finding:
-        """Return whether the gain over training alone is larger than random signs of its terms explain.
-
-        This is the normal approximation of a paired permutation test; for accuracy, it is McNemar's test.
-        """
-        gains = (alone - joined) * self._weights
-        if gains.sum().abs() > STANDARD_ERRORS * gains.norm():
-            return "helped" if gains.sum() > 0 else "hurt"
-        effective_rows = (1 / self._weights.square().sum()).round()
+        """Return whether a paired test finds a gain or a loss against training alone."""
+        weights = self._scorer.weights(balanced=self._task.favours_rare_classes)
+        weights /= weights.sum()
+        gains = (alone - joined) * weights
+        if is_clearly_positive(gains):
+            return "helped"
+        if is_clearly_positive(-gains):
+            return "hurt"
+        effective_rows = (1 / weights.square().sum()).round()
         return "too few rows to tell" if effective_rows < MIN_ROWS else "no clear difference"
-
-    def _as_matrix(self, values: torch.Tensor) -> torch.Tensor:
-        """Return labels or outputs with a row for each sample; logits and probabilities become classes."""
-        if self._task.kind == "classification" and values.is_floating_point():
-            values = values.argmax(1)
-        return values.reshape(len(values), -1).cpu().double()
-
-    def _errors(self, predicted: torch.Tensor) -> torch.Tensor:
-        if self._task.kind == "regression":
-            return (predicted - self._labels).square().mean(1)
-        return (predicted != self._labels).double().mean(1)

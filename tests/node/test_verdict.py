@@ -2,13 +2,19 @@
 
 import numpy as np
 import pytest
+import torch
 from scipy.stats import chisquare
 
+from node.learning.scoring import Scorer
 from node.site.verdict import Predictions
 
 
 def classes(true, predicted):
-    return Predictions(np.array(list(true)), np.array(list(predicted)))
+    return Predictions(Scorer(column(true), "classification"), column(predicted))
+
+
+def column(letters):
+    return torch.tensor([[ord(letter)] for letter in letters], dtype=torch.float64)
 
 
 @pytest.mark.parametrize(
@@ -33,7 +39,7 @@ def test_balanced_classes_give_mcnemars_test():
     for _ in range(60):
         new, old = (rng.random(64) < share for share in (0.5, 0.3))
         lost, won = (new & ~old).sum(), (old & ~new).sum()
-        first, second = (Predictions(true, np.where(is_wrong, "c", true)) for is_wrong in (new, old))
+        first, second = (classes(true, np.where(is_wrong, "c", true)) for is_wrong in (new, old))
         verdicts.add(verdict := first.is_clearly_worse_than(second))
         assert verdict == (lost > won and chisquare([lost, won]).statistic > 4)
     assert verdicts == {True, False}

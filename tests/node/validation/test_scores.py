@@ -7,7 +7,7 @@ import torch
 from sklearn import metrics
 
 from node.learning.data.source import InMemory, Share
-from node.validation.scores import Scorer
+from node.validation.scores import VerdictScores
 from protocol.experiment.sections.learning import TaskSection
 from protocol.wire.messages.validation import POOR, SiteVerdict
 
@@ -41,7 +41,7 @@ Y = X + X.flip(0) + torch.tensor([1.0, -1, 0.5])
 )
 def test_scores(task, decide, name, oracle):
     samples = InMemory(X, decide(Y))
-    scorer = Scorer(Share(samples, samples), TaskSection(**task))
+    scorer = VerdictScores(Share(samples, samples), TaskSection(**task))
     errors = {"common": scorer.errors_of(torch.nn.Identity()), "constant": scorer.errors_of_constant()}
     outputs = {"common": X, "constant": Y.mean(0).expand_as(Y)}
     expected = {model: oracle(decide(Y).numpy(), decide(one).numpy()) for model, one in outputs.items()}
@@ -51,7 +51,7 @@ def test_scores(task, decide, name, oracle):
 @pytest.mark.parametrize(("rows", "usual"), [(30, "too few rows to tell"), (200, "no clear difference")])
 def test_equal_models_seldom_get_a_finding(rows, usual):
     samples = InMemory(X[:rows], Y[:rows])
-    scorer = Scorer(Share(samples, samples), TaskSection(kind="regression"))
+    scorer = VerdictScores(Share(samples, samples), TaskSection(kind="regression"))
     errors = torch.randn(1000, 2, rows, generator=torch.Generator().manual_seed(1)).square()
     assert 935 < Counter(scorer.compare(*pair) for pair in errors)[usual] < 980
     small, large = errors[0, 0], errors[0, 1] + 2
