@@ -7,9 +7,10 @@ from typing import Any
 import torch
 
 from node.learning.model.flat_model import FlatModel
-from protocol.components.loader import call, short
+from protocol.components.loader import call, load, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import thaw
+from protocol.experiment.base.reserved_keys import OPTIMISER_SETTINGS
 from protocol.experiment.sections.learning import Training
 
 
@@ -112,10 +113,14 @@ def _create(model: FlatModel, training: Training) -> torch.optim.Optimizer:
 
 
 def custom_optimiser(name: str, model: FlatModel, training: Training) -> torch.optim.Optimizer:
-    """Create the optimiser of a user's function, which may name any key of `[training]` as a parameter."""
+    """Create the optimiser of a user's function from its options and the settings that it names."""
     options = thaw(training.options)
-    given = {"parameters": model.module.parameters(), **dict(training)}
-    del given["decay_rounds"], given["decay_factor"]  # an optimiser may have options of these names
+    settings = {key: getattr(training, key) for key in OPTIMISER_SETTINGS if key not in options}
+    # Release 0.6 began to pass this setting. In a function that is older, it is an option with a default.
+    precision = inspect.signature(load("training.optimiser", name)).parameters.get("precision")
+    if precision and precision.default is not precision.empty:
+        settings.pop("precision", None)
+    given = {"parameters": model.module.parameters(), **settings}
     optimiser = call("training.optimiser", name, given, options)
     if not isinstance(optimiser, torch.optim.Optimizer):
         alone = " alone: training.schedule takes the place of a scheduler" * isinstance(

@@ -28,6 +28,18 @@ _RESERVED = {
     "codec": "in_turns kind options packet_bytes parameters turns",
     "policy": "kind min_band_share options power",
 }
+OPTIMISER_SETTINGS = (
+    *_RESERVED["training"].split(),
+    "evaluate",
+    "local_epochs",
+    "loop",
+    "precision",
+    "proximal",
+    "reset_momentum",
+    "sam_radius",
+    "step_rule",
+)
+"""The settings that a custom optimiser receives. A new one would replace the default of a user's option."""
 
 
 def is_reserved(section: str, name: str) -> bool:
