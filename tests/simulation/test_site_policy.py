@@ -15,9 +15,12 @@ from hearsay.cli.app import app
 from hearsay.cli.fleet.folder_health import read_health
 from hearsay.cli.fleet.issuing import update_invitations
 from hearsay.cli.results.trained import choose_model
+from node.site.gate import KEPT_TEXT, Gate
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
+from protocol.experiment.site_policy.policy import SitePolicy
 from protocol.stored.site_models import snapshots
+from protocol.wire.messages.from_device import Done, Ready, Report
 from tests.simulation.hospitals import Hospitals, patients
 from tests.simulation.plan import COORDINATOR, Plan
 from tests.simulation.scripts import Scripts
@@ -63,6 +66,14 @@ def test_a_refusal_names_its_rule(hospitals, rules, settings, has_coordinator):
     for target in fleet.targets:
         assert f"refused by the site policy, rule {next(iter(rules))}:" in fleet.output(target)
     assert not fleet.messages(0, "data_read")
+
+
+@pytest.mark.parametrize("kind", [Ready, Report, Done])
+def test_the_text_of_a_warning_stays_at_the_site(kind):
+    message = kind.model_construct(warnings=("the row of Ada has no age",))
+    [released] = Gate(SitePolicy(messages="local")).release(message).warnings
+    assert released == f"a site has a warning, but {KEPT_TEXT}"
+    assert Gate().release(message).warnings == message.warnings
 
 
 def test_a_mistyped_policy_is_refused_before_any_connection(hospitals):

@@ -110,11 +110,13 @@ def live_with_fault(weights, lets_through):
     return live_together(ether, experiment, weights, 1, ports=ports), ether.wall_s
 
 
-def test_a_missing_bucket_counts_as_lost_packets_and_costs_no_timeout():
-    pasts, wall_s = live_with_fault(complete(2), lambda _, header: header.bucket != 3)
+@pytest.mark.parametrize("bucket", [0, 3])
+def test_a_missing_bucket_counts_as_lost_packets_and_costs_no_timeout(bucket):
+    pasts, wall_s = live_with_fault(complete(2), lambda _, header: header.bucket != bucket)
     expected = (learned(0, 0) + learned(1, 0)) / 2
     np.testing.assert_equal(pasts[0].x[0], expected)
-    expected[48:64] = learned(1, 0)[48:64]
+    missing = slice(16 * bucket, 16 * (bucket + 1))
+    expected[missing] = learned(1, 0)[missing]
     np.testing.assert_equal(pasts[1].x[0], expected)
     link = pasts[1].links[0][0]
     assert (link.packets_lost, link.attempts, link.missing, wall_s) == (1, 1, "wall", 0)

@@ -2,11 +2,15 @@
 
 import numpy as np
 import pytest
+import torch
 
 from hearsay import testing
 from node.custom_components import try_averaging_parts
+from node.radio.superposition import TensorSum
+from node.radio.transceivers import _Custom
 from protocol.components.loader import load
 from protocol.errors import BadInput
+from protocol.radio.transceiver import Sender, Slot
 from tests.support.rehearsal import experiment_of, rehearse, scripted
 from tests.support.server_runs import NUM_VALUES, minimum, quadratic
 
@@ -121,6 +125,20 @@ def test_the_ledger_charges_the_share_of_power_and_keeps_the_airtime(part):
     assert full_j - reduced_j == pytest.approx(0.75 * power_w * symbols_s)
     assert link_totals(runs[0], "tx_air_s") == link_totals(runs[1], "tx_air_s")
     assert runs[0].air_s(0) == runs[1].air_s(0)
+
+
+def test_shares_go_to_the_senders_that_the_block_has_offered(part):
+    """A signal of zeros, and one that is not finite, are not offered."""
+    radio = experiment_of(radio=FADED | part("exact", share=0.25)).radio
+    signals = [torch.full((4,), value) for value in (0.0, np.inf, 1.0)]
+    senders = [
+        Sender(device, 0.5, 1.0, 100.0, [float(x @ x)], [1.0], [0j], fades=None)
+        for device, x in enumerate(signals)
+    ]
+    slot = Slot(radio.analog, seed=0, round=0, receiver=3, rng=np.random.default_rng(0), points_m=None)
+    vectors = TensorSum(torch.zeros(4), signals)
+    np.testing.assert_equal(_Custom(radio)(slot, 0, senders, vectors), [0, np.nan, 0.25])
+    assert vectors.heard.tolist() == [0.5] * 4
 
 
 def test_a_block_describes_its_links(part):

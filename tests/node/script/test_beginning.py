@@ -14,7 +14,7 @@ from torch.utils.data import ConcatDataset, Dataset, StackDataset, Subset, Tenso
 
 import hearsay
 from hearsay.shards.fingerprint import fingerprint
-from node.script.checks.agreement import Agreement
+from node.script.checks.agreement import Agreement, StartRecord, differences
 from protocol.experiment.files.overrides import with_overrides
 from tests.support.rehearsal import rehearse
 
@@ -100,6 +100,14 @@ def test_running_statistics_of_the_first_batch_are_an_update():
 def test_different_weights_are_named_in_the_first_report(method, after):
     [line] = run([f"method={method}"], after=after).reports[0][0].warnings
     assert "start from different weights" in line
+
+
+@pytest.mark.parametrize("own_has_checkpoint", [False, True])
+@pytest.mark.parametrize("other_has_checkpoint", [False, True])
+def test_weights_from_a_checkpoint_may_differ(own_has_checkpoint, other_has_checkpoint):
+    own = StartRecord(round=0, has_checkpoint=own_has_checkpoint, loaded=(1.0,), data=frozenset())
+    other = StartRecord(round=0, has_checkpoint=other_has_checkpoint, loaded=(2.0,), data=frozenset())
+    assert len(list(differences(own, other))) == (0 if own_has_checkpoint or other_has_checkpoint else 1)
 
 
 def test_personal_layers_may_differ():

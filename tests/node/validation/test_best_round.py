@@ -1,5 +1,6 @@
 """Early stopping: the choice of the round, its cost, and the held-out samples."""
 
+from collections import defaultdict
 from types import SimpleNamespace
 
 import numpy as np
@@ -8,6 +9,7 @@ import pytest
 
 from node.learning.data.datasets import open_all, open_data
 from node.learning.data.split import validation_marks
+from node.learning.training import Trainer
 from protocol.errors import BadInput
 from protocol.experiment.files.overrides import with_overrides
 from tests.support.rehearsal import rehearse
@@ -36,6 +38,25 @@ def test_devices_keep_the_round_of_the_lowest_pooled_loss():
         "data.max_test_samples=3", "training.evaluate_every=0", "validation.verdict=true"
     )
     np.testing.assert_equal(run.parameters, rehearse(other_test_set).parameters)
+
+
+def test_each_validation_sample_has_the_same_weight(monkeypatch):
+    """In round 2, the larger device gains less per sample than the smaller one loses, but more in all."""
+    losses = {30: iter([2.0, 1.0, 0.8, 0.9]), 10: iter([2.0, 1.0, 1.4, 1.2])}
+    sizes = defaultdict(iter(losses).__next__)
+    monkeypatch.setattr(Trainer, "num_validation", property(lambda trainer: sizes[id(trainer)]))
+    monkeypatch.setattr(Trainer, "validate", lambda trainer: (next(losses[trainer.num_validation]), None))
+    run = rehearse(overfitting("devices=2", "rounds=3"))
+    assert [done.best_round for done in run.done.values()] == [2, 2]
+
+
+def test_the_baseline_alone_is_a_run_without_exchanges():
+    settings = ("devices=2", "rounds=3", "data.partition=shards", "data.max_test_samples=100")
+    joined = rehearse(overfitting(*settings, "validation.verdict=true"))
+    isolated = rehearse(overfitting(*settings, "aggregation.kind=none"))
+    for device, done in joined.done.items():
+        expected = isolated.reports[device][-1].metrics["accuracy"]
+        assert done.verdict.scores["accuracy"]["alone"] == pytest.approx(expected)
 
 
 def test_resume_keeps_the_best_model_and_the_verdict():
