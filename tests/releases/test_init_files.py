@@ -24,7 +24,8 @@ def flatten(table, prefix=""):
 @pytest.mark.parametrize("name", ["default", "private", *WITH_VALIDATION])
 def test_file_gives_the_same_settings(name, notes):
     file = STORED / f"init/{name}.toml"
-    recorded = json.loads(file.with_suffix(".json").read_text().replace("/tmp/study", str(STORED.resolve())))
+    text = file.with_suffix(".json").read_text()
+    recorded = json.loads(text.replace('"/tmp/study', f'"{STORED.resolve()}'))
     today = json.loads(hearsay.load_experiment(file).model_dump_json())
     assert not broken(dict(flatten(recorded)), dict(flatten(today)))
     assert not notes()
