@@ -66,6 +66,8 @@ class Peer:
         """Number of processes of this device."""
         self._rounds: ScriptRounds | RankRounds | None = None
         self._can_average_exactly = False
+        self._may_rest = False
+        self._has_stale_clients = False
         self._stack = ExitStack()
         self._exit_code, self._pid = 0, os.getpid()
         self._is_closed = self._is_site = self._has_coordinator = self._only_logs = False
@@ -74,6 +76,15 @@ class Peer:
     def round(self) -> int:
         """Number of finished rounds; a script that was restarted continues at that of its neighbours."""
         return self._rounds.rounds_done if self._rounds else self._steps_alone // self._local_steps
+
+    @property
+    def trains(self) -> bool:
+        """Whether the next step counts. If not, the script may skip its computing, but must call `step`.
+
+        It is False while the device rests: if a server or a policy has not chosen it, if it sleeps, or if it
+        is a base station. Steps then change neither the model nor the optimiser, and cost nothing.
+        """
+        return self._rounds is None or self._rounds.trains
 
     def step(self, loss: torch.Tensor | float | None = None, *, num_samples: int | None = None) -> bool:
         """Count an optimiser step, and average the parameters after every `training.local_steps` calls.
@@ -141,7 +152,7 @@ class Peer:
             return self._open().mean(number)
 
     def log(self, *named: Mapping[str, object], **metrics: object) -> None:
-        """Record metrics with the last finished round.
+        """Record metrics with the last finished round, unless this is a client with an outdated model.
 
         Args:
             *named: Metrics as a dict, such as `{"val/loss": 0.3}`.
@@ -348,6 +359,8 @@ def join(
     peer.num_ranks = peer._rounds.group.size
     peer._local_steps = info.local_steps
     peer._can_average_exactly = info.can_average_exactly
+    peer._may_rest = info.may_rest
+    peer._has_stale_clients = info.has_stale_clients
     peer._is_site = info.is_site
     peer._has_coordinator = info.has_coordinator
     if peer._is_site:

@@ -16,6 +16,7 @@ from node.host.turns import of_worker
 from node.learning.global_state.device_globals import SharedArrays
 from node.learning.slowdown import SlowdownMeter
 from node.learning.training import Trainer
+from node.planner import LocalWork
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
 from node.records.outputs import LocalUpdate, Reporter
@@ -55,9 +56,9 @@ class Agent:
         if self.best_round:
             self.best_round.begin(self.rounds_done)
         for round_ in range(self.rounds_done, self.experiment.rounds):
-            if averager.planner.leave_reason or not averager.begin_round(round_):
+            if averager.planner.leave_reason or (work := averager.begin_round(round_)) is None:
                 break
-            learned = self.train(round_)
+            learned = self.train(round_, work)
             outcome = self._average(round_, learned)
             self._record(round_, learned, outcome)
         if shared:
@@ -124,22 +125,22 @@ class Agent:
         unchanged = LocalUpdate(None, None, finite=True)
         self.reporter.send(self.reporter.prepare(0, unchanged, Outcome(), (), is_last=True), metrics)
 
-    def train(self, round_: int) -> LocalUpdate:
+    def train(self, round_: int, work: LocalWork) -> LocalUpdate:
         """Take the local steps of a round; charge their time and energy to simulated clock and ledger."""
         averager = self.averager
         trainer = self.trainer
         planner = averager.planner
         radio = averager.radio
         model = averager.model
-        if planner.num_skipped_steps:
-            trainer.sit_out(planner.num_skipped_steps)
-        if averager.sits_out or not (radio.row.is_awake and self.duties.trains(round_)):
-            return LocalUpdate(trainer.sit_out(planner.num_local_steps), None, model.is_finite)
+        if work.rests:
+            return LocalUpdate(trainer.sit_out(work.num_skipped_steps), None, model.is_finite)
+        if work.num_skipped_steps:
+            trainer.sit_out(work.num_skipped_steps)
         calibrates = round_ < self.experiment.training.calibration_rounds
         calibration = trainer.calibrate(round_) if calibrates else None
         # A device that was stopped for a while skips its local steps, since its neighbours wait for it.
         catches_up = averager.peers.can_catch_up(round_)
-        num_local_steps = planner.num_local_steps
+        num_local_steps = work.num_steps
         mean_local_steps = planner.mean_local_steps
         if self.slowdown and planner.measures and not catches_up:
             slowdown, took = self.slowdown.begin_round(round_, mean_local_steps)

@@ -37,7 +37,7 @@ from node.peers.membership import Membership
 from node.peers.neighbours import Peers
 from node.peers.outage import Outage
 from node.peers.outage_watch import OutageWatch
-from node.planner import Planner
+from node.planner import LocalWork, Planner
 from node.radio.radio import RadioState
 from node.records.outputs import LocalUpdate
 from node.transport.transport import Transport
@@ -96,8 +96,8 @@ class Averager:
         ):
             aggregator.correct_while_mixing(self.corrector)
 
-    def begin_round(self, round_: int) -> bool:
-        """Prepare the local steps of a round; return False if the budgets do not cover its exchange.
+    def begin_round(self, round_: int) -> LocalWork | None:
+        """Begin a round, and return this device's work in it; None if the budgets do not cover its exchange.
 
         Raises Leave when the coordinator ends the run.
         """
@@ -109,11 +109,11 @@ class Averager:
         self.aggregator.begin_round(round_)
         self.radio.begin_round()
         if not self.planner.begin_round(round_, self.aggregator.max_energy_j):
-            return False
+            return None
         if self.aggregator.open_round(round_):
             self.model.keep_variances_positive_()
         self._keep_start()
-        return True
+        return self.planner.assign_work(self.peers.device, round_, sits_out=self.sits_out)
 
     def end_round(self, round_: int, learned: LocalUpdate) -> Outcome:
         """Mix the trained parameters with those of other devices, and correct them for drift.
@@ -149,8 +149,9 @@ class Averager:
     def start_anew(self) -> None:
         """Before the first exchange, begin the run from the present model instead."""
         self.part.read_(self.model.x, 0)
+        previous = self.aggregator
         self._use(self.create_aggregator())
-        self.aggregator.begin_round(0)
+        self.aggregator.take_over(previous)
         self._keep_start()
 
     def _keep_start(self) -> None:

@@ -8,11 +8,12 @@ if the budgets cover the worst case of its exchange, and local steps use the res
 from collections.abc import Mapping
 from dataclasses import replace
 from math import isfinite
-from typing import Any
+from typing import Any, NamedTuple
 
 from node.learning.training import Trained
 from node.radio.radio import RadioState
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import is_sampled
 from protocol.link.budgets.step_rule import RunningMean, StepRule
 from protocol.radio.hardware import fleet
 from protocol.theory.caps import Budget
@@ -20,6 +21,17 @@ from protocol.theory.constants import MAX_LOCAL_STEPS
 from protocol.theory.fitted import RoundFit
 from protocol.wire.device_stats import DeviceStats
 from protocol.wire.messages.from_coordinator import CostEstimate
+
+
+class LocalWork(NamedTuple):
+    """The local training of one device in one round; the built-in trainer and scripts both follow it."""
+
+    rests: bool
+    """Whether the device does not train: it sleeps, is still busy, or was not chosen."""
+    num_steps: int
+    """The local steps that it takes; 0 if it rests, or only relays the updates of others."""
+    num_skipped_steps: int
+    """The planned steps that it leaves out. The learning-rate schedule advances by these too."""
 
 
 class Planner:
@@ -73,7 +85,8 @@ class Planner:
         for mean, values in zip(self._means, state["means"], strict=True):
             vars(mean).update(values)
         wanted, self._num, self._mean, self._loss = state["decided"]
-        if not self._experiment.training.local_epochs:  # epochs follow the samples, which may have changed
+        # Epochs follow the samples, which may have changed, and a script may resume with other local steps.
+        if not (self._experiment.training.local_epochs or self._experiment.has_script):
             self._wanted = wanted
         self.leave_reason = state["leave_reason"]
         if self._fit:
@@ -89,11 +102,6 @@ class Planner:
         """Local steps of this round; 0: the device only relays, or its policy lets it rest."""
         choice = self._radio.choice
         return self._num if choice is None else min(self._num, choice.local_steps)
-
-    @property
-    def num_skipped_steps(self) -> int:
-        """Planned local steps that the policy has left out in this round."""
-        return self._num - self.num_local_steps
 
     @property
     def mean_local_steps(self) -> float:
@@ -121,6 +129,12 @@ class Planner:
         covered = self._rule.covered_steps(round_, self._left(), exchange_max_energy_j, wanted)
         self._num, self.measures = min(covered, self._wanted), covered > self._wanted
         return not self.leave_reason
+
+    def assign_work(self, device: int, round_: int, *, sits_out: bool) -> LocalWork:
+        """Decide whether the device trains in a round that has begun, and for how many steps."""
+        rests = sits_out or not self._radio.row.is_awake or not is_sampled(self._experiment, device, round_)
+        num_steps = 0 if rests else self.num_local_steps
+        return LocalWork(rests, num_steps, self._num - num_steps)
 
     def record_slowdown(self, slowdown: float | None) -> None:
         """Keep this device's measurement of the round before for the next exchange."""

@@ -94,7 +94,8 @@ class BaseCallback:
 
     def _before_evaluation(self) -> None:
         if self._agrees and self.peer:
-            self.peer.average()
+            # Decisions must rest on the server's model, which only the chosen clients have.
+            self.peer.average(exact=self.peer._has_stale_clients and self.peer._can_average_exactly)
 
     def _agree(self, own: Mapping[str, float]) -> dict[str, float]:
         """Return the means of the monitored metrics over all devices.

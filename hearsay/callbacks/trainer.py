@@ -48,6 +48,9 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
         self._global_step = 0
         self._epoch_steps = 0
         """Is set if steps were skipped, since the data loader's epochs are then not the run's."""
+        self._loss_sum: torch.Tensor | None = None
+        """The Trainer's running sum, if the device may rest: logged means would include discarded steps."""
+        self._sum_before_step: torch.Tensor | float = 0.0
 
     def on_init_end(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: object
@@ -85,6 +88,8 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
                 )
             peer.load_state_dict(saved)
             step = self._steps_of_run(int(state.eval_steps) if args.eval_strategy == "steps" else epoch_steps)
+        if self.peer and self.peer._may_rest:
+            self._loss_sum = getattr(trainer, "_tr_loss", None)
         skipped = max(0, min(step, state.max_steps - 1) - state.global_step)
         state.global_step = self._global_step = state.global_step + skipped
         self._epoch_steps = epoch_steps if skipped else 0
@@ -93,13 +98,21 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
             if trainer is not None:  # it divides the sum of the losses by the steps since then
                 trainer._globalstep_last_logged = trainer._initial_global_step = state.global_step
 
+    def on_step_begin(
+        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: object
+    ) -> None:
+        """Note the sum of the losses so far, since a callback is not given the loss of a step."""
+        if self._loss_sum is not None:
+            self._sum_before_step = self._loss_sum.clone()
+
     def on_step_end(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: object
     ) -> None:
         """Count a step of the optimiser, and end the round before an evaluation that decides something."""
         if self.peer is not None:
             batch_size = state.train_batch_size if args.auto_find_batch_size else args.train_batch_size
-            self.peer.step(num_samples=batch_size * args.gradient_accumulation_steps)
+            loss = None if self._loss_sum is None else self._loss_sum - self._sum_before_step
+            self.peer.step(loss, num_samples=batch_size * args.gradient_accumulation_steps)
         self._global_step = state.global_step
         if self._epoch_steps:
             state.epoch = state.global_step / self._epoch_steps
@@ -125,7 +138,9 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
         logs = given.get("logs") or {}
         found = evaluation_metrics(logs, "eval_", *() if self._is_training else ("test_",))
         metrics = {k: v for k, v in found.items() if not k.endswith(_SPEEDS)}
-        self._log(metrics | ({"loss": logs["loss"]} if "loss" in logs else {}))
+        if "loss" in logs and self._loss_sum is None:
+            metrics["loss"] = logs["loss"]
+        self._log(metrics)
         monitored = f"eval_{(args.metric_for_best_model or '').removeprefix('eval_')}"
         if self._is_training and monitored in logs:  # the Trainer passes this dict on to `on_evaluate`
             logs.update(self._agree({monitored: logs[monitored]}))

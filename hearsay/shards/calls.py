@@ -22,7 +22,8 @@ def shard(
 
     The parts are disjoint, and have the indices that the built-in trainer would use. The call works before
     and after `join`. If the script runs alone, it returns `dataset` itself. The ranks of a device in DDP or
-    FSDP2 get equally many samples of its part.
+    FSDP2 get equally many samples of its part. A base station gets the first client's part, so that its
+    loop runs, but never trains on it.
 
     Args:
         dataset: A tensor, array, list, data frame or Hugging Face data set, which keeps its type; a map-style
@@ -44,7 +45,7 @@ def shard(
         from hearsay.shards.fingerprint import fingerprint
         from hearsay.shards.selection import Selection
 
-        selection = Selection(position, labels, groups, contiguous, equal)
+        selection = Selection(position.among_learners(), labels, groups, contiguous, equal)
         selection.check_order(dataset)
         part = selection.of(dataset)
         record = shard_record()

@@ -52,6 +52,13 @@ class Aggregator(Stateful, Protocol):
     def restart_round(self, round_: int) -> None:
         """Let a round that has begun start from the present parameters, after an exact average."""
 
+    def take_over(self, previous: "Aggregator") -> None:
+        """Continue round 0 in place of an aggregator that had begun it with another model."""
+        self.begin_round(0)
+
+    def postpone_round(self, delay_air_s: float) -> None:
+        """Move the slots and deadline of this round, since a collective call has advanced the clock."""
+
     def open_round(self, round_: int) -> bool:
         """Once the budgets cover a round, exchange what precedes its local steps; False if nothing does."""
         return False

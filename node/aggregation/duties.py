@@ -1,9 +1,9 @@
-"""In which rounds a device trains and evaluates: in all, unless there is a server."""
+"""In which rounds a device evaluates: in all, unless there is a server."""
 
 from dataclasses import dataclass
 
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import chosen
+from protocol.experiment.participation import is_sampled
 
 
 @dataclass(frozen=True)
@@ -15,11 +15,6 @@ class Duties:
     has_own_test: bool
     """Whether its test set differs from those of other devices."""
 
-    def trains(self, round_: int) -> bool:
-        """Say whether the device takes local steps in a round, unless a policy decides otherwise."""
-        is_sampled = self.experiment.aggregation.kind == "server" and not self.experiment.policy.is_active
-        return not is_sampled or self.device in chosen(self.experiment, round_)
-
     def evaluates(self, round_: int, *, sits_out: bool = False) -> bool:
         """Say whether the device's model is of interest after a round.
 
@@ -29,5 +24,8 @@ class Duties:
         """
         if not (num_servers := self.experiment.aggregation.num_servers) or self.device < num_servers:
             return True
-        has_received = not sits_out if self.experiment.policy.is_active else self.trains(round_ + 1)
+        if self.experiment.policy.is_active:
+            has_received = not sits_out
+        else:
+            has_received = is_sampled(self.experiment, self.device, round_ + 1)
         return (self.has_own_test or bool(self.experiment.model.local)) and has_received

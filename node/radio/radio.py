@@ -26,7 +26,7 @@ from protocol.link.access.medium_access import (
     waiting_power_w,
 )
 from protocol.link.access.power_medium import PowerMedium, medium_of
-from protocol.link.access.round_slots import SlotsOfRounds
+from protocol.link.access.round_slots import Decided, SlotsOfRounds
 from protocol.link.access.star_medium import StarMedium
 from protocol.link.budgets.energy_ledger import Ledger
 from protocol.link.channel import LinkChannel
@@ -151,13 +151,16 @@ class RadioState:
         """Whether devices still have to tell their neighbours if they take part in this round."""
         self.announcing_s = 0.0
         self._entered: Links | None = None
+        self._planned: tuple[int, Links, Decided | None] | None = None
+        """On a changing graph, the round, links and decision from which the current slots follow."""
         self.air_s = 0.0
         """This device's simulated clock [s]."""
         self.until_air_s = inf
         """Simulated end of its time budget or of its energy for idling; it must not send later [s]."""
         self.is_out_of_time = False
         """Whether it has left out a transmission because there was no time left for it."""
-        self._spent_before_j = 0.0
+        self.spent_before_j = 0.0
+        """Energy spent before this round [J]."""
         self._keeps_time = experiment.runtime.clock != "wall"
 
     def scheduled_grid(
@@ -187,7 +190,7 @@ class RadioState:
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Continue from a checkpoint."""
-        self.air_s, self._spent_before_j = state["air_s"], state["spent_j"]
+        self.air_s, self.spent_before_j = state["air_s"], state["spent_j"]
         self.until_air_s, self.is_out_of_time = state["until_air_s"], state["is_out_of_time"]
         self.sources.has_effect = state.get("mixing_has_effect", False)
         if self.policy and "policy" in state:
@@ -224,7 +227,7 @@ class RadioState:
 
     def catch_up(self, air_s: float, spent_j: float) -> None:
         """Continue in step with others, after a time in which this device was lost."""
-        self.air_s, self._spent_before_j = max(self.air_s, air_s), max(self.spent_j, spent_j)
+        self.air_s, self.spent_before_j = max(self.air_s, air_s), max(self.spent_j, spent_j)
 
     def enter_round(self, round_: int) -> MixingRow:
         """Find the neighbours and slots of a round of a changing graph, and return the neighbours."""
@@ -234,6 +237,7 @@ class RadioState:
         else:
             links, self.choice, decided = self._gossip_policy.decide(round_, self.private)
             self.announces = decided is None and not self.config.contends
+        self._planned = round_, links, decided
         found = self._rounds.of(round_, links, self.air_s, decided)
         access, slots, self._round_end_air_s, self.medium, self.announcing_s = found
         links = decided.links if decided else links
@@ -252,6 +256,13 @@ class RadioState:
         )
         return self.row
 
+    def postpone_slots(self) -> None:
+        """Let the round of a changing graph that was entered begin at the present simulated time."""
+        if self._planned:
+            round_, links, decided = self._planned
+            access, _, self._round_end_air_s, *_ = self._rounds.of(round_, links, self.air_s, decided)
+            self.grid = replace(self.grid, access=access)
+
     def drop_links(self, partners: Collection[int]) -> MixingRow:
         """End the announcements: leave out some links in this round, and return the remaining row."""
         self.announces = False
@@ -269,7 +280,7 @@ class RadioState:
 
     def begin_round(self) -> None:
         """Reset costs and counters for a new round."""
-        self._spent_before_j = self.spent_j
+        self.spent_before_j = self.spent_j
         own = self.hardware
         if not self.row.is_awake:
             own = replace(own, idle_power_w=self._experiment.device.sleep_power_w)
@@ -279,7 +290,7 @@ class RadioState:
     @property
     def spent_j(self) -> float:
         """Energy spent since the start of the run [J]."""
-        return self._spent_before_j + self.ledger.total_j
+        return self.spent_before_j + self.ledger.total_j
 
     def compute(self, trained: Trained | None, cpu_hz: float | None = None) -> None:
         """Charge the time and energy of local training.
@@ -360,7 +371,7 @@ class RadioState:
             yield
         finally:
             tally.counters.update(self._counters)
-            self._spent_before_j += tally.ledger.total_j - before_j
+            self.spent_before_j += tally.ledger.total_j - before_j
             self.ledger, self._counters = current
 
     def _without_accomplices(self, row: MixingRow) -> MixingRow:

@@ -42,6 +42,11 @@ class StepCosts:
         if self._observer:
             self._observer.listener = self._add
 
+    def pause(self) -> None:
+        """Count no operations until the next `listen`."""
+        if self._observer:
+            self._observer.listener = None
+
     def step(self, num_samples: int) -> None:
         """End a step."""
         if not self._observer:
@@ -70,7 +75,7 @@ class StepCosts:
         """Pause counting, and return the cycles of the round's steps; None unless the setting is `auto`."""
         if not self._observer:
             return None
-        self._observer.listener = None
+        self.pause()
         flops = sum(self._flops())
         self._earlier.extend(self._steps)
         self._steps.clear()

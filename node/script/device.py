@@ -30,12 +30,14 @@ from node.script.model import FlattenedGpuModel, ScriptModel, adopt
 from node.script.optimiser_state import OptimiserState
 from node.script.optimisers import BiasHook, describe, has_bias, unwrap, with_wrappers
 from node.script.plain_torch import plain_torch
+from node.script.rest import Rest
 from node.script.rounds import ScriptRounds
 from node.script.shard_record import Position, shard_record
 from node.script.weights import checked_size, device_weight
 from protocol.errors import EXIT_CANNOT_JOIN, BadInput, EndedAlone, HearsayError, PolicyRefusal
 from protocol.experiment.cycles import with_flops
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import learners
 from protocol.experiment.script_optimiser import ScriptOptimiser, with_optimiser
 from protocol.experiment.sharding import Sharding
 from protocol.host.notes import say
@@ -94,7 +96,9 @@ def _run_script(
     if experiment.transport.kind == "nccl":
         _select_gpu(model)
     num_samples = ranks.num_samples if ranks else arguments.num_samples
-    size = checked_size(experiment, num_samples, has_state=bool(state.keys))
+    size = 0  # a base station has no training data
+    if welcome.device in learners(experiment):
+        size = checked_size(experiment, num_samples, has_state=bool(state.keys))
     size = size if num_samples is None else round(sum(group.gather(size)))
     weight = partial(device_weight, experiment, welcome.device)
     if ranks and num_samples is not None:
@@ -127,8 +131,17 @@ def _run_script(
         costs = StepCosts(welcome.experiment, model.joined, ranks.group.size if ranks else 1)
         stack.callback(costs.stop)
         hook = _create_hook(experiment, model, optimisers, ranks)
+        learned = model.roles.shared + model.roles.local
+        rest = ranks.prepare_rest(learned) if ranks else Rest(model.local_module, optimisers, learned)
         steps = LocalSteps(
-            experiment, averager, model, checks, hook=hook, costs=costs, weight=weight(participant.start)
+            experiment,
+            averager,
+            model,
+            checks,
+            hook=hook,
+            rest=rest,
+            costs=costs,
+            weight=weight(participant.start),
         )
         rounds = ScriptRounds(experiment, averager, model, steps, reporter, checks, group)
         if not place.is_site:  # a site stores its model once, with the final score

@@ -9,6 +9,7 @@ from pydantic import BaseModel
 from node.connecting import Session
 from node.control.supervisor import Supervisor
 from protocol.experiment.checks.traits import EXACT_AVERAGE, is_possible
+from protocol.experiment.participation import has_stale_clients, may_rest
 from protocol.experiment.sharding import Sharding
 from protocol.wire.messages.from_device import Score
 
@@ -33,6 +34,8 @@ class RunInfo(BaseModel, frozen=True):
     local_steps: int
     batch_size: int
     can_average_exactly: bool
+    may_rest: bool
+    has_stale_clients: bool
     is_site: bool
     has_coordinator: bool
 
@@ -46,6 +49,8 @@ class RunInfo(BaseModel, frozen=True):
             local_steps=experiment.training.nominal_local_steps,
             batch_size=experiment.training.batch_size,
             can_average_exactly=is_possible(EXACT_AVERAGE, experiment),
+            may_rest=may_rest(experiment),
+            has_stale_clients=has_stale_clients(experiment),
             is_site=session.place.is_site,
             has_coordinator=session.coordinator is not None,
         )

@@ -9,11 +9,14 @@ from node.averager import Averager
 from node.host.checkpoint import State
 from node.learning.training import Trained, processor_clock
 from node.learning.update_weights import averages_exactly, scale_update_
+from node.planner import LocalWork
 from node.records.outputs import LocalUpdate
 from node.script.checks.checks import Checks
 from node.script.costs import StepCosts
 from node.script.model import ScriptModel
 from node.script.optimisers import BiasHook
+from node.script.plain_torch import plain_torch
+from node.script.rest import Rest
 from protocol.experiment.experiment import Experiment
 
 MAX_SKIPPED = 20
@@ -21,7 +24,11 @@ MAX_SKIPPED = 20
 
 
 class LocalSteps:
-    """Turns the steps of a script into the update of a round, as `Agent.train` does with its own steps."""
+    """Turns the steps of a script into the update of a round, as `Agent.train` does with its own steps.
+
+    A round has `training.local_steps` calls of `peer.step` on every device. Only the first
+    `LocalWork.num_steps` of them count, and the script rests during the others.
+    """
 
     def __init__(
         self,
@@ -31,6 +38,7 @@ class LocalSteps:
         checks: Checks,
         *,
         hook: BiasHook,
+        rest: Rest,
         costs: StepCosts,
         weight: float,
     ) -> None:
@@ -40,12 +48,17 @@ class LocalSteps:
         self._model = model
         self._checks = checks
         self._hook = hook
+        self._rest = rest
+        self._work = LocalWork(rests=False, num_steps=0, num_skipped_steps=0)
+        self._trained_x: torch.Tensor | None = None
+        """The model after the last step that counts, if the script rests for a part of the round."""
         self._costs = costs
         self._weight = weight
         self._needs_start = weight != 1 or _depends_on_start(experiment)
         self._own_start: torch.Tensor | None = None
         self._clock = processor_clock(experiment.device.compute)
         self._began_s = 0.0
+        self._rest_began_s = 0.0
         self.per_round = experiment.training.nominal_local_steps
         self.number = 0
         """The calls of `peer.step` in this round."""
@@ -54,29 +67,71 @@ class LocalSteps:
         self.num_not_finite = 0
         """The number of successive losses, up to the last one, that were infinite or NaN."""
 
-    def begin_round(self) -> None:
+    @property
+    def trains(self) -> bool:
+        """Whether the next step counts."""
+        return not self._rest.is_on
+
+    @property
+    def num_counted(self) -> int:
+        """The steps of this round that count."""
+        return self.number if self.trains else min(self.number, self._work.num_steps)
+
+    def begin_round(self, work: LocalWork) -> None:
         """Prepare the steps of a round that the averager has begun."""
+        self._work = work
         self.number = 0
         self._num_samples = 0
         self.losses = []
         self.keep_start()
-        self.prepare_optimisers()
-        self._costs.listen()
+        self.prepare_steps()
         self._began_s = self._clock()
 
     def keep_start(self) -> None:
         """Take the present model for the start of the round."""
         self._own_start = None  # frees the old copy first
-        if self._needs_start and self._averager.start is None:
+        if (self._needs_start or not self._work.num_steps) and self._averager.start is None:
             self._own_start = self._model.x.clone()
 
-    def prepare_optimisers(self) -> None:
-        """Give the optimisers the bias for the remaining steps of the round."""
+    def prepare_steps(self) -> None:
+        """Let the script train or rest from the model in x on, for the remaining steps of the round."""
+        self._trained_x = None
+        if self._is_work_done:
+            self._begin_rest()
+            return
+        if self._rest.is_on:
+            self._rest.end()
         self._hook.begin_round(self._averager.bias, self.number)
+        self._costs.listen()
+
+    @property
+    def _is_work_done(self) -> bool:
+        """Whether the device has less work than a whole round, and has done it."""
+        return self._work.num_steps < self.per_round and self._work.num_steps <= self.number
+
+    def _begin_rest(self) -> None:
+        self._rest_began_s = self._clock()
+        self._costs.pause()
+        self._hook.begin_round(None)
+        self._rest.begin()
+        if self._work.num_steps:
+            self._trained_x = self._model.x.clone()
 
     def add(self, loss: torch.Tensor | float | None, num_samples: int | None) -> None:
-        """Count a call of `peer.step`."""
+        """Record a call of `peer.step`."""
         self.number += 1
+        rests = self._rest.is_on
+        if rests:
+            self._rest.undo_step_()
+        else:
+            self._count(loss, num_samples)
+        self._checks.step(ends_round=self.number >= self.per_round, rests=rests)
+        if self.number == self._work.num_steps < self.per_round:
+            with plain_torch():
+                self._model.gather_()
+                self._begin_rest()
+
+    def _count(self, loss: torch.Tensor | float | None, num_samples: int | None) -> None:
         if num_samples is None:
             num_samples = self._experiment.training.batch_size
         self._num_samples += num_samples
@@ -85,30 +140,33 @@ class LocalSteps:
             self.losses.append(loss.detach() if isinstance(loss, torch.Tensor) else loss)
             if self.number == 1:
                 self._checks.classifier.inspect(loss)
-        self._checks.step(ends_round=self.number >= self.per_round)
 
     def summarise(self) -> Trained | None:
-        """Stop measuring, and return the loss and the cost of the steps; None if there were none."""
-        processor_s = max(0.0, self._clock() - self._began_s)
+        """Stop measuring, and return the loss and the cost of the steps; None if none counts."""
+        ended_s = self._clock() if self.trains else self._rest_began_s
         cycles = self._costs.end_round()
-        if not self.number:
+        if not (num_steps := self.num_counted):
             return None
-        return Trained(self.mean_loss(self.losses), self._num_samples, processor_s, self.number, cycles)
+        processor_s = max(0.0, ended_s - self._began_s)
+        return Trained(self.mean_loss(self.losses), self._num_samples, processor_s, num_steps, cycles)
 
-    def finish_(self, trained: Trained | None) -> LocalUpdate:
+    def finish_(self, round_: int, trained: Trained | None) -> LocalUpdate:
         """Leave the weighted update in x, and charge the simulated time and energy of the steps."""
         averager = self._averager
         model = self._model
         model.gather_(trained=trained is not None)
-        self._checks.before_exchange()
+        if (counted := self._counted_x) is not model.x:  # a script may also train without an optimiser
+            model.revert_(counted, trained=trained is not None)
+        self._checks.before_exchange(self.num_counted)
         if self._weight != 1 and self._start is not None:
             statistics = self._weight if averages_exactly(self._experiment) else 1.0
             scale_update_(model, self._start, parameters=self._weight, statistics=statistics)
         if averager.scaffold:
-            averager.scaffold.share = self.number / self.per_round
+            averager.scaffold.share = self.num_counted / self.per_round
         learned = LocalUpdate(trained, None, model.is_finite)
         averager.watch.lap("train")
-        averager.radio.compute(trained)
+        if trained:
+            averager.radio.compute(trained, averager.planner.cpu_hz(round_))
         return learned
 
     def mean_loss(self, given: Sequence[torch.Tensor | float]) -> float | None:
@@ -125,7 +183,7 @@ class LocalSteps:
         """Return the steps of this round so far, and the model before and after them."""
         return {
             "steps": [self.number, self._num_samples, [float(loss) for loss in self.losses]],
-            "x": self._model.x,
+            "x": self._counted_x,
             "start": self._start,
             "costs": self._costs.state_dict(),
         }
@@ -137,14 +195,24 @@ class LocalSteps:
         self._checks.restart()
         self.number, self._num_samples, self.losses = state["steps"]
         self._costs.load_state_dict(state.get("costs", {}))
-        self.prepare_optimisers()
+        self.prepare_steps()
         self._began_s = self._clock()
 
     def stop(self) -> None:
         """Remove all hooks from the script's optimisers and from torch."""
         self._costs.stop()
         self._hook.remove()
+        self._rest.remove()
         self._checks.remove()
+
+    @property
+    def _counted_x(self) -> torch.Tensor:
+        """The gathered model, without the effect of any steps during a rest."""
+        if self.number == self.num_counted:
+            return self._model.x
+        before_rest = self._start if self._trained_x is None else self._trained_x
+        assert before_rest is not None
+        return before_rest
 
     @property
     def _start(self) -> torch.Tensor | None:

@@ -113,6 +113,11 @@ class ScriptModel(FlatModel):
                 view.copy_(self._views[self.roles.parameters[number]])
         self._note_variances(trained=trained)
 
+    def revert_(self, earlier: torch.Tensor, *, trained: bool) -> None:
+        """After `gather_`, give x earlier values instead; `trained` says whether steps had led to them."""
+        self.x.copy_(earlier)
+        self._note_variances(trained=trained)
+
     def gather_frozen_(self) -> None:
         """Bring the frozen tensors of `module` up to date; by default they are the script's own."""
 

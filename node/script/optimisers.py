@@ -3,6 +3,7 @@
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from traceback import walk_stack
 from typing import Any
 
@@ -49,6 +50,26 @@ def is_empty_step(optimiser: Optimizer) -> bool:
     if type(rate) is float and rate:  # that step has the rate 0
         return False
     return any(frame.f_code.co_name == "_init_optim_state" for frame, _ in walk_stack(sys._getframe()))
+
+
+def run_after_gradients(
+    action: Callable[[], None], args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> Arguments | None:
+    """In a hook before an optimiser's step, call a function as soon as the gradients exist.
+
+    If a closure computes them, the result has the new arguments of the step, which the hook must return.
+    """
+    closure: Callable[[], object] | None = args[1] if len(args) > 1 else kwargs.get("closure")
+    if closure is None:
+        action()
+        return None
+
+    def extended_closure() -> object:
+        loss = closure()
+        action()
+        return loss
+
+    return (args[0], *args[2:]), kwargs | {"closure": extended_closure}
 
 
 def describe(optimisers: Sequence[Optimizer]) -> ScriptOptimiser:
@@ -112,17 +133,7 @@ class BiasHook:
         if self._bias is None or self._steps_left[id(optimiser)] <= 0 or is_empty_step(optimiser):
             return None
         self._steps_left[id(optimiser)] -= 1
-        closure: Callable[[], object] | None = args[1] if len(args) > 1 else kwargs.get("closure")
-        if closure is None:
-            self._add_bias(optimiser)
-            return None
-
-        def then_add_bias() -> object:  # the closure computes the gradients
-            loss = closure()
-            self._add_bias(optimiser)
-            return loss
-
-        return (args[0], *args[2:]), kwargs | {"closure": then_add_bias}
+        return run_after_gradients(partial(self._add_bias, optimiser), args, kwargs)
 
     def _add_bias(self, optimiser: Optimizer) -> None:
         loss_scale = getattr(optimiser, "grad_scale", None)  # a fused step unscales the gradients itself

@@ -14,6 +14,7 @@ from node.averager import Averager
 from node.control.control import Leave
 from node.host.checkpoint import Forms, State, forms_of, plain_state
 from node.learning.task import numbers_in
+from node.planner import LocalWork
 from node.records.outputs import LocalUpdate, Reporter
 from node.script.beginning import Beginning
 from node.script.calls import CALL_NAMES, ScriptCalls, require_exact_average
@@ -26,13 +27,15 @@ from node.script.heartbeat_thread import HeartbeatThread
 from node.script.local_steps import LocalSteps
 from node.script.long_waits import LongWaits
 from node.script.model import ScriptModel
+from node.script.opening import Opening
 from node.script.plain_torch import plain_torch
 from node.script.reports import DelayedReports
 from node.script.saved_state import read_state, require_own_state, state_settings
 from node.script.snapshot import snapshot
 from node.transport.transport import PeerLost
 from protocol.experiment.experiment import Experiment
-from protocol.host.notes import warn
+from protocol.experiment.participation import server_assigns_work
+from protocol.host.notes import say, warn
 from protocol.host.progress import on_progress
 from protocol.wire.notice import Activity, Notice
 
@@ -58,6 +61,13 @@ class ScriptRounds:
         self._model = model
         self._steps = steps
         self._reports = DelayedReports(reporter)
+        self._opening = Opening(experiment, averager)
+        self._is_client = 0 < experiment.aggregation.num_servers <= averager.peers.device
+        self._is_stale = False
+        """Whether this is a client to which the server has not sent its newest model."""
+        self._has_explained_metrics = False
+        self._has_rested = False
+        """Whether the device has rested throughout the last round, which then has no training loss."""
         self.group = group
         self._ranks = RankChecks(group, model, averager.peers.device)
         self._waits = LongWaits(averager)
@@ -91,10 +101,10 @@ class ScriptRounds:
         """Begin the first round; raises Leave when the run is ended, as all methods do."""
         with self._heartbeat_thread, self._heartbeats, plain_torch():
             self.rounds_done = round_
-            self._received = snapshot([self._model.x])[0] if has_returned else None
             if not has_returned:
                 self._beginning = Beginning(self._averager, self._model, compares_data=compares_data)
             self._begin_round()
+            self._received = snapshot([self._model.x])[0] if has_returned else None
             self._new_forms = forms_of(self._state())
 
     def before_first_step(self) -> None:
@@ -106,11 +116,13 @@ class ScriptRounds:
     def _accept_loaded_weights(self) -> None:
         if self._beginning and not self._beginning.has_checkpoint and self._checks.has_other_weights():
             self._beginning.accept_weights(self._steps.keep_start)
-            self._steps.prepare_optimisers()
+            self._steps.prepare_steps()
             self._checks.restart()
 
     def step(self, loss: torch.Tensor | float | None, num_samples: int | None) -> bool:
         """Count a local step; return whether it has ended a round."""
+        if self._beginning and not (self.trains or self._steps.number) and self._checks.skips_steps:
+            self.before_first_step()  # no optimiser will announce it in this round
         self._steps.add(loss, num_samples)
         if self._steps.number < self._steps.per_round:
             self._heartbeat_thread.check()
@@ -125,6 +137,11 @@ class ScriptRounds:
         return True
 
     @property
+    def trains(self) -> bool:
+        """Whether the next step counts."""
+        return self._steps.trains
+
+    @property
     def steps_in_round(self) -> int:
         """The local steps since the last exchange."""
         return self._steps.number
@@ -136,14 +153,26 @@ class ScriptRounds:
     def log(self, metrics: Mapping[str, object]) -> None:
         """Add metrics to the last finished round, or else to the first; raises BadInput."""
         numbers = {k: v for one in metrics.items() for k, v in numbers_in(*one, "peer.log")}
+        if self._has_rested:
+            numbers.pop("loss", None)
         if "loss" in numbers and (loss := self._steps.mean_loss([numbers.pop("loss")])) is not None:
             self._reports.fields["loss"] = loss
-        if numbers:
+        if numbers and self._is_stale:
+            self._explain_missing_metrics()
+        elif numbers:
             self._reports.metrics |= numbers
             if self._scored_after is None:
                 self._checks.log(numbers)
             else:
                 self._checks.log_after_end_(numbers, self._scored_after)
+
+    def _explain_missing_metrics(self) -> None:
+        if not self._has_explained_metrics:
+            self._has_explained_metrics = True
+            say(
+                "metrics are not recorded while this client has an older model than the server; "
+                "peer.average(exact=True) before an evaluation sends the newest one to all clients"
+            )
 
     def average(self, *, exact: bool) -> None:
         """End the round, and wait for all devices; raises BadInput if it cannot be exact."""
@@ -175,7 +204,7 @@ class ScriptRounds:
         with plain_torch():
             has_chosen = any(self.group.gather(any(self._checks.find_other_weights())))
         with self._heartbeat_thread, self._heartbeats, plain_torch():
-            stays = self._steps.number or aggregation.final_average
+            stays = self._steps.number or aggregation.final_average or server_assigns_work(self._experiment)
             self._calls.announce(Activity.COLLECTIVE if stays else Activity.FINISHED)
             if reducer.activity is Activity.FINISHED and aggregation.staleness_rounds:
                 return  # the neighbours' rounds depend on the simulated time at which it leaves
@@ -244,7 +273,7 @@ class ScriptRounds:
             "device": self._averager.peers.device,
             "round": self.rounds_done,
             **self._steps.state_dict(),
-            "parts": {name: part.state_dict() for name, part in self._averager.stateful_parts.items()},
+            **self._opening.state_dict(),
         }
         return state | ({"shard": self.group.rank} if self.group.is_sharded else {})
 
@@ -262,26 +291,51 @@ class ScriptRounds:
                 model.scatter_()
                 self._checks.restart()
                 return True
-            is_own = state["device"] == averager.peers.device
             require_own_state(state, self._experiment, averager.peers.device)
-            for name, part in averager.stateful_parts.items():
-                if is_own or name == "radio":
-                    part.load_state_dict(state["parts"][name])
-            self.rounds_done = state["round"]
             if self._beginning:
                 self._beginning.has_checkpoint = True
-            model.x.copy_(state["x"] if state["start"] is None else state["start"])
-            self._begin_round()
+            self._begin_saved_round(state)
             self._steps.load_state_dict(state)
         return True
+
+    def _begin_saved_round(self, state: State) -> None:
+        """Begin the round of a checkpoint again, from the model before its local steps."""
+        opening = self._opening
+        start = state["x"] if state["start"] is None else state["start"]
+        is_open = opening.has_downlink and state["round"] == self.rounds_done  # a schedule is sent only once
+        if not is_open:
+            opening.load_parts(state)
+            self.rounds_done = state["round"]
+            self._model.x.copy_(start)
+            self._begin_round()
+            opening.load_calls(state)
+        if opening.has_downlink:  # an exact average may have followed that downlink
+            self._model.x.copy_(start)
+            if not self.rounds_done:
+                self._averager.start_anew()
+            self._restart_round()
 
     def _begin_round(self) -> None:
         averager, experiment = self._averager, self._experiment
         if any(fault.holds(self.rounds_done) for fault in experiment.fault):
             self._reports.send()  # the fault may kill this process
         averager.heartbeats.begin(self.rounds_done)
-        averager.begin_round(self.rounds_done)
-        self._steps.begin_round()
+        work = (
+            self._open_with_downlink()
+            if self._opening.has_downlink
+            else self._opening.begin_round(self.rounds_done)
+        )
+        self._is_stale = self._is_client and work.rests and self.rounds_done > 0
+        self._steps.begin_round(work)
+
+    def _open_with_downlink(self) -> LocalWork:
+        """Open a round in which the server's model arrives before the local steps."""
+        if self._final_weights:
+            self._final_weights.swap_out_()
+        work = self._opening.begin_round(self.rounds_done)
+        self._update_script_model_()
+        self._checks.after_exact_average()
+        return work
 
     def _meet(self, call: Call, value: float) -> Meeting | dict[int, Notice]:
         """Make one attempt at a collective call; its costs belong to the last round."""
@@ -294,24 +348,27 @@ class ScriptRounds:
         num_steps = self.rounds_done * self._steps.per_round - self._steps_missed + self._steps.number
         averager.watch.lap("train")
         self._waits.begin(CALL_NAMES[call])
-        with averager.radio.reopening(pending.tally) if pending else nullcontext():
-            outcome = averager.collective.call(call, value, num_steps)
+        with self._opening.postponed():
+            with averager.radio.reopening(pending.tally) if pending else nullcontext():
+                outcome = averager.collective.call(call, value, num_steps)
+            if isinstance(outcome, Meeting) and (outcome.has_averaged or Call.MEAN in outcome.callers):
+                self._reports.add_call(has_new_model=outcome.has_averaged)
         self._waits.end()
         averager.watch.lap("wait")
-        if isinstance(outcome, Meeting):
-            if outcome.has_averaged or Call.MEAN in outcome.callers:
-                self._reports.add_call(has_new_model=outcome.has_averaged)
-            if outcome.has_averaged:
-                self._restart_round()
-                self._checks.after_exact_average()
-                if self._final_weights and not self._final_weights.survive_exact_average():
-                    self._final_weights = None
+        if isinstance(outcome, Meeting) and outcome.has_averaged:
+            self._is_stale = False
+            self._restart_round()
+            self._checks.after_exact_average()
+            if self._final_weights and not self._final_weights.survive_exact_average():
+                self._final_weights = None
         return outcome
 
     def _restart_round(self) -> None:
         self._model.scatter_()
         self._averager.restart_round(self.rounds_done)
         self._steps.keep_start()
+        if not self.trains:
+            self._steps.prepare_steps()
 
     def _follow(self) -> None:
         """Take part in a round of longer loops."""
@@ -323,7 +380,7 @@ class ScriptRounds:
         sums_to_zero = (
             experiment.correction == "exact_diffusion" or experiment.aggregation.method == "gradient_tracking"
         )
-        if is_long and sums_to_zero and bias is not None:
+        if is_long and sums_to_zero and bias is not None and self.trains:
             # Steps with a zero gradient. Without them, the others' biases grow to cancel their gradients.
             model.gather_(trained=False)
             model.parameters.detach().sub_(bias, alpha=steps_scale(experiment.training, 1))
@@ -342,7 +399,7 @@ class ScriptRounds:
         trained = self._steps.summarise()
         self._reports.send()
         self._end_beginning()
-        learned = self._steps.finish_(trained)
+        learned = self._steps.finish_(self.rounds_done, trained)
         outcome = self._exchange(learned)
         self._update_script_model_()
         self._record(learned, outcome)
@@ -382,6 +439,7 @@ class ScriptRounds:
         """Count the round, prepare its report, and check its result."""
         pending = self._reports.prepare(self.rounds_done, learned, outcome, self._averager.faults_met)
         self.rounds_done += 1
+        self._has_rested = not (learned.trained or self.trains)
         self._ranks.add_round(self.rounds_done, pending)
         if steps_hash := self._checks.after_exchange(pending.build):
             self._reports.fields["steps_hash"] = steps_hash

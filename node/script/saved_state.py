@@ -9,6 +9,7 @@ from node.script.model import ScriptModel
 from node.script.optimisers import has_bias
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import server_assigns_work
 from protocol.stored.version import refuse_newer
 
 
@@ -61,10 +62,15 @@ def read_state(plain: Mapping[str, Any], experiment: Experiment, model: ScriptMo
 
 def require_own_state(state: State, experiment: Experiment, device: int) -> None:
     """Raise BadInput if a state is that of another device, and the experiment does not allow that."""
-    where = "peer.load_state_dict"
-    if state["device"] != device and (has_bias(experiment) or experiment.radio.kind == "analog"):
-        raise BadInput(
-            f"{where}: device {device} got the state of device {state['device']}, but correction and link "
-            "state are specific to a device; save one state for each device, in a file or under a key of "
-            "its own"
-        )
+    if state["device"] == device:
+        return
+    if has_bias(experiment) or experiment.radio.kind == "analog":
+        reason = "correction and link state are specific to a device"
+    elif server_assigns_work(experiment) or experiment.graph.sleep_share:
+        reason = "devices rest in different rounds"
+    else:
+        return
+    raise BadInput(
+        f"peer.load_state_dict: device {device} got the state of device {state['device']}, but {reason}; "
+        "save one state for each device, in a file or under a key of its own"
+    )

@@ -28,6 +28,17 @@ class Position(NamedTuple):
     num_ranks: int = 1
     """Of the device, which splits its part among them."""
 
+    def among_learners(self) -> "Position":
+        """Return the position among the devices that train.
+
+        A base station gets that of the first client, since an ordinary loop fails without data.
+        """
+        first = self.sharding.num_base_stations
+        sharding = self.sharding.model_copy(
+            update={"devices": self.sharding.devices - first, "num_base_stations": 0}
+        )
+        return self._replace(device=max(self.device - first, 0), sharding=sharding)
+
 
 @dataclass
 class ShardRecord:

@@ -8,6 +8,7 @@ from typing import SupportsIndex
 from node.learning.update_weights import averages_exactly
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import learners
 from protocol.wire.messages.from_coordinator import Start
 
 
@@ -40,6 +41,6 @@ def as_size(num_samples: object) -> int:
 
 def device_weight(experiment: Experiment, device: int, start: Start) -> float:
     """Return the device's samples over their mean, as they were when the run began."""
-    if not _is_weighted(experiment):
+    if not _is_weighted(experiment) or device not in learners(experiment):
         return 1.0
-    return start.num_samples[device] * experiment.devices / sum(start.num_samples)
+    return start.num_samples[device] * len(learners(experiment)) / sum(start.num_samples)

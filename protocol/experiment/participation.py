@@ -32,6 +32,29 @@ def learners(experiment: Experiment) -> range:
     return range(experiment.aggregation.num_base_stations, experiment.devices)
 
 
+def has_stale_clients(experiment: Experiment) -> bool:
+    """Return whether there is a server that sends its model to only some of its clients in a round."""
+    aggregation = experiment.aggregation
+    selects = aggregation.participation < 1 or experiment.policy.is_active
+    return aggregation.kind == "server" and (selects or aggregation.server_skips_stragglers)
+
+
+def server_assigns_work(experiment: Experiment) -> bool:
+    """Return whether there is a server, and some device may take no local steps in a round."""
+    return has_stale_clients(experiment) or experiment.aggregation.num_base_stations > 0
+
+
+def may_rest(experiment: Experiment) -> bool:
+    """Return whether a server, a policy or sleep may take some or all local steps from a device."""
+    return server_assigns_work(experiment) or experiment.policy.is_active or experiment.graph.sleep_share > 0
+
+
+def is_sampled(experiment: Experiment, device: int, round_: int) -> bool:
+    """Return whether client sampling lets a device train in a round; without sampling, all may train."""
+    has_sampling = experiment.aggregation.kind == "server" and not experiment.policy.is_active
+    return not has_sampling or device in chosen(experiment, round_)
+
+
 def _candidates(experiment: Experiment) -> list[tuple[int, ...]]:
     """Return the devices of each cluster that can be chosen."""
     return [one[1:] if experiment.aggregation.num_base_stations else one for one in clusters_of(experiment)]

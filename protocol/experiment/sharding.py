@@ -17,12 +17,19 @@ class Sharding(BaseModel, frozen=True):
     devices: PositiveInt
     seed: NonNegativeInt = Experiment.model_fields["seed"].default
     data: Data = Data()
+    num_base_stations: NonNegativeInt = 0
+    """The first devices, which are servers that do not train."""
 
     @classmethod
     def of(cls, experiment: Experiment) -> Self:
         """Return that of an experiment."""
         data = Data(**{name: getattr(experiment.data, name) for name in PARTITION_SETTINGS})
-        return cls(devices=experiment.devices, seed=experiment.seed, data=data)
+        return cls(
+            devices=experiment.devices,
+            seed=experiment.seed,
+            data=data,
+            num_base_stations=experiment.aggregation.num_base_stations,
+        )
 
     def as_json(self) -> str:
         """Return the text for an environment variable or a message."""

@@ -94,9 +94,7 @@ def complete(decision: Decision, limits: Limits, *, has_server: bool, only: int 
         return np.clip(values, low, high)
 
     sends = read("sends", counted, 1, 0, 1).astype(np.bool_)
-    trains = read(
-        "trains", counted, sends if has_server and "trains" not in limits.fixed else 1, 0, 1
-    ).astype(np.bool_)
+    trains = read("trains", counted, sends if has_server else 1, 0, 1).astype(np.bool_)
     sending, power_dbm, steps = sends & counted, limits.max_tx_power_dbm, limits.max_local_steps
     num_steps = read("local_steps", trains & counted, steps, 0, steps).astype(np.int64) * trains
     return Decisions(

@@ -10,7 +10,9 @@ from torch.nn.functional import cross_entropy
 from torch.utils.data import DataLoader, StackDataset
 
 import hearsay
+from protocol.experiment.participation import chosen
 from tests.support.rehearsal import rehearse, scripted
+from tests.support.scripts import all_warnings
 
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore")]
 EXPERIMENT = scripted(devices=2, radio={"kind": "ideal"})
@@ -114,6 +116,42 @@ def test_trainers_with_one_class_each_learn_both_and_continue_from_their_checkpo
     assert first.joules(0) == pytest.approx(later.joules(0) / 2, rel=0.05)
     [zero, one] = later.parameters.values()
     assert zero == pytest.approx(one, abs=1e-6)
+
+
+@pytest.mark.parametrize("train", [train_by_transformers, train_by_lightning])
+def test_sampled_trainers_count_only_their_own_rounds_and_end_with_the_servers_model(train, tmp_path):
+    aggregation = {"kind": "server", "participation": 0.5, "final_average": True}
+    experiment = scripted(devices=2, radio={"kind": "ideal"}, aggregation=aggregation)
+    torch.manual_seed(0)
+    first = rehearse(experiment, script=lambda device: train(device, tmp_path, 1, resumes=False))
+    later = rehearse(experiment, script=lambda device: train(device, tmp_path, 2, resumes=True))
+    for device in range(2):
+        reports = first.reports[device] + later.reports[device]
+        trains = [device in chosen(experiment, round_) for round_ in range(STEPS)]
+        assert [report.local_steps for report in reports] == [2 * one for one in trains]
+        assert [report.loss is not None for report in reports] == trains
+    assert later.reports[0][-1].metrics == later.reports[1][-1].metrics != {}
+    assert not all_warnings(first) + all_warnings(later)
+
+
+def test_trainer_reports_the_loss_of_the_steps_that_count(tmp_path, monkeypatch):
+    losses = []
+    forward = Classifier.forward
+
+    def record(self, x, labels):
+        found = forward(self, x, labels)
+        if self.training and labels[0] == 1:
+            losses.append(found["loss"].item())
+        return found
+
+    monkeypatch.setattr(Classifier, "forward", record)
+    policy = {"kind": "tests.support.policies:fixed", "options": {"local_steps": 1}}
+    experiment = scripted(devices=2, policy=policy)
+    run = rehearse(
+        experiment, script=lambda device: train_by_transformers(device, tmp_path, 1, resumes=False)
+    )
+    first_steps = torch.tensor(losses).view(-1, 4)[:, :2].mean(1)
+    assert [report.loss for report in run.reports[1]] == pytest.approx(first_steps.tolist(), abs=1e-6)
 
 
 def test_lightning_leaves_at_sigterm_as_after_a_failure_so_that_the_device_may_return():

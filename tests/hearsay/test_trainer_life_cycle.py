@@ -293,3 +293,18 @@ def test_weight_averaging_ends_with_a_common_average_in_any_order(kind, order):
     assert [x.tolist() for x in run.parameters.values()] == ends == [ends[0]] * 2
     assert ends[0] == pytest.approx((sum(averages) / 2).tolist(), abs=1e-6)
     assert not any(one.warnings for one in (*run.reports[0], run.done[0]))
+
+
+def test_sampled_trainers_choose_the_same_best_model_of_the_server(build):
+    best = {}
+
+    def script(device):
+        it = build(device, rows(10, 1 + device), rows(1, 0.2), stops=True)
+        it.train()
+        best[device] = it.best()
+
+    aggregation = {"kind": "server", "participation": 0.3}
+    rehearse(scripted(local_steps=3, radio={"kind": "ideal"}, aggregation=aggregation), script=script)
+    assert best[0] == best[1] == best[2]
+    loss, x = best[0]
+    assert loss == pytest.approx((x - 0.2) ** 2, abs=1e-6)

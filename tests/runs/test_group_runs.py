@@ -25,6 +25,7 @@ FILES = {
     "fsdp_resumed": GLOO + DILOCO,
     "ddp": GLOO,
     "ddp_diloco": DILOCO,
+    "fsdp_sleep": "graph.sleep_share = 0.4\n",
     "fsdp_first_rank": GLOO + 'method = "gradient_tracking"\n',
 }
 assert_close = partial(torch.testing.assert_close, atol=1e-5, rtol=0)
@@ -49,7 +50,7 @@ def test_groups_equal_plain_devices(folder, name):
     [parent] = folder.glob(f"runs/{name}-*")
     summary, sites = hearsay.load(parent).summary, read_sites(find_sites([parent]))
     assert (summary.how, summary.valid) == ("finished", True)
-    assert ["trained alone" in line for line in summary.warnings] == [True]
+    assert ["trained alone" in line for line in summary.warnings] == ([] if "sleep" in name else [True])
     assert summary.score_mean == pytest.approx(plain[0]["mean"], abs=1e-5)
     for device, model in enumerate(models):
         ranks = [torch.load(folder / f"{name}-{device}-{rank}.pt") for rank in range(2)]

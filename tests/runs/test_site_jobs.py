@@ -97,6 +97,11 @@ CASES = {
     "dpsgd": (IDEAL, [("ddp", 2), ("fsdp", 3)], {"optimiser_state": ["momentum_buffer"]}),
     "exact_diffusion": (IDEAL + 'model.local = ["head"]', [("fsdp", 2), ("ddp", 3)], {}),
     "scaffold": (IDEAL, [("ddp", 2), ("fsdp", 3)], {}),
+    "fedavg": (
+        IDEAL + 'policy.kind = "round_robin"\naggregation.participation = 0.5',
+        [("ddp", 2), ("fsdp", 2)],
+        {"optimiser_state": ["momentum_buffer"]},
+    ),
     "diloco": (IDEAL, [("fsdp", 2), ("fsdp", 3)], {}),
     "gradient_tracking": ("\n", [("fsdp", 1), ("hsdp", 4)], {}),
 }
@@ -105,7 +110,7 @@ CASES = {
 @pytest.mark.parametrize("method", CASES)
 def test_jobs_equal_single_processes(peers, method):
     settings, jobs, options = CASES[method]
-    has_coordinator = method == "scaffold"
+    has_coordinator = method in ("scaffold", "fedavg")
     experiment = invite(peers, f'method = "{method}"{settings}', has_coordinator=has_coordinator)
     for device, (kind, num_ranks) in enumerate(jobs):
         peers.sites[device].start_python(job_of(train, num_ranks, device, kind, options))

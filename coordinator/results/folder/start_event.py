@@ -10,6 +10,7 @@ from protocol.data.stored import StoredData
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.cycles import cycles_warnings
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import has_stale_clients
 from protocol.wire.messages.from_device import Ready
 
 LOCAL_FILES = "runtime.site_files = local: sites keep their models; consensus is not measured in each round"
@@ -64,6 +65,7 @@ def start_event(
         links_change=network.rounds is not None,
         staleness_rounds=experiment.aggregation.staleness_rounds,
         has_script=experiment.has_script,
+        has_stale_clients=has_stale_clients(experiment),
         chooses_rounds=experiment.training.is_fitted or experiment.validation.is_on,
         startup_wall_s=startup_wall_s,
     )

@@ -183,7 +183,8 @@ class History(Attendance):
         if report.local_steps:
             self.last_steps[report.device] = report.local_steps
         if report.local_steps == 0:
-            self.idle_rounds[report.device] += 1
+            if report.choice is None or report.choice.local_steps:  # otherwise a policy has let it rest
+                self.idle_rounds[report.device] += 1
         elif report.device in self.idle_rounds:
             self.earlier_idle_rounds[report.device] = self.idle_rounds.pop(report.device)
         self.influence.add(report.device, report.round, report.sources)
@@ -306,9 +307,14 @@ class History(Attendance):
 
         name: "loss" for the training loss, or a metric of the task. A device that left early does not count
         for the choice of the round; its own last value is added. So is that of each script, which logs in
-        rounds of its own.
+        rounds of its own, unless earlier metrics would be those of a server's older models.
         """
         by_round = self._last_rounds.get(name, {})
+        if self.started.has_script and self.started.has_stale_clients and name != LOSS:
+            survivors = set(self.honest(self.survivors))
+            for _, values in sorted(by_round.items(), reverse=True):
+                if devices := survivors.intersection(values):
+                    return {device: values[device] for device in sorted(devices)}
         return self._last(
             by_round,
             lambda its: its.loss if name == LOSS else its.metrics.get(name),

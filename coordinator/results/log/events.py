@@ -81,6 +81,8 @@ class Started(Message):
     """Largest age of a mixed frame; 0 in logs before format 5."""
     has_script: bool = False
     """Whether the devices are the user's scripts, which log any metrics and end the run by their loops."""
+    has_stale_clients: bool = False
+    """Whether a server sends its model to only some clients in a round; false in logs before release 0.7."""
     chooses_rounds: bool = False
     """Whether the devices choose the number of rounds, and end the run by leaving together."""
     startup_wall_s: float

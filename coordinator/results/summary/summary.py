@@ -149,7 +149,9 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
 
 
 def _scored_model(run: History) -> str:
-    steps = (run.scored_after.get(device, {}).get(run.started.score.name) for device in run.stayed)
+    name = run.started.score.name
+    scored = run.last_values(name).keys() & run.stayed
+    steps = (run.scored_after.get(device, {}).get(name) for device in scored)
     if not (found := {step for step in steps if step is not None}):
         return ""
     return f"that of step {min(found)}{f' to {max(found)}' * (len(found) > 1)}, not the saved one"

@@ -4,6 +4,7 @@ Each kind of reason has one function, and `invalid_reasons` lists all of them.
 """
 # See docs/decisions/0029-results-that-are-not-valid-end-with-1.md
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from math import isfinite
@@ -32,6 +33,8 @@ MAX_NAMED = 2
 MIN_MEETINGS = 3
 """Silent rounds of a changing link that show a fault of its own: one pause of a device can silence fewer."""
 
+UNLIKELY = 1e-3
+"""The probability below which sleep does not explain a series of rounds without steps."""
 MAX_SHARE_ALONE = 0.05
 """Share of its rounds that a script may take after all others have ended, without a warning."""
 
@@ -123,6 +126,8 @@ def _rounds_without_server(run: History, experiment: Experiment) -> tuple[str, .
 def _rounds_alone(run: History, experiment: Experiment) -> tuple[str, ...]:
     """Warn if one script has trained for long after all others had ended."""
     idle = run.idle_rounds - run.earlier_idle_rounds  # a smaller shard pauses in every epoch
+    if sleep_share := experiment.graph.sleep_share:  # a few rounds without steps may all be sleep
+        idle = Counter({device: n for device, n in idle.items() if sleep_share**n < UNLIKELY})
     ends = sorted((rounds - idle[device], device) for device, rounds in run.finished.items())
     *others, (longest, device) = ends or [(0, 0)]
     alone = longest - others[-1][0] if others else 0

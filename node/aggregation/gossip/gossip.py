@@ -116,6 +116,10 @@ class Gossip(Aggregator):
         """Let the method see the parameters before the local steps."""
         self.method.begin_round(self._x)
 
+    def postpone_round(self, delay_air_s: float) -> None:
+        """Move the slots of a changing graph."""
+        self._radio.postpone_slots()
+
     def average(
         self,
         x: torch.Tensor,

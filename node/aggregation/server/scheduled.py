@@ -21,6 +21,7 @@ from math import inf
 import numpy as np
 import torch
 
+from node.aggregation.aggregator import Aggregator
 from node.aggregation.exchange_loop import ExchangeLoop
 from node.aggregation.programs import Program, Wait
 from node.aggregation.server.links import ServerLinks
@@ -71,6 +72,7 @@ class ScheduledRole(Role, ABC):
         self._signalling_j = sum(most.tx_rx_j(radio.hardware, learner.device))
         self._signalling = most
         self._has_reports = False
+        self._downlink_codec = learner.downlink_codec
 
     @property
     def max_energy_j(self) -> float:
@@ -93,16 +95,24 @@ class ScheduledRole(Role, ABC):
             self._scaffold.renew_bias()
         return True
 
+    def take_over(self, previous: Aggregator) -> None:
+        """Keep the schedule of round 0, which cannot be exchanged twice."""
+        assert isinstance(previous, ScheduledRole)
+        self._signalling = previous._signalling
+        self._has_reports = previous._has_reports
+        self._downlink_codec.begin(0, clients=self._peers.neighbours)
+        self._begin_training(0, is_chosen=previous._trains)
+
     @abstractmethod
     def _opening(self, round_: int) -> Program:
         """Return the program that precedes the local steps."""
 
     def _learn_control(self, scaffold: Scaffold, update: torch.Tensor) -> None:
         choice = self._radio.choice
-        if choice and choice.sends and choice.local_steps:  # otherwise the server's copy would be wrong
-            scaffold.learn_(
-                update, choice.local_steps / self._policy.limits.max_local_steps[self._peers.device]
-            )
+        # Without an update that is sent, the server's copy would be wrong.
+        if choice and choice.sends and choice.local_steps and scaffold.share:
+            share = choice.local_steps / self._policy.limits.max_local_steps[self._peers.device]
+            scaffold.learn_(update, min(share, scaffold.share))
 
     def _exchange(self, round_: Round) -> None:
         self._loop.pace()
@@ -150,6 +160,18 @@ class SchedulingServer(ScheduledRole):
     _sending: tuple[int, ...] = ()
     """The devices whose updates are averaged; unlike `_training`, they may include the server's own."""
     _deadline_air_s = inf
+
+    def take_over(self, previous: Aggregator) -> None:
+        """Keep the chosen devices and the deadline of round 0."""
+        super().take_over(previous)
+        assert isinstance(previous, SchedulingServer)
+        self._training = previous._training
+        self._sending = previous._sending
+        self._deadline_air_s = previous._deadline_air_s
+
+    def postpone_round(self, delay_air_s: float) -> None:
+        """Move the deadline."""
+        self._deadline_air_s += delay_air_s
 
     def _opening(self, round_: int) -> Program:
         clients = tuple(self._peers.neighbours)
@@ -271,6 +293,12 @@ class ScheduledClient(ScheduledRole):
 
     _is_answered = False
     """Whether the server has sent a schedule in this round, void or not."""
+
+    def take_over(self, previous: Aggregator) -> None:
+        """Keep the server's answer in round 0."""
+        super().take_over(previous)
+        assert isinstance(previous, ScheduledClient)
+        self._is_answered = previous._is_answered
 
     def _opening(self, round_: int) -> Program:
         radio = self._radio

@@ -27,11 +27,17 @@ class StragglerRole(Role):
     def load_state_dict(self, state: State) -> None:
         """Continue from a checkpoint."""
         super().load_state_dict(state)
-        self.sits_out, self._busy_until_air_s = state["sits_out"], tuple(state["busy_until_air_s"])
+        # A script may have saved its state before the experiment had a deadline.
+        self.sits_out = state.get("sits_out", False)
+        self._busy_until_air_s = tuple(state.get("busy_until_air_s", ()))
 
     def begin_round(self, round_: int) -> None:
         """Keep the model from which this device trains, and the time."""
         super().begin_round(round_)
+        self._began_air_s = self._links.radio.air_s
+
+    def postpone_round(self, delay_air_s: float) -> None:
+        """Let the round begin now; its local steps have not been charged yet."""
         self._began_air_s = self._links.radio.air_s
 
     def _exchange(self, round_: Round) -> None:

@@ -100,6 +100,8 @@ class Checks:
         """An optimiser whose further steps in this round are not watched."""
         self._warned = set[str]()
         self._num_rounds = self._num_steps = self._steps_in_round = 0
+        self._num_counted = 0
+        """The steps outside rests; only they are expected to change the model."""
         self._has_trained = self._has_torch_step = False
         self._steps_hash = ""
         self._is_full = True
@@ -144,6 +146,11 @@ class Checks:
         """Whether the script cannot have trained yet, so that only loading has changed its model."""
         return not self.learning.num_updates and (bool(self._given) or not self._must_train)
 
+    @property
+    def skips_steps(self) -> bool:
+        """Whether the optimisers of `join` have taken no step, so that only loading has changed the model."""
+        return bool(self._given) and not self.learning.num_updates
+
     def has_other_weights(self) -> bool:
         """Return whether weights have been loaded since `restart`: most of them, or a wholly new layer.
 
@@ -181,8 +188,12 @@ class Checks:
             self._post_hook.remove()
         self._post_hook = register_optimizer_step_post_hook(self._sample) if is_on else None
 
-    def step(self, *, ends_round: bool) -> None:
-        """Note a local step."""
+    def step(self, *, ends_round: bool, rests: bool) -> None:
+        """Note a local step, which will be discarded if the script rests."""
+        if rests:
+            self._stepped = None
+        else:
+            self._num_counted += 1
         self._num_steps += 1
         self._steps_in_round += 1
         self.learning.step(self._num_optimisers)
@@ -208,12 +219,12 @@ class Checks:
         elif self._stale_gradients.are_found(self._probe.tensor(rows[-1]), self.learning.num_updates):
             self._warn("gradients add up over the optimiser's steps; call zero_grad() after each step")
 
-    def before_exchange(self) -> None:
-        """Check the model after the local steps; x has its values."""
+    def before_exchange(self, num_steps: int) -> None:
+        """Check the model after so many local steps that count; x has its values."""
         self._own = self._probe.read(is_gathered=True)
         if self._last or self._knows_start:
             before = self._last.average if self._last else self._first
-            self.learning.add_round(before, self._own, self._steps_in_round)
+            self.learning.add_round(before, self._own, num_steps)
         if self._stepped:
             self._compare(self._own, self._stepped)
         if not self._has_trained and (total := checksum(self._model.parameters)) != self._checksum:
@@ -226,7 +237,7 @@ class Checks:
                 for one in tensors_in(getattr(optimiser, "state", None), 2)
             )
             self._steps_hash = blake2b(b"%d" % total + self._own.tobytes(), digest_size=8).hexdigest()
-        if self._sketches and self._has_trained and self._num_steps > 1:
+        if self._sketches and self._has_trained and self._num_counted > 1:
             self._sketches[1:] = [sketch(self._model.parameters)]
         if self._is_full:
             self._check_all(has_ended=False)
@@ -327,6 +338,7 @@ class Checks:
             if (of != model or step < recent) and name not in metrics
         }
         self._final = model
+        self._stepped = None  # a closing round must not take restored weights for an overwritten average
         return metrics, others
 
     def _unfrozen_in_vain(self) -> list[str]:
@@ -459,7 +471,7 @@ class Checks:
         With non-IID data, each exchange pulls in a similar direction, and local steps go back. With IID data,
         they are unrelated to an exchange long ago, which the optimiser's momentum has forgotten.
         """
-        if self._last is None or self._num_steps < MOMENTUM_STEPS:
+        if self._last is None or self._num_counted < MOMENTUM_STEPS:
             return False
         probe, sample, (own, average) = self._probe, self._probe.read(), self._earlier[0]
         with np.errstate(all="ignore"):
@@ -492,7 +504,7 @@ class Checks:
         holders = [*self._rows.items(), *((one, every or range(len(self._first))) for one in self._given)]
         state = self._model.optimiser_state
         known = {str(key) for one in state.of(self._probe.tensor(self._marked)) for key in one}
-        for optimiser, rows in holders if self._num_steps >= MIN_STEPS else ():
+        for optimiser, rows in holders if self._num_counted >= MIN_STEPS else ():
             if (key := copy_of_weights(optimiser, self._probe, rows, state)) is not None:
                 # With non-IID data, different second moments cost a few more points of accuracy.
                 keys = sorted(
@@ -509,7 +521,7 @@ class Checks:
         if not self._num_rounds:
             for line in sampler_warnings(self._group.size):
                 self._warn(line)
-        is_late = self._num_steps >= (MIN_STEPS if has_ended else MAX_IDLE_STEPS)
+        is_late = self._num_counted >= (MIN_STEPS if has_ended else MAX_IDLE_STEPS)
         if is_late and self._num_rounds and self._must_train and not self._has_trained:
             self._warn(
                 "no step has changed the joined model; train that module, not a copy, at a rate above 0"

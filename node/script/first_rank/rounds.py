@@ -11,6 +11,7 @@ import torch
 from node.host.checkpoint import State
 from node.script.checks.replicas import Replicas
 from node.script.first_rank.link import RankLink
+from node.script.first_rank.rest import RankRest
 from node.script.first_rank.tensors import RankTensors, ScatteredBias
 from node.script.first_step import FirstStep
 from node.script.joining import JoinArguments, RunInfo, is_deliberate
@@ -53,11 +54,13 @@ class RankRounds:
         """The losses that the first rank does not know yet. Reading them waits for the GPU."""
         self._may_repeat_batches = bool(shard_record().assumed) and self.group.size > 1
         self._hook: ScatteredBias | None = None
+        self._rest: RankRest | None = None
         self._handlers: dict[str, Callable[..., object]] = {
             "refresh": self.tensors.refresh,
             "gather": self.tensors.gather,
             "scatter": self.tensors.scatter,
             "prepare": self.prepare,
+            "prepare_rest": self.prepare_rest,
         }
 
     def meet(self) -> None:
@@ -89,6 +92,18 @@ class RankRounds:
         self._handlers |= {"scatter_bias": self._hook.scatter, "begin_steps": self._hook.begin_steps}
         return self._hook
 
+    def prepare_rest(self, names: Sequence[str]) -> RankRest:
+        """Tell all ranks the tensors that must not change while the device rests."""
+        self._link.order("prepare_rest", names)
+        self._rest = RankRest(self.tensors, self._optimisers, names)
+        self._handlers |= self._rest.handlers
+        return self._rest
+
+    @property
+    def trains(self) -> bool:
+        """Whether the next step counts; all ranks know that without a call."""
+        return not (self._rest and self._rest.is_on)
+
     def lead(self, rounds: ScriptRounds, info: RunInfo) -> None:
         """On the first rank, let the others return from `join`."""
         self._rounds = rounds
@@ -119,7 +134,7 @@ class RankRounds:
 
     def step(self, loss: torch.Tensor | float | None, num_samples: int | None) -> bool:
         """Count a local step of all ranks; return whether it has ended a round."""
-        if loss is not None:
+        if loss is not None and self.trains:
             self._losses.append(loss.detach() if isinstance(loss, torch.Tensor) else loss)
             if self._link.is_first:
                 self._rounds.inspect_loss(loss)
@@ -227,3 +242,5 @@ class RankRounds:
     def _remove_hook(self) -> None:
         if self._hook:
             self._hook.remove()
+        if self._rest:
+            self._rest.remove()

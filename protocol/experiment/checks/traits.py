@@ -31,8 +31,7 @@ def _policy_rows(when: str) -> tuple[Part, Part]:
             breaks=(T.FIXED_LINKS, T.ALL_AWAKE, T.STEADY_SGD, T.NO_POLICY),
             because=_RATE_CHANGES,
         ),
-        # A script's round would begin by waiting for the schedule, even after its last step.
-        Part(when, needs=(T.TRAINER, T.ONE_SERVER, T.FRESH_UPDATES, T.POLLING), only=_SERVER),
+        Part(when, needs=(T.ONE_SERVER, T.FRESH_UPDATES, T.POLLING), only=_SERVER),
     )
 
 
@@ -98,7 +97,7 @@ EXACT_AVERAGE = Part(
 SCRIPT = Part(
     "training.loop = script",
     "built_in",
-    needs=(T.FIXED_STEPS,),
+    needs=(T.ROUND_LENGTH,),
     breaks=(T.TRAINER, T.SHARED_PROCESS, T.PRIVATE_STEPS, T.LABELS),
 )
 PARTS: tuple[Part, ...] = (
@@ -132,18 +131,17 @@ PARTS: tuple[Part, ...] = (
     Part(
         "aggregation.server_trains = false",
         "true",
-        needs=(T.TRAINER, T.ONE_MODEL),
+        needs=(T.ONE_MODEL,),
         because={T.ONE_MODEL: Reason.NOT_IMPLEMENTED},
         only=_SERVER,
     ),
     Part("aggregation.downlink = ideal", "radio", needs=(T.ONE_SERVER,), only=_SERVER),
     Part("aggregation.outer_adam", "false", needs=(T.SERVER,), because={T.SERVER: Reason.NOT_IMPLEMENTED}),
-    # A script cannot skip its steps while it is a straggler.
-    Part(_DEADLINE, needs=(T.TRAINER, T.PLAIN_UPLINKS, T.FRESH_UPDATES), only=_SERVER),
+    Part(_DEADLINE, needs=(T.PLAIN_UPLINKS, T.FRESH_UPDATES), only=_SERVER),
     Part(
         "aggregation.staleness_rounds",
         "0",
-        needs=(T.TRAINER, T.PLAIN_UPLINKS),
+        needs=(T.PLAIN_UPLINKS,),
         breaks=(T.FRESH_UPDATES,),
         only=_SERVER,
     ),
@@ -369,13 +367,17 @@ PARTS: tuple[Part, ...] = (
     Part("training.momentum", "0", breaks=(T.PLAIN_SGD,), because=_RATE_CHANGES),
     Part("training.schedule", "constant", breaks=(T.STEADY_SGD, T.PLAIN_SGD), because=_RATE_CHANGES),
     Part("training.warmup_steps", "0", breaks=(T.STEADY_SGD, T.PLAIN_SGD), because=_RATE_CHANGES),
-    Part("training.local_steps = 0", "1 or more", breaks=(T.STEADY_SGD, T.PLAIN_SGD, T.STEPS, T.FIXED_STEPS)),
+    Part(
+        "training.local_steps = 0",
+        "1 or more",
+        breaks=(T.STEADY_SGD, T.PLAIN_SGD, T.STEPS, T.FIXED_STEPS, T.ROUND_LENGTH),
+    ),
     # Frames announce the steps of the next round.
     Part(
         "training.local_steps = adaptive",
         "a number",
         needs=(T.NO_POLICY, T.ALL_SEND, T.SAME_ROUND, T.PACKETS, T.EQUALS, T.AIR_TIME),
-        breaks=(T.STEADY_SGD, T.FIXED_STEPS, T.ALL_NOISY),
+        breaks=(T.STEADY_SGD, T.FIXED_STEPS, T.ROUND_LENGTH, T.ALL_NOISY),
         because=_ONLY_DIGITAL,
     ),
     Part(
@@ -484,9 +486,7 @@ WITHOUT_COORDINATOR = (T.SUPERVISION, T.SHARED_PROCESS, T.GATHERING)
 INVITED_PEERS = (*WITHOUT_COORDINATOR, T.JOINT_RESTART)
 """The same for invited sites, which no torchrun restarts together."""
 DECISIONS = {
-    "trains": (T.TRAINER,),
-    "local_steps": (T.TRAINER,),
-    "cpu_hz": (T.TRAINER, T.FREE_FREQUENCY),
+    "cpu_hz": (T.FREE_FREQUENCY,),
     "tx_power_dbm": (T.SNRS,),
     "band_share": (T.DIVISIBLE_BAND, T.SNRS),
     "bits": (T.PACKETS, T.SNRS, T.ANY_LENGTH, T.FULL_PRECISION, T.INTACT),

@@ -14,10 +14,12 @@ from coordinator.results.history.run_state import RunState
 from coordinator.results.history.script_score import score_among
 from coordinator.results.log.events import Ended, Finished
 from coordinator.results.summary.summary import summarise
+from coordinator.results.summary.validity import late_warnings
 from hearsay.sweeps.analysis.curves import scores
 from node.learning.export import export_model
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.wire.choice import Choice
 from protocol.wire.messages.from_device import Score
 from tests.support.builders import make_ready, make_report
 from tests.support.traces import LINKS
@@ -25,11 +27,11 @@ from tests.support.traces import LINKS
 SCRIPTS = Experiment(devices=2, graph={"kind": "complete"}, training={"loop": "script"})
 
 
-def run_of(*logged):
+def run_of(*logged, experiment=SCRIPTS):
     """Return the events of a run in which each device logs these metrics in its rounds."""
     ready, pids = {k: make_ready(k) for k in (0, 1)}, {0: 1, 1: 2}
     rest = {"run_id": "run-1", "correction_step": 0.0, "uses_gpus": None, "startup_wall_s": 0.0}
-    events = [start_event(SCRIPTS, lay_out(SCRIPTS), ready, pids, **rest)]
+    events = [start_event(experiment, lay_out(experiment), ready, pids, **rest)]
     for device, rounds in enumerate(logged):
         events += [make_report(device, k, loss=None, metrics=one) for k, one in enumerate(rounds)]
         events.append(Finished(device=device, rounds=len(rounds)))
@@ -48,6 +50,32 @@ def test_each_script_counts_with_its_last_values_however_long_its_loop(tmp_path)
     assert state.rounds == 4
     assert over_devices(run, "f1").rounds.tolist() == [2, 3]
     assert scores(run) == [(2, 0.3), (3, 0.7)]
+
+
+def test_scores_of_a_servers_older_models_are_left_out(tmp_path):
+    sampled = Experiment(
+        devices=2, aggregation={"kind": "server", "participation": 0.5}, training={"loop": "script"}
+    )
+    run = history(run_of([{"f1": 0.1}, {"f1": 0.9}], [{"f1": 0.1}, {}], experiment=sampled))
+    run.scored_after[1] = {"f1": 5}
+    summary = summarise(run, sampled, [], tmp_path)
+    assert (summary.score_mean, summary.score_worst, summary.scored_model) == (0.9, 0.9, "")
+
+
+@pytest.mark.parametrize(
+    ("sleep_share", "choice", "warns"),
+    [(0.5, None, False), (0.01, None, True), (0, Choice(False, False, 0, 1, 32, 0, 1e9), False)],
+)
+def test_a_rest_in_the_last_rounds_is_not_taken_for_a_shorter_loop(sleep_share, choice, warns):
+    experiment = Experiment(devices=2, graph={"sleep_share": sleep_share}, training={"loop": "script"})
+    events = run_of([{}] * 4, [{}] * 4)
+    for number, event in enumerate(events):
+        if event.kind == "report":
+            rests = event.device == 1 and event.round > 0
+            changes = {"local_steps": 0, "choice": choice} if rests else {"local_steps": 5}
+            events[number] = event.model_copy(update=changes)
+    warnings = late_warnings(history(events), experiment)
+    assert ("trained alone" in "".join(warnings)) == warns
 
 
 def test_summary_names_identical_steps_and_the_scored_model(tmp_path):

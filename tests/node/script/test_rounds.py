@@ -1,6 +1,5 @@
 """Scripts in rehearsed runs: the same round as the built-in trainer, with the models that users have."""
 
-import copy
 import io
 from contextlib import contextmanager
 
@@ -12,39 +11,13 @@ from torch import nn
 from torch.nn.functional import cross_entropy
 
 from hearsay import join
-from node.learning.supervised import Classification
-from node.learning.trained import build_model
 from node.script.model import adopt
 from node.script.optimisers import BiasHook
 from node.script.plain_torch import plain_torch
 from protocol.errors import BadInput, HearsayError
 from tests.support.gpu import CPU, GPU, StandIn, from_dlpack, on_device
 from tests.support.rehearsal import experiment_of, rehearse, scripted
-
-
-def batch_of(device, step, dtype=torch.float32):
-    generator = torch.Generator().manual_seed(1000 * device + step)
-    return torch.randn(8, 4, generator=generator).to(dtype) + device, torch.full((8,), device % 3)
-
-
-def train(peer, model, optimiser, device, steps):
-    for step in steps:
-        x, y = batch_of(device, step, next(model.parameters()).dtype)
-        optimiser.zero_grad()
-        processor = next(model.parameters()).device
-        loss = cross_entropy(model(x.to(processor)), y.to(processor))
-        loss.backward()
-        optimiser.step()
-        peer.step(loss, num_samples=len(y))
-
-
-def seeded_mlp(seed):
-    torch.manual_seed(seed)
-    return nn.Sequential(nn.Linear(4, 6), nn.BatchNorm1d(6), nn.ReLU(), nn.Linear(6, 3))
-
-
-def flat(model):
-    return torch.cat([one.detach().float().flatten() for one in model.state_dict().values()])
+from tests.support.scripts import assert_equals_built_in_trainer, batch_of, flat, seeded_mlp, train
 
 
 @pytest.mark.parametrize(
@@ -65,44 +38,8 @@ def flat(model):
     ],
     ids=str,
 )
-def test_script_with_the_same_batches_ends_with_the_bits_of_the_built_in_trainer(changes, monkeypatch):
-    built_in, modules, batches = experiment_of(**changes), {}, {}
-    loss_of = Classification.loss
-
-    def build(experiment, schema, device, *more):
-        model = build_model(experiment, schema, device, *more)
-        modules[device], batches[model.module] = (model.module, copy.deepcopy(model.module)), []
-        return model
-
-    def loss(task, module, batch):
-        batches.get(module, []).append(batch)
-        return loss_of(task, module, batch)
-
-    monkeypatch.setattr("node.assembly.build_model", build)
-    monkeypatch.setattr(Classification, "loss", loss)
-    expected, training = rehearse(built_in), built_in.training
-
-    def script(device):
-        original, model = modules[device]
-        optimiser = torch.optim.SGD(model.parameters(), training.learning_rate, training.momentum)
-        with join(model, optimiser) as peer:
-            for step in range(built_in.rounds * training.local_steps):
-                if not batches[original]:  # the server only averages
-                    peer.step(num_samples=0)
-                    continue
-                x, y = batches[original][step]
-                optimiser.zero_grad()
-                (loss := cross_entropy(model(x), y)).backward()
-                optimiser.step()
-                peer.step(loss, num_samples=len(y))
-
-    sections = {name: settings for name, settings in changes.items() if name != "training"}
-    found = rehearse(scripted(devices=built_in.devices, **sections), script=script)
-    assert found.parameters.keys() == expected.parameters.keys()
-    for name, x in expected.parameters.items():
-        np.testing.assert_array_equal(found.parameters[name], x)
-    assert [r.loss for r in found.reports[1]] == [r.loss for r in expected.reports[1]]
-    assert found.joules(1) == expected.joules(1)
+def test_script_with_the_same_batches_ends_with_the_bits_of_the_built_in_trainer(changes):
+    assert_equals_built_in_trainer(changes)
 
 
 def odd_model(seed, dtype):
