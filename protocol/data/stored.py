@@ -1,5 +1,6 @@
 """`data.json`: what a run folder keeps about the data of its run."""
 
+from math import inf
 from pathlib import Path
 
 from protocol.data.record import Record
@@ -46,7 +47,7 @@ def with_decoding(data: Data, schema: Schema) -> Data:
 def read_data(run_dir: Path) -> StoredData | None:
     """Return what a run keeps about its data; None for runs of earlier releases. Raises BadInput."""
     remedy = "restore it, or delete it to continue without it"
-    return read_stored(run_dir / DATA, StoredData.model_validate_json, remedy)
+    return read_stored(run_dir / DATA, StoredData.model_validate_json, remedy, max_bytes=inf)
 
 
 def read_schema(run_dir: Path) -> Schema | None:

@@ -10,6 +10,7 @@ from protocol.errors import BadInput, PolicyRefusal, nearest
 from protocol.experiment.files.toml_text import read_toml
 from protocol.experiment.sections.learning import Data
 from protocol.experiment.site_policy.requirements import as_text, read_requirements
+from protocol.host.storage.files import require_small
 
 _Name = Annotated[str, Field(pattern=r"^[^\x00]+$")]
 
@@ -53,6 +54,7 @@ class RestrictedData(Data):
 
 def read_site_policy(file: Path) -> SitePolicy:
     """Read a site policy, whose paths start in the folder of its file; raises BadInput."""
+    require_small(file, "name the TOML file with the rules of the site")
     table = read_toml(file)
     rules = SitePolicy.model_fields
     for name, value in table.items():

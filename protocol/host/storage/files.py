@@ -16,6 +16,8 @@ T = TypeVar("T")
 
 NO_LOCKS = (errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP)
 """Errors of a file system without locks, such as Lustre unless it is mounted with `flock`."""
+MAX_SMALL_BYTES = 64 * 2**20
+"""The limit for files of settings and short records, which are read whole."""
 
 
 @contextmanager
@@ -41,8 +43,21 @@ def atomic_file(file: Path, *, flushed: bool = False) -> Iterator[Path]:
         draft.unlink(missing_ok=True)
 
 
-def read_stored(file: Path, parse: Callable[[bytes], T], remedy: str) -> T | None:
+def require_small(file: Path, remedy: str, max_bytes: float = MAX_SMALL_BYTES) -> None:
+    """Raise BadInput if a file is too large to be read whole. Its reader reports any other problem."""
+    try:
+        num_bytes = file.stat().st_size
+    except (OSError, ValueError):
+        return
+    if num_bytes > max_bytes:
+        raise BadInput(f"{file}: has {num_bytes:,} bytes, but the limit is {max_bytes:,}; {remedy}")
+
+
+def read_stored(
+    file: Path, parse: Callable[[bytes], T], remedy: str, *, max_bytes: float = MAX_SMALL_BYTES
+) -> T | None:
     """Return what a small file contains; None without the file. Raises BadInput, with a remedy for damage."""
+    require_small(file, remedy, max_bytes)
     try:
         return parse(file.read_bytes())
     except (FileNotFoundError, NotADirectoryError):

@@ -7,7 +7,9 @@ import numpy as np
 import pytest
 from safetensors.numpy import save_file
 
-from protocol.host.storage.files import atomic_file, lock
+from protocol.errors import BadInput
+from protocol.experiment.site_policy.policy import read_site_policy
+from protocol.host.storage.files import MAX_SMALL_BYTES, atomic_file, lock, read_stored
 
 
 @pytest.fixture
@@ -56,3 +58,12 @@ def test_lock(tmp_path, monkeypatch):
     finally:
         os.close(one)
         os.close(two)
+
+
+@pytest.mark.parametrize("read", [read_site_policy, lambda file: read_stored(file, len, "delete it")])
+def test_an_oversized_policy_or_record_is_refused_by_name(tmp_path, read):
+    file = tmp_path / "large"
+    file.touch()
+    os.truncate(file, MAX_SMALL_BYTES + 1)
+    with pytest.raises(BadInput, match="large: has 67,108,865 bytes, but the limit is 67,108,864"):
+        read(file)
