@@ -1,7 +1,8 @@
 # make demo       install, then run the quickstart: eight devices learn together over a radio
-# make test       all tests but the long ones
+# make test       the tests of test-quick, and one real run of each use in the README
 # make test-quick  the tests that are not recorded as slow, and all in files that differ from SINCE=HEAD
-# make test-durations  make test, which also records the slow tests; FILES=tests/node for only those
+# make test-slow  the tests that make test omits, except the long ones
+# make test-durations  the tests of test and test-slow, and records the slow ones; FILES=tests/node for only those
 # make test-long  the long tests: statistics of many runs, benchmarks, whole pages
 # make test-gpu   the tests that need GPUs, and the benchmark of large models; MILLIONS=20 for a smaller one
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
@@ -24,6 +25,8 @@ LONG ?= long
 MILLIONS ?= 100
 SINCE ?= HEAD
 FILES ?=
+# A file to which the times of all tests are appended; see tests/tools/durations.py.
+TEST_DURATIONS ?=
 # Options of pytest that select files for test-long.
 LONG_FILES ?=
 # One worker more than cores: tests that start processes often wait.
@@ -33,12 +36,13 @@ FLOWER := $(VENV)/flower
 PEERS := $(VENV)/peers
 PIP := $(BIN)/pip install --constraint constraints.txt
 # pytest would rewrite the assertions of every package that has a plugin, such as huggingface_hub.
-PYTEST := $(BIN)/pytest --disable-plugin-autoload -p xdist -p timeout -p hypothesispytest
-TEST := $(PYTEST) -m "not long" -rfEs --dist worksteal
+PYTEST := $(BIN)/pytest --disable-plugin-autoload -p xdist -p timeout -p hypothesispytest \
+    -p tests.tools.durations --measure="$(TEST_DURATIONS)"
+TEST := $(PYTEST) -m "not long" -rfEs --dist worksteal -p tests.tools.quick --since=$(SINCE)
 PRINT_PACKAGES := import sysconfig; print(sysconfig.get_path("purelib"))
 PRINT_METHODS := from protocol.experiment.files.methods import METHODS; print(*METHODS, sep=",")
 
-.PHONY: demo test test-quick test-durations test-long test-gpu test-versions check simulate chaos reproduce methods picture docs bench flower peers clean
+.PHONY: demo test test-quick test-slow test-durations test-long test-gpu test-versions check simulate chaos reproduce methods picture docs bench flower peers clean
 
 demo: $(VENV)/node.installed
 	$(BIN)/hearsay run experiments/quickstart.toml
@@ -47,15 +51,20 @@ demo: $(VENV)/node.installed
 unexport PYTHONDONTWRITEBYTECODE
 
 test: $(VENV)/dev.installed
-	$(TEST) --numprocesses $(TEST_WORKERS)
+	$(TEST) --numprocesses $(TEST_WORKERS) --part=quick --part=smoke
 
 # These tests seldom wait, so a further worker would only repeat the collection.
 test-quick: TEST_WORKERS = logical
 test-quick: $(VENV)/dev.installed
-	$(TEST) --numprocesses $(TEST_WORKERS) -p tests.tools.quick --quick=$(SINCE)
+	$(TEST) --numprocesses $(TEST_WORKERS) --part=quick
+
+test-slow: $(VENV)/dev.installed
+	$(TEST) --numprocesses $(TEST_WORKERS) --part=slow
 
 test-durations: $(VENV)/dev.installed
-	$(TEST) --numprocesses $(TEST_WORKERS) -p tests.tools.quick --record-slow $(FILES)
+	rm -f $(VENV)/durations.jsonl
+	$(TEST) --numprocesses $(TEST_WORKERS) --measure=$(VENV)/durations.jsonl $(FILES); \
+	    code=$$?; $(BIN)/python -m tests.tools.durations $(VENV)/durations.jsonl && exit $$code
 
 test-long: $(VENV)/dev.installed
 	$(PYTEST) -m "$(LONG)" --numprocesses $(TEST_WORKERS) --dist worksteal --durations 20 $(LONG_FILES)

@@ -89,7 +89,7 @@ def verdicts(markdown):
     return {row[1]: row[2] for row in rows}
 
 
-@pytest.mark.long
+@pytest.mark.smoke
 def test_page_of_the_first_paper(tiny, tmp_path):
     code, stdout, stderr = finish(tiny("p1", "--quick", "--out", tmp_path / "page"))
     assert "Traceback" not in stderr

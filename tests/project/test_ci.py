@@ -10,7 +10,7 @@ import pytest
 from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S
 
-STAGES = ["programs", "install", "check", "computing", "containers", "readme", "long", "leftovers"]
+STAGES = ["programs", "install", "check", "computing", "containers", "readme", "slow", "long", "leftovers"]
 SILENT = ("ip", "tc", "nft", "unshare", "nsenter", "mount", "hostname", "git", "python")
 pytestmark = pytest.mark.skipif(not shutil.which("flock"), reason="needs Linux with flock")
 
@@ -47,7 +47,8 @@ def timed(result):
 @pytest.mark.parametrize(
     ("arguments", "stages", "calls"),
     [
-        ([], STAGES, ["check", "test-long", "box", "demo", "test", "test-long"]),
+        ([], STAGES, ["check", "test-long", "box", "demo", "test", "test-slow", "test-long"]),
+        (["slow"], ["programs", "install", "slow"], ["test-slow"]),
         (["check"], ["install", "check"], ["check"]),
         (["containers"], ["programs", "install", "containers"], ["box"]),
     ],

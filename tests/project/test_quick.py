@@ -1,15 +1,18 @@
-"""`make test-quick` omits only the tests that are recorded as slow, in files that have not changed."""
+"""The targets of the Makefile run each test exactly once between them, and record the slow ones."""
 
 import os
 import re
+import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S
-from tests.tools.quick import RECORD, changed_files, identify, read_record, write_record
+from tests.tools.durations import RECORD, read_record, recorded_name, update_record
+from tests.tools.quick import changed_files
 
 FILE = "tests/test_a.py"
 TESTS = """
@@ -24,19 +27,42 @@ def test_computes(cpu_s):
 @pytest.mark.processes
 def test_forks():
     pass
+
+@pytest.mark.processes
+@pytest.mark.smoke
+def test_smoke():
+    pass
+
+@pytest.mark.processes
+@pytest.mark.long
+def test_long():
+    pass
 """
+SLOW = ["computes[0.2]", "forks", "long", "smoke"]
+needs_git = pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 
 
 @pytest.fixture
 def root(tmp_path):
-    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = processes\n")
+    """Return a project with one test file, whose slow tests are recorded."""
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n processes\n smoke\n long\n")
+    (tmp_path / ".venv").mkdir()
     (tmp_path / "tests").mkdir()
     (tmp_path / FILE).write_text(TESTS)
+    update_record(tmp_path, [measurement(name) for name in SLOW])
     return tmp_path
 
 
+def measurement(name, is_slow=True):
+    return {"name": f"{FILE}::test_{name}", "cpu_s": 9, "wall_s": 9, "is_slow": is_slow}
+
+
+def recorded(root):
+    return [name.partition("::test_")[2] for name in read_record(root)]
+
+
 def run(root, *command):
-    variables = {"PATH": os.environ["PATH"], "PYTHONPATH": ROOT, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    variables = {"PATH": os.environ["PATH"], "PYTHONPATH": ROOT, "PYTEST_ADDOPTS": "-v"}
     return subprocess.check_output(command, cwd=root, env=variables, text=True, timeout=RUN_WALL_S)
 
 
@@ -46,32 +72,70 @@ def commit(root):
     run(root, "git", "-c", "user.name=a", "-c", "user.email=a@example.org", "commit", "--message=Add tests")
 
 
-def passed(root, *options):
-    output = run(root, sys.executable, "-m", "pytest", "-p", "tests.tools.quick", "-rp", *options)
-    return re.findall(r"^PASSED .*::test_(.+)", output, re.MULTILINE)
+def make(root, *arguments):
+    """Run a target of the real Makefile, and return the tests that have passed."""
+    installed = ["--old-file=.venv/dev.installed", f"BIN={Path(sys.executable).parent}"]
+    output = run(root, "make", "--file", ROOT / "Makefile", *installed, "TEST_WORKERS=0", *arguments)
+    return re.findall(r"::test_(\S+) PASSED", output)
 
 
 @pytest.mark.processes
-def test_fast_unknown_and_changed_tests_run(root):
-    commit(root)
-    passed(root, "--record-slow", "-p", "xdist", "--numprocesses=1")
-    slow = {identify(f"{FILE}::test_{name}")[1] for name in ("computes[0.2]", "forks")}
-    assert read_record(root) == {FILE: slow}
-    (root / FILE).write_text(TESTS.replace("0.2]", "0.2, 0.15]"))
-    assert passed(root, "--quick=HEAD") == ["computes[0]", "computes[0.2]", "computes[0.15]", "forks"]
-    commit(root)
-    assert passed(root, "--quick=HEAD") == ["computes[0]", "computes[0.15]"]
-    assert FILE in changed_files(root, "HEAD~")
+def test_stages_of_ci_run_and_measure_each_test_once_outside_a_repository(root):
+    before = read_record(root)
+    assert make(root, "test", "TEST_DURATIONS=times") == ["computes[0]", "smoke"]
+    assert make(root, "test-slow", "TEST_DURATIONS=times") == ["computes[0.2]", "forks"]
+    assert make(root, "test-long", "TEST_DURATIONS=times") == ["long"]
+    assert read_record(root) == before
+    (root / RECORD).unlink()
+    run(root, sys.executable, "-m", "tests.tools.durations", "times")
+    assert set(recorded(root)) >= set(SLOW)
 
 
+@needs_git
+@pytest.mark.processes
+def test_unknown_tests_and_changed_files_are_quick(root):
+    commit(root)
+    (root / FILE).write_text(TESTS.replace("0.2]", "0.2, 0.01]"))
+    assert changed_files(root, "HEAD") == {FILE, RECORD}
+    commit(root)
+    assert make(root, "test-quick") == ["computes[0]", "computes[0.01]"]
+    everything = ["computes[0]", "computes[0.2]", "computes[0.01]", "forks", "smoke"]
+    assert make(root, "test", "SINCE=HEAD~") == everything
+
+
+@pytest.mark.processes
+def test_times_of_workers_are_recorded(root):
+    (root / RECORD).unlink()
+    make(root, "test-durations", "TEST_WORKERS=1")
+    assert recorded(root) == ["computes[0.2]", "forks", "smoke"]
+    cpu_s, wall_s, _ = read_record(root)[f"{FILE}::test_computes[0.2]"].split()
+    assert 0.2 <= float(cpu_s) < 1
+    assert float(wall_s) >= 0.2
+
+
+def test_record_loses_only_fast_and_deleted_tests(root):
+    (root / FILE).write_text(TESTS.replace("test_forks", "test_forks_twice"))
+    update_record(root, [measurement("smoke", is_slow=False), measurement("computes[a  b]")])
+    assert recorded(root) == ["computes[0.2]", "computes[a  b]", "long"]
+
+
+def test_long_parameters_get_short_and_distinct_names():
+    names = {recorded_name(f"test_a[{'x' * 100}{end}]") for end in "ab"}
+    assert [len(name) for name in names] == [len("test_a[#123456]")] * 2
+
+
+@needs_git
 def test_unknown_commit_is_refused(root):
     commit(root)
     with pytest.raises(pytest.UsageError, match="since 'mian'"):
         changed_files(root, "mian")
 
 
-def test_files_newer_than_the_record_have_changed_outside_a_repository(root):
-    write_record(root, {FILE: {"abcdef"}})
-    assert changed_files(root, "HEAD") == []
+@pytest.mark.parametrize("has_unreadable_repository", [False, True])
+def test_without_git_edited_files_have_changed_and_copied_ones_have_not(root, has_unreadable_repository):
+    if has_unreadable_repository:
+        (root / ".git").touch()
     os.utime(root / RECORD, (0, 0))
-    assert changed_files(root, "HEAD") == [FILE]
+    assert changed_files(root, "HEAD") == {FILE}
+    os.utime(root / FILE, (5, 5))
+    assert changed_files(root, "HEAD") == set()

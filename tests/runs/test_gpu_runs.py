@@ -167,6 +167,7 @@ def compare_with_cpu(host, shell, case):
     assert found == expected
 
 
+@pytest.mark.smoke
 @pytest.mark.processes
 def test_custom_components_on_gpus_match_cpu(host, gpu_shell):
     compare_with_cpu(host, gpu_shell, CASES["custom components"])

@@ -13,7 +13,7 @@ from tests.support.fleet import NO_EXEC
 from tests.support.runs import RUN_WALL_S, end_session, events, wait_until
 from tests.support.status import scrape, status_of
 
-pytestmark = [pytest.mark.processes, pytest.mark.long]
+pytestmark = [pytest.mark.processes, pytest.mark.smoke]
 
 
 def free_address():

@@ -7,7 +7,6 @@ import numpy as np
 import pytest
 from safetensors.numpy import load_file
 
-from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S, end_session, events
 
 pytestmark = [pytest.mark.long, pytest.mark.processes]
@@ -71,15 +70,3 @@ def test_a_long_pause_is_awaited_and_a_script_that_fails_returns_with_its_neighb
     zero, one = (load_file(run / f"device-{device}.safetensors") for device in range(2))
     np.testing.assert_array_equal(one["0.weight"], zero["0.weight"])
     np.testing.assert_allclose(one["1.weight"], zero["1.weight"], atol=0.05)
-
-
-def test_the_example_learns_digits_that_a_device_has_never_seen(commands, tmp_path):
-    options = ("--set", "devices=2", "--no-figure", "--json", "--out", tmp_path / "run")
-    command = ("--", sys.executable, "train.py")
-    process = commands.start("launch", "network.toml", *options, *command, cwd=ROOT / "examples/script")
-    try:
-        stdout, stderr = process.communicate(timeout=RUN_WALL_S)
-    finally:
-        end_session(process)
-    assert process.returncode == 0, stderr
-    assert json.loads(stdout)["score_worst"] > 0.9

@@ -142,7 +142,7 @@ def test_corrections_that_one_record_leaves_out():
     assert not warnings_of(old, with_case(old, has_correction=False))
 
 
-@pytest.mark.long
+@pytest.mark.smoke
 @pytest.mark.processes
 def test_file_is_measured(file, shell):
     out = file.parent / "bench"
