@@ -18,6 +18,7 @@ from node.control.heartbeats import Heartbeats
 from node.control.run_files import RunFiles
 from node.control.supervisor import Supervisor
 from node.custom_components import has_custom_exchange, try_averaging_parts
+from node.host.checkpoint import Stateful
 from node.host.processor import prepare_cuda, select_processor
 from node.host.turns import once, pass_turn, without_globals
 from node.learning.data.datasets import forget_data
@@ -37,6 +38,7 @@ from node.learning.trial import try_step
 from node.learning.unused_results import unused_results
 from node.learning.update_weights import averages_exactly
 from node.life_cycle import Participant, accept_run, require_exchange, take_part
+from node.peers.inbox import SyncInbox
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
 from node.records.outputs import save_sample
@@ -255,13 +257,17 @@ def _create_agent(participant: Participant, learner: _Learner) -> Agent:
 def _create_checkpoints(participant: Participant, learner: _Learner) -> Checkpoints:
     session = participant.session
     averager = participant.averager
+    parts: dict[str, Stateful] = {"model": learner.model, "trainer": learner.trainer}
+    parts |= averager.stateful_parts
+    if isinstance(averager.peers.inbox, SyncInbox):  # an asynchronous exchange stores its own inbox
+        parts["inbox"] = averager.peers.inbox
     return Checkpoints(
         welcome=participant.welcome,
         control=session.supervisor,
         files=participant.files,
         watch=averager.watch,
         processor=learner.model.x.device,
-        parts={"model": learner.model, "trainer": learner.trainer, **averager.stateful_parts},
+        parts=parts,
         outage=averager.outages.outage if averager.outages and not session.coordinator else None,
     )
 

@@ -20,6 +20,7 @@ from typing import Protocol
 
 import numpy as np
 
+from node.host.checkpoint import State
 from node.peers.frame_filter import SCHEDULED, Frame, FrameSpec, FrameStatus, PartFormat, Position
 from node.peers.sender_state import SenderState
 from protocol.wire.frame import FLAG_LEAVES, Header, Kind
@@ -156,6 +157,23 @@ class SyncInbox:
         After a fault one end of a link may await the other, which does not await it and so sends no ACK.
         """
         return self._has_had_fault
+
+    def state_dict(self) -> State:
+        """Return the neighbours that have done their last round; a resumed run must not send to them."""
+        last_rounds = {
+            device: sender.last_round
+            for device, sender in self._senders.items()
+            if sender.last_round <= self.round
+        }
+        return {"round": self.round, "last_rounds": last_rounds}
+
+    def load_state_dict(self, state: State) -> None:
+        """Continue from a checkpoint."""
+        for device, last_round in state["last_rounds"].items():
+            sender = self._senders[device]
+            sender.last_round = last_round
+            if state["round"] > last_round:
+                self._end_after_last_round(sender)
 
     def expect(self, scheduled: Mapping[int, PartFormat], *, since: int = 0) -> None:
         """Set the parts of the current schedule, valid from round `since` on; replaces all earlier parts."""

@@ -107,7 +107,7 @@ class Checkpoints:
             warn(f"{error}; the device continues without its earlier state")
             state = {}
         for name, part in self.parts.items():
-            if name in state and not (start.anew and name in ("aggregator", "corrector")):
+            if name in state and not (start.anew and name in ("aggregator", "corrector", "inbox")):
                 part.load_state_dict(state[name])
         # No site has the checkpoint of another, so a neighbour sends its parameters instead.
         if start.parameters and self.welcome.experiment.runtime.site_files != "local":

@@ -32,8 +32,6 @@ class CompressedMean(StampedMean):
     """The mean change of one chunk over some devices, and once that is complete, the new model."""
 
     codec: TreeCodec
-    _subtree_size = 1
-    """The most devices that a mean of this schedule has had."""
 
     def begin_(self, contribution: Contribution) -> None:
         """Start a round with this device's stamps."""
@@ -78,8 +76,9 @@ class CompressedMean(StampedMean):
 
     def _pack(self, outgoing: Bucket, *, rounds: bool) -> SendBuffer:
         """Encode the mean change as a frame, or at the root the new model."""
-        self._subtree_size = max(self._subtree_size, int(self.counts.max()))
-        self._memory.rescale_(self._num_members if self._memory.is_root else self._subtree_size)
+        memory = self._memory
+        memory.subtree_size = max(memory.subtree_size, int(self.counts.max()))
+        memory.rescale_(self._num_members if memory.is_root else memory.subtree_size)
         buffer = super()._pack(outgoing, rounds=False)
         if rounds:
             self._read_model_(buffer.payload)

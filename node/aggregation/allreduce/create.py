@@ -41,6 +41,8 @@ def create_allreduce(
     experiment: Experiment,
 ) -> Allreduce:
     """Return the exchange that averages the parameters x, which have this layout, from a place."""
+    if isinstance(codec, TreeCodec):
+        codec.reset_subtree()
     is_exact_tree = isinstance(place, TreePosition) and layout.kind == "float32"
     streams = reduces_in_buckets(experiment) and (is_exact_tree or needs_buckets(experiment, layout))
     link = create_link(peers, radio, experiment, codec, streams=streams)

@@ -38,6 +38,8 @@ class ChunkMemory:
         self.residual = Residual(layout)
         self.num_devices = 1
         """The number of devices in the mean that has left the residual."""
+        self.subtree_size = 1
+        """The most devices that a mean has had since the device took its place in the tree."""
         self.held = self.reference.held
         """The stamps of the references that all devices of this round's subtree have."""
         self.is_root = False
@@ -71,18 +73,29 @@ class TreeCodec(DifferenceCodec):
         """The memory of each chunk with parameters, by the position of its first value."""
 
     def state_dict(self) -> State:
-        """Return all references and residuals."""
+        """Return all references and residuals, and the size of the subtree."""
         memories = self.memories.values()
-        return {"chunks": [[m.reference.state_dict(), m.residual.values, m.num_devices] for m in memories]}
+        return {
+            "chunks": [[m.reference.state_dict(), m.residual.values, m.num_devices] for m in memories],
+            "subtree_sizes": [memory.subtree_size for memory in memories],
+        }
 
     def load_state_dict(self, state: State) -> None:
         """Continue from a checkpoint."""
         self.memories = self._create_memories() if state["chunks"] else {}
-        for memory, stored in zip(self.memories.values(), state["chunks"], strict=True):
+        # Checkpoints before release 0.7 lack the sizes, but each residual was last scaled to its subtree.
+        sizes = state.get("subtree_sizes", [num_devices for _, _, num_devices in state["chunks"]])
+        for memory, stored, size in zip(self.memories.values(), state["chunks"], sizes, strict=True):
             reference, residual, num_devices = stored
             memory.reference.load_state_dict(reference)
             np.copyto(memory.residual.values, residual)
             memory.num_devices = num_devices
+            memory.subtree_size = size
+
+    def reset_subtree(self) -> None:
+        """Forget the size of the subtree, since the device takes another place in the tree."""
+        for memory in self.memories.values():
+            memory.subtree_size = 1
 
     def observe_start(self, x: torch.Tensor) -> None:
         """Keep the model from which this device trains. The first one is also its first reference."""

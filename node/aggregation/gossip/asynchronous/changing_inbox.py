@@ -74,6 +74,10 @@ class AsyncChangingInbox(AsyncInbox):
         for sender in self._senders.values():
             sender.repeated = self._round
 
+    def departures(self) -> dict[int, float]:
+        """Return none: a departure does not change what is sent, and its last frames may be outstanding."""
+        return {}
+
     @property
     def max_frames_to_come(self) -> int:
         """Number of outstanding frames with parameters."""

@@ -68,15 +68,26 @@ class AsyncExchange(Generic[InboxT]):
         self._settled = False
 
     def state_dict(self) -> State:
-        """Return the neighbours' newest models, and the frames that are still under way."""
+        """Return the neighbours' newest models, the frames that are still under way, and who has left."""
         copies = {device: [copy.round, copy.x, copy.usable] for device, copy in self._copies.items()}
-        return {"copies": copies, "inbox": self._peers.inbox.state_dict(), "sent": self._peers.state_dict()}
+        inbox = self._peers.inbox
+        return {
+            "copies": copies,
+            "inbox": inbox.state_dict(),
+            "sent": self._peers.state_dict(),
+            "departures": inbox.departures(),
+            "next_round": inbox.round + 1,
+        }
 
     def load_state_dict(self, state: State) -> None:
         """Continue from a checkpoint."""
         self._copies = {device: NeighbourModel(*copy) for device, copy in state["copies"].items()}
         self._peers.inbox.load_state_dict(state["inbox"])
         self._peers.load_state_dict(state["sent"])
+        if departures := state.get("departures"):
+            # A neighbour that was ahead repeats its last rounds, in which it waits for this device's clock.
+            self._peers.send_not_before(departures, state["next_round"], self._radio.air_s)
+            self._peers.inbox.restore_departures(departures)
 
     @property
     def max_energy_j(self) -> float:

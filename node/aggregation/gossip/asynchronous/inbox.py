@@ -106,7 +106,18 @@ class AsyncInbox:
         for device, (taken, not_before_air_s) in state["arrived"].items():
             sender = self._senders[device]
             sender.taken = sender.round = sender.repeated = taken
-            sender.not_before_air_s = not_before_air_s
+            # A later time may lie beyond frames that were under way, which have to be awaited again.
+            sender.not_before_air_s = min(not_before_air_s, self._air_s)
+
+    def departures(self) -> dict[int, float]:
+        """Return the neighbours that had left when the last round ended, with the simulated times [s]."""
+        times_s = {device: sender.left_air_s for device, sender in self._senders.items()}
+        return {device: air_s for device, air_s in times_s.items() if -inf < air_s < self._air_s}
+
+    def restore_departures(self, departures: dict[int, float]) -> None:
+        """Stop sending to neighbours that had left before a checkpoint."""
+        for device, air_s in departures.items():
+            self._senders[device].left_air_s = air_s
 
     @property
     def round(self) -> int:
