@@ -58,6 +58,7 @@ class Aggregator(Stateful, Protocol):
 
     def postpone_round(self, delay_air_s: float) -> None:
         """Move the slots and deadline of this round, since a collective call has advanced the clock."""
+        return
 
     def open_round(self, round_: int) -> bool:
         """Once the budgets cover a round, exchange what precedes its local steps; False if nothing does."""
