@@ -22,8 +22,8 @@ SETTINGS = {
     "fault", [Fault("kill", 2, 2, lasts_s=0.5), Fault("pause", 2, 2, lasts_s=3)], ids=["kill", "pause"]
 )
 @pytest.mark.parametrize("name", SETTINGS)
-def test_a_script_that_returns_trains_again(name, fault):
+def test_a_script_that_returns_trains_and_rests_again(name, fault):
     with simulate(Plan("scripts", (fault,), SETTINGS[name] | {"rounds": 16})) as fleet:
         assert fleet.summary.valid
         reports = [one for one in fleet.events if one.kind == "report" and one.device == 2]
-        assert any(one.local_steps for one in reports if one.round > 8)
+        assert {one.loss is None for one in reports if one.round > 8} == {False, True}

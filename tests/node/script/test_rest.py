@@ -145,8 +145,26 @@ def adam(model):
 
 @pytest.mark.parametrize(
     "sections",
-    [HALF, DEADLINE, FEDBUFF, SLEEP, ONE_STEP, HALF | ROUND_ROBIN | COMPRESSED, DEADLINE | RESTLESS],
-    ids=["sampling", "deadline", "fedbuff", "sleep", "fewer steps", "round robin", "server policy"],
+    [
+        HALF,
+        DEADLINE,
+        FEDBUFF,
+        SLEEP,
+        ONE_STEP,
+        HALF | ROUND_ROBIN | COMPRESSED,
+        DEADLINE | ROUND_ROBIN,
+        server() | RESTLESS,
+    ],
+    ids=[
+        "sampling",
+        "deadline",
+        "fedbuff",
+        "sleep",
+        "fewer steps",
+        "round robin",
+        "late client",
+        "server policy",
+    ],
 )
 def test_checkpoints_within_and_between_rounds_continue_with_the_same_bits(sections):
     saved = {}
