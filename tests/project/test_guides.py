@@ -19,6 +19,10 @@ from tests.support.runs import RUN_WALL_S
 
 FILE_NAME = re.compile(r"# ([\w./-]+\.(?:py|toml))\b")
 SHORTENED = {"run": ["--set=rounds=2"], "sweep": ["--set=rounds=2"], "link": ["--packets=20"]}
+SMALLER = {
+    ("scripts", "launch"): ["--set=devices=2"],  # each copy of a script imports torch
+}
+"""Further options for the costliest commands, by page and command."""
 NO_SWEEP_FIGURE = "from unittest.mock import patch; patch('hearsay.sweeps.analysis.figure.draw').start()"
 
 
@@ -44,13 +48,14 @@ def finish(command, what):
     assert command.returncode == 0, f"{what}\n{stderr}"
 
 
-def run_line(line, commands, monkeypatch):
+def run_line(page, line, commands, monkeypatch):
     """Run a line of a shell; `hearsay` is forked, which saves the import of torch."""
     if line.startswith("hearsay ") and not re.search(r"[|>&;$*]", line):
         name, *words = shlex.split(line, comments=True)[1:]
         end = words.index("--") if "--" in words else len(words)
         short = [] if "--" in words else SHORTENED.get(name, [])  # a script decides its own rounds
         short = [*short, *["--no-figure"] * (name in ("run", "launch"))]  # each figure takes seconds
+        short += SMALLER.get((page.stem, name), [])
         before = NO_SWEEP_FIGURE if name == "sweep" else ""
         finish(commands.start(name, *words[:end], *short, *words[end:], before=before), line)
     else:
@@ -78,4 +83,4 @@ def test_guide(page, tmp_path, monkeypatch, commands):
                 finish(commands.start(program=program), program)
                 program = ""
             for line in filter(None, text.replace("\\\n", "").splitlines()):
-                run_line(line, commands, monkeypatch)
+                run_line(page, line, commands, monkeypatch)

@@ -50,6 +50,7 @@ def test_summary_names_the_way(run):
 def test_each_method_gives_the_same_bits_over_tcp(run, method):
     own = [f"{part}.{key}={value}" for part, keys in METHODS[method].items() for key, value in keys.items()]
     settings = ["model.hidden=[20000]", "codec.packet_bytes=512", "rounds=12"]  # chunks are large, too
+    settings += ["training.batch_size=2", "training.evaluate_every=0"]
     settings += ["radio.kind=digital", "radio.tx_power_dbm=20", *own]
     shared, tcp = (run(name, *settings, f"transport.shared_memory={name}")[0] for name in ("true", "false"))
     assert "tcp_aes_gcm" in events(tcp, "ended")[0]["large_payload_bytes"]

@@ -52,6 +52,8 @@ PRELOAD = (
     "hearsay.terminal.live_view",
     "pandas",
     "scipy.signal",  # with scipy.stats, most of the time that a private device needs to import Opacus
+    "protocol.metrics",
+    "hearsay.comparison",
     "node.device_options",
     "node.commands.describe",
     "node.learning.tables.formats",

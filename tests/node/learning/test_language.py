@@ -228,10 +228,20 @@ def run_long(commands):
 def test_text_is_learned_together(run_long, tmp_path):
     """With seeds 1 to 3 the worst device reaches 2.69, 2.61 and 2.49; an isolated one 2.90, 2.88 and 2.74."""
     file = EXPERIMENTS / "deepseek-v3.toml"
-    options = "--set=training.evaluate_every=0", "--compare=isolated", "--json"
+    options = "--set=training.evaluate_every=0", "--json"
+
+    def score_alone(device):
+        others = [other for other in range(4) if other != device]
+        killed = f'--set=fault=[{{kind="kill",devices={others},round=0}}]'
+        alone = "--set=aggregation.kind=none", "--set=runtime.restarts=0", killed
+        found = json.loads(run_long(file, *options, *alone, "--out", tmp_path / f"alone-{device}"))
+        assert (found["rounds"], sorted(found["devices_lost"])) == (summary["rounds"], others)
+        return found["score_worst"]
+
     summary = json.loads(run_long(file, *options, "--out", tmp_path / "run"))
     assert summary["score_worst"] < 2.8
-    assert summary["compare"]["isolated"]["score_worst"] > summary["score_worst"] + 0.15
+    # The worst isolated device exceeds the limit if any does, so the others need not train after the first.
+    assert any(score_alone(device) > summary["score_worst"] + 0.15 for device in (3, 2, 1, 0))
     assert summary["metrics_mean"]["load_above_mean"] < 1
 
 
