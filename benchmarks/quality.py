@@ -11,7 +11,7 @@ import os
 import subprocess
 import sys
 import warnings
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 from contextlib import suppress
 from ctypes import CDLL
 from pathlib import Path
@@ -118,7 +118,7 @@ def command(checkout: Path, folder: Path, *words: str) -> float:
     return after.children_user + after.children_system - before.children_user - before.children_system
 
 
-def measure(table: Table, checkout: Path, seed: int) -> dict[str, float]:
+def measure(table: Table, checkout: Path, seed: int, overrides: Sequence[str] = ()) -> dict[str, float]:
     """Train with what `hearsay init` writes, and let each site predict its own held-out rows."""
     with TemporaryDirectory() as name:
         folder = Path(name)
@@ -127,7 +127,8 @@ def measure(table: Table, checkout: Path, seed: int) -> dict[str, float]:
         file = "site-{device}.csv" if table.has_sites else "site-0.csv"
         task = [] if table.has_classes else ["--set=task.kind=regression"]
         command(checkout, folder, "init", "--data", file, "--label=target", f"--set=seed={seed}", *task)
-        cpu_s = command(checkout, folder, "run", "experiment.toml", "--out=run", "--no-figure")
+        options = [f"--set={one}" for one in overrides]
+        cpu_s = command(checkout, folder, "run", "experiment.toml", "--out=run", "--no-figure", *options)
         run = hearsay.load(folder / "run")
         parts = []
         for site, rows in table.test.drop(columns="target").groupby(table.sites):
@@ -142,6 +143,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("tables", type=Path, help="folder of the tables")
     parser.add_argument("--release", type=Path, help="checkout of an earlier release to compare with")
+    parser.add_argument("--seeds", type=int, nargs="+", default=SEEDS, help="seeds of the runs")
+    parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="setting of each run")
     arguments = parser.parse_args()
     tables = list(map(Table, sorted(arguments.tables.glob("*.csv.gz"))))
     if not tables:
@@ -154,13 +157,17 @@ def main() -> None:
         rows[table.name] = {}
         for prefix, checkout in ("", ROOT), ("release_", arguments.release):
             if checkout:
-                means = pd.DataFrame(measure(table, checkout, seed) for seed in SEEDS).mean()
+                runs = [measure(table, checkout, seed, arguments.set) for seed in arguments.seeds]
+                means = pd.DataFrame(runs).mean()
                 rows[table.name] |= means.add_prefix(prefix).to_dict()
         print(table.name, {name: round(value, 3) for name, value in rows[table.name].items()}, flush=True)
     pooled = pd.DataFrame({table.name: pooled_scores(table) for table in tables}).T
     results = pd.DataFrame(rows).T.join(pooled)
     results["gap"] = pooled.max(axis=1) - results["score"]
     print(results.round(3).to_string())
+    if arguments.set:  # parts of the recipe may have given way
+        judge([Goal("mean gap with these settings", results["gap"].mean(), 0.05)])
+        return
     goals = [Goal("mean gap", results["gap"].mean(), 0.035), Goal("largest gap", results["gap"].max(), 0.1)]
     for name, ratio in results["rare"].dropna().items():
         goals.append(Goal(f"{name}: factor by which the rarest class is off", max(ratio, 1 / ratio), 1.25))

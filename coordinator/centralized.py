@@ -23,6 +23,7 @@ KEPT = {
     "seed",
     "rounds",
     "folder",
+    "recipe",
     "data",
     "model",
     "task",

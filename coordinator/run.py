@@ -33,7 +33,7 @@ from coordinator.launch.takeover import (
 )
 from coordinator.network.network import Network, lay_out
 from coordinator.results.folder.late_reports import add_late_reports
-from coordinator.results.folder.more_rounds import more_rounds
+from coordinator.results.folder.more_rounds import has_enough_rounds, more_rounds
 from coordinator.results.folder.run_folder import (
     COMPARE,
     RunFolder,
@@ -172,6 +172,8 @@ def run(
     rounds = stored_experiment(out).rounds
     refuse_another(out, experiment.model_copy(update={"rounds": rounds}))
     experiment = with_stored_trace(experiment, out)
+    if has_enough_rounds(out, experiment.rounds):
+        experiment = experiment.model_copy(update={"rounds": rounds})
     run_rest = partial(
         _run, experiment, watch=watch, interrupt=interrupt, launcher=launcher, draws=draws, begun_in=out
     )

@@ -278,6 +278,7 @@ def resume(
     from coordinator.control.interrupt import Interrupt
     from coordinator.results.folder.run_folder import has_run, is_unfinished, owes_models
     from hearsay.terminal.console import open_console
+    from protocol.experiment.horizon import prevents_extension
     from protocol.metrics import serving_metrics
     from protocol.stored.reading import stored_experiment
 
@@ -286,7 +287,7 @@ def resume(
         is_finished = has_run(folder) and not (is_unfinished(folder) or owes_models(folder))
         if rounds is None and is_finished and not stored_experiment(folder).has_script:
             remedy = "give it more rounds with --rounds N"
-            if stored_experiment(folder).validation.is_on:
+            if prevents_extension(stored_experiment(folder)):
                 remedy = "to train further, start a new one with model.start_from"
             raise BadInput(f"{folder}: this run is finished; {remedy}")
         with serving_page(folder, console, live=live, port=port), serving_metrics(metrics):

@@ -139,11 +139,11 @@ def _order(folder: Path) -> tuple[int, Path]:
 
 
 def _settings(experiment: Experiment) -> dict[str, str]:
-    """Return all settings as text, except those that only name or locate a run."""
+    """Return all settings as text, except those that change no result."""
     return {
         key: as_text(value) if isinstance(value, str) else to_json(value, fallback=str).decode()
         for key, value in flat(experiment).items()
-        if key not in ("name", "folder")
+        if key not in ("name", "folder", "recipe")
     }
 
 

@@ -12,7 +12,7 @@ from protocol.host.network.invitations import parse_address
 from protocol.wire.model_difference import model_difference
 from protocol.wire.presence import Introduction
 
-OF_A_HOST = ("name", "folder", "resources", "log", "runtime.torch_threads", "runtime.join_wall_s")
+OF_A_HOST = ("name", "folder", "recipe", "resources", "log", "runtime.torch_threads", "runtime.join_wall_s")
 """Settings and sections that may differ between devices, like the names of files."""
 GRAPH = "the hash of the graph"
 MAX_NAMED = 3

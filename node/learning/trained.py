@@ -12,6 +12,7 @@ from node.learning.data.datasets import forget_data, is_local, open_all, open_da
 from node.learning.global_state.seeded import import_seeded
 from node.learning.inputs import Inputs, map_tensors
 from node.learning.model.flat_model import FlatModel, build
+from node.learning.model.label_scaling import with_label_scaling
 from node.learning.model.model_file import average_, load_model_
 from node.learning.model.tabular import build_tabular
 from node.learning.pretrained.build import build_pretrained
@@ -130,7 +131,7 @@ def build_untrained(experiment: Experiment, schema: Schema, device: int = 0) -> 
             f"model.kind = {experiment.model.kind}: takes samples of one shape, and these differ in length; "
             "pad them, or use a custom model"
         )
-    return build(
+    model = build(
         experiment.model,
         form.shape,
         schema.labels.num_outputs,
@@ -138,6 +139,7 @@ def build_untrained(experiment: Experiment, schema: Schema, device: int = 0) -> 
         sample_dtype=torch.int64 if form.dtype == "int64" and not schema.integer_scaling else torch.float32,
         example=example if form.dtype == "other" else None,
     )
+    return with_label_scaling(model, experiment, schema) if experiment.scales_labels else model
 
 
 def schema_of_run(experiment: Experiment, folder: Path) -> Schema:

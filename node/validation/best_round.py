@@ -33,6 +33,8 @@ class BestRound:
         self._kept_loss = nan
         self._loss: float | None = None
         """The validation loss of the present model, if it was measured."""
+        self._ended_run_of: int | None = None
+        """The planned rounds of the run, once the device has returned to its best model."""
 
     @property
     def metrics(self) -> dict[str, float]:
@@ -46,6 +48,8 @@ class BestRound:
     def begin(self, rounds_done: int) -> None:
         """Measure the model with which the first round is compared, after any checkpoint has been loaded."""
         model = self._averager.model
+        if self._ended_run_of not in (None, self._experiment.rounds):
+            self._extend(rounds_done)
         if not self._kept:
             self._keep(None if rounds_done else 0, self._trainer.validate()[0])
         elif self._experiment.data.allow_new_rows:
@@ -55,6 +59,14 @@ class BestRound:
             model.load_state_dict(present)
         if self._trainer.num_validation and not self._has_enough_samples:
             warn(f"a site with under {self._min_count} validation rows has no say in the best round")
+
+    def _extend(self, rounds_done: int) -> None:
+        """Restart the patience of an extended run, whose last round so far has ended with the best model."""
+        if self._kept_round == self.round:
+            self._kept_round = rounds_done
+        self.round = rounds_done
+        self._ended_run_of = None
+        self._averager.planner.leave_reason = ""
 
     def validate(self, rounds_done: int) -> float | None:
         """Measure the model if that is due; return by how much the sum of its losses exceeds the best."""
@@ -96,6 +108,7 @@ class BestRound:
         """End with the kept model. A device that has missed the best round adopts the final average."""
         self._averager.model.load_state_dict(self._kept)
         self._loss = self._kept_loss
+        self._ended_run_of = self._experiment.rounds
         if self._kept_round != self.round and self._experiment.aggregation.final_average:
             self._averager.collective.weight = 0
             self._loss = None
@@ -122,6 +135,7 @@ class BestRound:
             "kept": self._kept,
             "kept_round": self._kept_round,
             "loss": self._kept_loss,
+            "ended_run_of": self._ended_run_of,
         }
 
     def load_state_dict(self, state: State) -> None:
@@ -130,3 +144,4 @@ class BestRound:
         self._kept = state["kept"]
         self._kept_round = state["kept_round"]
         self._kept_loss = state["loss"]
+        self._ended_run_of = state.get("ended_run_of")

@@ -11,12 +11,27 @@ from protocol.experiment.experiment import Experiment
 
 def keeps_last_checkpoint(experiment: Experiment) -> bool:
     """Say whether devices save their state after the last round, for more rounds or for a verdict."""
-    is_of_use = experiment.has_verdict or not depends_on_rounds(experiment)
+    is_of_use = experiment.has_verdict or not prevents_extension(experiment)
     return experiment.runtime.checkpoint_every != 0 and is_of_use
 
 
 def depends_on_rounds(experiment: Experiment) -> str:
     """Return a setting with which a longer run would not begin like this one; empty if there is none."""
+    return next(iter(_dependent_settings(experiment)), "")
+
+
+def prevents_extension(experiment: Experiment) -> str:
+    """Return a setting with which a run cannot get more rounds; empty if there is none.
+
+    A run with a recipe can be extended despite its validation, and despite the schedule of that recipe.
+    """
+    accepted = {"training.schedule"}.intersection(experiment.recipe_keys)
+    if experiment.recipe:
+        accepted.add("validation.fraction")
+    return next((one for one in _dependent_settings(experiment) if one.partition(" ")[0] not in accepted), "")
+
+
+def _dependent_settings(experiment: Experiment) -> list[str]:
     training, aggregation = experiment.training, experiment.aggregation
     is_short = aggregation.is_scheduled and experiment.rounds < aggregation.epoch_rounds
     graph = experiment.graph
@@ -38,7 +53,7 @@ def depends_on_rounds(experiment: Experiment) -> str:
         f"aggregation.kind = {aggregation.kind} over a trace": aggregation.is_scheduled
         and bool(trace_key(experiment)),
     }
-    return next((setting for setting, is_so in settings.items() if is_so), "")
+    return [setting for setting, is_so in settings.items() if is_so]
 
 
 def _schedule_has_end(experiment: Experiment) -> bool:

@@ -54,6 +54,10 @@ class UncheckedExperiment(Section):
     folder: str = ""
     """Base folder for the relative paths of custom components. If empty, it is that of the experiment
     file."""
+    recipe: tuple[str, ...] = ()
+    """The choices of `hearsay init`, as `KEY=VALUE`. The list sets nothing: a setting that still has its
+    listed value gives way to other settings that rule it out. Remove an entry to insist on that value; see
+    `hearsay docs experiment`."""
     data: Data = Data()
     model: Model = Model()
     task: TaskSection = TaskSection()
@@ -124,7 +128,13 @@ class UncheckedExperiment(Section):
     @property
     def scales_labels(self) -> bool:
         """Whether model and loss use the mean and the standard deviation of the labels."""
-        return self.model.kind == "tabular" and self.task.kind == "regression" and self.data.standardise
+        can_scale = self.model.kind == "tabular" or (self.model.kind == "mlp" and self.model.scale_labels)
+        return can_scale and self.task.kind == "regression" and self.data.standardise
+
+    @property
+    def recipe_keys(self) -> tuple[str, ...]:
+        """The settings whose values `hearsay init` chose."""
+        return tuple(entry.partition("=")[0] for entry in self.recipe)
 
     @property
     def has_site_data(self) -> bool:

@@ -7,8 +7,9 @@ import pandas as pd
 import pytest
 
 import hearsay
-from coordinator.results.folder.more_rounds import more_rounds
+from coordinator.results.folder.more_rounds import has_enough_rounds, more_rounds
 from protocol.experiment.horizon import depends_on_rounds
+from protocol.host.notes import note
 from protocol.host.storage.run_files import find_checkpoints
 from tests.support.runs import RUN_WALL_S, events, parameters
 
@@ -128,3 +129,38 @@ def test_run_stays_finished_if_devices_do_not_start(finished):
 )
 def test_settings_that_plan_for_the_last_round(small, settings):
     assert depends_on_rounds(hearsay.load_experiment(small, settings)).startswith(next(iter(settings)))
+
+
+@pytest.mark.parametrize("method", ["dpsgd", "fedavg"])
+def test_a_recipe_is_extended_after_an_early_stop(method, tmp_path, capsys):
+    settings = {
+        "recipe": ["training.schedule=cosine", "rounds=100"],
+        "method": method,
+        "devices": 2,
+        "rounds": 100,
+        "data": {"max_samples": 60, "max_test_samples": 20},
+        "model": {"kind": "mlp", "hidden": [16]},
+        "training": {"optimiser": "adamw", "learning_rate": 0.1, "schedule": "cosine"},
+        "validation": {"fraction": 0.3, "patience_rounds": 3, "verdict": True},
+        "aggregation": {"final_average": True},
+    }
+    note.cache_clear()
+    first = hearsay.run(settings, out=tmp_path / "run").rounds
+    with pytest.raises(hearsay.BadInput, match="no start"), more_rounds(tmp_path / "run", 200):
+        raise hearsay.BadInput("no start")
+    assert len(find_checkpoints(tmp_path / "run")) == 2
+    assert (tmp_path / "run/events.jsonl").read_text().count("has not improved") == 2
+    longer = hearsay.resume(tmp_path / "run", rounds=60).rounds
+    assert "differs from one that had 60 rounds" in capsys.readouterr().err
+    assert longer["round"].max() >= first["round"].max() + 3
+    losses = [one[one["round"] == one["round"].max()]["validation_loss"].mean() for one in (first, longer)]
+    assert losses[1] <= losses[0]
+
+
+def test_a_recipe_may_have_more_rounds_than_were_asked_for(finished, capsys):
+    file = finished / "experiment.toml"
+    file.write_text(file.read_text().replace("\nrounds = 6\n", "\nrounds = 100\n"))
+    assert not has_enough_rounds(finished, 60)
+    file.write_text('recipe = ["rounds=100"]\n' + file.read_text())
+    assert [has_enough_rounds(finished, rounds) for rounds in (5, 60, 101)] == [False, True, False]
+    assert "none are added" in capsys.readouterr().err

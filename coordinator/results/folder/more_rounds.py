@@ -17,13 +17,15 @@ from coordinator.results.folder.run_folder import (
     write_whole,
 )
 from coordinator.results.log.event_log import EventLog, drop_events, is_written, read_events
-from coordinator.results.log.events import Ended, Resumed
+from coordinator.results.log.events import Ended, Event, Left, Resumed
 from protocol.errors import BadInput, HearsayError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.stages import stage_folders
-from protocol.experiment.horizon import depends_on_rounds
+from protocol.experiment.horizon import depends_on_rounds, prevents_extension
+from protocol.host.notes import note
 from protocol.host.storage.run_files import EXPERIMENT, SWEEP_RECORD
 from protocol.stored.reading import run_format, stored_experiment, stored_settings
+from protocol.wire.messages.validation import STALLED
 
 
 @contextmanager
@@ -32,14 +34,19 @@ def more_rounds(path: Path, rounds: int) -> Iterator[None]:
 
     If the devices do not start, the run keeps its rounds and its results.
     """
-    _check(path, stored_experiment(path), rounds)
+    ran = stored_experiment(path)
+    _check(path, ran, rounds)
+    if setting := depends_on_rounds(ran):
+        note(
+            f"note: with {setting}, the extended run differs from one that had {rounds} rounds from the start"
+        )
     marks = _marks(path)
     try:
         files = (path / EXPERIMENT, path / SUMMARY)
         texts = {file: file.read_text(encoding="utf-8") for file in files if file.exists()}
         # In this order, a run whose coordinator is killed here never passes for the finished longer one.
         (path / SUMMARY).unlink(missing_ok=True)
-        drop_events(path, lambda event: not isinstance(event, Ended))
+        drop_events(path, lambda event: not _is_end(event))
     except OSError as error:
         raise BadInput(f"{path}: cannot be written ({error.strerror})") from error
     comments = takewhile(lambda line: line.startswith("#"), texts[path / EXPERIMENT].splitlines(True))
@@ -49,29 +56,59 @@ def more_rounds(path: Path, rounds: int) -> Iterator[None]:
         )
         yield
     except HearsayError:
-        ends = [mark for mark in marks if isinstance(mark, Ended)]
+        ends = [mark for mark in marks if _is_end(mark)]
         if not is_written(path) and _marks(path) + ends == marks:
             _restore(path, texts, ends)
         raise
 
 
-def _marks(path: Path) -> list[Resumed | Ended]:
-    return [event for event in read_events(path) if isinstance(event, Resumed | Ended)]
+def has_enough_rounds(path: Path, rounds: int) -> bool:
+    """Return whether its recipe has given a run at least the rounds that the user asks for, and say so.
+
+    Commands that extend a run may count on the default number of rounds, which is lower than a recipe's.
+    """
+    ran = stored_experiment(path)
+    if "rounds" not in ran.recipe_keys or not Experiment().rounds < rounds < ran.rounds:
+        return False
+    last_round = _last_round(path, ran)
+    if rounds <= last_round:
+        note(
+            f"note: {path}: has {last_round} rounds by its recipe, so none are added; ask for more than that"
+        )
+    return rounds <= last_round
 
 
-def _restore(path: Path, texts: dict[Path, str], ends: list[Ended]) -> None:
+def _last_round(path: Path, ran: Experiment) -> int:
+    """Return the rounds after which validation has stopped a run, or else its planned rounds."""
+    if not ran.validation.is_on:
+        return ran.rounds
+    return max((mark.rounds for mark in _marks(path) if isinstance(mark, Left)), default=ran.rounds)
+
+
+def _marks(path: Path) -> list[Event]:
+    return [event for event in read_events(path) if isinstance(event, Resumed) or _is_end(event)]
+
+
+def _is_end(event: Event) -> bool:
+    """Return whether an event ends the run, or stops a device because validation no longer improves."""
+    return isinstance(event, Ended) or (isinstance(event, Left) and event.reason.startswith(STALLED))
+
+
+def _restore(path: Path, texts: dict[Path, str], ends: list[Event]) -> None:
     for file, text in texts.items():
         write_whole(file, text)
-    if ends and ends[-1].how == "finished":  # any other log may have lost rounds that are done again
+    # The log of an unfinished run may have lost rounds that are done again.
+    if ends and isinstance(ends[-1], Ended) and ends[-1].how == "finished":
         with EventLog.create(path, stored_experiment(path).log) as log:
-            log.append(ends[-1])
+            for event in [*(end for end in ends if isinstance(end, Left)), ends[-1]]:
+                log.append(event)
 
 
 def _check(path: Path, ran: Experiment, rounds: int) -> None:
-    """Raise BadInput unless the run can end as if it had had so many rounds from the start."""
+    """Raise BadInput unless the run can get so many rounds in total."""
     if ran.is_evaluation:
         raise BadInput(f"{path}: has an evaluation, which cannot get rounds; train in a new folder")
-    if rounds < ran.rounds:
+    if rounds < ran.rounds and rounds <= _last_round(path, ran):
         raise BadInput(
             f"{path}: has a run of {ran.rounds} rounds, not {rounds}; ask for {ran.rounds} or more, "
             "or name a new folder"
@@ -86,7 +123,7 @@ def _check(path: Path, ran: Experiment, rounds: int) -> None:
 
 
 def _why_not(path: Path, ran: Experiment) -> str:
-    if setting := depends_on_rounds(ran):
+    if setting := prevents_extension(ran):
         return f"with {setting} each round depends on the total number of rounds"
     if (path.parent.parent / SWEEP_RECORD).is_file():
         return "its sweep compares it with other runs"
@@ -94,8 +131,12 @@ def _why_not(path: Path, ran: Experiment) -> str:
         later = stored_experiment(stage)
         if path.name in (Path(later.model.start_from).name, Path(later.task.teacher).name):
             return f"stage {name} starts from its parameters"
+    last_round = _last_round(path, ran)
+    events = read_events(path)
+    if last_round < ran.rounds:  # no run continues from a round after which all its devices have left
+        events = [event for event in events if not _is_end(event)]
     if run_format(path) == 1 or (
-        has_finished(path) and find_resume_point(path, read_events(path), ran).rounds < ran.rounds
+        has_finished(path) and find_resume_point(path, events, ran).rounds < last_round
     ):
         return "it has no checkpoint of its last round"
     return ""

@@ -35,6 +35,7 @@ from protocol.experiment.files.toml_file import (
     is_same,
     with_files,
 )
+from protocol.experiment.horizon import prevents_extension
 from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.host.bundled import PACKAGES
 from protocol.host.running_clock import RunningClock
@@ -232,9 +233,12 @@ class RunFolder:
         """Remove the checkpoints of a finished run, except those from which it can get more rounds."""
         if self.history.ended.without_model:  # a resume repeats the rounds since their last checkpoints
             return
+        last_round = self.experiment.rounds
+        if self.experiment.validation.is_on and not prevents_extension(self.experiment):
+            last_round = max(self.history.ended.rounds)  # it may have stopped early
         with suppress(OSError):
             for file in (self.path / CHECKPOINTS).iterdir():
-                if not file.match(f"device-*-{self.experiment.rounds}.safetensors"):
+                if not file.match(f"device-*-{last_round}.safetensors"):
                     file.unlink(missing_ok=True)
             (self.path / CHECKPOINTS).rmdir()  # if it is empty
 

@@ -1,7 +1,7 @@
 """Automatic choices that differ between compared runs, which then differ in more than the user has varied."""
 
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from coordinator.results.summary.choices import SEVERAL, Choices, Value, has_effect
 from protocol.errors import BadInput
@@ -12,6 +12,7 @@ from protocol.experiment.files.resolve import parse
 BY_DEFINITION = ("attack.strength", "device.cycles_per_sample", "graph.rows")
 """Choices that only restate the kind of attack, the size of the model or the number of devices. One value for
 all runs would make their comparison worse, so tables show them without a warning."""
+NO_REMEDY = "no value fits all of them, so the results differ for this reason, too"
 MAX_VALUES = 4
 """Values that a warning lists."""
 
@@ -30,6 +31,8 @@ class Compared:
     """Keys that the user has left at their defaults."""
     announced: Collection[str] = ()
     """Choices that come with the name of its method; tables show them without a warning."""
+    of_recipe: Mapping[str, object] = field(default_factory=dict)
+    """The values of the recipe in its file, and None for settings that came with a substitute."""
 
 
 @dataclass(frozen=True)
@@ -53,6 +56,7 @@ def find_differences(runs: Sequence[Compared], advise: Callable[[Choices], str] 
     experiments of all runs.
     """
     values, warnings = tuple(Choices() for _ in runs), dict[str, str]()
+    of_recipe: dict[str, dict[int, Value]] = {}
     for key in sorted({key for run in runs for key in run.choices}):
         known = {k: value for k, run in enumerate(runs) if (value := _value(run, key)) is not None}
         if len(set(known.values())) < 2:
@@ -60,13 +64,19 @@ def find_differences(runs: Sequence[Compared], advise: Callable[[Choices], str] 
         for k, value in known.items():
             values[k][key] = value
         open_ = {k: known[k] for k in _open_runs(runs, key) if k in known}
-        if len(set(open_.values())) > 1 and key not in BY_DEFINITION:
+        if len(set(open_.values())) < 2 or key in BY_DEFINITION:
+            continue
+        if any(key in run.of_recipe for run in runs):
+            of_recipe[key] = open_
+        else:
             warnings[key] = (
                 f"{key} is chosen automatically, and differs between the runs: {_listed(runs, open_)}; "
                 f"{_remedy(runs, key, open_, advise)}"
             )
     if "aggregation.correction" in warnings:  # its remedy also removes the step size
         warnings.pop("aggregation.correction_step", None)
+    if of_recipe:
+        warnings["recipe"] = _recipe_warning(runs, of_recipe, advise)
     return Differences(values, tuple(warnings.values()))
 
 
@@ -136,10 +146,26 @@ def _remedy(
     for settings in _candidates(key, set(open_.values())):
         if any(_tried(runs[k], settings) is None for k in open_):
             continue
-        if all(_tried(run, settings) == without_inactive(run.experiment) for run in others):
+        if all(_tried(run, settings) == _effective(run.experiment) for run in others):
             return f"for a controlled comparison, {advise(settings)}"
         apart = apart or f"for a controlled comparison, run these separately, and {advise(settings)}"
-    return apart or "no value fits all of them, so the results differ for this reason, too"
+    return apart or NO_REMEDY
+
+
+def _recipe_warning(
+    runs: Sequence[Compared], values: Mapping[str, Mapping[int, Value]], advise: Callable[[Choices], str]
+) -> str:
+    """Return one warning for all settings of a recipe that differ; values: those of each run, by key."""
+    listed = "; ".join(f"{key} = {_listed(runs, by_run)}" for key, by_run in values.items())
+    # A value that has given way in one run must do so in all. Its substitutes come with it.
+    settings = Choices()
+    for key, by_run in values.items():
+        substitutes = [value for k, value in by_run.items() if value != runs[k].of_recipe.get(key)]
+        usual = value_of(Experiment(), key)
+        settings[key] = min(substitutes or by_run.values(), key=lambda value: value == usual)
+    fits_all = all(_tried(run, settings) for run in runs)
+    remedy = f"for a controlled comparison, {advise(settings)}" if fits_all else NO_REMEDY
+    return f"the runs also differ in settings of the recipe: {listed}; {remedy}"
 
 
 def _candidates(key: str, values: Collection[Value]) -> Iterator[Choices]:
@@ -160,6 +186,11 @@ def _candidates(key: str, values: Collection[Value]) -> Iterator[Choices]:
 def _tried(run: Compared, settings: Choices) -> Experiment | None:
     """Return the experiment of a run with further settings; None if it is refused."""
     try:
-        return without_inactive(run.with_settings(settings))
+        return _effective(run.with_settings(settings))
     except BadInput:
         return None
+
+
+def _effective(experiment: Experiment) -> Experiment:
+    """Return the experiment with only the settings that can change its results."""
+    return without_inactive(experiment).model_copy(update={"recipe": ()})

@@ -24,7 +24,6 @@ from protocol.errors import BadInput
 from protocol.host.notes import note
 
 FILE = "experiment.toml"
-BEST_COMMENT = "2-bit gossip; or dpsgd, fedavg"
 
 
 def init(
@@ -58,13 +57,13 @@ def init(
     """Create an experiment file from an example or for your own table.
 
     Writes experiment.toml with short comments, and never overwrites a file. With --data it
-    chooses a model, its training, validation and exact averaging, unless --set rules these out.
+    chooses a model, its training, validation and exact averaging. These choices give way to your own
+    settings, also in later commands.
 
     Example: hearsay init study --data measurements.csv --label species
     """
     with report_errors(result_on_stdout=False):
         from hearsay.cli.init.comments import FOOT, SCRIPT_FOOT, commented
-        from protocol.experiment.files.methods import BEST
 
         if data and example:
             raise BadInput("--example: cannot be combined with --data; leave out one of them")
@@ -84,9 +83,7 @@ def init(
             (text, found), files = table_experiment(data, label, overrides or (), folder), dict[str, bytes]()
             typer.echo(found)
         else:
-            text, files = read_example(example or DEFAULT)
-            if not example:
-                text = text.replace("\nseed = ", f'\nmethod = "{BEST}"  # {BEST_COMMENT}\nseed = ', 1)
+            text, files = read_example(example)
         command = {SITES: "invite", SCRIPT: "launch"}.get(example.removesuffix(".toml"), "run")
         files = {FILE: commented(text, SCRIPT_FOOT if command == "launch" else FOOT).encode()} | files
         _write_new(folder, files)

@@ -6,6 +6,8 @@ from protocol.errors import BadInput, nearest
 from protocol.host.bundled import EXAMPLES, EXPERIMENTS
 
 DEFAULT = "quickstart"
+DEFAULT_RECIPE = ("method", "graph.kind", "graph.radius_m", "radio.fading")
+"""The settings of the default example that other settings can rule out."""
 SITES = "sites"
 SCRIPT = "script"
 SCRIPT_FILE = "train.py"
@@ -23,12 +25,15 @@ def examples() -> dict[str, Path]:
 
 
 def read_example(name: str) -> tuple[str, dict[str, bytes]]:
-    """Return the text of an example, and the files beside it that it reads; raises BadInput."""
-    from hearsay.cli.init.new_defaults import with_fitted_grid, with_mean_model  # not for --help
+    """Return the text of an example, and the files beside it that it reads; raises BadInput.
+
+    Without a name, this is the default example with the best method.
+    """
+    from hearsay.cli.init.new_defaults import with_best_method, with_new_defaults  # not for --help
     from protocol.experiment.base.site_files import is_per_device, of_device
     from protocol.experiment.files.toml_file import files_read, load, load_stages
 
-    file = examples().get(name.removesuffix(".toml").replace("_", "-"))
+    file = examples().get((name or DEFAULT).removesuffix(".toml").replace("_", "-"))
     if file is None:
         raise BadInput(f"--example {name}: no such example; {nearest(name, [*examples(), NOTEBOOK])}")
     experiments = load_stages(file).values() or [load(file)]
@@ -40,5 +45,8 @@ def read_example(name: str) -> tuple[str, dict[str, bytes]]:
         for one in files_read(experiment).values()
         for device in range(experiment.devices if is_per_device(one) else 1)
     ]
-    text = with_fitted_grid(file.read_text(encoding="utf-8"), experiments)
-    return with_mean_model(text, experiments), {one.name: one.read_bytes() for one in needed if one.is_file()}
+    text = file.read_text(encoding="utf-8")
+    if not name:
+        text = with_best_method(text)
+    text = with_new_defaults(text, experiments, DEFAULT_RECIPE if file.stem == DEFAULT else ())
+    return text, {one.name: one.read_bytes() for one in needed if one.is_file()}

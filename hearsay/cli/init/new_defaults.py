@@ -1,11 +1,45 @@
 """Settings that new experiments get, although they are not the defaults of earlier ones."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable, Sequence
+from textwrap import fill
 
 from protocol.experiment.checks.traits import MEAN_MODEL, is_possible
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import inactive
+from protocol.experiment.files.methods import BEST
+from protocol.experiment.files.recipe import entries
+from protocol.experiment.files.resolve import settings_in
+from protocol.experiment.files.toml_text import parse_toml
+
+BEST_COMMENT = "2-bit gossip; or dpsgd, fedavg"
+RECIPE_COMMENT = "while unedited, these settings give way to yours"
+LIST_COLUMNS = 100
+
+
+def with_best_method(text: str) -> str:
+    """Return the text of an experiment with the method that needs the least energy."""
+    return text.replace("\nseed = ", f'\nmethod = "{BEST}"  # {BEST_COMMENT}\nseed = ', 1)
+
+
+def with_new_defaults(text: str, stages: Collection[Experiment], keys: Sequence[str]) -> str:
+    """Return the text of an example with the new defaults, which form its recipe together with `keys`."""
+    before = dict(settings_in(parse_toml(text)))
+    text = with_mean_model(with_fitted_grid(text, stages), stages)
+    chosen = {key: value for key, value in settings_in(parse_toml(text)) if key in keys or key not in before}
+    return with_recipe_list(text, entries(chosen))
+
+
+def with_recipe_list(text: str, listed: Sequence[object]) -> str:
+    """Return the text of an experiment with the list of its recipe before the first section."""
+    if not listed:
+        return text
+    quoted = " ".join(f'"{entry}",' for entry in listed)
+    lines = fill(quoted, LIST_COLUMNS, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False)
+    first_section = re.search(r"^\n*(#.*\n)*\[|\Z", text, re.MULTILINE)
+    assert first_section
+    start = first_section.start()
+    return f"{text[:start]}recipe = [  # {RECIPE_COMMENT}\n{lines}\n]\n{text[start:]}"
 
 
 def with_fitted_grid(text: str, stages: Iterable[Experiment]) -> str:

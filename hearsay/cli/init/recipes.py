@@ -4,8 +4,12 @@
 from collections.abc import Sequence
 from copy import deepcopy
 
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
+from protocol.experiment.files.recipe import KEY, entries, put_
+from protocol.experiment.files.recipe_parts import PARTS
+from protocol.experiment.files.resolve import names_key
 from protocol.wire.node_calls import Description
 
 IMBALANCE = 3
@@ -16,44 +20,108 @@ MAX_COMPLETE = 16
 """More devices average along a tree, since the traffic of a complete graph grows with their square."""
 VALIDATION_FRACTION = 0.15
 BATCH_SIZE = 64
-REAL_NETWORK: Table = {"radio": {"kind": "ideal"}, "runtime": {"clock": "wall", "join_wall_s": 86_400}}
-FINAL_AVERAGE: Table = {"aggregation": {"final_average": True}}
-VERDICT: Table = {"validation": {"verdict": True}}
+MAX_ADAMW_RATE = 0.03
+"""A higher learning rate is meant for SGD."""
 
 
-def exact_averaging(num_devices: int) -> Table:
-    """Return settings with which each round ends with the mean of all devices."""
-    if num_devices > MAX_COMPLETE:
-        return {"aggregation": {"kind": "tree"}}
-    return {"graph": {"kind": "complete"}}
+def choose(experiment: Experiment, described: Description, given: Sequence[str]) -> Table:
+    """Return the recipe for a table or an image folder, by dotted keys.
+
+    Args:
+        experiment: The experiment with only the user's settings.
+        described: What its data and its model are like.
+        given: The keys and sections that the user has set.
+    """
+    return {
+        **_model(experiment, given),
+        **_training(experiment, described),
+        **_validation(experiment),
+        **_decision_rule(experiment, described),
+        **_averaging(experiment),
+        **_network(experiment, given),
+    }
 
 
-def validated_training(experiment: Experiment, described: Description) -> Table:
-    """Return a model and its training for a table or an image folder, sized by the samples."""
+def _model(experiment: Experiment, given: Sequence[str]) -> Table:
+    model = experiment.model
+    if model.start_from:
+        return {}
+    best: Table = {"model.kind": "tabular", "model.hidden": [64, 64]}
+    if experiment.data.kind == "image_folder":
+        best = {"model.kind": "cnn", "model.channels": [16, 32, 64]}
+    is_named = names_key(given, "model.kind", "model.local", "model.shared")
+    if model.kind == best["model.kind"] or (experiment.data.standardise and not is_named):
+        return best
+    if model.kind != "mlp" or experiment.task.kind != "regression":
+        return {}
+    # Without any scaling, only a linear model learns grams and tonnes alike.
+    return {"model.scale_labels": True} if experiment.data.standardise else {"model.hidden": []}
+
+
+def _training(experiment: Experiment, described: Description) -> Table:
+    """Return the optimiser, its schedule and the length of the training, sized by the samples."""
+    if experiment.model.is_pretrained:
+        rate = 3e-5 if experiment.model.train == "all" else 1e-3
+        return {"training.optimiser": "adamw", "training.learning_rate": rate}
     epoch_steps = (1 - VALIDATION_FRACTION) * described.num_train / experiment.devices / BATCH_SIZE
     training: Table = {
-        "optimiser": "adamw",
-        "learning_rate": 0.01,
-        "adamw_betas": [0.9, 0.95],
-        "schedule": "cosine",
-        "weight_decay": float(f"{min(1000 / described.num_train, 2):.2g}"),
-        "batch_size": BATCH_SIZE,
-        "local_steps": min(max(round(epoch_steps), 2), 20),
-        "device_weights": "samples",
-    }
-    recipe: Table = {
         "rounds": 100,
-        "model": {"kind": "tabular", "hidden": [64, 64]},
-        "training": training,
-        "validation": {"fraction": VALIDATION_FRACTION},
+        "training.optimiser": "adamw",
+        "training.learning_rate": 0.01,
+        "training.adamw_betas": [0.9, 0.95],
+        "training.schedule": "cosine",
+        "training.weight_decay": float(f"{min(1000 / described.num_train, 2):.2g}"),
+        "training.batch_size": BATCH_SIZE,
+        "training.local_steps": min(max(round(epoch_steps), 2), 20),
     }
+    if is_custom(experiment.training.optimiser):  # it may take the weight decay for an L2 penalty
+        del training["training.weight_decay"]
     if experiment.data.kind == "image_folder":
-        recipe["model"] = {"kind": "cnn", "channels": [16, 32, 64]}
-        recipe["validation"] = {"fraction": VALIDATION_FRACTION, "patience_rounds": 15}
-        training |= {"learning_rate": 0.002, "batch_size": BATCH_SIZE // 2, "evaluate_every": 5}
-    if experiment.classifies and are_imbalanced(class_sizes(described)):
-        recipe["task"] = {"decision_rule": "balanced"}
-    return recipe
+        training["training.learning_rate"] = 0.002
+        training["training.batch_size"] = BATCH_SIZE // 2
+        training["training.evaluate_every"] = 5
+    return training
+
+
+def for_unscaled_labels(recipe: Table, num_parameters: int) -> Table:
+    """Return a recipe with SGD, since the steps of AdamW do not grow with the labels of a regression."""
+    of_adamw = ("training.optimiser", *PARTS["training.optimiser"].others)
+    kept = {key: value for key, value in recipe.items() if key not in of_adamw}
+    # The curvature of a linear model is at most twice the number of its standardised features.
+    rate = 0.25 / num_parameters
+    return kept | {"training.local_steps": 20, "training.learning_rate": float(f"{rate:.1g}")}
+
+
+def _validation(experiment: Experiment) -> Table:
+    if is_custom(experiment.task.kind) and is_custom(experiment.model.kind):
+        return {}  # such a task may make its own batches, which only a device can tell
+    validation: Table = {"validation.fraction": VALIDATION_FRACTION}
+    if experiment.data.kind == "image_folder":
+        validation["validation.patience_rounds"] = 15
+    if experiment.has_site_data:
+        validation["validation.verdict"] = True
+    return validation
+
+
+def _decision_rule(experiment: Experiment, described: Description) -> Table:
+    has_rare_classes = experiment.classifies and are_imbalanced(class_sizes(described))
+    return {"task.decision_rule": "balanced"} if has_rare_classes else {}
+
+
+def _averaging(experiment: Experiment) -> Table:
+    """Return settings with which each round ends with the mean of all samples."""
+    exact: Table = {"graph.kind": "complete"}
+    if experiment.devices > MAX_COMPLETE:
+        exact = {"aggregation.kind": "tree"}
+    return exact | {"training.device_weights": "samples", "aggregation.final_average": True}
+
+
+def _network(experiment: Experiment, given: Sequence[str]) -> Table:
+    """Return a real network for sites, unless the user describes a simulated one."""
+    is_described = any(key.partition(".")[0] in ("radio", "device", "codec", "budget") for key in given)
+    if experiment.has_site_data and not is_described:
+        return {"radio.kind": "ideal", "runtime.clock": "wall", "runtime.join_wall_s": 86_400}
+    return {"radio.grid": "fitted", "device.cycles_per_sample": "auto"}
 
 
 def class_sizes(described: Description) -> list[int]:
@@ -67,10 +135,9 @@ def are_imbalanced(sizes: Sequence[int]) -> bool:
     return max(sizes) >= IMBALANCE * min(sizes)
 
 
-def merged(table: Table, changes: Table) -> Table:
-    """Return a copy of an experiment's table with further settings."""
+def with_recipe(table: Table, recipe: Table) -> Table:
+    """Return a copy of an experiment's table with the settings of a recipe, and with their list."""
     result = deepcopy(table)
-    for name, value in deepcopy(changes).items():
-        before = result.get(name)
-        result[name] = before | value if isinstance(before, dict) and isinstance(value, dict) else value
-    return result
+    for key, value in recipe.items():
+        put_(result, key, value)
+    return result | {KEY: entries(recipe)}

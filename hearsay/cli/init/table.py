@@ -12,8 +12,7 @@ import tomli_w
 
 from coordinator.launch.describe import describe
 from hearsay.cli.init import recipes
-from hearsay.cli.init.new_defaults import gains_by_mean_model
-from protocol.components.loader import short
+from hearsay.cli.init.new_defaults import gains_by_mean_model, with_recipe_list
 from protocol.data.labels import FEW_NUMBERS, MEASUREMENTS
 from protocol.data.schema import LARGE_INTEGERS
 from protocol.data.spelling import match_names
@@ -22,16 +21,13 @@ from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table, spread_options
 from protocol.experiment.files.inactive import inactive
-from protocol.experiment.files.methods import BEST, KEY
 from protocol.experiment.files.overrides import with_overrides
+from protocol.experiment.files.recipe import KEY
 from protocol.stored.evaluated_run import start_folder
 from protocol.stored.reading import stored_experiment
 from protocol.wire.node_calls import Description
 
 MAX_DEVICES = 4
-MAX_BATCH_SIZE = 256
-MAX_ADAMW_RATE = 0.03
-"""A higher learning rate is meant for SGD."""
 MIN_GRADES = 11
 """Fewer whole numbers stay classes: digits and codes are as common among them as ratings."""
 
@@ -57,35 +53,21 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
         described = describe(_experiment(table, overrides))
     table, described, notes = _with_ordered_labels(table, overrides, described)
     notes += [f"warning: {line}" for line in described.data_warnings]
-    if is_per_device(path):
-        table = _with_real_network(table, overrides)
-    else:
+    if not is_per_device(path):
         least = _experiment(table, overrides).data.min_samples_per_device
         table["devices"] = max(1, min(MAX_DEVICES, described.num_train // least))
-    try:
-        table = _with_recipe(table, overrides, described)
-        has_recipe = True
-    except BadInput as error:
-        notes.append(f"note: the tuned recipe does not apply, so check rounds and learning rate ({error})")
-        _train_plainly_(table, overrides)
-        has_recipe = False
-    notes += _weight_classes_(table, overrides, described)
+    overrides = _with_meant_optimiser(table, overrides)
+    table = recipes.with_recipe(table, _recipe(table, overrides, described))
     experiment = with_overrides(table, overrides, source="--set")
+    notes += _imbalance_notes(experiment, described)
     _drop_inactive_(table, experiment)
-    # The few numbers of a linear regression gain nothing by compression.
-    can_gain = experiment.radio.kind == "digital" and experiment.task.kind != "regression"
-    if can_gain and not has_recipe and not table.keys() & {"codec", "aggregation"}:
-        with suppress(BadInput):  # other settings rule it out
-            _experiment({KEY: BEST, **table}, ())
-            table = {"name": table["name"], KEY: BEST} | table
-    training = table["training"]
-    if isinstance(training, dict) and "evaluate" not in training and gains_by_mean_model(experiment):
-        training["evaluate"] = "mean"
+    del table[KEY]
     spread_options(table)
     data, base = table["data"], Path(os.path.realpath(folder))
     if isinstance(data, dict) and data.get("file") == str(path) and path.is_relative_to(base.parent):
         data["file"] = os.path.relpath(path, base)  # so that both can be moved together
-    return tomli_w.dumps(table), "\n".join([f"{file}: {_found(experiment, described)}", *notes])
+    text = with_recipe_list(tomli_w.dumps(table), experiment.recipe)
+    return text, "\n".join([f"{file}: {_found(experiment, described)}", *notes])
 
 
 def _first_table(path: Path, label: str) -> Table:
@@ -103,8 +85,7 @@ def _first_table(path: Path, label: str) -> Table:
         "task": {"kind": "classification"},
         "training": {"learning_rate": 0.1},
         "graph": {"kind": "ring"},
-        "radio": {"kind": "digital", "grid": "fitted"},
-        "device": {"cycles_per_sample": "auto"},
+        "radio": {"kind": "digital"},
     }
 
 
@@ -114,8 +95,9 @@ def _with_earlier_model(table: Table, overrides: Sequence[str]) -> Table:
         experiment = _experiment(table, overrides)
         if experiment.model.start_from:
             model = stored_experiment(start_folder(experiment)).model
-            if sizes := {"tabular": "hidden", "cnn": "channels"}.get(model.kind):
-                return table | {"model": model.model_dump(mode="json", include={"kind", sizes})}
+            if sizes := {"tabular": "hidden", "mlp": "hidden", "cnn": "channels"}.get(model.kind):
+                kept = model.model_dump(mode="json", include={sizes, "scale_labels"}, exclude_defaults=True)
+                return table | {"model": {"kind": model.kind, **kept}}
     return table
 
 
@@ -163,95 +145,48 @@ def _is_bell_shaped(sizes: Sequence[int]) -> bool:
     return is_broad and total_variation < 3 * peak and 2 * (sizes[0] + sizes[-1]) < peak
 
 
-def _with_real_network(table: Table, overrides: Sequence[str]) -> Table:
-    """Return the experiment without a simulated radio, unless the overrides need one."""
-    if not _sets(overrides, "radio", "device", "codec"):
-        real = {name: one for name, one in table.items() if name != "device"} | deepcopy(recipes.REAL_NETWORK)
-        with suppress(BadInput):
-            _experiment(real, overrides)
-            table = real
-    return _with_optional(table, overrides, recipes.FINAL_AVERAGE)
+def _with_meant_optimiser(table: Table, overrides: Sequence[str]) -> Sequence[str]:
+    """Return the overrides with SGD, if they name no optimiser and a learning rate too high for AdamW."""
+    training = _experiment(table, overrides).training
+    is_high = _sets(overrides, "training.learning_rate") and training.learning_rate > recipes.MAX_ADAMW_RATE
+    return ["training.optimiser=sgd", *overrides] if is_high and training.optimiser == "sgd" else overrides
 
 
-def _with_recipe(table: Table, overrides: Sequence[str], described: Description) -> Table:
-    """Return the experiment with validation and exact averaging; raises BadInput if overrides rule it out."""
-    before = _experiment(table, overrides)
-    recipe = recipes.validated_training(before, described)
-    has_model = _sets(overrides, "model.kind", "model.local", "model.shared", "model.start_from")
-    if has_model and before.model.kind != ("tabular" if before.data.kind == "table" else "cnn"):
-        raise BadInput(f"--set is for model.kind = {short(before.model.kind)}")
-    has_high_rate = (
-        _sets(overrides, "training.learning_rate") and before.training.learning_rate > MAX_ADAMW_RATE
+def _recipe(table: Table, overrides: Sequence[str], described: Description) -> Table:
+    """Return the settings that Hearsay chooses, before they give way to the overrides."""
+    recipe = recipes.choose(_experiment(table, overrides), described, _keys(overrides))
+    experiment = _experiment(recipes.with_recipe(table, recipe), overrides)
+    has_unscaled_labels = experiment.task.kind == "regression" and not experiment.scales_labels
+    wants_adamw = experiment.model.kind in ("pretrained", "tabular") or _sets(
+        overrides, "training.adamw_betas"
     )
-    if (has_high_rate or _sets(overrides, "training.optimiser")) and before.training.optimiser != "adamw":
-        raise BadInput(f"--set is for training.optimiser = {short(before.training.optimiser)}")
-    if not before.data.standardise:
-        raise BadInput("it needs data.standardise")
-    if before.model.start_from:
-        del recipe["model"]
-    table = recipes.merged(table, recipe)
-    if not _experiment(table, overrides).validation.is_on:
-        raise BadInput("it needs validation")
-    optional = [recipes.exact_averaging(before.devices), recipes.FINAL_AVERAGE]
-    if before.has_site_data:
-        optional.append(recipes.VERDICT)
-    return _with_optional(table, overrides, *optional)
+    if has_unscaled_labels and not wants_adamw:
+        recipe = recipes.for_unscaled_labels(recipe, describe(experiment).num_parameters)
+    if gains_by_mean_model(experiment):
+        recipe["training.evaluate"] = "mean"
+    return recipe
 
 
-def _with_optional(table: Table, overrides: Sequence[str], *changes: Table) -> Table:
-    """Return the experiment with each of the changes that the overrides allow."""
-    for one in changes:
-        changed = recipes.merged(table, one)
-        with suppress(BadInput):
-            _experiment(changed, overrides)
-            table = changed
-    return table
-
-
-def _train_plainly_(table: Table, overrides: Sequence[str]) -> None:
-    """Choose a short training, which overfits little without validation."""
-    experiment = _experiment(table, overrides)
-    model = experiment.model
-    if model.is_pretrained:
-        table["training"] = {"optimiser": "adamw", "learning_rate": 3e-5 if model.train == "all" else 1e-3}
-    elif model.kind == "tabular":
-        table["training"] = {"optimiser": "adamw", "learning_rate": 0.01}
-    elif experiment.task.kind == "regression":
-        # Only a linear model learns grams and tonnes alike. Its curvature is at most twice the number of its
-        # standardised features, so this learning rate is stable.
-        table["model"] = {"kind": "mlp", "hidden": []}
-        rate = 0.25 / describe(_experiment(table, overrides)).num_parameters
-        table["training"] = {"local_steps": 20, "learning_rate": float(f"{rate:.1g}")}
+def _keys(overrides: Sequence[str]) -> list[str]:
+    return [one.partition("=")[0].strip() for one in overrides]
 
 
 def _sets(overrides: Sequence[str], *names: str) -> bool:
     """Return whether an override sets one of these keys, or a key of one of these sections."""
-    keys = [one.partition("=")[0].strip() for one in overrides]
-    return any(key in names or key.partition(".")[0] in names for key in keys)
+    return any(key in names or key.partition(".")[0] in names for key in _keys(overrides))
 
 
-def _weight_classes_(table: Table, overrides: Sequence[str], described: Description) -> list[str]:
-    """Choose class weights for imbalanced data, unless they would void a privacy guarantee; return a note."""
-    task: Table = {"kind": "classification", "class_weights": "balanced"}
-    experiment = _experiment(table, overrides)
+def _imbalance_notes(experiment: Experiment, described: Description) -> list[str]:
+    """Return a note on what is done about rare classes, if there are any."""
     sizes = recipes.class_sizes(described)
     if experiment.task.kind != "classification" or not recipes.are_imbalanced(sizes):
         return []
     note = f"note: the classes are imbalanced ({max(sizes):,} training samples against {min(sizes):,})"
     if experiment.task.balances_decisions:
         return [f'{note}, so task.decision_rule = "balanced"']
-    if experiment.validation.is_on or _sets(overrides, "task.decision_rule"):
-        return [note]
-    if not _experiment(table | {"task": task}, overrides).task.balances_classes:
-        return [note]
-    if experiment.privacy.is_on:
+    if experiment.privacy.is_on and experiment.task.class_weights == "none":
         return [f"{note}; consider a list of public weights in task.class_weights"]
-    table["task"] = task
-    # Steps are erratic unless most batches contain a few of the heavily weighted samples.
-    batch_size, training = min(MAX_BATCH_SIZE, 8 * round(sum(sizes) / min(sizes))), table["training"]
-    if isinstance(training, dict) and experiment.model.kind == "mlp":
-        training["batch_size"] = batch_size
-    return [f'{note}, so task.class_weights = "balanced", which inflates the probabilities of rare ones']
+    return [note]
 
 
 def _num_sites(path: Path) -> int:
@@ -263,11 +198,13 @@ def _num_sites(path: Path) -> int:
 
 def _drop_inactive_(table: Table, experiment: Experiment) -> None:
     """Remove the settings that overrides have left without effect, since a file must not have them."""
-    for title, section in table.items():
+    for title, section in list(table.items()):
         if isinstance(section, dict) and title != "theory":
             table[title] = {
                 name: one for name, one in section.items() if not inactive(experiment, f"{title}.{name}")
             }
+            if not table[title]:
+                del table[title]
 
 
 def _experiment(table: Table, overrides: Sequence[str]) -> Experiment:

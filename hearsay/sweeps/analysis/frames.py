@@ -95,6 +95,7 @@ def _settings(folder: Path) -> dict[str, JsonValue]:
     except (OSError, ValueError) as error:
         raise BadInput(f"{folder}: not the folder of a run or a sweep; name one, as in runs/NAME") from error
     table.pop("folder", None)
+    table.pop("recipe", None)
     settings = _defaults() | flat_table(table)
     for key in ("model.start_from", "task.teacher"):
         name = Path(str(settings.get(key, ""))).name

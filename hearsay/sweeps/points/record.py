@@ -201,7 +201,9 @@ def flat_table(table: Mapping[str, JsonValue], prefix: str = "") -> dict[str, Js
 
 def _table(experiment: Experiment) -> dict[str, JsonValue]:
     files = {key: file.name for key, file in files_read(experiment).items()}
-    return _OBJECT.validate_json(with_files(without_files(experiment), files).model_dump_json())
+    return _OBJECT.validate_json(
+        with_files(without_files(experiment), files).model_dump_json(exclude={"recipe"})
+    )
 
 
 def _point(point: GridPoint, folder: str, result: Result | None, costs: ToTarget | None) -> PointRecord:

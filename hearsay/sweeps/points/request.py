@@ -8,7 +8,7 @@ from coordinator.results.summary.choices import Choices, has_effect, planned_cho
 from coordinator.results.summary.differences import Compared, shown
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files import methods
+from protocol.experiment.files import methods, recipe
 from protocol.experiment.files.former import current_key
 from protocol.experiment.files.inactive import flat
 from protocol.experiment.files.profiles import catalogue
@@ -44,7 +44,9 @@ class Request:
         table = with_stage(read_toml(self.file), stage, str(self.file))
         in_file = {current_key(key): value for key, value in settings_in(table)}
         overridden = {_key(one): one.partition("=")[2].strip(" \"'") for one in (*overrides, *self.swept)}
-        written, settings = in_file | overridden, flat(experiment)
+        settings = flat(experiment)
+        of_recipe = dict.fromkeys(experiment.recipe_keys) | recipe.chosen_settings(table, str(self.file))
+        written = {key: value for key, value in in_file.items() if key not in of_recipe} | overridden
         given, tuned = [*NO_CHOICES, *written, *self._of_profile(written)], set[str]()
         if method := methods.METHODS.get(str(written.get(methods.KEY))):
             given += [*methods.PLAIN, *method.defining]
@@ -60,7 +62,8 @@ class Request:
             if (key in tuned or value != _DEFAULTS[key]) and has_effect(experiment, key)
         }
         choices = implied | planned_choices(experiment)
-        return Compared(title, experiment, choices, self.with_settings, open_.keys() - implied.keys(), tuned)
+        at_defaults = open_.keys() - implied.keys()
+        return Compared(title, experiment, choices, self.with_settings, at_defaults, tuned, of_recipe)
 
     def _of_profile(self, written: dict[str, object]) -> list[str]:
         """Return the keys that the name of a radio profile stands for."""

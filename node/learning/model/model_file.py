@@ -13,6 +13,7 @@ from torch import nn
 from node.learning.language.deepseek import DeepSeek
 from node.learning.language.transformers_format import EMBEDDING, load_checkpoint_
 from node.learning.model.flat_model import FlatModel
+from node.learning.model.label_scaling import SCALES
 from node.learning.model.names import state_dict_names
 from node.learning.model.roles import named_tensors
 from protocol.errors import BadInput
@@ -70,6 +71,9 @@ def load_model_(model: FlatModel, file: Path, *, without: Collection[str] = ()) 
         if is_needed if found is None else found.shape != tensor.shape and not may_grow:
             there = "is missing" if found is None else f"has the shape {tuple(found.shape)}"
             raise BadInput(f"{file}: {name} {there}, and the model needs {tuple(tensor.shape)}")
+    if (SCALES in saved) != (SCALES in tensors):
+        setting = f"model.scale_labels = {SCALES in saved}".lower()
+        raise BadInput(f"{file}: was trained with {setting}; use the model settings of its run")
     if frozen_hash not in (None, model.frozen.hash):
         raise BadInput(
             f"{file}: was trained with different frozen weights; use the model settings of its run"

@@ -14,8 +14,8 @@ from torch import nn
 
 from node.learning.global_state.seeded import seeded
 from node.learning.model.flat_model import FlatModel, flatten
+from node.learning.model.label_scaling import label_scaling
 from protocol.data.schema import Schema
-from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.host.memory import require_free_memory
 from protocol.random_streams import Purpose, sub_seed
@@ -39,6 +39,7 @@ class Tabular(nn.Module):
         numbers: The indices of the inputs that get ramps.
         hidden: The widths of the MLP. Without any, the model is linear.
         scaling: The centre and the scale of each output.
+        damps_gradients: Whether SGD trains the amplified parts only as fast as the MLP.
     """
 
     numbers: torch.Tensor
@@ -52,8 +53,11 @@ class Tabular(nn.Module):
         numbers: Sequence[int],
         hidden: Sequence[int],
         scaling: Sequence[tuple[float, float]],
+        *,
+        damps_gradients: bool = False,
     ) -> None:
         super().__init__()
+        self.damps_gradients = damps_gradients
         self.register_buffer("numbers", torch.tensor(numbers, dtype=torch.int64))
         self.register_buffer("knots", torch.tensor(KNOTS))
         self.register_buffer("centres", torch.tensor([centre for centre, _ in scaling]).float())
@@ -70,7 +74,11 @@ class Tabular(nn.Module):
         """Return the outputs, shape (num_samples, num_outputs)."""
         x = x.flatten(1)
         factors = self.factors(x)
+        if self.damps_gradients:
+            factors = _with_scaled_gradient(factors, FACTOR_SPEED**-2)
         outputs: torch.Tensor = self.linear(LINEAR_SPEED * factors * x)
+        if self.damps_gradients:
+            outputs = _with_scaled_gradient(outputs, LINEAR_SPEED**-2)
         if self.mlp:
             clipped = x * (1 + (x / CLIP_DEVIATIONS).square()).rsqrt()
             ramps = self._ramps(x.index_select(1, self.numbers))
@@ -96,6 +104,11 @@ class _Factors(nn.Module):
         return (4 * torch.sigmoid(FACTOR_SPEED * self.weight - 2)).expand_as(x)
 
 
+def _with_scaled_gradient(x: torch.Tensor, factor: float) -> torch.Tensor:
+    """Return the same values, whose gradient is multiplied by a factor."""
+    return x.detach() + factor * (x - x.detach())
+
+
 def _zeroed(layer: nn.Linear) -> nn.Linear:
     nn.init.zeros_(layer.weight)
     nn.init.zeros_(layer.bias)
@@ -116,8 +129,11 @@ def build_tabular(experiment: Experiment, schema: Schema) -> FlatModel:
     size = sum(map(prod, pairwise(widths))) + num_features * widths[-1]
     subject = f"model.kind = tabular: about {size:,} parameters"
     require_free_memory(2 * size * torch.float32.itemsize, subject, "use a smaller model")
+    scaling = _output_scaling(experiment, schema)
     with seeded(sub_seed(experiment.seed, Purpose.PARAMETERS)):
-        module = Tabular(num_features, numbers, hidden, _output_scaling(experiment, schema))
+        module = Tabular(
+            num_features, numbers, hidden, scaling, damps_gradients=experiment.model.damp_gradients
+        )
     return flatten(module, experiment.model, saves_frozen=True)
 
 
@@ -127,13 +143,4 @@ def _output_scaling(experiment: Experiment, schema: Schema) -> list[tuple[float,
         return [(log(share), 1.0) for share in schema.class_shares]
     if not experiment.scales_labels:
         return [(0.0, 1.0)] * schema.labels.num_outputs
-    if not schema.label_scaling:
-        key = "data.schema_from" if experiment.data.schema_from else "model.start_from"
-        raise BadInput(
-            f"model.kind = tabular: needs the scaling of the labels, which the schema of {key} lacks; name "
-            "a run with this model"
-        )
-    offsets = schema.labels.offsets or (0.0,) * len(schema.label_scaling)
-    return [
-        (mean - offset, scale) for (mean, scale), offset in zip(schema.label_scaling, offsets, strict=True)
-    ]
+    return label_scaling(experiment, schema)

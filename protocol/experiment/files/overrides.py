@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator, Sequence
 from copy import deepcopy
+from functools import partial
 from os.path import isdir, isfile
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from protocol.experiment.base.custom_component import PART_KEYS, is_custom
 from protocol.experiment.checks.script import LOOP, SCRIPT, why_replaced
 from protocol.experiment.checks.trace import trace_key
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files import recipe
 from protocol.experiment.files.custom_options import Table, Value, drop_options, gather_options, named_parts
 from protocol.experiment.files.explain import first_few, listed
 from protocol.experiment.files.former import (
@@ -30,7 +32,7 @@ from protocol.experiment.files.profiles.layer import (
     with_profile,
 )
 from protocol.experiment.files.resolve import resolve, resolve_leniently, settings_in
-from protocol.experiment.files.toml_text import parse_value
+from protocol.experiment.files.toml_text import dotted_items, parse_value
 from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.host.notes import note
 
@@ -67,6 +69,43 @@ def with_overrides(
     shows_method: whether the name of a method or a profile gets a note also if it is the file's own.
     for_script: whether the devices are scripts, also if no setting says so.
     """
+    for one in (*overrides, *swept):
+        if _key(one, ()) == recipe.KEY:
+            _apply_override(table, one)
+    build = partial(
+        _build,
+        overrides=overrides,
+        swept=swept,
+        source=source,
+        folder=folder,
+        shows_method=shows_method,
+        for_script=for_script,
+    )
+    if not table.get(recipe.KEY):
+        return build(table, tell=tell)
+    given = {_key(one, ()): parse_value(one.partition("=")[2]) for one in (*overrides, *swept)}
+    written = recipe.Recipe.read(table, given | dict(dotted_items(given)), source)
+    fitted = written.give_way(partial(build, tell=lambda _: None), folder)
+    table.clear()
+    table.update(fitted.table)  # `hearsay init` writes this table
+    experiment = build(table, tell=tell)
+    if changes := written.changes(fitted, experiment):
+        tell(f"note: the recipe gives way to your settings: it {changes}")
+    return experiment.model_copy(update={recipe.KEY: recipe.in_effect(experiment, fitted.chosen)})
+
+
+def _build(
+    table: Table,
+    *,
+    overrides: Sequence[str],
+    swept: Sequence[str],
+    source: str,
+    folder: Path,
+    tell: Callable[[str], object],
+    shows_method: bool,
+    for_script: bool,
+) -> Experiment:
+    """Build an experiment as `with_overrides` does, but take all settings of the table as explicit."""
     (chosen, overrides), (of_axis, swept) = split_method(overrides), split_method(swept)
     renamed = rename_in_file_(table, source)
     in_file = take_name_(table, folder)

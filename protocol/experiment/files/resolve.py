@@ -46,6 +46,13 @@ class Origins(NamedTuple):
     """Set by a profile, for any experiment: they imply nothing, and need no effect."""
 
 
+class InvalidSettings(BadInput):
+    """Settings are invalid, or conflict with each other."""
+
+    errors: Sequence[str] = ()
+    """One line for each fault."""
+
+
 def parse(table: object, *, source: str) -> Experiment:
     """Build an experiment from nested tables.
 
@@ -73,7 +80,9 @@ def resolve(table: Table, origins: Origins, *, source: str) -> Experiment:
         implied, levels = implied | needed, levels | dict.fromkeys(needed, Level.FILE)
         experiment, errors, _ = _checked(*_sort_out(written, implied, levels, origins.offered))
     if errors or experiment is None:
-        raise BadInput(f"{source}: {listed(errors)}")
+        invalid = InvalidSettings(f"{source}: {listed(errors)}")
+        invalid.errors = errors
+        raise invalid
     return without_inactive(experiment)
 
 

@@ -244,6 +244,7 @@ def by_content(experiment: Experiment) -> tuple[Experiment, dict[str, bytes]]:
     Two experiments are the same if both parts are equal. Raises OSError if a file cannot be read.
     """
     experiment = with_worker_size(without_inactive(experiment), 1)  # it changes no result
+    experiment = experiment.model_copy(update={"recipe": ()})  # nor does it matter who chose a value
     copied = files_copied(experiment) | files_imported(experiment)
     files = {key: content_of(file) for key, file in copied.items()}
     kept = {key: file for key, file in _files(experiment).items() if key in _ON_EVERY_HOST}
@@ -279,6 +280,8 @@ def dump(experiment: Experiment, *, comments: Iterable[str] = ()) -> str:
     spread_options(table)
     if not custom_components(experiment):
         del table["folder"]
+    if not experiment.recipe:
+        del table["recipe"]
     return head + tomli_w.dumps(_for_script(table) if experiment.has_script else table)
 
 

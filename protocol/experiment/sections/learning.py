@@ -251,6 +251,14 @@ class Model(Section):
     norm: Annotated[Literal["group", "none"], When("kind = cnn|mlp|resnet20")] = "group"
     """Normalisation: `group` for GroupNorm after each layer, or `none`. There are 4 groups, or 1 if the
     channels are not a multiple of 4 or the layer has fewer than 16 values."""
+    scale_labels: Annotated[bool, When("kind = mlp", "task.kind = regression", "data.standardise = true")] = (
+        False
+    )
+    """Whether the model scales the labels of a regression, as `tabular` always does. Training then does not
+    depend on their unit."""
+    damp_gradients: Annotated[bool, When("kind = tabular")] = False
+    """Whether to adapt the model to SGD. Its linear part and its feature selection are amplified for Adam,
+    and SGD trains them badly unless their gradients are scaled down."""
     patch_size: Annotated[int, Field(ge=1, le=1024), When("kind = vit")] = 4
     """Side in pixels of the square patches. It must divide the side of an image."""
     width: Annotated[int, Field(ge=1, le=4096), When("kind = vit")] = 128

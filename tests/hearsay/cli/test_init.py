@@ -14,7 +14,9 @@ from hearsay.cli.init.examples import examples
 from node.commands.describe import describe
 from protocol.experiment.base.site_files import of_device
 from protocol.experiment.files.inactive import inactive
+from protocol.experiment.files.recipe import chosen_settings
 from protocol.experiment.files.toml_file import files_read, load, load_stages
+from protocol.experiment.files.toml_text import TomlText
 from tests.support.cli import invoke
 
 
@@ -39,6 +41,7 @@ def test_example_is_whole(name, tmp_path):
         example.setdefault("radio", {})["grid"] = "fitted"
     if "evaluate" not in example.get("training", {}) and "evaluate" in table.get("training", {}):
         example.setdefault("training", {})["evaluate"] = "mean"
+    assert len(chosen_settings(table, name)) == len(table.pop("recipe", []))
     assert table == example
     read = {of_device(one, n) for one in files_read(written[0]).values() for n in range(written[0].devices)}
     assert set(map(str, tmp_path.iterdir())) == {str(file), *read}
@@ -65,6 +68,21 @@ def test_default(tmp_path, monkeypatch):
     text = (tmp_path / "experiment.toml").read_text()
     assert len(text.split()) <= 260
     assert all(line.count("#") == 1 for line in text.splitlines() if " = " in line)
+
+
+@pytest.mark.parametrize("options", [(), ("--example", "quickstart")])
+def test_each_alternative_in_a_comment_is_accepted(options, tmp_path):
+    init(tmp_path, *options)
+    file = tmp_path / "experiment.toml"
+    text = file.read_text()
+    edited = [
+        text.replace(line[0], f'{line[1]} = "{word}"')
+        for line in re.finditer(r'(\w+) = "\w+" +#.* or (.*)', text)
+        for word in line[2].split(", ")
+        if word.isidentifier()
+    ]
+    found = {load(TomlText(one)) for one in [text, *edited]}
+    assert len(found) == len(edited) + 1 > 15
 
 
 def test_comments_leave_values_alone():

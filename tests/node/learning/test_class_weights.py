@@ -111,7 +111,7 @@ def test_only_listed_weights_keep_the_privacy_guarantee():
     [
         ({"rare": 10}, ["model.kind=mlp"], "balanced"),
         ({"other": 70, "typo": 1}, ["model.kind=mlp"], None),
-        ({"rare": 10}, ["model.kind=mlp", "task.class_weights=none"], "none"),
+        ({"rare": 10}, ["model.kind=mlp", "task.decision_rule=most_likely"], "most_likely"),
         ({"rare": 10}, ["privacy.noise_multiplier=1"], None),
     ],
 )
@@ -120,6 +120,5 @@ def test_choice_of_init(tmp_path, monkeypatch, sizes, overrides, chosen):
     text, said = table_experiment(
         write_table(tmp_path / "t.csv", usual=100, **sizes), "", overrides, tmp_path
     )
-    assert tomllib.loads(text)["task"].get("class_weights") == chosen
-    assert (tomllib.loads(text)["training"].get("batch_size", 32) > 32) == (chosen == "balanced")
+    assert tomllib.loads(text)["task"].get("decision_rule") == chosen
     assert ("imbalanced" in said, '"balanced"' in said) == ("rare" in sizes, chosen == "balanced")

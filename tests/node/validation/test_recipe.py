@@ -5,10 +5,15 @@ import tomllib
 import numpy as np
 import pandas as pd
 import pytest
+import torch
 from PIL import Image
 
 from hearsay.cli.init.table import table_experiment
 from node.commands.describe import describe
+from node.learning.model.model_file import load_model_, save_model
+from node.learning.model.tabular import Tabular
+from node.learning.trained import build_untrained, schema_of_run
+from protocol.errors import BadInput
 from protocol.experiment.files.overrides import with_overrides
 from tests.support.rehearsal import rehearse
 
@@ -30,12 +35,14 @@ def init(tmp_path, monkeypatch):
     return init
 
 
-def test_a_regression_does_not_depend_on_the_unit(init):
+@pytest.mark.parametrize(("model", "rounds"), [("tabular", 5), ("mlp", 10)])
+def test_a_regression_does_not_depend_on_the_unit(init, model, rounds):
     errors = []
     for offset, unit in (0, 1), (0, 1e-7), (1e12, 1e4):
         experiment, _ = init(
             offset + unit * (2 * X + abs(X)),
-            "rounds=5",
+            f"rounds={rounds}",
+            f"model.kind={model}",
             "devices=2",
             "training.evaluate=all",
             name=f"in-{unit}.csv",
@@ -70,29 +77,59 @@ def test_sites_get_a_real_network_and_a_verdict(init):
 
 @pytest.mark.parametrize("name", ["0.csv", "{device}.csv"])
 @pytest.mark.parametrize(
-    ("override", "model"),
+    ("override", "displaced"),
     [
-        ("privacy.noise_multiplier=1", "mlp"),
-        ("budget.joules=5", "mlp"),
-        ("training.momentum=0.9", "mlp"),
-        ('model.local=["4"]', "mlp"),
-        ("training.learning_rate=0.5", "mlp"),
-        ("training.learning_rate=0.003", "tabular"),
-        ("model.norm=none", "mlp"),
-        ("validation.fraction=0", "mlp"),
-        ("validation.patience_rounds=5", "tabular"),
-        ("radio.kind=analog", "tabular"),
-        ("radio.tx_power_dbm=3", "tabular"),
-        ("method=fedavg", "tabular"),
-        ("aggregation.kind=none", "tabular"),
-        ("task.class_weights=balanced", "tabular"),
-        ("training.local_epochs=1", "tabular"),
+        ("privacy.noise_multiplier=1", "validation"),
+        ("budget.joules=5", "validation"),
+        ("aggregation.participation=0.5", "validation"),
+        ("training.momentum=0.9", "optimiser"),
+        ('model.local=["4"]', "model"),
+        ("training.learning_rate=0.5", "optimiser"),
+        ("training.learning_rate=0.003", None),
+        ("model.norm=none", "model"),
+        ("model.kind=mlp", "model"),
+        ("validation.fraction=0", "validation"),
+        ("validation.patience_rounds=5", None),
+        ("radio.kind=analog", None),
+        ("radio.tx_power_dbm=3", None),
+        ("method=fedavg", None),
+        ("aggregation.kind=none", None),
+        ("task.class_weights=balanced", None),
+        ("training.local_epochs=1", None),
     ],
 )
-def test_overrides_give_a_valid_experiment(init, override, model, name):
-    experiment, said = init(X > 1, override, name=name)
-    assert experiment.model.kind == model
-    assert ("recipe does not apply" in said) == (model == "mlp")
+def test_an_override_displaces_only_its_part(init, override, displaced, name):
+    experiment, _ = init(X > 1, override, name=name)
+    assert experiment.model.kind == ("mlp" if displaced == "model" else "tabular")
+    assert experiment.training.optimiser == ("sgd" if displaced == "optimiser" else "adamw")
+    assert experiment.validation.is_on == (displaced != "validation")
+    assert experiment.validation.verdict == (displaced != "validation" and experiment.has_site_data)
+    assert override.partition("=")[0] not in experiment.recipe_keys
+
+
+def test_damping_scales_only_the_gradients_of_the_amplified_parts():
+    x = torch.randn(5, 3, generator=torch.Generator().manual_seed(0))
+    plain = Tabular(3, [0], [4], [(1.0, 2.0)])
+    damped = Tabular(3, [0], [4], [(1.0, 2.0)], damps_gradients=True)
+    for model in plain, damped:
+        for parameter in model.mlp.parameters():
+            torch.nn.init.constant_(parameter, 0.1)
+        model(x).square().sum().backward()
+    assert torch.equal(plain(x), damped(x))
+    for name, factor in ("mlp.0.weight", 1), ("linear.weight", 9), ("factors.weight", 400):
+        expected = plain.get_parameter(name).grad
+        assert expected.any()
+        torch.testing.assert_close(factor * damped.get_parameter(name).grad, expected)
+
+
+def test_a_model_is_not_loaded_with_another_scaling(init, tmp_path):
+    experiments = [init(X, "model.kind=mlp", f"model.scale_labels={one}")[0] for one in ("true", "false")]
+    scaled, plain = (build_untrained(one, schema_of_run(one, tmp_path), 0) for one in experiments)
+    for saved, loaded in (scaled, plain), (plain, scaled):
+        save_model(saved, tmp_path / "model.safetensors", {})
+        load_model_(saved, tmp_path / "model.safetensors")
+        with pytest.raises(BadInput, match=r"trained with model\.scale_labels"):
+            load_model_(loaded, tmp_path / "model.safetensors")
 
 
 def test_an_image_folder_gets_a_cnn(init, tmp_path):

@@ -1,0 +1,220 @@
+"""The recipe of an experiment: settings that `hearsay init` chose, and which give way to the user's."""
+# See docs/decisions/0190-a-recipe-gives-way.md
+
+import json
+from collections.abc import Callable, Collection, Iterator, Mapping
+from copy import deepcopy
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple, TypeAlias
+
+from protocol.components.loader import read_keywords
+from protocol.errors import BadInput, nearest
+from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.checks.traits import unproven_warnings
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files import methods
+from protocol.experiment.files.custom_options import Table, Value
+from protocol.experiment.files.inactive import Settings, defaults, find_inactive, flat
+from protocol.experiment.files.recipe_parts import NOT_PRIVATE, PARTS, RecipePart
+from protocol.experiment.files.resolve import InvalidSettings, names_key, settings_in
+from protocol.experiment.files.toml_text import parse_value
+
+KEY = "recipe"
+Displaced: TypeAlias = frozenset[str]
+"""The parts that give way, each named by its leading setting."""
+
+
+def entries(settings: Settings) -> list[str | int | float | bool]:
+    """Return the value of `recipe` that lists these settings."""
+    return [f"{key}={_text(value)}" for key, value in settings.items()]
+
+
+def chosen_settings(table: Table, source: str) -> dict[str, Value]:
+    """Return the settings that still have the value which the table's recipe lists; raises BadInput."""
+    listed = table.get(KEY, [])
+    if not isinstance(listed, list) or not all(isinstance(one, str) and "=" in one for one in listed):
+        raise BadInput(f'{source}: {KEY}: expected a list of settings, as in ["training.schedule=cosine"]')
+    written = dict(settings_in(table))
+    chosen = {}
+    for entry in listed:
+        key, _, text = map(str.strip, str(entry).partition("="))
+        if key not in defaults() and key != methods.KEY:
+            raise BadInput(f"{source}: {KEY}: unknown setting {key!r}; {nearest(key, defaults())}")
+        value = parse_value(text)
+        if written.get(key, defaults().get(key)) == value:
+            chosen[key] = value
+    return chosen
+
+
+class _Trial(NamedTuple):
+    """What speaks against an experiment without some parts of its recipe."""
+
+    errors: frozenset[str] = frozenset()
+    warnings: frozenset[str] = frozenset()
+
+    @property
+    def objections(self) -> frozenset[str]:
+        return self.errors | self.warnings
+
+    @property
+    def rank(self) -> tuple[int, int]:
+        return len(self.errors), len(self.warnings)
+
+
+@dataclass(frozen=True)
+class Recipe:
+    """The table of an experiment, and which of its settings may give way."""
+
+    table: Table
+    overrides: Settings
+    chosen: Mapping[str, Value]
+    """The settings of the recipe that the user has neither edited nor overridden."""
+
+    @classmethod
+    def read(cls, table: Table, overrides: Settings, source: str) -> "Recipe":
+        """Return the recipe of a table; raises BadInput."""
+        chosen = chosen_settings(table, source)
+        left = {key: value for key, value in chosen.items() if not names_key(list(overrides), key)}
+        return cls(deepcopy(table), overrides, left)
+
+    @property
+    def settings(self) -> Settings:
+        """The value of each setting, before methods and profiles are applied."""
+        return {**defaults(), **dict(settings_in(self.table)), **self.overrides}
+
+    def give_way(self, build: Callable[[Table], Experiment], folder: Path) -> "Recipe":
+        """Return the recipe without the parts that the user's settings rule out.
+
+        If the user's settings conflict with each other, the result is as close to valid as possible, so that
+        building it names only their conflict.
+
+        Args:
+            build: Applies the overrides to a table and builds its experiment; raises BadInput.
+            folder: The folder with the files of custom components.
+        """
+
+        @cache
+        def attempt(displaced: Displaced) -> _Trial:
+            try:
+                experiment = build(self._without(displaced).table)
+            except InvalidSettings as error:
+                return _Trial(frozenset(error.errors))
+            except BadInput as error:
+                return _Trial(frozenset([str(error)]))
+            return _Trial(warnings=frozenset(unproven_warnings(experiment)))
+
+        replaced = frozenset(self._replaced(folder))
+        if not attempt(replaced).errors:
+            return self._without(replaced)
+        displaced = min(self._search(replaced, attempt), key=lambda one: attempt(one).rank)
+        for key in sorted(displaced - replaced):  # a later step may have made an earlier one unnecessary
+            if attempt(displaced - {key}).rank <= attempt(displaced).rank:
+                displaced -= {key}
+        return self._without(displaced)
+
+    def _search(self, displaced: Displaced, attempt: Callable[[Displaced], _Trial]) -> Iterator[Displaced]:
+        """Yield ever more displaced parts, as long as a further one removes an error or a warning."""
+        yield displaced
+        while objections := attempt(displaced).objections:
+            # In a tie, a single setting gives way rather than a whole part.
+            keys = sorted(self._without(displaced).chosen, key=lambda key: (key in PARTS, key))
+            candidates = [displaced | {key} for key in keys]
+            helpful = [one for one in candidates if objections - attempt(one).objections]
+            if not helpful:
+                return
+            displaced = min(helpful, key=lambda one: attempt(one).rank)
+            yield displaced
+
+    def _replaced(self, folder: Path) -> Iterator[str]:
+        """Yield the parts that would defeat a choice of the user, although they cause no error."""
+        settings = self.settings
+        listed = self.table.get(KEY)
+        assert isinstance(listed, list)
+        for key, part in PARTS.items():
+            value = settings[key]
+            if key in self.chosen or not any(str(one).startswith(f"{key}=") for one in listed):
+                continue
+            if value == part.alternative and f"{key}={value}" not in listed:
+                yield key
+            elif is_custom(value) and key not in self.overrides:  # it would get unwanted options
+                taken = read_keywords(str(value), folder)
+                for one in self.chosen:
+                    found = find_inactive(settings, one)
+                    if found and key in found.causes and one.partition(".")[2] not in taken:
+                        yield one
+        if settings["privacy.noise_multiplier"]:
+            yield from NOT_PRIVATE
+        method = methods.METHODS.get(str(self.table.get(methods.KEY)))
+        if method and methods.KEY not in (*self.chosen, *self.overrides):
+            needed = {**methods.PLAIN, **method.defining, **method.network}
+            yield from (key for key, value in self.chosen.items() if needed.get(key, value) != value)
+
+    def _without(self, displaced: Collection[str]) -> "Recipe":
+        """Return the recipe with substitutes in place of some parts."""
+        table = deepcopy(self.table)
+        chosen = dict(self.chosen)
+        result = Recipe(table, self.overrides, chosen)
+        for key in [one for one in dict.fromkeys([*PARTS, *sorted(displaced)]) if one in displaced]:
+            part = PARTS.get(key, RecipePart())
+            for one in chosen.keys() & {key, *part.others}:
+                put_(table, one, None)
+                del chosen[one]
+            for one, value in part.substitutes(result.settings).items():
+                if result._is_open(one):
+                    put_(table, one, value)
+                    chosen[one] = value
+        table[KEY] = entries(chosen)
+        return result
+
+    def _is_open(self, key: str) -> bool:
+        """Return whether nobody has chosen a setting. The file of a run folder spells out all defaults."""
+        written = dict(settings_in(self.table))
+        if names_key(list(self.overrides), key):
+            return False
+        is_spelled_out = len(written) > len(defaults()) / 2
+        return key not in written or (is_spelled_out and written[key] == defaults()[key])
+
+    def changes(self, fitted: "Recipe", experiment: Experiment) -> str:
+        """Return how the experiment of a result of `give_way` differs from this recipe; empty if not."""
+        settings = flat(experiment)
+        used = []
+        dropped = []
+        for key in {**self.chosen, **fitted.chosen}:
+            if self.chosen.get(key) == fitted.chosen.get(key):
+                continue
+            before = _text(self.chosen.get(key, defaults().get(key)))
+            if key not in settings or not settings[key] or find_inactive(settings, key):
+                dropped.append(f"{key} = {before}")
+            elif _text(settings[key]) != before:
+                used.append(f"{key} = {_text(settings[key])}")
+        verbs = {"drops": dropped, "uses": used}
+        return ", and ".join(f"{verb} {', '.join(some)}" for verb, some in verbs.items() if some)
+
+
+def in_effect(experiment: Experiment, chosen: Settings) -> tuple[str, ...]:
+    """Return the entries of a recipe that an experiment has kept."""
+    settings = flat(experiment)
+    kept = {key: value for key, value in chosen.items() if _text(settings.get(key)) == _text(value)}
+    return tuple(map(str, entries(kept)))
+
+
+def _text(value: object) -> str:
+    """Write a value as `--set` takes it."""
+    if isinstance(value, str | float):
+        return str(value).removesuffix(".0")
+    return json.dumps(value, separators=(",", ":"), default=str)
+
+
+def put_(table: Table, key: str, value: "Value | None") -> None:
+    """Set a dotted key in nested tables; None removes it."""
+    name, _, inner = key.partition(".")
+    if inner:
+        section = table.setdefault(name, {})
+        if isinstance(section, dict):  # anything else is refused later
+            put_(section, inner, value)
+    elif value is None:
+        table.pop(name, None)
+    else:
+        table[name] = value
