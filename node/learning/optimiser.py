@@ -118,7 +118,7 @@ def custom_optimiser(name: str, model: FlatModel, training: Training) -> torch.o
     settings = {key: getattr(training, key) for key in OPTIMISER_SETTINGS if key not in options}
     # Release 0.6 began to pass this setting. In a function that is older, it is an option with a default.
     precision = inspect.signature(load("training.optimiser", name)).parameters.get("precision")
-    if precision and precision.default is not precision.empty:
+    if precision and precision.default is not precision.empty and training.precision == "float32":
         settings.pop("precision", None)
     given = {"parameters": model.module.parameters(), **settings}
     optimiser = call("training.optimiser", name, given, options)

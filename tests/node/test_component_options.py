@@ -106,3 +106,10 @@ def test_an_optimiser_still_gets_the_settings_of_release_0_6(tmp_path, parameter
     settings = arguments.get("settings", arguments)
     assert (settings["precision"], settings["learning_rate"], settings["proximal"]) == ("float32", 0.3, 0)
     assert settings.keys() & settings_after(RELEASE_0_5, "training") == {"precision"}
+
+
+def test_an_optimiser_gets_a_precision_that_has_stayed_a_setting(tmp_path):
+    """That happens if its parameters cannot be read from its file, as when a package re-exports it."""
+    experiment = stored_with(tmp_path, "training.optimiser", ["precision='mine'"], {})
+    training = experiment.training.model_copy(update={"precision": "bfloat16"})
+    assert received(experiment.model_copy(update={"training": training}))["precision"] == "bfloat16"
