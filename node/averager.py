@@ -134,7 +134,7 @@ class Averager:
         """Send the part of x that is due, receive that of the neighbours, and mix them into x."""
         stats = self.planner.plan_next_round(round_, learned.trained, self.aggregator.max_energy_j)
         is_last = not self.planner.can_continue_after(round_, self.aggregator.max_energy_j)
-        contributes = learned.finite and not self.planner.relays
+        contributes = learned.finite and not learned.is_withheld and not self.planner.relays
         values = self.part.read_(self.model.x, round_)
         outcome = self.aggregator.average(values, round_, stats, contributes=contributes, is_last=is_last)
         self.part.write_(self.model.x)

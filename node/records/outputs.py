@@ -38,6 +38,8 @@ class LocalUpdate(NamedTuple):
     calibration: Calibration | None
     finite: bool
     """Whether all parameters were finite after the local steps."""
+    is_withheld: bool = False
+    """Whether the device takes part in the exchange without an update of its own."""
 
 
 class PendingReport(NamedTuple):

@@ -163,7 +163,10 @@ class LocalSteps:
             scale_update_(model, self._start, parameters=self._weight, statistics=statistics)
         if averager.scaffold:
             averager.scaffold.share = self.num_counted / self.per_round
-        learned = LocalUpdate(trained, None, model.is_finite)
+        # The zero updates of waiting scripts take no time, so they would fill every buffer of FedBuff.
+        aggregation = self._experiment.aggregation
+        has_buffer = aggregation.kind == "server" and aggregation.staleness_rounds > 0
+        learned = LocalUpdate(trained, None, model.is_finite, is_withheld=has_buffer and trained is None)
         averager.watch.lap("train")
         if trained:
             averager.radio.compute(trained, averager.planner.cpu_hz(round_))

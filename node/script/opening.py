@@ -79,9 +79,11 @@ class Opening:
                 part.load_state_dict(state["parts"][name])
 
     def load_calls(self, state: State) -> None:
-        """Add the time and energy of the saved collective calls to a round that was opened again."""
+        """Add the time and energy of the saved collective calls to the round that is open."""
         if self.has_downlink and "calls" in state:
             radio = self._averager.radio
+            # The script may have made calls in this round before it loaded the state.
+            self._averager.aggregator.postpone_round(-sum(self._delays_air_s))
             self._began_air_s, self._delays_air_s, radio.air_s, radio.spent_before_j = state["calls"]
             for delay_air_s in self._delays_air_s:
                 self._averager.aggregator.postpone_round(delay_air_s)

@@ -308,7 +308,7 @@ class ScriptRounds:
             self.rounds_done = state["round"]
             self._model.x.copy_(start)
             self._begin_round()
-            opening.load_calls(state)
+        opening.load_calls(state)
         if opening.has_downlink:  # an exact average may have followed that downlink
             self._model.x.copy_(start)
             if not self.rounds_done:

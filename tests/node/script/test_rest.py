@@ -364,3 +364,55 @@ def test_the_clients_of_a_base_station_share_all_samples(contiguous, monkeypatch
 
     assert sorted(part(1) + part(2)) == list(range(10))
     assert part(0) == part(1)
+
+
+def test_clients_whose_loops_have_ended_do_not_crowd_others_out_of_the_buffer():
+    def script(device):
+        with join(model := seeded_mlp(0), optimiser := adam(model)) as peer:
+            train(peer, model, optimiser, device, range(16 if device == 3 else 4))
+
+    sections = FEDBUFF | {"device": {"cycles_per_sample": 1e8}}
+    run = rehearse(scripted(**sections), script=script)
+    assert [one.local_steps for one in run.reports[3][4:]] == [2] * 4
+    assert not any(link.missing for one in run.reports[0] for link in one.links.values())
+    assert not all_warnings(run)
+
+
+def assert_resumes(sections, first_step, seeds):
+    """Compare resumed runs with a whole one. Both call `peer.mean` at the start, as in the guide."""
+    saved = {}
+
+    def script(begin, device):
+        model = seeded_mlp(0)[::3]
+        with join(model, optimiser := torch.optim.SGD(model.parameters(), 0.05)) as peer:
+            peer.mean(0)
+            peer.load_state_dict(saved[device] if begin else {})
+            if not begin:
+                train(peer, model, optimiser, device, range(first_step))
+                peer.mean(0)
+                saved[device] = peer.state_dict()
+            train(peer, model, optimiser, device, range(first_step, first_step + 7))
+
+    experiment = scripted(**sections)
+    whole = rehearse(experiment, script=partial(script, 0))
+    for seed in seeds:
+        resumed = rehearse(experiment, seed=seed, script=partial(script, first_step))
+        np.testing.assert_equal(resumed.parameters, whole.parameters)
+        assert resumed.air_s(0) == whole.air_s(0)
+        assert resumed.wall_s < experiment.runtime.liveness_wall_s
+        assert not all_warnings(resumed)
+
+
+def test_a_checkpoint_in_the_first_round_of_a_policy_keeps_the_time_of_collective_calls():
+    assert_resumes(DEADLINE | ROUND_ROBIN, first_step=1, seeds=[0])
+
+
+@pytest.mark.parametrize("graph", ["ring", "random_pairs"])
+@pytest.mark.parametrize("first_step", [3, 20])
+def test_a_checkpoint_keeps_the_frames_that_are_under_way(graph, first_step):
+    sections = {
+        "aggregation": {"staleness_rounds": 2},
+        "graph": {"kind": graph},
+        "radio": {"symmetric": False},
+    }
+    assert_resumes(SLOW | sections, first_step, seeds=range(2))

@@ -73,6 +73,12 @@ class AsyncChangingInbox(AsyncInbox):
         self._outstanding = [Outstanding(*one) for one in state["outstanding"]]
         for sender in self._senders.values():
             sender.repeated = self._round
+        # A neighbour that has loaded its checkpoint earlier may have repeated frames that were mixed already.
+        awaited = {(one.device, one.round) for one in self._outstanding}
+        for device, frames in self._frames.items():
+            for round_ in list(frames):
+                if round_ <= self._round and (device, round_) not in awaited:
+                    del frames[round_]
 
     def departures(self) -> dict[int, float]:
         """Return none: a departure does not change what is sent, and its last frames may be outstanding."""

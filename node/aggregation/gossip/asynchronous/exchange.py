@@ -58,8 +58,9 @@ class AsyncExchange(Generic[InboxT]):
         self._layout = layout
         self._arrived = arrived
         self._staleness_rounds = experiment.aggregation.staleness_rounds
-        if experiment.runtime.checkpoint_every:
+        if experiment.runtime.checkpoint_every or experiment.has_script:  # a script may save at any time
             peers.num_kept = self._staleness_rounds + 1
+        peers.inbox.may_resume = experiment.has_script
         self._buffers = peers.buffer_pool(layout.payload_bytes)
         self._copies: dict[int, NeighbourModel] = {}
         self._announced_air_s = dict.fromkeys(peers.neighbours, 0.0)

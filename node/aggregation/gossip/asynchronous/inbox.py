@@ -91,6 +91,8 @@ class AsyncInbox:
         self._round = 0
         self._air_s = 0.0
         """Simulated end of the last settled round [s]."""
+        self.may_resume = False
+        """Whether a script may yet load a checkpoint, so that frames of any round could be the next ones."""
         self.waits_for: list[int] = []
         """Neighbours that must send another message before the round can be settled."""
         self.dropped: Counter[tuple[int, FrameStatus]] = Counter()
@@ -105,9 +107,14 @@ class AsyncInbox:
         self._air_s = state["air_s"]
         for device, (taken, not_before_air_s) in state["arrived"].items():
             sender = self._senders[device]
-            sender.taken = sender.round = sender.repeated = taken
+            sender.taken = taken
+            sender.repeated = taken
+            # A neighbour that has loaded its checkpoint earlier may have sent frames and its clock already.
+            sender.frames = deque(frame for frame in sender.frames if frame.header.round > taken)
+            sender.round = sender.frames[-1].header.round if sender.frames else taken
+            announced_air_s = sender.not_before_air_s if self.may_resume or sender.frames else 0.0
             # A later time may lie beyond frames that were under way, which have to be awaited again.
-            sender.not_before_air_s = min(not_before_air_s, self._air_s)
+            sender.not_before_air_s = max(announced_air_s, min(not_before_air_s, self._air_s))
 
     def departures(self) -> dict[int, float]:
         """Return the neighbours that had left when the last round ended, with the simulated times [s]."""
@@ -140,6 +147,7 @@ class AsyncInbox:
 
     def begin(self, round_: int) -> None:
         """Start a round."""
+        self.may_resume = False
         self._round = round_
         for sender in self._senders.values():
             sender.begin_round()
@@ -222,6 +230,7 @@ class AsyncInbox:
 
     def join(self, round_: int) -> None:
         """Begin in the middle of a run."""
+        self.may_resume = False
         self._round = round_
         for sender in self._senders.values():
             sender.taken = self._oldest - 1
@@ -331,9 +340,10 @@ class AsyncInbox:
             return refusal
         if header.round >= self._oldest - 1:  # it has caught up, so it is awaited again
             sender.await_again()
-        if header.round > self._round + self._staleness_rounds + 1:
-            return FrameStatus.TOO_EARLY
         is_full = len(sender.frames) >= 2 * self._staleness_rounds + 2
+        is_ahead = header.round > self._round + self._staleness_rounds + 1
+        if is_ahead and (is_full or not self.may_resume):
+            return FrameStatus.TOO_EARLY
         if header.round <= sender.taken or (is_full and header.round < self._oldest):  # it catches up
             return FrameStatus.STALE
         sender.frames.append(frame)
