@@ -20,8 +20,6 @@ MAX_COMPLETE = 16
 """More devices average along a tree, since the traffic of a complete graph grows with their square."""
 VALIDATION_FRACTION = 0.15
 BATCH_SIZE = 64
-MAX_ADAMW_RATE = 0.03
-"""A higher learning rate is meant for SGD."""
 
 
 def choose(experiment: Experiment, described: Description, given: Sequence[str]) -> Table:
@@ -74,8 +72,6 @@ def _training(experiment: Experiment, described: Description) -> Table:
         "training.batch_size": BATCH_SIZE,
         "training.local_steps": min(max(round(epoch_steps), 2), 20),
     }
-    if is_custom(experiment.training.optimiser):  # it may take the weight decay for an L2 penalty
-        del training["training.weight_decay"]
     if experiment.data.kind == "image_folder":
         training["training.learning_rate"] = 0.002
         training["training.batch_size"] = BATCH_SIZE // 2

@@ -23,6 +23,7 @@ from protocol.experiment.files.custom_options import Table, spread_options
 from protocol.experiment.files.inactive import inactive
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.recipe import KEY
+from protocol.experiment.files.recipe_parts import MAX_ADAMW_RATE
 from protocol.stored.evaluated_run import start_folder
 from protocol.stored.reading import stored_experiment
 from protocol.wire.node_calls import Description
@@ -148,7 +149,7 @@ def _is_bell_shaped(sizes: Sequence[int]) -> bool:
 def _with_meant_optimiser(table: Table, overrides: Sequence[str]) -> Sequence[str]:
     """Return the overrides with SGD, if they name no optimiser and a learning rate too high for AdamW."""
     training = _experiment(table, overrides).training
-    is_high = _sets(overrides, "training.learning_rate") and training.learning_rate > recipes.MAX_ADAMW_RATE
+    is_high = _sets(overrides, "training.learning_rate") and training.learning_rate > MAX_ADAMW_RATE
     return ["training.optimiser=sgd", *overrides] if is_high and training.optimiser == "sgd" else overrides
 
 

@@ -72,6 +72,7 @@ def with_overrides(
     for one in (*overrides, *swept):
         if _key(one, ()) == recipe.KEY:
             _apply_override(table, one)
+    overrides = [one for one in overrides if _key(one, ()) != recipe.KEY]
     build = partial(
         _build,
         overrides=overrides,
@@ -91,7 +92,10 @@ def with_overrides(
     experiment = build(table, tell=tell)
     if changes := written.changes(fitted, experiment):
         tell(f"note: the recipe gives way to your settings: it {changes}")
-    return experiment.model_copy(update={recipe.KEY: recipe.in_effect(experiment, fitted.chosen)})
+    experiment = recipe.with_current_recipe(experiment)
+    for warning in recipe.recipe_warnings(experiment):
+        tell(f"warning: {warning}")
+    return experiment
 
 
 def _build(

@@ -5,7 +5,8 @@ import json
 from collections.abc import Callable, Collection, Iterator, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, cached_property
+from math import inf
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
@@ -17,7 +18,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.files import methods
 from protocol.experiment.files.custom_options import Table, Value
 from protocol.experiment.files.inactive import Settings, defaults, find_inactive, flat
-from protocol.experiment.files.recipe_parts import NOT_PRIVATE, PARTS, RecipePart
+from protocol.experiment.files.recipe_parts import MAX_ADAMW_RATE, PARTS, WORDS, RecipePart, unsuitable_parts
 from protocol.experiment.files.resolve import InvalidSettings, names_key, settings_in
 from protocol.experiment.files.toml_text import parse_value
 
@@ -43,7 +44,7 @@ def chosen_settings(table: Table, source: str) -> dict[str, Value]:
         if key not in defaults() and key != methods.KEY:
             raise BadInput(f"{source}: {KEY}: unknown setting {key!r}; {nearest(key, defaults())}")
         value = parse_value(text)
-        if written.get(key, defaults().get(key)) == value:
+        if written.get(key, defaults().get(key)) == value and value in WORDS.get(key, [value]):
             chosen[key] = value
     return chosen
 
@@ -53,14 +54,16 @@ class _Trial(NamedTuple):
 
     errors: frozenset[str] = frozenset()
     warnings: frozenset[str] = frozenset()
+    is_cut_short: bool = False
+    """Whether one error has ended the checks, and may hide others."""
 
     @property
     def objections(self) -> frozenset[str]:
         return self.errors | self.warnings
 
     @property
-    def rank(self) -> tuple[int, int]:
-        return len(self.errors), len(self.warnings)
+    def rank(self) -> tuple[bool, int, int]:
+        return self.is_cut_short, len(self.errors), len(self.warnings)
 
 
 @dataclass(frozen=True)
@@ -102,7 +105,7 @@ class Recipe:
             except InvalidSettings as error:
                 return _Trial(frozenset(error.errors))
             except BadInput as error:
-                return _Trial(frozenset([str(error)]))
+                return _Trial(frozenset([str(error)]), is_cut_short=True)
             return _Trial(warnings=frozenset(unproven_warnings(experiment)))
 
         replaced = frozenset(self._replaced(folder))
@@ -132,20 +135,14 @@ class Recipe:
         settings = self.settings
         listed = self.table.get(KEY)
         assert isinstance(listed, list)
-        for key, part in PARTS.items():
-            value = settings[key]
-            if key in self.chosen or not any(str(one).startswith(f"{key}=") for one in listed):
-                continue
-            if value == part.alternative and f"{key}={value}" not in listed:
-                yield key
-            elif is_custom(value) and key not in self.overrides:  # it would get unwanted options
-                taken = read_keywords(str(value), folder)
+        yield from unsuitable_parts(settings, [str(one).partition("=")[0].strip() for one in listed])
+        for key in PARTS.keys() - self.overrides.keys():
+            if is_custom(settings[key]):  # it would get the settings of the built-in one as its options
+                taken = read_keywords(str(settings[key]), folder)
                 for one in self.chosen:
                     found = find_inactive(settings, one)
                     if found and key in found.causes and one.partition(".")[2] not in taken:
                         yield one
-        if settings["privacy.noise_multiplier"]:
-            yield from NOT_PRIVATE
         method = methods.METHODS.get(str(self.table.get(methods.KEY)))
         if method and methods.KEY not in (*self.chosen, *self.overrides):
             needed = {**methods.PLAIN, **method.defining, **method.network}
@@ -159,22 +156,29 @@ class Recipe:
         for key in [one for one in dict.fromkeys([*PARTS, *sorted(displaced)]) if one in displaced]:
             part = PARTS.get(key, RecipePart())
             for one in chosen.keys() & {key, *part.others}:
-                put_(table, one, None)
+                # Among spelled-out defaults, each would imply its own value for a missing setting.
+                put_(table, one, _default(one) if self._is_spelled_out else None)
                 del chosen[one]
             for one, value in part.substitutes(result.settings).items():
                 if result._is_open(one):
                     put_(table, one, value)
                     chosen[one] = value
+        if "training.optimiser" in displaced and result.settings["training.clip_norm"] == inf:
+            return result._without({"training.clip_norm"})  # the usual rate of SGD needs clipping
         table[KEY] = entries(chosen)
         return result
 
+    @cached_property
+    def _is_spelled_out(self) -> bool:
+        """Whether the table has all defaults, as the file of a run folder does."""
+        return len(dict(settings_in(self.table))) > len(defaults()) / 2
+
     def _is_open(self, key: str) -> bool:
-        """Return whether nobody has chosen a setting. The file of a run folder spells out all defaults."""
+        """Return whether nobody has chosen a setting."""
         written = dict(settings_in(self.table))
         if names_key(list(self.overrides), key):
             return False
-        is_spelled_out = len(written) > len(defaults()) / 2
-        return key not in written or (is_spelled_out and written[key] == defaults()[key])
+        return key not in written or (self._is_spelled_out and written[key] == defaults()[key])
 
     def changes(self, fitted: "Recipe", experiment: Experiment) -> str:
         """Return how the experiment of a result of `give_way` differs from this recipe; empty if not."""
@@ -193,11 +197,31 @@ class Recipe:
         return ", and ".join(f"{verb} {', '.join(some)}" for verb, some in verbs.items() if some)
 
 
-def in_effect(experiment: Experiment, chosen: Settings) -> tuple[str, ...]:
-    """Return the entries of a recipe that an experiment has kept."""
+def with_current_recipe(experiment: Experiment) -> Experiment:
+    """Return the experiment with only those entries of its recipe that still hold."""
+    if not experiment.recipe:
+        return experiment
     settings = flat(experiment)
-    kept = {key: value for key, value in chosen.items() if _text(settings.get(key)) == _text(value)}
-    return tuple(map(str, entries(kept)))
+    kept = []
+    for entry in experiment.recipe:
+        key, _, text = entry.partition("=")
+        if _text(settings.get(key)) == text and text in WORDS.get(key, [text]):
+            kept.append(entry)
+    return experiment.model_copy(update={KEY: tuple(kept)})
+
+
+def recipe_warnings(experiment: Experiment) -> Iterator[str]:
+    """Yield a warning if the user seems to have taken the recipe's optimiser for SGD."""
+    rate = experiment.training.learning_rate
+    if "training.optimiser" in experiment.recipe_keys and rate > MAX_ADAMW_RATE:
+        yield (
+            f"training.learning_rate = {rate:g} is high for the recipe's AdamW; set training.optimiser = sgd "
+            "if it is meant for that"
+        )
+
+
+def _default(key: str) -> "Value | None":
+    return parse_value(_text(defaults()[key])) if key in defaults() else None
 
 
 def _text(value: object) -> str:

@@ -3,11 +3,27 @@
 Results of existing files depend on these values, so they must not change.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from math import inf
 from typing import NamedTuple
 
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.files.custom_options import Table
 from protocol.experiment.files.inactive import Settings
+
+MAX_ADAMW_RATE = 0.03
+"""A higher learning rate is meant for SGD."""
+WORDS: Mapping[str, tuple[str, ...]] = {
+    "method": ("two_bits",),
+    "model.kind": ("tabular", "cnn"),
+    "training.optimiser": ("adamw",),
+    "training.schedule": ("cosine",),
+    "aggregation.kind": ("tree",),
+    "graph.kind": ("complete", "geometric"),
+    "radio.kind": ("ideal",),
+    "radio.fading": ("rayleigh",),
+}
+"""The words that recipes choose. Any other one is the user's, even if a search and replace has listed it."""
 
 
 class RecipePart(NamedTuple):
@@ -17,8 +33,6 @@ class RecipePart(NamedTuple):
     """The settings that give way with it, unless the user has chosen them."""
     substitutes: Callable[[Settings], Table] = lambda _: {}
     """Takes the remaining settings, and returns values that suit them better than the defaults."""
-    alternative: str | None = None
-    """A value by which the user asks for the substitutes."""
 
 
 def _perceptron(settings: Settings) -> Table:
@@ -32,23 +46,60 @@ def _perceptron(settings: Settings) -> Table:
 
 def _sgd(settings: Settings) -> Table:
     """Return settings for SGD. Clipping lets one learning rate serve any momentum and number of features."""
+    if _has_unscaled_labels(settings):  # clipped steps would never reach large labels
+        return _unclipped(settings)
     if settings["model.kind"] == "tabular":
         return {"training.learning_rate": 0.3, "training.clip_norm": 1.0, "model.damp_gradients": True}
     return {"training.learning_rate": 0.1, "training.clip_norm": 1.0}
 
 
+def _has_unscaled_labels(settings: Settings) -> bool:
+    cannot_scale = is_custom(settings["model.kind"]) or not settings["data.standardise"]
+    return settings["task.kind"] == "regression" and cannot_scale
+
+
+def _unclipped(settings: Settings) -> Table:
+    if settings["training.optimiser"] != "sgd":
+        return {"training.learning_rate": 0.01}
+    return {"training.learning_rate": 0.003 if _has_unscaled_labels(settings) else 0.03}
+
+
 PARTS: Mapping[str, RecipePart] = {
-    "model.kind": RecipePart(("model.channels", "model.damp_gradients"), _perceptron, "mlp"),
+    "model.kind": RecipePart(("model.channels", "model.damp_gradients"), _perceptron),
     # AdamW's decoupled weight decay would be a huge L2 penalty for SGD.
     "training.optimiser": RecipePart(
-        ("training.learning_rate", "training.adamw_betas", "training.weight_decay"), _sgd, "sgd"
+        ("training.learning_rate", "training.adamw_betas", "training.weight_decay"), _sgd
     ),
-    "training.clip_norm": RecipePart(("training.learning_rate",), lambda _: {"training.learning_rate": 0.03}),
+    "training.clip_norm": RecipePart(("training.learning_rate",), _unclipped),
     "validation.fraction": RecipePart(("validation.patience_rounds", "validation.verdict")),
     "radio.kind": RecipePart(("runtime.clock",), lambda _: {"device.cycles_per_sample": "auto"}),
     "runtime.clock": RecipePart((), lambda _: {"device.cycles_per_sample": "auto"}),
 }
 """The parts by their leading settings, in the order in which they are replaced. Any other setting of a recipe
 gives way alone, to its default."""
-NOT_PRIVATE = ("rounds", "training.local_steps", "training.batch_size", "task.decision_rule")
-"""What gives way to privacy: a long training raises epsilon, and the decision rule reveals class sizes."""
+
+
+def unsuitable_parts(settings: Settings, listed: Collection[str]) -> Iterator[str]:
+    """Yield the parts that do not suit the user's settings, although no check refuses them.
+
+    Args:
+        settings: The value of each setting.
+        listed: The keys that the recipe lists, including those that the user has changed.
+    """
+    optimiser = settings["training.optimiser"]
+    if "model.kind" in listed and settings["model.kind"] == "mlp":
+        yield "model.kind"
+    if "training.adamw_betas" in listed and optimiser == "sgd":
+        yield "training.optimiser"
+    if "training.clip_norm" in listed and (optimiser != "sgd" or settings["training.clip_norm"] == inf):
+        yield "training.clip_norm"
+    if "model.damp_gradients" in listed and optimiser == "adamw":
+        yield "model.damp_gradients"
+    # The decay is too strong for an L2 penalty, and for weights that must grow to the size of the labels.
+    if optimiser != "adamw" or _has_unscaled_labels(settings):
+        yield "training.weight_decay"
+    if "radio.kind" in listed and settings["radio.kind"] != "ideal":
+        yield "radio.kind"
+    # A long training raises epsilon, and the decision rule reveals the sizes of the classes.
+    if settings["privacy.noise_multiplier"]:
+        yield from ("rounds", "training.local_steps", "training.batch_size", "task.decision_rule")

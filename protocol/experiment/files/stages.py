@@ -1,10 +1,11 @@
 """Stages of an experiment file: runs in turn. Each has a `[[stage]]` table over the common settings."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from protocol.errors import BadInput, nearest
 from protocol.experiment.files.custom_options import Table
+from protocol.experiment.files.toml_text import dotted_items, parse_value
 from protocol.host.storage.run_files import EXPERIMENT
 
 KEY = "stage"
@@ -34,6 +35,9 @@ def with_stage(table: Table, name: str, source: str) -> Table:
     stages = stages_of(table, source)
     common = {key: value for key, value in table.items() if key != KEY}
     if name in stages:
+        if isinstance(listed := common.get("recipe"), list):  # what a stage sets is the user's choice
+            own = dict(dotted_items(stages[name]))
+            common["recipe"] = [one for one in listed if not _is_set_by(own, str(one))]
         return _merged(common, stages[name]) | {"name": f"{common.get('name', 'run')}-{name}"}
     if not stages and name:
         raise BadInput(f"{source}: stage = {name}: the file has no [[stage]]")
@@ -42,6 +46,11 @@ def with_stage(table: Table, name: str, source: str) -> Table:
     if stages:
         raise BadInput(f"{source}: has stages; choose one by --set stage=NAME: {', '.join(stages)}")
     return common
+
+
+def _is_set_by(settings: Mapping[str, object], entry: str) -> bool:
+    key, _, text = entry.partition("=")
+    return settings.get(key) == parse_value(text)
 
 
 def stage_folders(folder: Path) -> dict[str, Path]:

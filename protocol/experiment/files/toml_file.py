@@ -24,6 +24,7 @@ from protocol.experiment.files.finding import read_experiment
 from protocol.experiment.files.inactive import value_of, without_inactive
 from protocol.experiment.files.overrides import names_folder, with_overrides
 from protocol.experiment.files.profiles import catalogue
+from protocol.experiment.files.recipe import with_current_recipe
 from protocol.experiment.files.site_paths import find_code, find_file, require_distinct
 from protocol.experiment.files.stages import KEY, split_stage, stages_of, with_stage
 from protocol.experiment.files.toml_text import TomlSource, dotted_items, parse_value
@@ -276,11 +277,11 @@ def dump(experiment: Experiment, *, comments: Iterable[str] = ()) -> str:
     value are omitted: TOML has no null. So are settings that a script takes the place of.
     """
     head = "".join(f"# {line}\n" for comment in comments for line in comment.splitlines())
-    table = without_inactive(experiment).model_dump(mode="python", exclude_none=True)
+    table = with_current_recipe(without_inactive(experiment)).model_dump(mode="python", exclude_none=True)
     spread_options(table)
     if not custom_components(experiment):
         del table["folder"]
-    if not experiment.recipe:
+    if not table["recipe"]:
         del table["recipe"]
     return head + tomli_w.dumps(_for_script(table) if experiment.has_script else table)
 

@@ -11,6 +11,7 @@ from PIL import Image
 
 import hearsay
 from coordinator.results.summary.differences import find_differences
+from coordinator.run import variant
 from hearsay.cli.init.examples import read_example
 from hearsay.cli.init.table import table_experiment
 from hearsay.sweeps.points.axes import parse_axes
@@ -110,7 +111,13 @@ def test_what_is_valid_without_the_recipe_is_valid_with_it(written, kind, in_fil
         ("classes", {"training.momentum": 0.9}, SGD),
         ("classes", {"training.optimiser": "sgd"}, SGD),
         ("classes", {"training.momentum": 0.9, "training.learning_rate": 0.02}, SGD),
-        ("classes", {"training.learning_rate": 0.1}, {}),
+        ("classes", {"training.learning_rate": 0.02}, {}),
+        ("numbers", {"data.standardise": False}, {"training.weight_decay": 0}),
+        (
+            "sites",
+            {"radio.kind": "digital"},
+            {"runtime.clock": "virtual", "device.cycles_per_sample": "auto"},
+        ),
         ("classes", {"graph.sleep_share": 0.2}, NO_VALIDATION),
         ("classes", {"budget.joules": 5}, NO_VALIDATION | {"aggregation.final_average": False}),
         (
@@ -185,7 +192,42 @@ def test_faults_of_explicit_settings_are_refused(written, setting, in_file, line
 def test_a_loaded_or_stored_experiment_still_gives_way(written):
     loaded = hearsay.load_experiment(written["classes"])
     for source in loaded, tomllib.loads(dump(loaded)):
-        assert flat(hearsay.load_experiment(source, {"training.momentum": 0.9})).items() >= SGD.items()
+        assert flat(hearsay.load_experiment(source, {"method": "scaffold"})).items() >= SGD.items()
+
+
+def test_substitutes_give_way_in_turn(written):
+    stored = tomllib.loads(dump(build(written["classes"], {"training.optimiser": "sgd"})))
+    assert build(stored, {"training.optimiser": "adamw"}).training.learning_rate == 0.01
+    assert build(stored, {"training.clip_norm": np.inf}).training.learning_rate == 0.03
+    unclipped = build(written["classes"], {"training.momentum": 0.9, "training.clip_norm": np.inf})
+    assert unclipped.training.learning_rate == 0.03
+
+
+def test_a_replaced_word_is_the_choice_of_the_user(written):
+    def replaced(kind, old, new):
+        return tomllib.loads(tomli_w.dumps(written[kind]).replace(old, new))
+
+    assert flat(build(replaced("classes", 'adamw"', 'sgd"'))).items() >= SGD.items()
+    assert build(replaced("numbers", "tabular", "mlp")).scales_labels
+    with pytest.raises(BadInput, match="scaffold"):
+        build(replaced("default", "two_bits", "scaffold"), {"training.optimiser": "adamw"})
+
+
+def test_the_settings_of_a_stage_are_explicit(written):
+    stage = {"name": "a", "training": {"optimiser": "sgd", "learning_rate": 0.01}}
+    found = hearsay.load_experiment(written["classes"] | {"stage": [stage]}, {"stage": "a"})
+    assert (found.training.learning_rate, found.training.weight_decay) == (0.01, 0)
+
+
+def test_a_stored_baseline_keeps_its_settings(written):
+    isolated = variant(build(written["sites"]), "isolated")
+    assert is_same(build(tomllib.loads(dump(isolated))), isolated)
+
+
+def test_a_rate_for_sgd_gets_a_warning(written):
+    lines = []
+    build(written["classes"], {"training.learning_rate": 0.3}, tell=lines.append)
+    assert "high for the recipe's AdamW" in lines[0]
 
 
 def test_only_the_schedule_of_a_recipe_allows_more_rounds(written):
