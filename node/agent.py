@@ -166,7 +166,7 @@ class Agent:
 
     def evaluate(self, round_: int) -> dict[str, float]:
         """Return the metrics of the task on the test set, if this device has to; its time is in no round."""
-        is_due = self.duties.evaluates(round_, sits_out=self.averager.sits_out)
+        is_due = self.duties.evaluates(round_, sits_out=self.averager.sits_out, is_last=self.is_last(round_))
         metrics = self.trainer.evaluate() if is_due else {}
         if metrics and self.best_round:
             metrics.update(self.best_round.metrics)

@@ -15,16 +15,18 @@ class Duties:
     has_own_test: bool
     """Whether its test set differs from those of other devices."""
 
-    def evaluates(self, round_: int, *, sits_out: bool = False) -> bool:
+    def evaluates(self, round_: int, *, sits_out: bool = False, is_last: bool = False) -> bool:
         """Say whether the device's model is of interest after a round.
 
         That is the model of each server. A client that has just received it evaluates it only if its
         own test set or components of the model may give another result. With a policy, clients receive it at
-        the start of a round, unless they sit that round out.
+        the start of a round, unless they sit that round out. A final average gives it to all of them.
         """
         if not (num_servers := self.experiment.aggregation.num_servers) or self.device < num_servers:
             return True
-        if self.experiment.policy.is_active:
+        if is_last and self.experiment.aggregation.final_average:
+            has_received = True
+        elif self.experiment.policy.is_active:
             has_received = not sits_out
         else:
             has_received = is_sampled(self.experiment, self.device, round_ + 1)

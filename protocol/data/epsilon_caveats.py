@@ -41,7 +41,10 @@ def _reasons(experiment: Experiment, schema: Schema | None, num_samples: int) ->
     if experiment.task.balances_decisions:
         yield "exact counts of the classes determine the predictions; leave out task.decision_rule"
     if experiment.scales_labels:
-        yield "exact means and standard deviations are used to scale the labels; set data.standardise = false"
+        yield (
+            "exact means and standard deviations are used to scale the labels; set data.standardise = false, "
+            "and scale the labels by public constants in the file"
+        )
     if schema is not None:
         yield from _of_columns(schema, data)
         if schema.has_single_sample_class:

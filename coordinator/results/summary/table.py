@@ -259,7 +259,7 @@ def _task_rows(summary: SummaryFields) -> Rows:
             else {}
         ),
         **(_class_rows(summary) if summary.majority_accuracy else {}),
-        **(_validation_rows(summary) if summary.best_round is not None else {}),
+        **_validation_rows(summary),
         "training loss, mean": lambda s: or_dash(s.loss_mean, ".4f"),
     }
 
@@ -268,8 +268,9 @@ def _validation_rows(summary: SummaryFields) -> Rows:
     rows: Rows = {}
     if R2 in summary.metrics_mean:
         rows["test R², mean"] = lambda s: or_dash(s.metrics_mean.get(R2), ".4f")
-    rows["best round, by validation"] = lambda s: or_dash(s.best_round, ",")
-    rows["validation loss, mean"] = lambda s: or_dash(s.metrics_mean.get(VALIDATION_LOSS), ".4f")
+    if summary.best_round is not None:
+        rows["best round, by validation"] = lambda s: or_dash(s.best_round, ",")
+        rows["validation loss, mean"] = lambda s: or_dash(s.metrics_mean.get(VALIDATION_LOSS), ".4f")
     return rows
 
 

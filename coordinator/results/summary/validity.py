@@ -20,8 +20,9 @@ from protocol.components.loader import short
 from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
+from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.participation import SERVER
+from protocol.experiment.participation import SERVER, has_stale_clients
 from protocol.experiment.sections.learning import EQUAL_REWARDS
 from protocol.host.storage.run_files import privacy_file
 from protocol.stored.privacy_spent import PrivacySpent, read_privacy_spent
@@ -62,6 +63,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         *(reach_warnings(run, experiment) if of_scores else ()),
         *network_warnings(run, experiment),
         *missing_models(run.ended.without_model, experiment),
+        *(_unscored_sites(run, experiment) if of_scores else ()),
         *_equal_rewards(run, experiment),
         *_no_rounds(run, experiment),
         *_spent_server(run, experiment),
@@ -73,6 +75,21 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         ),
         *(_values_out_of_range(run, experiment) or _unmixed_packets(run)),
         *(majority_warnings(run, experiment) if of_scores and experiment.training.local_steps != 0 else ()),
+    )
+
+
+def _unscored_sites(run: History, experiment: Experiment) -> tuple[str, ...]:
+    """Warn if the scores lack the test sets of clients that have not received the server's last model."""
+    has_own_tests = is_per_device(experiment.data.test_file or experiment.data.file)
+    if experiment.aggregation.final_average or not (has_own_tests and has_stale_clients(experiment)):
+        return ()
+    num_scored = len(run.last_values(run.started.score.name))
+    num_sites = len(run.honest(run.survivors))
+    if not 0 < num_scored < num_sites:
+        return ()
+    return (
+        f"the scores cover the test sets of only {num_scored} of {num_sites} sites, since the others lack "
+        "the last model; set aggregation.final_average = true, or name a common data.test_file",
     )
 
 

@@ -211,7 +211,14 @@ def with_current_recipe(experiment: Experiment) -> Experiment:
 
 
 def recipe_warnings(experiment: Experiment) -> Iterator[str]:
-    """Yield a warning if the user seems to have taken the recipe's optimiser for SGD."""
+    """Yield a warning for each setting of the user with which the recipe may train badly."""
+    has_raw_labels = experiment.task.kind == "regression" and not experiment.scales_labels
+    is_tuned = "training.learning_rate" in experiment.recipe_keys and not experiment.model.is_pretrained
+    if has_raw_labels and is_tuned and (experiment.model.hidden or experiment.model.kind != "mlp"):
+        yield (
+            "these settings leave the labels unscaled, and the recipe suits labels of about 1; scale larger "
+            "ones in the file or in your model, or set training.learning_rate"
+        )
     rate = experiment.training.learning_rate
     if "training.optimiser" in experiment.recipe_keys and rate > MAX_ADAMW_RATE:
         yield (

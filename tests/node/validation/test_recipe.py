@@ -8,6 +8,7 @@ import pytest
 import torch
 from PIL import Image
 
+import hearsay
 from hearsay.cli.init.table import table_experiment
 from node.commands.describe import describe
 from node.learning.model.model_file import load_model_, save_model
@@ -105,6 +106,21 @@ def test_an_override_displaces_only_its_part(init, override, displaced, name):
     assert experiment.validation.is_on == (displaced != "validation")
     assert experiment.validation.verdict == (displaced != "validation" and experiment.has_site_data)
     assert override.partition("=")[0] not in experiment.recipe_keys
+
+
+def test_sgd_learns_a_curve(init):
+    experiment, _ = init(abs(X), "training.momentum=0.9", "rounds=8", "devices=2", "training.evaluate=all")
+    assert rehearse(experiment).reports[0][-1].metrics["r2"] > 0.9
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("final_average", [True, False])
+def test_sampled_sites_are_all_scored_or_the_run_warns(init, tmp_path, final_average):
+    pd.DataFrame({"x": X[-99:], "label": X[-99:] > 0}).to_csv(tmp_path / "2.csv", index=False)
+    experiment, _ = init(X > 0, "aggregation.participation=0.33", "rounds=2", name="{device}.csv")
+    run = hearsay.run(experiment, {"aggregation.final_average": final_average}, out=tmp_path / "run")
+    assert run.rounds.groupby("device").tail(1)["accuracy"].notna().all() == final_average
+    assert any("of 3 sites" in line for line in run.summary.warnings) != final_average
 
 
 def test_damping_scales_only_the_gradients_of_the_amplified_parts():

@@ -382,7 +382,7 @@ def test_dump_has_defaults_and_comments():
     assert text.startswith("# made by a test\n# of two\n# lines\n")
     written = tomllib.loads(text)
     assert written["aggregation"]["round_deadline_air_s"] == math.inf
-    assert written.keys() | {"folder"} == Experiment.model_fields.keys()
+    assert written.keys() | {"folder", "recipe"} == Experiment.model_fields.keys()
     assert written["radio"].keys() | {"options"} == Radio.model_fields.keys()
     assert written["theory"] == {"loss_floor": 0}  # the others are None, which TOML cannot express
 

@@ -471,6 +471,7 @@ def test_needs_are_covered():
         r"|task.(max_tokens|chat_template|completions|mean_over|kl_penalty)$|model.(balance_loss|query_latent)$"
         r"|data.(categories|missing|match_case|header|columns|sheet|decimal|date_format|image_.*|test_by)$"
         r"|data.(separator|decoding_version|standardise_integers)$"  # in tests/node/learning
+        r"|model.(scale_labels|damp_gradients)$"  # in tests/node/validation/test_recipe.py
         r"|aggregation.resync"  # it needs a fault, as in test_sparse_loco.py
         r"|trace"  # tests/coordinator/network/traces has their files
         r"|data.(text|quoting|classes|schema_from)$|model.(name|revision|train|image_size|max_tokens|lora_.*)$"

@@ -151,7 +151,8 @@ def test_only_what_is_ruled_out_gives_way(written, kind, setting, changes, in_fi
     notes = []
     found = build(written[kind], setting, in_file=in_file, tell=notes.append)
     assert flat(found) == flat(build(written[kind])) | changes | setting | {"recipe": found.recipe}
-    assert len(notes) == bool(changes)
+    assert sum(line.startswith("note") for line in notes) == bool(changes)
+    assert ["unscaled" in line for line in notes[1:]] == [True] * ("data.standardise" in setting)
 
 
 @pytest.mark.parametrize("kind", KINDS)
