@@ -9,7 +9,7 @@ Between rounds a method keeps, and puts into checkpoints:
     servers               the outer optimiser (`GlobalModel`); control variates are a correction (`Scaffold`)
 """
 
-from typing import NamedTuple, Protocol
+from typing import NamedTuple, Protocol, Self
 
 import torch
 
@@ -52,7 +52,7 @@ class Aggregator(Stateful, Protocol):
     def restart_round(self, round_: int) -> None:
         """Let a round that has begun start from the present parameters, after an exact average."""
 
-    def take_over(self, previous: "Aggregator") -> None:
+    def take_over(self, previous: Self) -> None:
         """Continue round 0 in place of an aggregator that had begun it with another model."""
         self.begin_round(0)
 

@@ -28,9 +28,11 @@ CASES = {
     "aggregation.correction=exact_diffusion training.calibration_rounds=1 codec.kind=int8 "
     "radio.arq=selective_repeat radio.tx_power_dbm=-5 codec.packet_bytes=64",
     "verdict": "data.kind=table data.file=iris.csv data.label=species model.kind=tabular "
-    "task.decision_rule=balanced validation.fraction=0.2 validation.verdict=true",
+    "task.decision_rule=balanced validation.fraction=0.2 validation.verdict=true model.damp_gradients=true",
     "scaled labels": "data.kind=table data.file=iris.csv data.label=sepal_length model.kind=tabular "
     "task.kind=regression validation.fraction=0.2 validation.verdict=true transport.kind=nccl",
+    "scaled mlp": "data.kind=table data.file=iris.csv data.label=sepal_length model.kind=mlp "
+    "task.kind=regression model.scale_labels=true",
     "custom components": "devices=3 data.kind=parts:items model.kind=parts:model task.kind=parts:Counting "
     'model.local=["0.bias"] training.optimiser=optimiser:SignSGD aggregation.rule=mixing_rule:trimmed_mean '
     "aggregation.correction=correction:OuterMomentum codec.kind=compressor:Companded "

@@ -17,11 +17,11 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from math import inf
+from typing import Self
 
 import numpy as np
 import torch
 
-from node.aggregation.aggregator import Aggregator
 from node.aggregation.exchange_loop import ExchangeLoop
 from node.aggregation.programs import Program, Wait
 from node.aggregation.server.links import ServerLinks
@@ -95,9 +95,8 @@ class ScheduledRole(Role, ABC):
             self._scaffold.renew_bias()
         return True
 
-    def take_over(self, previous: Aggregator) -> None:
+    def take_over(self, previous: Self) -> None:
         """Keep the schedule of round 0, which cannot be exchanged twice."""
-        assert isinstance(previous, ScheduledRole)
         self._signalling = previous._signalling
         self._has_reports = previous._has_reports
         self._downlink_codec.begin(0, clients=self._peers.neighbours)
@@ -161,10 +160,9 @@ class SchedulingServer(ScheduledRole):
     """The devices whose updates are averaged; unlike `_training`, they may include the server's own."""
     _deadline_air_s = inf
 
-    def take_over(self, previous: Aggregator) -> None:
+    def take_over(self, previous: Self) -> None:
         """Keep the chosen devices and the deadline of round 0."""
         super().take_over(previous)
-        assert isinstance(previous, SchedulingServer)
         self._training = previous._training
         self._sending = previous._sending
         self._deadline_air_s = previous._deadline_air_s
@@ -294,10 +292,9 @@ class ScheduledClient(ScheduledRole):
     _is_answered = False
     """Whether the server has sent a schedule in this round, void or not."""
 
-    def take_over(self, previous: Aggregator) -> None:
+    def take_over(self, previous: Self) -> None:
         """Keep the server's answer in round 0."""
         super().take_over(previous)
-        assert isinstance(previous, ScheduledClient)
         self._is_answered = previous._is_answered
 
     def _opening(self, round_: int) -> Program:

@@ -30,7 +30,8 @@ def test_earlier_releases_have_the_numbers_of_their_summaries(tmp_path):
     files = {path: path.stat().st_mtime_ns for path in [copy, *copy.rglob("*")]}
     runs = json.loads(embedded(copy))["runs"]
     assert files == {path: path.stat().st_mtime_ns for path in [copy, *copy.rglob("*")]}
-    assert runs.keys() == {str(log.parent.relative_to(STORED)) for log in STORED.rglob("events.jsonl")}
+    logs = [log for log in STORED.rglob("events.jsonl") if "disclosures" not in log.parts]  # only of runs
+    assert runs.keys() == {str(log.parent.relative_to(STORED)) for log in logs}
     for id_, run in runs.items():
         stored, loss = json.loads((STORED / id_ / "summary.json").read_text()), run["curves"]["loss"]
         assert {key: run["summary"][key] for key in EQUAL} == {key: stored[key] for key in EQUAL}
