@@ -59,7 +59,8 @@ def compose(
         from coordinator.launch.launcher import refuse_objects
         from coordinator.launch.output_file import refuse_output, write_output
         from coordinator.launch.scripts.user_script import UserScript, with_loop
-        from hearsay.deploy.compose import ComposeInput, render_compose
+        from hearsay.deploy.compose import render_compose
+        from hearsay.deploy.compose_input import ComposeInput
         from hearsay.deploy.containers import parse_cores
         from protocol.experiment.files.toml_file import load
 

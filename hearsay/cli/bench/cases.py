@@ -10,7 +10,7 @@ from pydantic import BaseModel, ConfigDict
 
 from coordinator.launch.scripts.user_script import UserScript
 from hearsay.cli.bench.models import NUM_FEATURES, QUICKSTART, hidden_layers, parse_params
-from hearsay.deploy.compose import ComposeInput
+from hearsay.deploy.compose_input import ComposeInput
 from protocol.errors import BadInput, nearest
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table

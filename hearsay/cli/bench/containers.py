@@ -18,7 +18,8 @@ from coordinator.results.log.event_log import read_events
 from coordinator.results.outcome import Outcome, read_summary
 from hearsay.cli.bench.cases import Request
 from hearsay.cli.bench.program import output_of
-from hearsay.deploy.compose import ComposeInput, render_compose
+from hearsay.deploy.compose import render_compose
+from hearsay.deploy.compose_input import ComposeInput
 from hearsay.deploy.containers import parse_cores, refuse_in_containers, to_yaml
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment

@@ -14,7 +14,7 @@ from hearsay.cli.bench.cases import (
     launchers,
     parse_counts,
 )
-from hearsay.deploy.compose import ComposeInput
+from hearsay.deploy.compose_input import ComposeInput
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load

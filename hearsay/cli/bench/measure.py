@@ -21,7 +21,7 @@ from hearsay.cli.bench.containers import run_in_containers
 from hearsay.cli.bench.probe import Probe
 from hearsay.cli.bench.record import Measurement
 from hearsay.cli.bench.rounds import after_warmup, times
-from hearsay.deploy.compose import ComposeInput
+from hearsay.deploy.compose_input import ComposeInput
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.benchmarking import benchmarking

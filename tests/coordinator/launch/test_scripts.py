@@ -17,7 +17,8 @@ from coordinator.launch.resources.gpus import Gpu, Seen
 from coordinator.launch.scripts import script_processes
 from coordinator.launch.scripts.launcher import ScriptLauncher
 from coordinator.launch.scripts.user_script import UserScript
-from hearsay.deploy.compose import ComposeInput, render_compose
+from hearsay.deploy.compose import render_compose
+from hearsay.deploy.compose_input import ComposeInput
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.host.loss import Loss

@@ -8,7 +8,8 @@ import kubernetes_validate
 import pytest
 import yaml
 
-from hearsay.deploy.compose import ComposeInput, render_compose
+from hearsay.deploy.compose import render_compose
+from hearsay.deploy.compose_input import ComposeInput
 from hearsay.deploy.kubernetes import Cluster, render_kubernetes
 from protocol.experiment.files.toml_file import load
 from tests.support import ROOT
