@@ -122,11 +122,9 @@ def script() -> None:
     from node.script.checks import checks
 
     timer = Timer()
-    for name in ("__init__", "step", "before_exchange", "after_exchange", "log", "end"):
+    hooks = ("_before_step", "_after_step")
+    for name in ("__init__", "step", "before_exchange", "after_exchange", "log", "end", *hooks):
         setattr(checks.Checks, name, timer.timed(getattr(checks.Checks, name)))
-    for name in ("register_optimizer_step_pre_hook", "register_optimizer_step_post_hook"):
-        register = getattr(checks, name)
-        setattr(checks, name, lambda hook, register=register: register(timer.timed(hook)))
     own_loop.main()
     with Path(sys.argv[3]).with_name("shares").open("a") as file:
         print(timer.cpu_s / (process_time() - timer.began_s), file=file)

@@ -1,18 +1,16 @@
 """Notices the first step of an optimiser, before which a script may still load its weights."""
 
-import sys
 from collections.abc import Callable
 from threading import get_ident
-from typing import Any
 
 import torch
 from torch import nn
 from torch.optim import Optimizer
-from torch.optim.optimizer import register_optimizer_step_pre_hook
 
 from node.script.checks.unshared import parameters_of
 from node.script.local_shards import local_shard
 from node.script.optimisers import is_empty_step
+from node.script.step_hooks import BEFORE_STEP, uncompiled
 
 
 class FirstStep:
@@ -23,13 +21,10 @@ class FirstStep:
         self._action = action
         self._thread = get_ident()
         self.has_come = False
-        hook: Any = self._before_step
-        if "torch._dynamo" in sys.modules:  # importing the compiler takes seconds
-            hook = torch.compiler.disable(hook)  # type: ignore[no-untyped-call]
-        self._handle = register_optimizer_step_pre_hook(hook)
+        self._handle = BEFORE_STEP.add(uncompiled(self._before_step))
 
     def remove(self) -> None:
-        """Stop watching. torch does not allow that within a step."""
+        """Stop watching."""
         self._handle.remove()
 
     def _before_step(self, optimiser: Optimizer, *_: object) -> None:

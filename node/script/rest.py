@@ -1,18 +1,16 @@
 """Keeps the steps of a resting script from changing its optimisers and running statistics."""
 # See docs/decisions/0080-a-script-runs-the-same-round.md
 
-import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import torch
 from torch import nn
 from torch.optim import Optimizer
-from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
-from torch.utils.hooks import RemovableHandle
 
 from node.script.local_shards import local_shard, whole_of
 from node.script.optimisers import Arguments, is_empty_step, run_after_gradients
+from node.script.step_hooks import AFTER_STEP, BEFORE_STEP, HookHandle, uncompiled
 
 
 class Rest:
@@ -34,7 +32,7 @@ class Rest:
         self._optimisers = optimisers
         self._names = set(names)
         self.is_on = False
-        self._handles: list[RemovableHandle] = []
+        self._handles: list[HookHandle] = []
         self._buffers: dict[str, torch.Tensor] = {}
         self._versions: list[int] = []
         self._hidden: dict[Optimizer, list[dict[torch.Tensor, torch.Tensor]]] = {}
@@ -45,13 +43,9 @@ class Rest:
         self.is_on = True
         self._keep_buffers()
         if not self._handles:
-            # Importing the compiler takes seconds, unless an optimiser has done so.
-            disable: Callable[[Any], Any] = (
-                torch.compiler.disable if "torch._dynamo" in sys.modules else lambda hook: hook
-            )
             self._handles = [
-                register_optimizer_step_pre_hook(disable(self._before_step)),
-                register_optimizer_step_post_hook(disable(self._after_step)),
+                BEFORE_STEP.add(uncompiled(self._before_step)),
+                AFTER_STEP.add(uncompiled(self._after_step)),
             ]
 
     def undo_step_(self) -> None:

@@ -1,18 +1,15 @@
 """Follows a script's model through steps and exchanges, and warns where training and averaging part."""
 
-import sys
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from hashlib import blake2b
 from threading import get_ident
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
 import numpy as np
 import torch
 from torch.optim import Optimizer
-from torch.optim.optimizer import register_optimizer_step_post_hook, register_optimizer_step_pre_hook
-from torch.utils.hooks import RemovableHandle
 
 from node.script.checks.classifier import ClassifierLosses
 from node.script.checks.learning import Learning, has_foreign_moments
@@ -31,6 +28,7 @@ from node.script.group import Group
 from node.script.model import ScriptModel
 from node.script.optimiser_state import SECOND_MOMENTS
 from node.script.shard_record import shard_record
+from node.script.step_hooks import AFTER_STEP, BEFORE_STEP, HookHandle, uncompiled
 from protocol.arrays import Float32s
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
@@ -116,13 +114,10 @@ class Checks:
         """The step and the model of the last value of each metric."""
         self.restart()
         self._thread = get_ident()
-        # Importing the compiler takes seconds, unless an optimiser has done so.
-        disable: Callable[[Any], Any] = (
-            torch.compiler.disable if "torch._dynamo" in sys.modules else lambda f: f
-        )
-        self._inspect, self._sample = disable(self._inspect_optimiser), disable(self._after_step)
-        self._pre_hook = register_optimizer_step_pre_hook(self._before_step)
-        self._post_hook: RemovableHandle | None = None
+        self._inspect = uncompiled(self._inspect_optimiser)
+        self._sample = uncompiled(self._after_step)
+        self._pre_hook = BEFORE_STEP.add(self._before_step)
+        self._post_hook: HookHandle | None = None
 
     def restart(self) -> None:
         """Accept the model as it is: the first one, or that of a checkpoint."""
@@ -186,7 +181,7 @@ class Checks:
     def _watch_steps(self, *, is_on: bool) -> None:
         if self._post_hook:
             self._post_hook.remove()
-        self._post_hook = register_optimizer_step_post_hook(self._sample) if is_on else None
+        self._post_hook = AFTER_STEP.add(self._sample) if is_on else None
 
     def step(self, *, ends_round: bool, rests: bool) -> None:
         """Note a local step, which will be discarded if the script rests."""

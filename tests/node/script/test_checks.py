@@ -9,11 +9,11 @@ import pytest
 import torch
 from torch import nn
 from torch.nn.functional import cross_entropy, normalize
-from torch.optim.optimizer import _global_optimizer_pre_hooks
 
 from coordinator.results.history.device_warnings import DeviceWarnings
 from hearsay import join
 from node.script.checks.unshared import is_data_parallel
+from node.script.step_hooks import BEFORE_STEP
 from protocol.errors import HearsayError
 from protocol.wire.messages.from_device import IDENTICAL_STEPS
 from tests.support.gpu import CPU, GPU, StandIn
@@ -298,10 +298,10 @@ FAULTS = {
 
 @pytest.mark.parametrize("script", FAULTS)
 def test_fault_gets_one_warning(script):
-    hooks = set(_global_optimizer_pre_hooks)  # scripts that earlier tests have killed leave theirs
+    hooks = set(BEFORE_STEP.hooks)  # scripts that earlier tests have killed leave theirs
     (warning,) = warnings_of(script.run())
     assert FAULTS[script] in warning
-    assert set(_global_optimizer_pre_hooks) <= hooks
+    assert set(BEFORE_STEP.hooks) <= hooks
 
 
 @pytest.mark.parametrize("script", [Script, Codebook, Lookahead, RestoresHead, BestWithinRound])

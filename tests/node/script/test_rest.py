@@ -9,10 +9,10 @@ import numpy as np
 import pytest
 import torch
 from torch.nn.functional import cross_entropy
-from torch.optim.optimizer import _global_optimizer_post_hooks, _global_optimizer_pre_hooks
 
 from hearsay import join, shard
 from node.script.shard_record import Position
+from node.script.step_hooks import AFTER_STEP, BEFORE_STEP
 from protocol.errors import BadInput
 from protocol.experiment.sharding import Sharding
 from tests.support.policies import POLICIES
@@ -131,12 +131,12 @@ def test_computing_while_resting_leaves_model_and_optimiser_as_skipping_does(way
         assert not all_warnings(done)
         return states, [(one.loss, one.local_steps, one.cost) for one in done.reports[1]]
 
-    hooks = {*_global_optimizer_pre_hooks, *_global_optimizer_post_hooks}
+    hooks = {*BEFORE_STEP.hooks, *AFTER_STEP.hooks}
     states, reports = run(skips=False)
     expected_states, expected_reports = run(skips=True)
     assert_equal(states, expected_states)
     assert reports == expected_reports
-    assert {*_global_optimizer_pre_hooks, *_global_optimizer_post_hooks} <= hooks
+    assert {*BEFORE_STEP.hooks, *AFTER_STEP.hooks} <= hooks
 
 
 def adam(model):
