@@ -92,3 +92,19 @@ def test_a_tree_recovers_the_subtree_sizes_that_older_checkpoints_lack(monkeypat
     state_dict = TreeCodec.state_dict
     monkeypatch.setattr(TreeCodec, "state_dict", lambda codec: {"chunks": state_dict(codec)["chunks"]})
     assert_resumes_after_every_round(CASES["compressed tree"])
+
+
+def test_a_device_that_cannot_afford_its_place_gets_it_again():
+    """Ledgers are not compared: the order of arrival decides what a device receives before a tree breaks."""
+    experiment = lossy(
+        "aggregation.kind=tree aggregation.epoch_rounds=2 devices=4 budget.joules=[1,1,0.02,1]"
+    )
+    whole = rehearse(experiment, checkpoint_every=1)
+    assert [one.round for one in whole.scheduled if 2 in one.snrs_db] == [whole.rounds(2)] == [2]
+    for rounds in 2, 3, 4:
+        resumed = rehearse(experiment, seed=rounds, resumes=(whole, rounds))
+        np.testing.assert_equal(resumed.parameters, whole.parameters, err_msg=f"after round {rounds}")
+        assert [one.parents for one in resumed.scheduled] == [
+            one.parents for one in whole.scheduled if one.round >= rounds
+        ]
+        assert resumed.wall_s < experiment.runtime.liveness_wall_s

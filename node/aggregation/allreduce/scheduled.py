@@ -64,6 +64,8 @@ class Scheduled(Aggregator):
         self._experiment = experiment
         self._aggregation = experiment.aggregation
         self._schedule: Schedule | None = None
+        self._asked_round = 0
+        """The latest round for which this process has asked for a schedule."""
         self._allreduce: Allreduce | None = None
         """Tree or ring of this epoch, even if broken: neighbours may still wait for this device's gossip."""
 
@@ -95,8 +97,11 @@ class Scheduled(Aggregator):
         if not round_ or not starts_epoch(self._aggregation, round_):
             return
         self._peers.end_waits(round_, self._radio.air_s, always=self._allreduce is not None)
-        gains = Gains(round=round_, snr_db=self._radio.snrs_db(round_ - 1))
-        self.follow(self._loop.ask_for_schedule(gains))
+        self.follow(self._ask_for_schedule(round_))
+
+    def _ask_for_schedule(self, round_: int) -> Schedule | None:
+        self._asked_round = round_
+        return self._loop.ask_for_schedule(Gains(round=round_, snr_db=self._radio.snrs_db(round_ - 1)))
 
     def restart_round(self, round_: int) -> None:
         """Keep the model from which a compressed tree measures the change."""
@@ -148,5 +153,9 @@ class Scheduled(Aggregator):
 
     def end(self, num_rounds: int, *, leaves: bool) -> None:
         """Tell neighbours, which may wait in the schedule, that this device sends nothing more."""
+        if self._schedule and self._asked_round < self._schedule.round == num_rounds:
+            # Before an interruption, the device got its place and then left. If the run resumes at this
+            # round, the epoch must be planned with the device again; later, the request has no effect.
+            self._ask_for_schedule(num_rounds)
         self._peers.leaves = leaves
         self._peers.end_waits(num_rounds, self._radio.air_s, always=leaves or self._allreduce is not None)
