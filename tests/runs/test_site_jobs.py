@@ -2,7 +2,6 @@
 
 import gc
 import os
-import shutil
 import signal
 import sys
 from contextlib import suppress
@@ -20,22 +19,13 @@ from torch import nn
 from torch.distributed.fsdp import fully_shard
 
 import hearsay
-from protocol.experiment.files.toml_file import load_for_script
 from tests.support import group_script
-from tests.support.fleet import Fleet
 from tests.support.jobs import EXIT_CODES, job_of, parallel
-from tests.support.peers import Peers, free_ports
-from tests.support.rehearsal import rehearse
+from tests.support.peers import Peers
 from tests.support.runs import RUN_WALL_S, events, wait_until
+from tests.support.site_jobs import IDEAL, compare_with_single_processes, finish, invite
 
 pytestmark = [pytest.mark.long, pytest.mark.processes]
-COMMON = """
-devices = 2
-training.loop = "script"
-training.local_steps = 2
-device.cycles_per_sample = 1e4
-"""
-IDEAL = '\nradio.kind = "ideal"\n'
 assert_close = partial(torch.testing.assert_close, atol=1e-5, rtol=0)
 
 
@@ -46,51 +36,11 @@ def peers(commands, tmp_path):
         yield peers
 
 
-def invite(peers, settings, *, has_coordinator=False):
-    folder = peers.coordinator.folder
-    shutil.rmtree(folder / "experiment.invitations", ignore_errors=True)
-    (folder / "experiment.toml").write_text(settings + COMMON)
-    if has_coordinator:
-        Fleet.invite(peers, "--address", f"127.0.0.1:{free_ports(3)}")
-        peers.coordinator.start("run", "experiment.toml", "--out", "run", "--no-figure")
-    else:
-        peers.invite()
-    return load_for_script(folder / "experiment.toml")
-
-
-def finish(*sites):
-    for site in sites:
-        assert site.process.wait(3 * RUN_WALL_S) == 0, site.output()
-
-
 def train(device, kind, options, resumes=False):
     model = parallel(group_script.Net(device), kind)
     saved = torch.load("0.pt")["state"] if resumes else None
     peer, results = group_script.train(model, "invitation", saved, folder="model", **options)
     torch.save(results, f"{peer.rank}.pt")
-
-
-def compare_with_single_processes(peers, experiment, jobs, options):
-    """Return the reports of the single processes."""
-    models = [group_script.Net(device) for device in range(2)]
-    plain = {}
-    expected = rehearse(
-        experiment,
-        script=lambda device: plain.update({device: group_script.train(models[device], **options)[1]}),
-    )
-    finish(*peers.sites)
-    for device, (site, model, (_, num_ranks)) in enumerate(zip(peers.sites, models, jobs, strict=True)):
-        for rank in range(num_ranks):
-            found = torch.load(site.folder / f"{rank}.pt")
-            assert_close(found["outputs"], plain[device]["outputs"])
-            assert found["mean"] == pytest.approx(plain[device]["mean"], abs=1e-5)
-            assert found["shard"] == plain[device]["shard"][rank::num_ranks][: 11 // num_ranks]
-        saved = load_file(site.folder / f"model/device-{device}.safetensors")
-        wanted = dict(model.named_parameters()) | dict(model.named_buffers())
-        del wanted["norm.num_batches_tracked"]  # the state of a peer has only the averaged tensors
-        assert_close({name: saved[name] for name in wanted}, wanted)
-        assert "warning" not in site.output()
-    return expected.reports
 
 
 CASES = {

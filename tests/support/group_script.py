@@ -34,9 +34,14 @@ class Net(nn.Module):
         return self.head(self.frozen(self.tied(self.first(self.norm(x) + self.shift).tanh())))
 
 
+def processor_of(model):
+    return next(model.parameters()).device
+
+
 def evaluate(model):
+    x = torch.linspace(-1, 1, 20, device=processor_of(model)).view(4, 5)
     with torch.no_grad():
-        return model.eval()(torch.linspace(-1, 1, 20).view(4, 5))
+        return model.eval()(x).cpu()
 
 
 def train(model, file=None, saved=None, **options):
@@ -51,7 +56,8 @@ def train(model, file=None, saved=None, **options):
             peer.load_state_dict(saved)
         for step in range(3 if saved else 0, STEPS[peer.device]):
             generator = torch.Generator().manual_seed(100 * peer.device + step)
-            x, y = torch.randn(12, 5, generator=generator), torch.randn(12, 1, generator=generator)
+            x = torch.randn(12, 5, generator=generator).to(processor_of(model))
+            y = torch.randn(12, 1, generator=generator).to(processor_of(model))
             errors = (model.train()(x + peer.device) - y - peer.device).square()
             loss = errors.chunk(peer.num_ranks)[peer.rank].mean()
             optimiser.zero_grad()

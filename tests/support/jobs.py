@@ -47,12 +47,12 @@ def run_job(main, num_ranks, *arguments, backend="gloo"):
     sys.exit(any(codes))
 
 
-def job_of(main, num_ranks, *arguments):
+def job_of(main, num_ranks, *arguments, backend="gloo"):
     """Return the code of a process that calls `run_job`."""
     return (
         f"from {__name__} import run_job\n"
         f"from {main.__module__} import {main.__name__} as main\n"
-        f"run_job(main, {num_ranks}, *{arguments!r})"
+        f"run_job(main, {num_ranks}, *{arguments!r}, backend={backend!r})"
     )
 
 
@@ -61,10 +61,11 @@ def parallel(model, kind):
     if kind == "ddp":
         return DistributedDataParallel(model)
     size = dist.get_world_size()
+    device_type = next(model.parameters()).device.type
     if kind == "hsdp":
-        mesh = init_device_mesh("cpu", (2, size // 2), mesh_dim_names=("replicate", "shard"))
+        mesh = init_device_mesh(device_type, (2, size // 2), mesh_dim_names=("replicate", "shard"))
     else:
-        mesh = init_device_mesh("cpu", (size,))
+        mesh = init_device_mesh(device_type, (size,))
     if hasattr(model, "head"):
         fully_shard(model.head, mesh=mesh)
     return fully_shard(model, mesh=mesh)
