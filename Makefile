@@ -4,7 +4,8 @@
 # make test-slow  the tests that make test omits, except the long ones
 # make test-durations  the tests of test and test-slow, and records the slow ones; FILES=tests/node for only those
 # make test-long  the long tests: statistics of many runs, benchmarks, whole pages
-# make test-gpu   the tests that need GPUs, and the benchmark of large models; MILLIONS=20 for a smaller one
+# make test-gpu   the tests that need GPUs; two GPUs suffice for DDP, FSDP2 and nccl
+# make test-host-cuda  those of them that need no nccl, on GPUs that the CPU emulates; needs g++
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
 # make check      formatter, linter, types, import contracts, Dockerfile, scripts of the page
 # make simulate   1,000 seeded plans of faults in one process: up to 15 minutes
@@ -22,7 +23,6 @@ VENV := .venv
 CONDA ?= micromamba
 ENVS ?= $(VENV)
 LONG ?= long
-MILLIONS ?= 100
 SINCE ?= HEAD
 FILES ?=
 # A file to which the times of all tests are appended; see tests/tools/durations.py.
@@ -39,10 +39,12 @@ PIP := $(BIN)/pip install --constraint constraints.txt
 PYTEST := $(BIN)/pytest --disable-plugin-autoload -p xdist -p timeout -p hypothesispytest \
     -p tests.tools.durations --measure="$(TEST_DURATIONS)"
 TEST := $(PYTEST) -m "not long" -rfEs --dist worksteal -p tests.tools.quick --since=$(SINCE)
+# Collecting all tests would take a minute.
+GPU_TESTS = -m gpu -rfEs $(shell grep -rlF --include='test_*.py' mark.gpu tests | sort)
 PRINT_PACKAGES := import sysconfig; print(sysconfig.get_path("purelib"))
 PRINT_METHODS := from protocol.experiment.files.methods import METHODS; print(*METHODS, sep=",")
 
-.PHONY: demo test test-quick test-slow test-durations test-long test-gpu test-versions check simulate chaos reproduce methods picture docs bench flower peers clean
+.PHONY: demo test test-quick test-slow test-durations test-long test-gpu test-host-cuda test-versions check simulate chaos reproduce methods picture docs bench flower peers clean
 
 demo: $(VENV)/node.installed
 	$(BIN)/hearsay run experiments/quickstart.toml
@@ -70,8 +72,12 @@ test-long: $(VENV)/dev.installed
 	$(PYTEST) -m "$(LONG)" --numprocesses $(TEST_WORKERS) --dist worksteal --durations 20 $(LONG_FILES)
 
 test-gpu: $(VENV)/dev.installed
-	$(PYTEST) -m gpu -rfEs
-	$(BIN)/python -m benchmarks.large_models --millions $(MILLIONS)
+	$(PYTEST) $(GPU_TESTS)
+
+# With HEARSAY_TEST_GPUS the tests are never skipped: they fail if torch finds no GPUs.
+test-host-cuda: $(VENV)/dev.installed
+	HEARSAY_TEST_GPUS=required $(BIN)/python -m tests.tools.host_cuda \
+	    $(PYTEST) $(GPU_TESTS) -k "not nccl" --numprocesses $(TEST_WORKERS) --dist worksteal
 
 test-versions: $(ENVS)/conda/bin/uv $(ENVS)/lowest/bin/uv
 	tests/tools/quickstart.sh $(ENVS)/conda

@@ -21,6 +21,7 @@ from tests.support import devices
 from tests.support.devices import NUM_VALUES, experiment_of, live_together, ring
 from tests.support.ether import Ether
 from tests.support.gpu import GPU, NOT_SUPPORTED, StandIn, install
+from tests.support.gpu_host import needs_gpus
 from tests.support.schedules import average, random_tree, ring_places, tree_places
 
 FADING = Radio(coherence_packets=2)
@@ -143,19 +144,12 @@ def test_non_finite_values_are_detected(kind, impossible):
         assert np.array_equal(finite(decode_packets(payload, layout, like=remote(x)), layout), wanted)
 
 
-def on_a_gpu(number=1):
-    """Skip where torch can use fewer GPUs."""
-    return pytest.mark.skipif(
-        torch.cuda.device_count() < number, reason=f"torch can use fewer than {number} GPUs here"
-    )
-
-
 SOFTMAX = ("data.kind=digits", "model.kind=mlp", "model.hidden=[]", "rounds=6", "training.local_steps=5")
 
 
 @pytest.mark.gpu
 @pytest.mark.processes
-@on_a_gpu()
+@needs_gpus(1)
 @pytest.mark.parametrize("settings", [(), ("codec.kind=float16",)], ids=["float32", "float16"])
 def test_run_on_real_gpu_matches_cpu(whole_run, settings):
     there = whole_run(*SOFTMAX, *settings, "resources.gpus=[0]")
@@ -176,7 +170,7 @@ def test_run_on_real_gpu_matches_cpu(whole_run, settings):
 
 @pytest.mark.gpu
 @pytest.mark.processes
-@on_a_gpu()
+@needs_gpus(1)
 @pytest.mark.parametrize(
     "settings",
     [
@@ -200,7 +194,7 @@ def test_run_on_real_gpu_is_reproducible(whole_run, settings):
 
 
 @pytest.mark.gpu
-@on_a_gpu()
+@needs_gpus(1)
 @pytest.mark.parametrize("kind", ["float32", "float16", "int8", "fp8"])
 def test_codec_on_real_gpu(kind):
     layout, x = (
@@ -219,7 +213,7 @@ def test_codec_on_real_gpu(kind):
 
 @pytest.mark.gpu
 @pytest.mark.processes
-@on_a_gpu(2)
+@needs_gpus(2)
 def test_run_on_two_real_gpus(whole_run):
     run = whole_run("devices=4", "resources.gpus=[0, 1]", "resources.devices_per_gpu=2")
     assert len(run.parameters()) == 4

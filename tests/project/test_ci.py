@@ -10,8 +10,19 @@ import pytest
 from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S
 
-STAGES = ["programs", "install", "check", "computing", "containers", "readme", "slow", "long", "leftovers"]
-SILENT = ("ip", "tc", "nft", "unshare", "nsenter", "mount", "hostname", "git", "python")
+STAGES = [
+    "programs",
+    "install",
+    "check",
+    "computing",
+    "containers",
+    "readme",
+    "slow",
+    "long",
+    "gpu",
+    "leftovers",
+]
+SILENT = ("ip", "tc", "nft", "unshare", "nsenter", "mount", "hostname", "git", "python", "g++")
 pytestmark = pytest.mark.skipif(not shutil.which("flock"), reason="needs Linux with flock")
 
 
@@ -47,9 +58,14 @@ def timed(result):
 @pytest.mark.parametrize(
     ("arguments", "stages", "calls"),
     [
-        ([], STAGES, ["check", "test-long", "box", "demo", "test", "test-slow", "test-long"]),
+        (
+            [],
+            STAGES,
+            ["check", "test-long", "box", "demo", "test", "test-slow", "test-long", "test-host-cuda"],
+        ),
         (["slow"], ["programs", "install", "slow"], ["test-slow"]),
         (["check"], ["install", "check"], ["check"]),
+        (["gpu"], ["install", "gpu"], ["test-host-cuda"]),
         (["containers"], ["programs", "install", "containers"], ["box"]),
     ],
 )

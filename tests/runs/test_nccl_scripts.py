@@ -145,7 +145,7 @@ def test_late_ranks_never_hang(commands, tmp_path, group_size, seed):
 @pytest.mark.parametrize(
     ("devices", "kind"), [(2, "plain"), (4, "plain"), (2, "ddp"), (2, "fsdp"), (2, "hsdp"), (3, "ddp")]
 )
-def test_scripts_on_gpus_match_cpu(tmp_path, devices, kind):
+def test_scripts_on_gpus_match_cpu(tmp_path, monkeypatch, devices, kind):
     group_size = 1 if kind == "plain" else 2
     if torch.cuda.device_count() < (num_ranks := devices * group_size):
         pytest.skip(f"nccl needs a GPU for each of {num_ranks} ranks")
@@ -158,8 +158,8 @@ def test_scripts_on_gpus_match_cpu(tmp_path, devices, kind):
         "--standalone",
         f"--nproc-per-node={num_ranks}",
     ]
-    environment = os.environ | {"PYTHONPATH": str(ROOT)}
-    finish(subprocess.Popen([*torchrun, "train.py"], cwd=tmp_path, env=environment, start_new_session=True))
+    monkeypatch.setenv("PYTHONPATH", str(ROOT), prepend=os.pathsep)
+    finish(subprocess.Popen([*torchrun, "train.py"], cwd=tmp_path, start_new_session=True))
     for name in SETTINGS:
         compare_with_cpu(tmp_path, name, group_size)
 

@@ -9,6 +9,7 @@ import ctypes
 import json
 import multiprocessing.util
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -241,7 +242,8 @@ def rehearse_once():
     """Do the work of a first run, such as lazy imports and filling caches, or each device would repeat it."""
     from tests.support.rehearsal import experiment_of, rehearse  # after PRELOAD, whose order matters
 
-    if not Path("/dev/nvidiactl").exists():  # with a GPU, a backward pass starts threads that no fork has
+    has_driver = Path("/dev/nvidiactl").exists() or shutil.which("nvidia-smi")
+    if not has_driver:  # with a GPU, a backward pass starts threads that no fork has
         rehearse(experiment_of(rounds=3, resources={"gpus": "none"}))
 
 

@@ -27,6 +27,7 @@ from protocol.wire.frame import HEADER_BYTES
 from tests.support import ROOT, gpu
 from tests.support.builders import make_start
 from tests.support.devices import complete, experiment_of, start_of
+from tests.support.gpu_host import needs_gpus
 from tests.support.rank_rehearsal import HostNccl
 from tests.support.runs import RUN_WALL_S, parameters
 
@@ -267,7 +268,7 @@ def test_nccl_without_enough_gpus(shell, small, tmp_path):
 
 @pytest.mark.gpu
 @pytest.mark.processes
-@pytest.mark.skipif(torch.cuda.device_count() < 2, reason="nccl needs a GPU for each of two devices")
+@needs_gpus(2)
 @pytest.mark.parametrize("radio", [(), ("radio.arq=selective_repeat",)], ids=["digital", "arq"])
 def test_nccl_run_equals_zmq_run(whole_run, radio):
     # With 256 hidden units, frames are too large for an envelope and are sent from GPU to GPU.
