@@ -78,6 +78,12 @@ def create_parser() -> argparse.ArgumentParser:
         help="check data, model and torch on this machine for FILE; print JSON",
     )
     what.add_argument(
+        "--placement-survey",
+        metavar="FILE",
+        type=Path,
+        help="as --survey, but open the data of only one site",
+    )
+    what.add_argument(
         "--try-gpu",
         metavar="N",
         type=int,
@@ -146,7 +152,9 @@ def _run(args: argparse.Namespace) -> int:
             answer = ask(load(file))
         return _print(to_json(answer).decode())
     if args.survey is not None:
-        return _survey(load(args.survey))
+        return _survey(load(args.survey), is_for_placement=False)
+    if args.placement_survey is not None:
+        return _survey(load(args.placement_survey), is_for_placement=True)
     if args.try_gpu is not None:
         return _try_gpu(args.try_gpu)
     if request is not None:
@@ -265,14 +273,14 @@ def _use_model(request: ExportRequest | GenerationRequest | PredictionRequest) -
     return 0
 
 
-def _survey(experiment: Experiment) -> int:
+def _survey(experiment: Experiment, *, is_for_placement: bool) -> int:
     """Print the survey of this machine as JSON; raises RunError if torch cannot be loaded."""
     try:
-        from node.commands.survey import survey
+        from node.commands.survey import survey, survey_for_placement
     except (ImportError, OSError) as error:  # OSError: a shared library of torch
         raise RunError(f"torch or one of its libraries cannot be loaded ({error})") from error
     with redirect_stdout(sys.stderr):
-        found = survey(experiment)
+        found = survey_for_placement(experiment) if is_for_placement else survey(experiment)
     return _print(found.model_dump_json())
 
 

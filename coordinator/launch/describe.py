@@ -88,6 +88,12 @@ def survey(experiment: Experiment) -> Survey:
     return _read(Survey, "--survey", experiment, DESCRIBE_WALL_S)
 
 
+def survey_for_placement(experiment: Experiment, interrupt: Interrupt) -> Survey:
+    """Return a survey that opens the data of at most one site; its sizes are 0 if those do not suffice."""
+    wall_s = max(DESCRIBE_WALL_S, experiment.runtime.join_wall_s)
+    return _read(Survey, "--placement-survey", experiment, wall_s, interrupt)
+
+
 def fetch(experiment: Experiment) -> None:
     """Download and unpack a data set of files, and a pretrained model, before any device needs them.
 
@@ -147,7 +153,8 @@ def _ask(question: str, experiment: Experiment, wall_s: float, interrupt: Interr
 
 def answer_question(node: str, question: str, file: str, answer: str, messages: Connection) -> None:
     """Turn this new process into `python -m node QUESTION FILE`, with its output in the file `answer`."""
-    if question == "--measure":  # Ctrl-C kills it anyway, and Python would first print a traceback
+    if question in ("--measure", "--placement-survey"):
+        # Ctrl-C kills the process anyway, and Python would first print a traceback.
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT, signal.SIGTERM, signal.SIGHUP})
     with Path(answer).open("wb") as stdout:

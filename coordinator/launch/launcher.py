@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.control.server import Processes, admit_devices, new_keys
-from coordinator.launch.describe import fetch, measure, packet_error_tables, survey
+from coordinator.launch.describe import fetch, measure, packet_error_tables, survey, survey_for_placement
 from coordinator.launch.fork_server import warm_up
 from coordinator.launch.local import LocalProcesses
 from coordinator.launch.resources.gpus import Seen, query_gpus, tried
@@ -39,6 +39,9 @@ from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.messages.from_coordinator import GpuAssignment
 
 SEEN: GpuAssignment = "seen"
+UNMEASURED = (
+    "the data of one site do not give the size of the model, so the GPU check counts only CUDA itself"
+)
 
 
 @dataclass(frozen=True)
@@ -111,26 +114,24 @@ class LocalLauncher:
         if experiment.model.is_pretrained and not chosen:
             require_memory(here, survey(experiment))
         began_s = monotonic()
-        is_local, sizes = measure(experiment, interrupt)
+        _, sizes = measure(experiment, interrupt)
         loading_wall_s = monotonic() - began_s
         tables = packet_error_tables(experiment)
-        if chosen and is_local:  # a survey would open the data of all devices
-            here, placement = on_this_host(experiment, len(chosen)), None
-        elif chosen:
-            sizes = found = survey(experiment)
+        if chosen:
+            sizes = found = survey_for_placement(experiment, interrupt)
+            if not found.num_parameters:
+                sys.stderr.write(f"hearsay: {UNMEASURED}\n")
             placement = place(experiment, tried(chosen, found.num_gpus, interrupt), found)
             here = with_worker_size(here, placement.worker_size) if placement.worker_size else here
         else:
             placement = without_gpus(experiment, seen)
-        if placement is None or any(gpu is not None for gpu in placement.gpus):
+        if any(gpu is not None for gpu in placement.gpus):
             if experiment.training.precision == "float32":
                 sys.stderr.write(f"hearsay: {FASTER_PRECISIONS}\n")
         elif sizes:
             require_memory(here, sizes)
         require_descriptors(here)
         suggest_workers(here)
-        if placement is None:
-            return Prepared(tables, (SEEN,) * experiment.devices, worker_size(here), (), loading_wall_s)
         for line in placement.lines:
             sys.stderr.write(f"hearsay: {line}\n")
         return Prepared(tables, placement.gpus, worker_size(here), placement.warnings, loading_wall_s)

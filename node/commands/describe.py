@@ -9,11 +9,11 @@ import torch
 from node.aggregation.exchanged_part import exchanged_part
 from node.aggregation.methods.custom import with_declared_method
 from node.assembly import prepare_custom_components
-from node.commands.survey import samples_of
+from node.commands.survey import samples_of, samples_of_one_site
 from node.learning.data.datasets import DeviceData, forget_data, is_local, open_all, open_data
 from node.learning.privacy.accountant import Accountant, sampling_rate
 from node.learning.tasks import create_task, introduce, score_of
-from node.learning.trained import build_model, build_untrained
+from node.learning.trained import build_model
 from node.learning.trial import try_step
 from node.site.statistics import header_of, released_summary
 from protocol.data.class_weights import with_balanced_weights
@@ -106,19 +106,10 @@ def measure(experiment: Experiment) -> tuple[bool, Sizes | None]:
 
 
 def _sizes(experiment: Experiment) -> Sizes | None:
-    """Return the sizes of model and data; None if that fails, since devices explain their errors better.
-
-    No process opens the files of several devices, so those of device 0 stand for all.
-    """
+    """Return the sizes of model and data; None if that fails, since devices explain their errors better."""
     torch.set_num_threads(experiment.runtime.torch_threads)
     with suppress(Exception):
-        data = open_data(experiment, create_task(experiment.task).label_kind, 0)
-        schema = agree([data.summary], experiment.data, is_private=experiment.privacy.is_on)
-        sizes = samples_of(experiment, build_untrained(experiment, schema), [data], schema).sizes()
-        if data.summary.is_local:  # the others may be small, and a refusal must be certain
-            others = (experiment.training.batch_size,) * (experiment.devices - 1)
-            return sizes.model_copy(update={"num_samples": sizes.num_samples[:1] + others})
-        return sizes
+        return samples_of_one_site(experiment).sizes()
     return None
 
 

@@ -1,7 +1,8 @@
 """`node --survey`: checks data, model and torch on this machine, and counts what devices hold in memory."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from math import prod
 
 import torch
@@ -10,7 +11,7 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from node.aggregation.methods.custom import with_declared_method
 from node.assembly import prepare_custom_components
-from node.learning.data.datasets import DeviceData, is_local, open_all
+from node.learning.data.datasets import DeviceData, is_local, open_all, open_data
 from node.learning.images.catalogue import IMAGE_SETS, NUM_CLASSES, ImageSet, Part
 from node.learning.images.fetch import wanted
 from node.learning.images.files import data_folder, find, missing, read
@@ -22,10 +23,13 @@ from node.learning.model.modes import lone_sample
 from node.learning.pretrained.build import build_pretrained, nominal_sample
 from node.learning.tasks import create_task
 from node.learning.trained import build_untrained
-from protocol.data.schema import Schema
+from protocol.data.schema import Schema, agree
 from protocol.errors import BadInput
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import learners
 from protocol.experiment.sized import method_of
+from protocol.stored.fixed_schema import fixed_schema
 from protocol.wire.node_calls import Sizes, Survey
 
 FLOAT32_BYTES = 4
@@ -48,8 +52,8 @@ class _Files:
 class _Samples:
     shape: tuple[int, ...]
     model: FlatModel
-    example: Inputs
-    """One sample, as the model gets it."""
+    example: Inputs | None
+    """One sample, as the model gets it; None if only the task knows how to call the model."""
     of_each: tuple[int, ...]
     num_test: int
     is_lazy: bool = False
@@ -62,10 +66,14 @@ class _Samples:
             local_bytes=self.model.num_bytes(self.model.roles.local),
             frozen_bytes=self.model.num_bytes(self.model.roles.frozen),
             sample_bytes=0 if self.is_lazy else FLOAT32_BYTES * prod(self.shape),
-            activation_bytes=activation_bytes(self.model, self.example),
+            activation_bytes=self.activation_bytes(),
             num_samples=self.of_each,
             num_test=self.num_test,
         )
+
+    def activation_bytes(self) -> int:
+        """Return the activations of the example, or 0 without one."""
+        return 0 if self.example is None else activation_bytes(self.model, self.example)
 
 
 def survey(experiment: Experiment) -> Survey:
@@ -74,7 +82,42 @@ def survey(experiment: Experiment) -> Survey:
     data = experiment.data
     files = _look_for(IMAGE_SETS[data.kind]) if data.is_files else _Files()
     samples = _samples(experiment) if files.unpacked else _expected_samples(experiment)
-    num_gpus = torch.cuda.device_count() if torch.cuda.is_available() else 0
+    return _survey_of(experiment, samples, files)
+
+
+def survey_for_placement(experiment: Experiment) -> Survey:
+    """Survey as before a run, when no process may open the data of several sites. Raises BadInput.
+
+    If the data of one site do not suffice to build the model, all sizes are 0.
+    """
+    prepare_custom_components(experiment)
+    if experiment.model.is_pretrained or not is_local(experiment):
+        return survey(experiment)
+    with suppress(Exception):  # the sites may succeed together, or else explain their errors better
+        return _survey_of(experiment, samples_of_one_site(experiment), _Files())
+    return Survey(
+        num_parameters=0,
+        sample_bytes=0,
+        activation_bytes=0,
+        num_samples=(0,) * experiment.devices,
+        num_test=0,
+        torch=str(torch.__version__),
+        torch_cuda=torch.version.cuda or "",
+        num_gpus=_count_gpus(),
+    )
+
+
+def _count_gpus() -> int:
+    return torch.cuda.device_count() if torch.cuda.is_available() else 0
+
+
+def _survey_of(experiment: Experiment, samples: _Samples, files: _Files) -> Survey:
+    if is_custom(experiment.task.kind):
+        try:
+            samples.activation_bytes()
+        except Exception:  # noqa: BLE001  # a custom task may call its model in another way
+            samples = replace(samples, example=None)
+    num_gpus = _count_gpus()
     has_plain_attention = num_gpus and experiment.training.precision == "float32"
     return Survey(
         **dict(samples.sizes()),
@@ -111,7 +154,7 @@ def activation_bytes(model: FlatModel, sample: Inputs) -> int:
 def _gpu_activation_bytes(samples: _Samples) -> int:
     """Measure with the attention that GPUs use; it keeps a weight for each pair of tokens."""
     with sdpa_kernel(SDPBackend.MATH):
-        return activation_bytes(samples.model, samples.example)
+        return samples.activation_bytes()
 
 
 def _samples(experiment: Experiment) -> _Samples:
@@ -119,6 +162,25 @@ def _samples(experiment: Experiment) -> _Samples:
         return _nominal_samples(experiment, (), experiment.training.batch_size, 0)
     opened, schema = open_all(experiment, create_task(experiment.task).label_kind)
     return samples_of(experiment, build_untrained(experiment, schema), opened, schema)
+
+
+def samples_of_one_site(experiment: Experiment) -> _Samples:
+    """Return the model with the common data, or with those of the first training site, which stand for all.
+
+    The other sites may be small, and a refusal must be certain, so they count with at most one batch.
+    """
+    site = learners(experiment)[0]
+    data = open_data(experiment, create_task(experiment.task).label_kind, site)
+    schema = fixed_schema(experiment)
+    if schema is None:
+        schema = agree([data.summary], experiment.data, is_private=experiment.privacy.is_on)
+    samples = samples_of(experiment, build_untrained(experiment, schema), [data], schema)
+    if not data.summary.is_local:
+        return samples
+    [num_samples] = samples.of_each
+    of_each = [min(num_samples, experiment.training.batch_size)] * experiment.devices
+    of_each[site] = num_samples
+    return replace(samples, of_each=tuple(of_each))
 
 
 def samples_of(

@@ -26,7 +26,8 @@ from coordinator.launch.resources.placement import (
     place,
     without_gpus,
 )
-from node.commands.survey import survey
+from node.commands.survey import survey, survey_for_placement
+from node.learning.data.datasets import forget_data
 from protocol.errors import EXIT_BAD_INPUT, BadInput, Interrupted
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import dump, load
@@ -404,6 +405,47 @@ def test_memory_from_a_survey():
     assert answer.num_gpus == torch.cuda.device_count()
 
 
+def write_sites(folder, *num_rows):
+    """Write a table for each site; return an experiment that reads them."""
+    for site, number in enumerate(num_rows):
+        rows = "".join(f"{k % 7},{k % 5},{'ab'[k % 2]}\n" for k in range(number))
+        (folder / f"site-{site}.csv").write_text(f"width,height,kind\n{rows}")
+    data = {"kind": "table", "file": str(folder / "site-{device}.csv"), "label": "kind"}
+    file = folder / "sites.toml"
+    file.write_text(tomli_w.dumps({"devices": len(num_rows), "data": data, "model": {"kind": "mlp"}}))
+    return file
+
+
+@pytest.mark.parametrize(
+    ("overrides", "site"),
+    [
+        ([], 0),
+        (["training.batch_size=100000"], 0),
+        (["aggregation.kind=server", "aggregation.server_trains=false"], 1),
+    ],
+    ids=["gossip", "whole batch", "base station"],
+)
+def test_first_training_site_stands_for_all(tmp_path, overrides, site):
+    experiment = load(write_sites(tmp_path, 100, 100, 100), overrides)
+    whole = survey(experiment)
+    for other in {0, 1, 2} - {site}:
+        (tmp_path / f"site-{other}.csv").unlink()
+    forget_data()
+    found = survey_for_placement(experiment)
+    assert found.num_parameters == whole.num_parameters
+    assert max(found.num_samples) == found.num_samples[site] == whole.num_samples[site]
+    assert found.activation_bytes == whole.activation_bytes > 0
+
+
+def test_survey_without_the_data_of_the_site_still_counts_gpus(tmp_path, monkeypatch):
+    experiment = load(write_sites(tmp_path, 0, 100))
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
+    monkeypatch.setattr(torch.cuda, "device_count", lambda: 3)
+    found = survey_for_placement(experiment)
+    assert found.num_gpus == 3
+    assert need_of(experiment, found).total_bytes == CONTEXT_BYTES
+
+
 NVIDIA = """\
 #!/bin/sh
 echo "0, GPU-a, 550.54, 8000, 8192, Default, [N/A], A card"
@@ -412,15 +454,17 @@ echo "0, GPU-a, 550.54, 8000, 8192, Default, [N/A], A card"
 
 @pytest.mark.processes
 @pytest.mark.skipif(torch.cuda.device_count() > 0, reason="torch can use a GPU here")
-def test_run_with_an_unusable_gpu(hearsay, small, tmp_path, monkeypatch):
+@pytest.mark.parametrize("has_sites", [False, True], ids=["common data", "file per site"])
+def test_run_with_an_unusable_gpu(hearsay, small, tmp_path, monkeypatch, has_sites):
     """With a GPU listed explicitly, the run is refused and leaves no files."""
+    file = write_sites(tmp_path, 40, 60) if has_sites else small
     program = tmp_path / "nvidia-smi"
     program.write_text(NVIDIA)
     program.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}{os.pathsep}{os.environ['PATH']}")
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "0")
-    run = hearsay(small, "resources.gpus=auto", "rounds=1")
-    refused = hearsay(small, "resources.gpus=[0]", out="refused")
+    run = hearsay(file, "resources.gpus=auto", "rounds=1")
+    refused = hearsay(file, "resources.gpus=[0]", out="refused")
     code, stdout, stderr = run.finish()
     assert code == 0, stderr
     line = "torch can use 0 of the GPUs that nvidia-smi lists (is it a build with CUDA?)"
