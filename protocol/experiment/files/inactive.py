@@ -177,6 +177,11 @@ def defaults() -> Settings:
     return MappingProxyType(flat(Experiment()))
 
 
+def is_spelled_out(written: Settings) -> bool:
+    """Return whether the settings of a file include the defaults, as those of a run folder do."""
+    return len(written) > len(defaults()) / 2
+
+
 def nested(settings: Settings) -> dict[str, object]:
     """Return a table with a table for each section."""
     table: dict[str, object] = {}

@@ -6,7 +6,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
 from functools import cache, cached_property
-from math import inf
 from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
@@ -17,7 +16,7 @@ from protocol.experiment.checks.traits import unproven_warnings
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files import methods
 from protocol.experiment.files.custom_options import Table, Value
-from protocol.experiment.files.inactive import Settings, defaults, find_inactive, flat
+from protocol.experiment.files.inactive import Settings, defaults, find_inactive, flat, is_spelled_out
 from protocol.experiment.files.recipe_parts import MAX_ADAMW_RATE, PARTS, WORDS, RecipePart, unsuitable_parts
 from protocol.experiment.files.resolve import InvalidSettings, names_key, settings_in
 from protocol.experiment.files.toml_text import parse_value
@@ -163,15 +162,15 @@ class Recipe:
                 if result._is_open(one):
                     put_(table, one, value)
                     chosen[one] = value
-        if "training.optimiser" in displaced and result.settings["training.clip_norm"] == inf:
-            return result._without({"training.clip_norm"})  # the usual rate of SGD needs clipping
+        following = {one for key in PARTS.keys() & displaced for one in PARTS[key].followers(result.settings)}
+        if following:
+            return result._without(following)
         table[KEY] = entries(chosen)
         return result
 
     @cached_property
     def _is_spelled_out(self) -> bool:
-        """Whether the table has all defaults, as the file of a run folder does."""
-        return len(dict(settings_in(self.table))) > len(defaults()) / 2
+        return is_spelled_out(dict(settings_in(self.table)))
 
     def _is_open(self, key: str) -> bool:
         """Return whether nobody has chosen a setting."""

@@ -33,6 +33,8 @@ class RecipePart(NamedTuple):
     """The settings that give way with it, unless the user has chosen them."""
     substitutes: Callable[[Settings], Table] = lambda _: {}
     """Takes the remaining settings, and returns values that suit them better than the defaults."""
+    followers: Callable[[Settings], tuple[str, ...]] = lambda _: ()
+    """Takes the settings with the substitutes, and returns further parts that must give way."""
 
 
 def _perceptron(settings: Settings) -> Table:
@@ -53,6 +55,11 @@ def _sgd(settings: Settings) -> Table:
     return {"training.learning_rate": 0.1, "training.clip_norm": 1.0}
 
 
+def _after_sgd(settings: Settings) -> tuple[str, ...]:
+    """Return the clipping if the user has turned it off, since the usual rate of SGD needs it."""
+    return ("training.clip_norm",) if settings["training.clip_norm"] == inf else ()
+
+
 def _has_unscaled_labels(settings: Settings) -> bool:
     cannot_scale = is_custom(settings["model.kind"]) or not settings["data.standardise"]
     return settings["task.kind"] == "regression" and cannot_scale
@@ -68,7 +75,7 @@ PARTS: Mapping[str, RecipePart] = {
     "model.kind": RecipePart(("model.channels", "model.damp_gradients"), _perceptron),
     # AdamW's decoupled weight decay would be a huge L2 penalty for SGD.
     "training.optimiser": RecipePart(
-        ("training.learning_rate", "training.adamw_betas", "training.weight_decay"), _sgd
+        ("training.learning_rate", "training.adamw_betas", "training.weight_decay"), _sgd, _after_sgd
     ),
     "training.clip_norm": RecipePart(("training.learning_rate",), _unclipped),
     "validation.fraction": RecipePart(("validation.patience_rounds", "validation.verdict")),
