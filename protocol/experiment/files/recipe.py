@@ -22,6 +22,7 @@ from protocol.experiment.files.resolve import InvalidSettings, names_key, settin
 from protocol.experiment.files.toml_text import parse_value
 
 KEY = "recipe"
+RATE = "training.learning_rate"
 Displaced: TypeAlias = frozenset[str]
 """The parts that give way, each named by its leading setting."""
 
@@ -193,7 +194,11 @@ class Recipe:
             elif _text(settings[key]) != before:
                 used.append(f"{key} = {_text(settings[key])}")
         verbs = {"drops": dropped, "uses": used}
-        return ", and ".join(f"{verb} {', '.join(some)}" for verb, some in verbs.items() if some)
+        text = ", and ".join(f"{verb} {', '.join(some)}" for verb, some in verbs.items() if some)
+        # A user who has chosen SGD in the file may mean the rate that is written there.
+        if RATE in self.chosen and settings[RATE] != self.chosen[RATE]:
+            text += f"; to keep the learning rate {_text(self.chosen[RATE])}, remove its entry from {KEY}"
+        return text
 
 
 def with_current_recipe(experiment: Experiment) -> Experiment:
@@ -212,7 +217,7 @@ def with_current_recipe(experiment: Experiment) -> Experiment:
 def recipe_warnings(experiment: Experiment) -> Iterator[str]:
     """Yield a warning for each setting of the user with which the recipe may train badly."""
     has_raw_labels = experiment.task.kind == "regression" and not experiment.scales_labels
-    is_tuned = "training.learning_rate" in experiment.recipe_keys and not experiment.model.is_pretrained
+    is_tuned = RATE in experiment.recipe_keys and not experiment.model.is_pretrained
     if has_raw_labels and is_tuned and (experiment.model.hidden or experiment.model.kind != "mlp"):
         yield (
             "these settings leave the labels unscaled, and the recipe suits labels of about 1; scale larger "

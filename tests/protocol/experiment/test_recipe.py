@@ -196,6 +196,18 @@ def test_a_loaded_or_stored_experiment_still_gives_way(written):
         assert flat(hearsay.load_experiment(source, {"method": "scaffold"})).items() >= SGD.items()
 
 
+def test_the_note_says_how_to_keep_the_learning_rate(written):
+    notes = []
+    build(written["classes"], {"training.optimiser": "sgd"}, in_file=True, tell=notes.append)
+    assert notes[0].endswith("; to keep the learning rate 0.01, remove its entry from recipe")
+    recipe = [one for one in written["classes"]["recipe"] if "learning_rate" not in one]
+    found = build(
+        written["classes"], {"training.optimiser": "sgd", "recipe": recipe}, in_file=True, tell=notes.append
+    )
+    assert found.training.learning_rate == 0.01
+    assert "learning" not in notes[1]
+
+
 def test_substitutes_give_way_in_turn(written):
     stored = tomllib.loads(dump(build(written["classes"], {"training.optimiser": "sgd"})))
     assert build(stored, {"training.optimiser": "adamw"}).training.learning_rate == 0.01
