@@ -33,7 +33,7 @@ from coordinator.launch.takeover import (
 )
 from coordinator.network.network import Network, lay_out
 from coordinator.results.folder.late_reports import add_late_reports
-from coordinator.results.folder.more_rounds import has_enough_rounds, more_rounds
+from coordinator.results.folder.more_rounds import has_enough_rounds, more_rounds, note_early_stop
 from coordinator.results.folder.run_folder import (
     COMPARE,
     RunFolder,
@@ -139,6 +139,8 @@ def continue_run(
     experiment, compare = stored_experiment(folder), []
     if experiment.has_script and (rounds is not None or not is_unfinished(folder)):
         raise cannot_resume(folder)
+    if rounds == experiment.rounds:
+        note_early_stop(folder)
     if rounds is not None:
         experiment = parse(experiment.model_dump() | {"rounds": rounds}, source=str(folder))
         compare = [name for name in CONDITIONS if has_run(folder / COMPARE / name)]

@@ -325,7 +325,7 @@ def _finish(participant: Participant, agent: Agent, learner: _Learner, verdict: 
         agent.rounds_done,
         has_finished=has_finished,
         why_early=leave_reason,
-        best_round=agent.best_round.round if agent.best_round and has_finished else None,
+        best_round=agent.best_round.trained_round if agent.best_round and has_finished else None,
         site_verdict=verdict,
         judge=judge if place.is_site else Verdict,
         on_saved=inspect if welcome.device == 0 else tuple,

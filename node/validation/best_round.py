@@ -35,6 +35,13 @@ class BestRound:
         """The validation loss of the present model, if it was measured."""
         self._ended_run_of: int | None = None
         """The planned rounds of the run, once the device has returned to its best model."""
+        self._continued: dict[int, int] = {}
+        """For the round after which the run was extended: the round that had produced its model."""
+
+    @property
+    def trained_round(self) -> int:
+        """The round that has produced the best model; an extension moves `round` to restart the patience."""
+        return self._continued.get(self.round, self.round)
 
     @property
     def metrics(self) -> dict[str, float]:
@@ -64,6 +71,7 @@ class BestRound:
         """Restart the patience of an extended run, whose last round so far has ended with the best model."""
         if self._kept_round == self.round:
             self._kept_round = rounds_done
+        self._continued = {rounds_done: self.trained_round}
         self.round = rounds_done
         self._ended_run_of = None
         self._averager.planner.leave_reason = ""
@@ -101,7 +109,7 @@ class BestRound:
         # Isolated devices would stop in different rounds, and the first would count as having left early.
         may_stop = rounds_done < self._experiment.rounds and not is_isolated
         if may_stop and self._experiment.validation.has_stalled(rounds_done, self.round):
-            return f"{STALLED} {self.round}"
+            return f"{STALLED} {self.trained_round}"
         return ""
 
     def restore_(self) -> None:
@@ -114,10 +122,10 @@ class BestRound:
             self._loss = None
         elif self._kept_round != self.round:
             warn(
-                f"this device has missed the best round ({self.round}), and ends with another model; set "
-                "aggregation.final_average = true to give it that of the others"
+                f"this device has missed the best round ({self.trained_round}), and ends with another "
+                "model; set aggregation.final_average = true to give it that of the others"
             )
-        elif self.round == 0:
+        elif self.trained_round == 0:
             cause = "check the labels, or lower training.learning_rate"
             if self._experiment.model.start_from:
                 cause = "model.start_from is as good, or was trained on the validation rows"
@@ -136,6 +144,7 @@ class BestRound:
             "kept_round": self._kept_round,
             "loss": self._kept_loss,
             "ended_run_of": self._ended_run_of,
+            "continued": self._continued,
         }
 
     def load_state_dict(self, state: State) -> None:
@@ -145,3 +154,4 @@ class BestRound:
         self._kept_round = state["kept_round"]
         self._kept_loss = state["loss"]
         self._ended_run_of = state.get("ended_run_of")
+        self._continued = state.get("continued", {})

@@ -146,6 +146,8 @@ def test_a_recipe_is_extended_after_an_early_stop(method, tmp_path, capsys):
     }
     note.cache_clear()
     first = hearsay.run(settings, out=tmp_path / "run").rounds
+    assert len(hearsay.resume(tmp_path / "run", rounds=100).rounds) == len(first)
+    assert f"after {first['round'].max() + 1} of these 100 rounds" in capsys.readouterr().err
     with pytest.raises(hearsay.BadInput, match="no start"), more_rounds(tmp_path / "run", 200):
         raise hearsay.BadInput("no start")
     assert len(find_checkpoints(tmp_path / "run")) == 2

@@ -78,6 +78,17 @@ def has_enough_rounds(path: Path, rounds: int) -> bool:
     return rounds <= last_round
 
 
+def note_early_stop(path: Path) -> None:
+    """Explain why a request for the planned rounds adds none to a run that validation has stopped."""
+    ran = stored_experiment(path)
+    last_round = _last_round(path, ran)
+    if last_round < ran.rounds and not prevents_extension(ran):
+        note(
+            f"note: {path}: validation stopped it after {last_round} of these {ran.rounds} rounds, so none "
+            f"are added; to train on, ask for any other number above {last_round}"
+        )
+
+
 def _last_round(path: Path, ran: Experiment) -> int:
     """Return the rounds after which validation has stopped a run, or else its planned rounds."""
     if not ran.validation.is_on:

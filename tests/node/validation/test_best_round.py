@@ -50,6 +50,25 @@ def test_each_validation_sample_has_the_same_weight(monkeypatch):
     assert [done.best_round for done in run.done.values()] == [2, 2]
 
 
+@pytest.mark.parametrize(("later_loss", "best"), [(1.5, 1), (0.5, 5)])
+def test_an_extended_run_names_the_round_that_produced_its_model(monkeypatch, later_loss, best):
+    def run(rounds, losses, **options):
+        of_device = defaultdict(lambda: iter(losses))
+        monkeypatch.setattr(Trainer, "validate", lambda trainer: (next(of_device[id(trainer)]), None))
+        recipe = 'recipe=["validation.fraction=0.3"]'
+        return rehearse(overfitting("devices=2", f"rounds={rounds}", recipe), checkpoint_every=1, **options)
+
+    first = run(3, [2.0, 1.0, 1.2, 1.3])
+    extended = run(5, [1.4, later_loss], resumes=(first, 3))
+    for device, reports in first.reports.items():
+        extended.reports[device][:0] = reports
+    resumed = run(5, [later_loss], resumes=(extended, 4))
+    assert [done.best_round for done in (*extended.done.values(), *resumed.done.values())] == [best] * 4
+    assert resumed.reports[0][0].round == 4
+    is_same = np.array_equal(*(one.parameters["device-0.safetensors"] for one in (first, extended)))
+    assert is_same == (best == 1)
+
+
 def test_the_baseline_alone_is_a_run_without_exchanges():
     settings = ("devices=2", "rounds=3", "data.partition=shards", "data.max_test_samples=100")
     joined = rehearse(overfitting(*settings, "validation.verdict=true"))
