@@ -73,6 +73,8 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """Kind of radio; None in summaries of releases up to 0.5."""
     devices: int
     """Number of devices at the start."""
+    base_stations: int = 0
+    """Number of servers among them that do not train (`aggregation.server_trains = false`)."""
     devices_lost: tuple[int, ...]
     """Devices that were lost during the run."""
     devices_left: tuple[int, ...] = ()

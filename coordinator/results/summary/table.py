@@ -73,6 +73,11 @@ def summary_table(summary: SummaryFields) -> Table:
             "each device is tested only on its own data, which favours isolated devices; "
             "data.test_file gives them a common test set"
         )
+    if "isolated" in summary.compare and summary.base_stations:
+        notes.append(
+            f"all {summary.devices:,} isolated devices train, also the base stations, so a common data set "
+            f"is split into more parts than the {summary.devices - summary.base_stations:,} of the run"
+        )
     if summary.transport == "memory":
         notes.append("wall-clock times are those of devices that take turns in one process")
     table = left_table(
@@ -118,7 +123,8 @@ def _reach(summary: SummaryFields) -> str:
         return "unknown"
     gone = {*summary.devices_lost, *summary.devices_absent, *summary.attackers}
     counts = [count for device, count in enumerate(summary.reach.devices) if device not in gone] or [0]
-    return " to ".join(f"{n:,}" for n in sorted({min(counts), max(counts)})) + f" of {summary.devices:,}"
+    num_training = summary.devices - summary.base_stations
+    return " to ".join(f"{n:,}" for n in sorted({min(counts), max(counts)})) + f" of {num_training:,}"
 
 
 def _privacy_rows(summary: SummaryFields) -> Rows:

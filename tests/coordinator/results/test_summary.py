@@ -211,6 +211,17 @@ def printed(summary):
     return [" ".join(line.replace("│", " ").split()) for line in console.file.getvalue().splitlines()]
 
 
+def test_a_base_station_is_not_counted_as_a_learner():
+    experiment = Experiment(devices=3, aggregation={"kind": "server", "server_trains": False})
+    events = [STARTED, Ended(how="finished", rounds=(0, 0, 0), wall_s=1.0)]
+    summary = summarise(history(events), experiment, [], run_dir="here")
+    reach = summary.reach.model_copy(update={"devices": (2, 2, 2)})
+    summary = summary.model_copy(update={"reach": reach})
+    assert "reach (devices) 2 of 2" in printed(summary)
+    compared = summary.model_copy(update={"compare": {"isolated": summary}})
+    assert "split into more parts than the 2 of the run" in " ".join(printed(compared))
+
+
 def links(*missing, attempts=0, events=(), fault=()):
     """Summarise rounds of devices 0 and 1; missing: reason for missing frames between them in each round."""
     rounds = [
