@@ -3,7 +3,7 @@
 import os
 import shlex
 import sys
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,6 +15,7 @@ from coordinator.launch.describe import packet_error_tables
 from coordinator.launch.launcher import SEEN, Launcher, Prepared
 from coordinator.launch.resources.gpus import VISIBLE, Seen, query_gpus
 from coordinator.launch.resources.placement import candidates, share_out, without_gpus
+from coordinator.launch.scripts.process import LocalScript
 from coordinator.launch.scripts.script_processes import ScriptProcesses
 from coordinator.launch.scripts.user_environment import restored
 from coordinator.launch.scripts.user_script import EXAMPLE, UserScript
@@ -92,20 +93,26 @@ class ScriptLauncher:
         with key_file(key) if key else nullcontext() as file:
             node = ["--coordinator", url, *(("--key", str(file)) if file else ("--insecure",))]
 
-            def environment(device: int) -> Mapping[str, str]:
+            def spawn(device: int, log: Path) -> LocalScript:
                 gpu = {VISIBLE: self._gpus[device]} if self._gpus else {}
-                own = variables_of(experiment, device, node) | _places_of(device, logs.parent)
-                return defaults_of_script(experiment) | users | own | gpu
+                own = variables_of(experiment, device, node) | places_of(device, logs.parent)
+                environment = defaults_of_script(experiment) | users | own | gpu
+                return LocalScript.start(self.script.words, self.script.folder, environment, log)
 
-            processes = ScriptProcesses(self.script, environment, logs, self.terminal)
+            processes = ScriptProcesses(self.script.words[0], spawn, logs, self.terminal)
             with processes.started(experiment.devices, self._interrupt):
                 yield processes
             self._failures += processes.failures
 
     def require_success(self) -> None:
         """Raise RunError if a script has failed after its run, whose results are complete by then."""
-        if self._failures:
-            raise RunError(f"the script failed after its loop, on {self._failures[0]}")
+        require_success(self._failures)
+
+
+def require_success(failures: Sequence[str]) -> None:
+    """Raise RunError for the first of `ScriptProcesses.failures`."""
+    if failures:
+        raise RunError(f"the script failed after its loop, on {failures[0]}")
 
 
 def defaults_of_script(experiment: Experiment) -> dict[str, str]:
@@ -128,7 +135,7 @@ def variables_of(experiment: Experiment, device: int, node: list[str]) -> dict[s
     }
 
 
-def _places_of(device: int, run_dir: Path) -> dict[str, str]:
+def places_of(device: int, run_dir: Path) -> dict[str, str]:
     """Return the variables by which a copy keeps its files apart from those of other copies and runs."""
     out = run_dir.absolute() / OUTPUTS / f"device-{device}"
     out.mkdir(parents=True, exist_ok=True)

@@ -1,15 +1,9 @@
-"""Copies of a user's script as processes of this host.
+"""The copies of a user's script in one run: their start, their failures and their end."""
 
-Each copy leads a session of its own. Ctrl-C therefore reaches only the coordinator, which stops the devices
-in order, and whatever a copy has started, such as the workers of a DataLoader, ends with it.
-"""
-
-import os
 import signal
-import subprocess
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from math import inf
 from multiprocessing.connection import wait
@@ -19,14 +13,13 @@ from typing import TextIO
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.local import END_WALL_S
+from coordinator.launch.scripts.process import ScriptProcess
 from coordinator.launch.scripts.script_output import Echo, last_lines
-from coordinator.launch.scripts.user_script import UserScript
 from protocol.errors import BadInput, HearsayError
 from protocol.host.loss import Loss, how_it_ended
 from protocol.host.notes import LONG_WAIT
 from protocol.host.running_clock import RunningClock
 from protocol.host.storage.run_files import remove_drafts
-from protocol.host.system import watch_process
 
 LOOK_WALL_S = 0.2
 TERMINATE_WALL_S = 2.0
@@ -39,40 +32,41 @@ NOTE_WALL_S = 10.0
 class _Copy:
     """A process of the script."""
 
-    process: "subprocess.Popen[bytes]"
-    sentinel: int
+    process: ScriptProcess
     log_start: int
     """Size of the device's log file before this process."""
     end_s: float = inf
     """When it gets its next signal: SIGTERM, and then SIGKILL."""
     is_terminated: bool = False
 
-    def signal(self, number: signal.Signals) -> None:
-        """Send a signal to the process and to all that it has started."""
-        with suppress(ProcessLookupError, PermissionError):  # macOS refuses a group of zombies
-            os.killpg(self.process.pid, number)
-
 
 class ScriptProcesses:
     """The copies of a script in one run.
 
-    environment: returns the variables of a device. terminal: returns the stream for the output of device 0,
-    which a live display may replace; None: it stays in its log file.
+    Args:
+        program: The name of the script's program, for errors.
+        spawn: Starts the copy of a device, with its output in a log file; raises OSError.
+        logs: The folder of the log files.
+        terminal: Returns the stream for the output of device 0, which a live display may replace. With None,
+            the output stays in its log file.
+        show: Receives the last lines of a copy that has failed. By default, they go to stderr.
     """
 
     def __init__(
         self,
-        script: UserScript,
-        environment: Callable[[int], Mapping[str, str]],
+        program: str,
+        spawn: Callable[[int, Path], ScriptProcess],
         logs: Path,
         terminal: Callable[[], TextIO] | None,
+        show: Callable[[str], object] | None = None,
     ) -> None:
         self.logs = str(logs)
         """Folder of the log files."""
         self.failures: list[str] = []
         """How scripts have failed after the end of the run, each with its log file."""
-        self._script = script
-        self._environment = environment
+        self._program = program
+        self._spawn = spawn
+        self._show = show
         self._terminal = terminal
         # The coordinator prints the warnings of all devices, each once.
         self._echo = Echo(
@@ -97,7 +91,7 @@ class ScriptProcesses:
             try:
                 self.start(range(num_devices))
             except OSError as error:
-                raise BadInput(f"{self._script.words[0]}: cannot be started ({error.strerror})") from error
+                raise BadInput(f"{self._program}: cannot be started ({error.strerror})") from error
             yield self
             self._await_scripts(interrupt)
         except HearsayError as error:
@@ -112,26 +106,12 @@ class ScriptProcesses:
         for device in (one for one in devices if one not in self._complete):
             with self._log(device).open("ab") as log:
                 start = log.tell()
-                process = subprocess.Popen(  # noqa: S603  # the user's own command
-                    self._script.words,
-                    cwd=self._script.folder,
-                    env=self._environment(device),
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    start_new_session=True,
-                )
-            try:
-                self._copies[device] = _Copy(process, watch_process(process.pid), start)
-            except OSError:  # no descriptor is left
-                process.kill()
-                process.wait()
-                raise
+            self._copies[device] = _Copy(self._spawn(device, self._log(device)), start)
 
     @property
     def sentinels(self) -> list[int]:
         """File descriptors that become readable when a process ends, for a poller."""
-        return [copy.sentinel for copy in self._copies.values()]
+        return [copy.process.sentinel for copy in self._copies.values()]
 
     def deaths(self) -> list[tuple[int, Loss]]:
         """Return (device, how its process ended) of all copies that have ended since the last call."""
@@ -160,14 +140,13 @@ class ScriptProcesses:
         """Send the signals that are due, and return the copies that have ended, with their exit codes."""
         now_s, ready, ended = self._clock(), wait(self.sentinels, 0), {}
         for device, copy in list(self._copies.items()):
-            if copy.sentinel in ready:
-                copy.signal(signal.SIGKILL)  # its children; the group's number is not free before the wait
-                ended[device] = self._copies.pop(device), copy.process.wait()
-                os.close(copy.sentinel)
-                if not copy.process.returncode and not copy.is_terminated:
+            if copy.process.sentinel in ready:
+                code = copy.process.collect()
+                ended[device] = self._copies.pop(device), code
+                if not code and not copy.is_terminated:
                     self._complete.add(device)
             elif now_s >= copy.end_s:
-                copy.signal(signal.SIGKILL if copy.is_terminated else signal.SIGTERM)
+                copy.process.signal(signal.SIGKILL if copy.is_terminated else signal.SIGTERM)
                 copy.end_s, copy.is_terminated = now_s + TERMINATE_WALL_S, True
         if self._terminal:
             self._echo.copy(self._terminal(), is_over=0 in ended)
@@ -187,7 +166,8 @@ class ScriptProcesses:
         self._shown.add(lines[-1])
         if device or not self._terminal:
             shown = "".join(f"  {line}\n" for line in lines)
-            sys.stderr.write(f"hearsay: device {device}: {_how(code)}; {self._log(device)} ends:\n{shown}")
+            show = self._show or sys.stderr.write
+            show(f"hearsay: device {device}: {_how(code)}; {self._log(device)} ends:\n{shown}")
 
     def _await_scripts(self, interrupt: Interrupt) -> None:
         """Wait for the code after the loop, which may evaluate or save for long; Ctrl-C ends that."""

@@ -66,7 +66,7 @@ class UserScript:
     def record(self) -> Record:
         """Return the command with the hashes of its files as they are now."""
         hashes = {}
-        for name, file in self._sources():
+        for name, file in self.sources():
             with suppress(OSError), file.open("rb") as opened:
                 hashes[_printable(name)] = hashlib.file_digest(opened, "sha256").hexdigest()
         return Record(command=tuple(map(_printable, self.words)), sources=hashes)
@@ -82,7 +82,8 @@ class UserScript:
         except (OSError, ValidationError):
             return False
 
-    def _sources(self) -> Iterator[tuple[str, Path]]:
+    def sources(self) -> Iterator[tuple[str, Path]]:
+        """Yield name and path of the script, the user's modules that it imports, and its configuration."""
         names = [self.words[0]] if self.words[0].startswith("./") else []
         for before, word in zip(("", *self.words), self.words, strict=False):
             if before == "-m":
