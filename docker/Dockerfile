@@ -1,4 +1,7 @@
-# Two images from one file: `--target coordinator`, which has no torch, and `--target node`.
+# Three images from one file: `--target coordinator`, which has no torch; `--target node`; and `--target project`,
+# which adds the packages of project/requirements.txt for `hearsay render compose`.
+#
+# Hearsay is the last layer of each, so a change of its source reinstalls no package.
 #
 # Local wheels, such as torch's, can be passed as a named build context. The build then needs no torch index:
 # docker build --build-context wheels=DIR ...
@@ -7,60 +10,89 @@ FROM scratch AS wheels
 FROM python:3.11-slim AS base
 # PYTHONSAFEPATH: files in the working directory cannot hide modules.
 ENV PYTHONSAFEPATH=1 PYTHONUTF8=1 PYTHONUNBUFFERED=1 PYTHONDONTWRITEBYTECODE=1 PATH=/opt/hearsay/bin:$PATH
-
-# What rarely changes comes first: common packages, packages of a node, then the project itself.
-FROM base AS packages
 ENV PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1
+
+# Later stages read only the table `project` of pyproject.toml, so changes of the others leave their caches valid.
+FROM base AS lists
+WORKDIR /lists
+COPY constraints.txt pyproject.toml docker/requirements.py docker/strip.sh ./
+RUN python3 -c "import json, tomllib; print(json.dumps(tomllib.load(open('pyproject.toml', 'rb'))['project']))" > project.json \
+    && rm pyproject.toml && chmod 644 ./*
+
+FROM base AS environment
 # Index of packages, if not pip's default.
 ARG PIP_INDEX_URL
 RUN python3 -m venv /opt/hearsay
-WORKDIR /src
-COPY constraints.txt pyproject.toml README.md LICENSE docker/requirements.py docker/strip.sh ./
+WORKDIR /lists
+COPY --from=lists /lists .
+
+FROM environment AS hearsay
+# hadolint ignore=DL3013
+RUN --mount=type=bind,from=wheels,target=/wheels \
+    pip install --find-links /wheels --constraint constraints.txt hatchling
+COPY . /src
+RUN pip install --no-deps --no-build-isolation --root /layer /src \
+    && install -D -m 644 /src/docker/entrypoint.py /layer/usr/local/bin/entrypoint.py
+
+FROM environment AS packages
 RUN --mount=type=bind,from=wheels,target=/wheels \
     python requirements.py > requirements.txt \
     && pip install --find-links /wheels --constraint constraints.txt -r requirements.txt
 
+FROM packages AS packages-coordinator
+# Extras of sinks, separated by commas, such as tensorboard.
+ARG EXTRAS=""
+RUN --mount=type=bind,from=wheels,target=/wheels \
+    python requirements.py "$EXTRAS" > requirements.txt \
+    && pip install --find-links /wheels --constraint constraints.txt -r requirements.txt \
+    && sh strip.sh
+
 FROM packages AS packages-node
+# Empty: pip's default index, whose torch is built for CUDA.
 ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
 # The version is that of constraints.txt, or of the local wheel.
 # hadolint ignore=DL3013
 RUN --mount=type=bind,from=wheels,target=/wheels \
     if ls /wheels/torch-*.whl >/dev/null 2>&1; \
     then pip install --no-index --find-links /wheels --no-deps torch; \
-    else pip install --index-url "$TORCH_INDEX" --constraint constraints.txt torch; fi
+    else pip install ${TORCH_INDEX:+"--index-url=$TORCH_INDEX"} --constraint constraints.txt torch; fi
 # Further extras, separated by commas, such as pretrained.
 ARG EXTRAS=""
 RUN --mount=type=bind,from=wheels,target=/wheels \
     python requirements.py node privacy "$EXTRAS" > requirements.txt \
-    && pip install --find-links /wheels --constraint constraints.txt -r requirements.txt
-
-FROM packages AS build-coordinator
-# Extras of sinks, separated by commas, such as tensorboard.
-ARG EXTRAS=""
-RUN --mount=type=bind,from=wheels,target=/wheels \
-    python requirements.py "$EXTRAS" > requirements.txt \
-    && pip install --find-links /wheels --constraint constraints.txt -r requirements.txt
-COPY . .
-RUN pip install --no-deps . && sh strip.sh
-
-FROM packages-node AS build-node
-COPY . .
-RUN pip install --no-deps . && sh strip.sh
+    && pip install --find-links /wheels --constraint constraints.txt -r requirements.txt \
+    && sh strip.sh
 
 FROM base AS runtime
-# Folders for caches, which any user can write.
-ENV HOME=/tmp MPLCONFIGDIR=/tmp/matplotlib
-COPY docker/entrypoint.py /usr/local/bin/entrypoint.py
+# Folders for caches, which any user can write. On GPUs, torch would compile some operators with Triton,
+# which needs a C compiler.
+ENV HOME=/tmp MPLCONFIGDIR=/tmp/matplotlib TORCH_DISABLE_NATIVE_JIT=1
 RUN useradd --system --uid 10001 --no-create-home hearsay && install -d -o hearsay /runs
 WORKDIR /
 VOLUME /runs
-USER 10001
 ENTRYPOINT ["python3", "/usr/local/bin/entrypoint.py"]
 
+FROM runtime AS runtime-node
+COPY --from=packages-node /opt/hearsay /opt/hearsay
+CMD ["python", "-m", "node", "--help"]
+
 FROM runtime AS coordinator
-COPY --from=build-coordinator /opt/hearsay /opt/hearsay
+COPY --from=packages-coordinator /opt/hearsay /opt/hearsay
+COPY --from=hearsay /layer /
+USER 10001
 CMD ["hearsay", "--help"]
 
-FROM runtime AS node
-COPY --from=build-node /opt/hearsay /opt/hearsay
-CMD ["python", "-m", "node", "--help"]
+FROM runtime-node AS project
+ARG PIP_INDEX_URL
+ARG TORCH_INDEX=https://download.pytorch.org/whl/cpu
+RUN --mount=type=bind,from=wheels,target=/wheels \
+    --mount=type=bind,from=lists,source=/lists,target=/lists \
+    --mount=type=bind,source=project,target=/project,rw \
+    --mount=type=bind,source=docker/install-project.sh,target=/install-project.sh \
+    sh /install-project.sh
+COPY --from=hearsay /layer /
+USER 10001
+
+FROM runtime-node AS node
+COPY --from=hearsay /layer /
+USER 10001

@@ -4,7 +4,8 @@
 #   NODES_PER_GPU=4 TORCH_INDEX=URL docker compose -f compose.yaml -f compose.gpu.yaml up --build
 #
 # URL is the index of torch wheels for the CUDA version of your driver; see torch's installation page. The host needs
-# the NVIDIA Container Toolkit. For more GPUs copy node-gpu1; with a single GPU use --scale node-gpu1=0.
+# the NVIDIA Container Toolkit. For more GPUs copy node-gpu1, and add it to depends_on; with a single GPU use
+# --scale node-gpu1=0.
 # All these services have the alias `node`, so that the coordinator counts them.
 
 x-gpu-node: &gpu-node
@@ -20,6 +21,9 @@ x-gpu-node: &gpu-node
       aliases: [node]
 
 services:
+  coordinator:
+    depends_on: [node-gpu0, node-gpu1]
+
   node:
     deploy:
       replicas: 0

@@ -2,11 +2,15 @@
 
 Files of a run then belong to the owner of that folder on the host. The image itself uses an unprivileged
 user; only compose starts it as root, with no other rights than to change and signal the user. One that must
-not see the runs folder names another file of that user in HEARSAY_OWNER_OF.
+not see the runs folder names another file of that user in HEARSAY_OWNER_OF. If the engine has created the
+runs folder for root, the coordinator's container first gives it to the owner of the experiment.
 
 Two variables name a pipe in a common volume, through which one container learns that another has ended,
 however it did. A command with HEARSAY_HOLDS keeps the pipe open and never writes. One with HEARSAY_ENDS_WITH
 has it as its standard input, which then ends with the other command.
+
+Compose stops containers in the reverse order of their start. Devices start first, so that the coordinator can
+still end their run. Their command begins with `--after FILE`, and runs once the coordinator has written FILE.
 
 Docker restarts a container after any exit code but 0, also after a refusal. With HEARSAY_RESTARTS, the limit
 of that policy, only a command that was killed runs again. After one that ended by itself, the restarts just
@@ -22,6 +26,12 @@ from time import monotonic, sleep, time
 
 APPEAR_WALL_S = 10.0
 """A file that has not come by then went with its volume: the other container has ended already."""
+COORDINATOR_WALL_S = 600.0
+"""How long a device waits for the coordinator's container, which starts after those of all devices."""
+PIPE = Path(os.environ.get("HEARSAY_PIPE", "/alive/coordinator"))
+"""The pipe that the coordinator's container holds."""
+RUNS = Path("/runs")
+EXPERIMENTS = Path("/experiments")
 RESTART_WALL_S = 10.0
 """A start that comes later than this after an exit is the user's, not a restart by Docker."""
 CODES = Path(os.environ.get("TMPDIR", "/tmp"), "hearsay-exit-codes")  # noqa: S108  # private to the container
@@ -37,13 +47,58 @@ def await_file(path: str) -> None:
         sleep(0.05)
 
 
+def await_coordinator(file: Path) -> None:
+    """Wait until the coordinator has written a file; exit if it ends first, since it has said why."""
+    deadline_s = monotonic() + COORDINATOR_WALL_S
+    while not file.exists():
+        if has_ended(PIPE):
+            sys.exit(0)
+        if monotonic() > deadline_s:
+            sys.exit(f"hearsay: no coordinator within {COORDINATOR_WALL_S:g} s; use docker compose up")
+        sleep(0.05)
+
+
+def has_ended(pipe: Path) -> bool:
+    """Say whether a container has held a pipe, and holds it no longer."""
+    try:
+        with os.fdopen(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as opened:
+            return opened.read(1) == b""  # None while there is a writer
+    except FileNotFoundError:
+        return False
+
+
+def hand_over_runs() -> None:
+    """Give a runs folder that the engine has just created to the owner of the experiment."""
+    # Files that earlier releases have rendered lack the right to do so.
+    with suppress(OSError):
+        if RUNS.stat().st_uid != 0:
+            return
+        owner = EXPERIMENTS.stat()
+        if owner.st_uid == 0:  # a run of sites mounts single files into a folder of the container
+            owner = next(EXPERIMENTS.glob("*.toml"), EXPERIMENTS).stat()
+        if not any(RUNS.iterdir()):
+            os.chown(RUNS, owner.st_uid, owner.st_gid)
+        elif owner.st_uid != 0:
+            sys.stderr.write(
+                "hearsay: warning: the runs folder belongs to root, and so will the results; "
+                "change that with sudo chown -R $USER: runs\n"
+            )
+
+
+def pending_codes() -> bytes:
+    """Return the exit codes that restarts have yet to repeat."""
+    try:
+        return CODES.read_bytes() if time() - CODES.stat().st_mtime < RESTART_WALL_S else b""
+    except FileNotFoundError:
+        return b""
+
+
 def repeat_exit() -> None:
     """Exit with the code of the command, if Docker restarts it although it had ended by itself."""
-    with suppress(FileNotFoundError):
-        codes = CODES.read_bytes() if time() - CODES.stat().st_mtime < RESTART_WALL_S else b""
-        CODES.write_bytes(codes[1:])
-        if codes:
-            sys.exit(codes[0])
+    codes = pending_codes()
+    CODES.write_bytes(codes[1:])
+    if codes:
+        sys.exit(codes[0])
 
 
 def supervise(command: list[str], restarts: int) -> int:
@@ -66,7 +121,14 @@ def supervise(command: list[str], restarts: int) -> int:
     return code if code >= 0 else 128 - code
 
 
+command = sys.argv[1:]
+if command[0] == "--after":
+    if not pending_codes():
+        await_coordinator(Path(command[1]))
+    command = command[2:]
 if os.getuid() == 0:
+    if "HEARSAY_HOLDS" in os.environ:
+        hand_over_runs()
     await_file(owned := os.environ.get("HEARSAY_OWNER_OF", "/runs"))
     owner = Path(owned).stat()
     os.setgroups([])
@@ -85,5 +147,5 @@ if awaited := os.environ.get("HEARSAY_ENDS_WITH"):
     os.set_blocking(0, True)
 if limit := os.environ.get("HEARSAY_RESTARTS"):
     repeat_exit()
-    sys.exit(supervise(sys.argv[1:], int(limit)))
-os.execvp(sys.argv[1], sys.argv[1:])  # noqa: S606
+    sys.exit(supervise(command, int(limit)))
+os.execvp(command[0], command)  # noqa: S606

@@ -1,10 +1,10 @@
 """Print the requirements of the project and of the named extras, which commas or spaces separate."""
 
+import json
 import sys
-import tomllib
 from pathlib import Path
 
-project = tomllib.loads(Path("pyproject.toml").read_text(encoding="utf-8"))["project"]
+project = json.loads(Path("project.json").read_text(encoding="utf-8"))
 needed = list(project["dependencies"])
 for extra in " ".join(sys.argv[1:]).replace(",", " ").split():
     needed += project["optional-dependencies"][extra]

@@ -44,22 +44,36 @@ def compose(
     cores: Cores = "",
     out: Out = None,
     force: Force = False,
+    fetches: Annotated[
+        bool,
+        typer.Option("--fetch", help="First download the data set into this host's cache, if it is missing."),
+    ] = False,
+    no_build: Annotated[
+        bool,
+        typer.Option(
+            "--no-build",
+            help="Use the existing images hearsay-coordinator and hearsay-node, and ignore requirements.txt.",
+        ),
+    ] = False,
 ) -> None:
     """Write a Docker Compose file with one container per device.
 
+    `docker compose up` then builds the image from the folder .hearsay, with the packages of requirements.txt
+    for your script or components. For a script, append `-- python train.py`.
+
     Each container is limited to its share of the CPU, and to twice the memory that `hearsay doctor`
     estimates. The folder of FILE is mounted as /experiments and must contain the files that the experiment
-    refers to; ./data and ./runs are mounted as /data and /runs. For your own training script, append `--
-    python train.py`. See `hearsay docs docker`.
+    refers to; ./data and ./runs are mounted as /data and /runs. See `hearsay docs docker`.
 
     Example: hearsay render compose experiment.toml --out compose.yaml
     """
     with report_errors():
-        from coordinator.launch.describe import survey
+        from coordinator.launch.describe import fetch, survey
         from coordinator.launch.launcher import refuse_objects
         from coordinator.launch.output_file import refuse_output, write_output
         from coordinator.launch.scripts.user_script import UserScript, with_loop
-        from hearsay.deploy.compose import render_compose
+        from hearsay.deploy.build_context import BuildContext
+        from hearsay.deploy.compose import create_folders, render_compose
         from hearsay.deploy.compose_input import ComposeInput
         from hearsay.deploy.containers import parse_cores
         from protocol.experiment.files.toml_file import load
@@ -71,8 +85,15 @@ def compose(
         refuse_objects(experiment)
         given = parse_cores(cores, experiment)
         refuse_output(out, force=force)
+        if fetches:
+            fetch(experiment)
         found = None if experiment.has_script else survey(experiment)
-        write_output(render_compose(experiment, found, source, cores=given), out)
+        build = None if no_build else BuildContext.of(experiment, source)
+        text = render_compose(experiment, found, source, cores=given, build=build)
+        create_folders(source.base)
+        if build:
+            build.write()
+        write_output(text, out)
 
 
 @render.command(cls=WithSettings)

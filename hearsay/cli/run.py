@@ -38,6 +38,7 @@ Out = Annotated[
 
 
 def run(
+    context: typer.Context,
     file: File,
     overrides: Overrides = None,
     out: Out = None,
@@ -155,19 +156,22 @@ def run(
     """
     from coordinator.control.interrupt import Interrupt
     from coordinator.launch.invited import COORDINATOR_KEY, InvitedLauncher, invitations_of
-    from coordinator.launch.launcher import ExternalLauncher, LocalLauncher
+    from coordinator.launch.launcher import ExternalLauncher, Launcher, LocalLauncher
     from coordinator.launch.ray import RayLauncher
     from coordinator.launch.replicas import count_addresses, refuse_replicas
     from coordinator.results.summary.summary import Summary
     from coordinator.run import run_and_compare
     from coordinator.stages import run_stages
+    from hearsay.cli.compose_run import ComposeRun
     from hearsay.terminal.console import open_console
     from hearsay.terminal.live_view import LiveView
     from protocol.experiment.experiment import Experiment
     from protocol.experiment.files.toml_file import load, load_stages, paths_as_written
     from protocol.experiment.workers import full_worker_size
+    from protocol.host.notes import note
     from protocol.metrics import serving_metrics
 
+    in_compose = context.with_resource(ComposeRun.open(draws=figure, as_json=as_json))
     console = open_console(stderr=as_json)
     # The replicas start anyway: they must learn why there is no run.
     finds_replicas = listen and as_many_as and (key or insecure)
@@ -178,7 +182,7 @@ def run(
         experiment = next(iter(stages.values())) if stages else load(file, overrides or ())
         if listen and launcher != "local":
             raise BadInput(f"--launcher {launcher}: starts all devices itself; leave out --listen")
-        starter = (
+        starter: Launcher = (
             ExternalLauncher(listen, insecure, key, secret, relay=f"tcp://:{relay_port or 0}")
             if listen
             else RayLauncher(insecure=insecure)
@@ -201,6 +205,8 @@ def run(
             starter = replace(starter, written_paths=paths_as_written(experiment, file, overrides or ()))
         if listen and (compare or stages):
             what = "--compare" if compare else "a file with stages"
+            if in_compose:
+                raise BadInput(f"{what}: containers serve a single run; use hearsay run on the host")
             raise BadInput(f"{what}: cannot be combined with --listen; leave out one of them")
         if as_many_as and not listen:
             raise BadInput("--as-many-as: needs external devices; add --listen tcp://HOST:PORT")
@@ -227,7 +233,14 @@ def run(
             if as_many_as:
                 number = count_addresses(as_many_as, experiment.runtime.join_wall_s, interrupt)
                 devices = number * full_worker_size(experiment)  # each replica is a process
+                if devices != experiment.devices and not interrupt.count:
+                    note(
+                        f"note: devices = {experiment.devices} is replaced by {devices}, since {as_many_as} "
+                        f"has {number} running; with Docker Compose, NODES sets that number"
+                    )
                 experiment = load(file, [*(overrides or ()), f"devices={devices}"])
+            if in_compose and isinstance(starter, ExternalLauncher):
+                starter = in_compose.launcher(starter, experiment, out if resumes else None)
 
             def run_one(experiment: Experiment, out: Path | None) -> Summary | None:
                 return run_and_compare(
@@ -250,6 +263,9 @@ def run(
                 score = f"{one.score.name} {one.score_mean:.4g}" if one.score_mean is not None else "no score"
                 console.print(f"stage {name}: {score}, in {one.run_dir}", soft_wrap=True, markup=False)
     print_outcome(console, interrupt, summary, out, as_json=as_json)
+    if in_compose:
+        with report_errors(result_on_stdout=as_json):
+            in_compose.require_success()
 
 
 def resume(

@@ -6,15 +6,19 @@ its own and asks the coordinator for its number.
 
 import json
 import re
+import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
 from coordinator.launch.invited import invitations_of
 from coordinator.launch.launcher import refuse_objects
 from coordinator.launch.resources.footprint import MIB, footprint
-from coordinator.launch.scripts.launcher import defaults_of_script, variables_of
+from coordinator.launch.scripts import container
+from coordinator.launch.scripts.launcher import defaults_of_script
 from coordinator.launch.scripts.user_script import UserScript, require_command
-from hearsay.deploy.compose_input import ComposeInput, escaped, in_container
+from hearsay.deploy.build_context import BuildContext
+from hearsay.deploy.caches import DATA, Caches, find_caches
+from hearsay.deploy.compose_input import ComposeInput, escaped, in_container, relative_to_file
 from hearsay.deploy.containers import (
     PORT,
     Group,
@@ -32,9 +36,19 @@ from hearsay.deploy.mounts import (
     is_site,
     shares_memory,
 )
+from hearsay.deploy.rendered import (
+    ALIVE,
+    COORDINATOR_URL,
+    DEVICES,
+    HOST_FOLDER,
+    HOST_RUNS,
+    KEY_FILE,
+    REQUIREMENTS,
+    fingerprint,
+)
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import PART_KEYS
-from protocol.experiment.base.site_files import is_per_device, of_device
+from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.files.inactive import value_of
@@ -44,10 +58,10 @@ from protocol.experiment.workers import with_worker_size, worker_size
 from protocol.host.notes import note
 from protocol.wire.node_calls import Survey
 
-COORDINATOR_URL = f"tcp://coordinator:{PORT}"
-KEY_FILE = "/key/run"
-ALIVE = "/alive/coordinator"
-"""The pipe by which the page ends with the coordinator (docker/entrypoint.py)."""
+FURTHER_ARGUMENTS = " ${HEARSAY_ARGS:-}"
+"""Ends the coordinator's command, for options of a single `docker compose up`."""
+SHARED_MEMORY = "8g"
+"""The limit of /dev/shm, through which a DataLoader's workers pass batches; Docker's default is 64 MB."""
 
 _CONTAINER: dict[str, Yaml] = {
     "user": "0:0",  # docker/entrypoint.py then becomes the owner of the runs folder
@@ -62,11 +76,9 @@ _IN_MEMORY: dict[str, Yaml] = {"type": "tmpfs", "device": "tmpfs", "o": "mode=17
 """Options of the volumes with the key of the run and with payloads, so that no disk keeps them."""
 
 _PAGE: dict[str, Yaml] = {
-    **_CONTAINER,
-    "image": COORDINATOR,
     "command": ["hearsay", "serve", "/runs", "--attached"],
     "network_mode": "host",  # for the first free port of the host's loopback, which it prints
-    "environment": {"HEARSAY_ENDS_WITH": ALIVE},
+    "environment": {"HEARSAY_ENDS_WITH": ALIVE, "HEARSAY_OWNER_OF": ALIVE},
     "volumes": ["./runs:/runs:ro", "alive:/alive:ro"],
     "depends_on": ["coordinator"],
 }
@@ -79,46 +91,88 @@ def render_compose(
     *,
     cores: float,
     has_page: bool = True,
+    build: BuildContext | None = None,
 ) -> str:
-    """Return the Compose file of an experiment; cores: of the fastest device; survey: None for scripts.
+    """Return the Compose file of an experiment.
 
-    Raises BadInput for an experiment that containers cannot run.
+    Args:
+        experiment: The experiment.
+        survey: What a device needs and finds on this host; None for scripts.
+        source: The files and the command that the experiment comes from.
+        cores: The CPU cores of the fastest device.
+        has_page: Whether a container serves the dashboard.
+        build: What Compose builds the image from. With None, it uses the images of docker/compose.yaml.
+
+    Raises:
+        BadInput: Containers cannot run the experiment.
     """
     experiment = with_worker_size(experiment, worker_size(experiment))
     _refuse(experiment, source)
-    _warn(experiment, source)
+    _warn(experiment)
+    caches = find_caches(experiment, survey)
     needs_bytes = footprint(experiment, survey).container_bytes if survey else (0,) * experiment.devices
     groups = device_groups(experiment, needs_bytes, cores=cores)
-    in_all = sum(group.replicas * group.cores for group in groups)
+    coordinator = _coordinator(experiment, source, caches, build)
+    # Compose stops a service before those that it depends on, and only the coordinator ends a run in order.
+    coordinator["depends_on"] = [group.name for group in groups]
+    nodes = {group.name: _node(experiment, group, source, caches) for group in groups}
+    services: dict[str, Yaml] = {
+        "coordinator": _container(build, COORDINATOR) | coordinator,
+        **{name: _container(build, node_image(experiment)) | node for name, node in nodes.items()},
+        **({"page": _container(build, COORDINATOR) | _PAGE} if has_page else {}),
+    }
     name = experiment.name.lower().replace(".", "-")
     volumes = ["key", "alive", *(["payloads"] if shares_memory(experiment) else [])]
     document: dict[str, Yaml] = {
         "name": f"hearsay-{name}",
-        "services": {
-            "coordinator": _coordinator(experiment, source),
-            **{group.name: _node(experiment, group, source) for group in groups},
-            **({"page": _PAGE} if has_page else {}),
-        },
+        "services": services,
         "networks": {"air": {"internal": True}},
         "volumes": {volume: {"driver_opts": _IN_MEMORY} for volume in volumes},
     }
+    images = "# Images: docker compose -f docker/compose.yaml build, in the sources.\n"
+    in_all = sum(group.replicas * group.cores for group in groups)
     return (
-        f"# {experiment.name}: written by `hearsay render compose`.\n"
-        f"# Images: docker compose -f docker/compose.yaml build, in the sources.\n"
-        f"{announce_builds(experiment)}"
-        f"# Before the first run: mkdir -p runs data. The files of a run belong to the owner of runs.\n"
+        f"# {experiment.name}: written by `hearsay render compose`. Start it with `docker compose up`.\n"
+        f"{'' if build else images + announce_builds(experiment)}"
         f"# All devices together may use {in_all:g} cores. With fewer cores, their speeds differ less than\n"
         f"# they should: render the file again with a smaller --cores.\n"
         f"{to_yaml(document)}"
     )
 
 
-def coordinator_command(experiment: Experiment, source: ComposeInput) -> list[str]:
+def create_folders(base: Path) -> None:
+    """Create the folders that a Compose file in base mounts, or the engine would create them for root."""
+    for name in ("runs", "data"):
+        try:
+            (base / name).mkdir(exist_ok=True)
+        except OSError as error:
+            raise BadInput(f"{base / name}: containers need this folder ({error.strerror})") from error
+
+
+def _container(build: BuildContext | None, prebuilt: str) -> dict[str, Yaml]:
+    """Return what all services have in common."""
+    # Anyone may own the name of the image in a public registry.
+    return {**_CONTAINER, "image": build.image if build else prebuilt, "pull_policy": "never"}
+
+
+def _build(experiment: Experiment, source: ComposeInput, build: BuildContext) -> Yaml:
+    """Return the build section; an empty TORCH_INDEX selects the default build of torch, which has CUDA."""
+    torch_index = "TORCH_INDEX=${TORCH_INDEX:-}" if wants_gpus(experiment) else "TORCH_INDEX"
+    return {
+        "context": relative_to_file(build.folder, source.base),
+        "dockerfile": "docker/Dockerfile",
+        "target": build.target,
+        "args": [torch_index, "PIP_INDEX_URL", f"EXTRAS={','.join(build.extras)}"],
+    }
+
+
+def coordinator_command(experiment: Experiment, source: ComposeInput, caches: Caches) -> list[str]:
     """Return the command that starts the coordinator in its container."""
     folder = source.folder
     files = {key: f"/experiments/{file.relative_to(folder)}" for key, file in _files(experiment).items()}
     mounted = with_files(experiment, files)
-    overrides = [part for o in source.overrides for part in ("--set", _override_in_container(o, mounted))]
+    settings = [*(_override_in_container(one, mounted) for one in source.overrides), *caches.overrides]
+    overrides = [part for setting in settings for part in ("--set", setting)]
     return [
         "hearsay",
         "run",
@@ -134,7 +188,8 @@ def coordinator_command(experiment: Experiment, source: ComposeInput) -> list[st
 def node_command(experiment: Experiment, group: Group) -> list[str]:
     """Return the command that starts a device in its container."""
     number = [] if group.device is None else ["--device", str(group.device)]
-    return ["python", "-P", "-m", "node", "--coordinator", COORDINATOR_URL, *_access(experiment), *number]
+    node = ["python", "-P", "-m", "node", "--coordinator", COORDINATOR_URL, *_access(experiment), *number]
+    return ["--after", ALIVE if experiment.transport.in_step else KEY_FILE, *node]
 
 
 def _access(experiment: Experiment) -> list[str]:
@@ -157,88 +212,97 @@ def _files(experiment: Experiment) -> dict[str, Path]:
     return files_read(experiment) | folder
 
 
-def _coordinator(experiment: Experiment, source: ComposeInput) -> dict[str, Yaml]:
-    knock = f"import socket; socket.create_connection(('127.0.0.1', {PORT}), 2).close()"
+def _coordinator(
+    experiment: Experiment, source: ComposeInput, caches: Caches, build: BuildContext | None
+) -> dict[str, Yaml]:
+    requirements = build.requirements if build else None
+    environment = {
+        "HEARSAY_HOLDS": ALIVE,
+        HOST_RUNS: "./runs",
+        HOST_FOLDER: relative_to_file(source.folder, source.base),
+        DEVICES: str(experiment.devices),
+    }
+    if requirements:
+        environment[REQUIREMENTS] = (
+            f"{fingerprint(requirements)} {escaped(in_container(requirements, source))}"
+        )
+    knock = f"import socket; socket.create_connection(('127.0.0.1', {PORT}), 2)"
     return {
-        **_CONTAINER,
-        "image": COORDINATOR,
-        "command": _words(coordinator_command(experiment, source)),
-        "volumes": coordinator_mounts(experiment, source),
-        "environment": {"HEARSAY_HOLDS": ALIVE},
-        "healthcheck": {
-            "test": ["CMD", "python3", "-c", knock],
-            "interval": "2s",
-            "timeout": "5s",
-            "retries": 30,
-        },
+        **({"build": _build(experiment, source, build)} if build else {}),
+        "cap_add": ["SETUID", "SETGID", "KILL", "CHOWN"],  # CHOWN: for a runs folder that the engine created
+        "stop_grace_period": "60s",  # for the devices' checkpoints, and then the summary and the reports
+        "command": escaped(shlex.join(coordinator_command(experiment, source, caches))) + FURTHER_ARGUMENTS,
+        "environment": environment,
+        "volumes": coordinator_mounts(experiment, source, requirements),
         "networks": ["air"],
+        "healthcheck": {"test": ["CMD", "python3", "-c", knock], "interval": "2s", "start_period": "60s"},
     }
 
 
-def _node(experiment: Experiment, group: Group, source: ComposeInput) -> dict[str, Yaml]:
-    limits: dict[str, Yaml] = {
-        "cpus": f"{group.cores:.3f}",
-        "memory": f"{group.memory_bytes // MIB}M",
-    }
-    gpus: Yaml = {"devices": [{"driver": "nvidia", "count": "all", "capabilities": ["gpu"]}]}
-    resources: Yaml = {"limits": limits, **({"reservations": gpus} if wants_gpus(experiment) else {})}
-    command, environment = node_command(experiment, group), {"HEARSAY_DATA": "/data"}
+def _node(experiment: Experiment, group: Group, source: ComposeInput, caches: Caches) -> dict[str, Yaml]:
+    limits = {"cpus": f"{group.cores:.3f}"}
+    environment = {"HEARSAY_DATA": DATA, **caches.environment}
     if shares_memory(experiment):
         environment["HEARSAY_SHARED_MEMORY"] = PAYLOADS
-    if group.device is not None and is_site(experiment) and not installed_parts(experiment):
-        own_file = in_container(Path(of_device(experiment.data.file, group.device)), source)
-        environment["HEARSAY_OWNER_OF"] = escaped(own_file) if experiment.transport.in_step else KEY_FILE
-        command += (
-            ["--parts", in_container(Path(experiment.folder), source)] if device_parts(experiment) else []
-        )
-    service: dict[str, Yaml] = {
-        **_CONTAINER,
-        "image": node_image(experiment),
-        "command": _words(command),
-        "volumes": device_mounts(experiment, group, source),
-        "environment": environment,
-        "restart": f"on-failure:{experiment.runtime.restarts}" if experiment.runtime.restarts else "no",
-        "depends_on": {"coordinator": {"condition": "service_healthy"}},
-        "deploy": {"replicas": group.replicas, "resources": resources},
-        "networks": ["air"],
-    }
-    if source.script is None or group.device is None:
-        return service
-    del limits["memory"]  # the need of a script is unknown
-    environment["PYTHONSAFEPATH"] = ""  # the image sets it, and the script may import modules beside it
-    node = ["--coordinator", COORDINATOR_URL, *_access(experiment)]
+    if source.script:  # whose need of memory is unknown
+        service = _script_service(experiment, group, source, source.script, environment)
+    else:
+        limits["memory"] = f"{group.memory_bytes // MIB}M"
+        service = _built_in_service(experiment, group, source, environment)
+    gpus: Yaml = {"devices": [{"driver": "nvidia", "count": "all", "capabilities": ["gpu"]}]}
+    resources: Yaml = {"limits": limits, **({"reservations": gpus} if wants_gpus(experiment) else {})}
     return service | {
-        "command": _words(_script_command(source.script, source)),
-        "working_dir": escaped(in_container(source.script.folder.resolve(), source)),
-        "environment": environment
-        | defaults_of_script(experiment)
-        | variables_of(experiment, group.device, node),
+        "shm_size": SHARED_MEMORY,
+        "volumes": device_mounts(experiment, group, source, caches),
+        "networks": ["air"],
+        "deploy": {"replicas": group.replicas, "resources": resources},
+    }
+
+
+def _built_in_service(
+    experiment: Experiment, group: Group, source: ComposeInput, environment: dict[str, str]
+) -> dict[str, Yaml]:
+    """Return how a built-in device starts; the engine restarts it."""
+    command = node_command(experiment, group)
+    restarts = experiment.runtime.restarts
+    environment = environment | {"HEARSAY_RESTARTS": str(restarts)}
+    if group.device is not None and is_site(experiment) and not installed_parts(experiment):
+        environment["HEARSAY_OWNER_OF"] = ALIVE
+        if device_parts(experiment):
+            command += ["--parts", in_container(Path(experiment.folder), source)]
+    return {
+        "command": _words(command),
+        "environment": environment,
+        "restart": f"on-failure:{restarts}" if restarts else "no",
+    }
+
+
+def _script_service(
+    experiment: Experiment,
+    group: Group,
+    source: ComposeInput,
+    script: UserScript,
+    environment: dict[str, str],
+) -> dict[str, Yaml]:
+    """Return how a script starts; the coordinator restarts it, as under `hearsay launch`."""
+    host = ["python", "-P", "-m", container.__name__, str(Path(ALIVE).parent), str(group.device)]
+    return {
+        "command": _words(["--after", ALIVE, *host, *_script_command(script, source)]),
+        "working_dir": escaped(in_container(script.folder.resolve(), source)),
+        # The image sets PYTHONSAFEPATH, and the script may import modules beside it.
+        "environment": environment | {"PYTHONSAFEPATH": ""} | defaults_of_script(experiment),
     }
 
 
 def _script_command(script: UserScript, source: ComposeInput) -> list[str]:
     """Return a script's command with absolute paths as containers see them; raises BadInput."""
-    if not script.folder.resolve().is_relative_to(source.folder):
-        raise BadInput(f"{script.folder}: containers see only {source.folder}; render the file from there")
     if Path(program := script.words[0]).is_absolute() and Path(program).name.startswith("python"):
         raise BadInput(f"{program}: containers use their own Python; write python")
     folder = re.compile(rf"^([^=/]+=)?{re.escape(str(source.folder))}(?=/|$)")  # also in --data=PATH
     return [folder.sub(r"\1/experiments", word) for word in script.words]
 
 
-def _warn(experiment: Experiment, source: ComposeInput) -> None:
-    model = experiment.model
-    if source.script:
-        note(
-            f"note: the containers cannot download; the image {node_image(experiment)} must have the "
-            f"script's packages, and {source.folder} or ./data its data"
-        )
-    if model.is_pretrained and not model.folder:
-        note(
-            f"warning: model.name = {model.name}: these containers cannot reach the hub; unless their image "
-            f"has the model, save it in a folder in {source.folder} (hf download --local-dir), and set "
-            "model.name to that folder"
-        )
+def _warn(experiment: Experiment) -> None:
     for key, name in installed_parts(experiment).items() if is_site(experiment) else ():
         note(
             f"warning: {key} = {name}: with an installed module, each device mounts the run folder, and "
@@ -257,6 +321,8 @@ def _refuse(experiment: Experiment, source: ComposeInput) -> None:
             "resources.devices_per_process = 1"
         )
     folder = source.folder
+    if source.script and not source.script.folder.resolve().is_relative_to(folder):
+        raise BadInput(f"{source.script.folder}: containers see only {folder}; render the file from there")
     for key, file in _files(experiment).items():
         if not file.is_relative_to(folder):
             raise BadInput(f"{key} = {file}: containers see only {folder}; put it there")

@@ -1,12 +1,15 @@
 """The images of docker/Dockerfile that an experiment needs, and how they are built."""
 
+import re
 from collections.abc import Iterator
 
+from coordinator.launch.scripts.user_script import UserScript
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import note
 
 COORDINATOR = "hearsay-coordinator"
+_IMPORTS_PRETRAINED = re.compile(rb"^\s*(import|from) (transformers|peft)\b", re.MULTILINE)
 
 
 def wants_gpus(experiment: Experiment) -> bool:
@@ -17,6 +20,17 @@ def wants_gpus(experiment: Experiment) -> bool:
 def node_image(experiment: Experiment) -> str:
     """Return the name of the image of devices; the one with CUDA is that of docker/compose.gpu.yaml."""
     return "hearsay-node-cuda" if wants_gpus(experiment) else "hearsay-node"
+
+
+def setting_extras(experiment: Experiment) -> set[str]:
+    """Return the extras of Hearsay that the settings need."""
+    return {*_sinks(experiment), *(["pretrained"] if experiment.model.is_pretrained else [])}
+
+
+def script_extras(script: UserScript) -> set[str]:
+    """Return the extras of Hearsay that have packages which a script imports."""
+    files = (file for _, file in script.sources() if file.suffix == ".py")
+    return {"pretrained" for file in files if _IMPORTS_PRETRAINED.search(file.read_bytes())}
 
 
 def announce_builds(experiment: Experiment) -> str:
@@ -35,12 +49,15 @@ def _special_builds(experiment: Experiment) -> Iterator[str]:
         node["resources.gpus = all"] = "TORCH_INDEX=URL_OF_CUDA_WHEELS"
     if node:
         yield _build(" and ".join(node), "node", node_image(experiment), list(node.values()))
-    if sinks := [
-        name for name in experiment.log.sinks if not is_custom(name)
-    ]:  # each is named like its extra
+    if sinks := _sinks(experiment):
         yield _build(
             f"log.sinks = {', '.join(sinks)}", "coordinator", COORDINATOR, [f"EXTRAS={','.join(sinks)}"]
         )
+
+
+def _sinks(experiment: Experiment) -> list[str]:
+    """Return the built-in sinks, each of which is named like its extra."""
+    return [name for name in experiment.log.sinks if not is_custom(name)]
 
 
 def _build(settings: str, target: str, image: str, arguments: list[str]) -> str:

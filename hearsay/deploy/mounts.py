@@ -4,6 +4,7 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
+from hearsay.deploy.caches import Caches
 from hearsay.deploy.compose_input import ComposeInput, escaped, in_container, relative_to_file
 from hearsay.deploy.containers import Group, Yaml
 from hearsay.deploy.secret_files import find_secrets
@@ -15,42 +16,38 @@ from protocol.experiment.files.toml_file import files_copied, files_imported, fi
 PAYLOADS = "/payloads"
 
 
-def coordinator_mounts(experiment: Experiment, source: ComposeInput) -> list[Yaml]:
+def coordinator_mounts(experiment: Experiment, source: ComposeInput, requirements: Path | None) -> list[Yaml]:
     """Return the volumes of the coordinator, which sees no file that is a device's own."""
     seen = [source.folder]
     if is_site(experiment):
         seen = [source.folder / source.file.name, *files_copied(experiment).values(), *_code(experiment)]
+        seen += [requirements] if requirements else []
     return ["./runs:/runs", "key:/key", "alive:/alive", *_binds(seen, source)]
 
 
-def device_mounts(experiment: Experiment, group: Group, source: ComposeInput) -> list[Yaml]:
+def device_mounts(experiment: Experiment, group: Group, source: ComposeInput, caches: Caches) -> list[Yaml]:
     """Return the volumes of a device.
 
     With a file of its own, it sees no folder that may hold another's data, checkpoints or privacy record. The
     coordinator then writes its files into the run folder.
     """
-    read = files_read(experiment)
+    # The container of a script listens for the coordinator in `alive`.
+    common = ["key:/key:ro", "alive:/alive" if source.script else "alive:/alive:ro", *caches.volumes]
     if group.device is not None and is_site(experiment):
         files = sorted(_site_files(experiment, group.device).items())
         runs = ["./runs:/runs"] if installed_parts(experiment) else []
-        return [
-            *runs,
-            "key:/key:ro",
-            *(one for seen_as, file in files for one in _bind(file, seen_as, source)),
-        ]
-    reads_beside = (
-        source.script or custom_components(experiment) or read.keys() - files_copied(experiment).keys()
+        return [*runs, *common, *(one for seen_as, file in files for one in _bind(file, seen_as, source))]
+    read_there = files_read(experiment).keys() - files_copied(experiment).keys()
+    reads_beside = source.script or custom_components(experiment) or read_there
+    beside = (
+        _bind(source.folder, source.folder, source, is_written=bool(source.script)) if reads_beside else []
     )
     return [
         "./runs:/runs",
-        "./data:/data:ro",
-        "key:/key:ro",
+        caches.data,
+        *common,
         *([f"payloads:{PAYLOADS}"] if shares_memory(experiment) else []),
-        *(
-            _bind(source.folder, source.folder, source, is_written=bool(source.script))
-            if reads_beside
-            else []
-        ),
+        *beside,
     ]
 
 

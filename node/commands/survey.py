@@ -21,6 +21,7 @@ from node.learning.language.solutions import example_tokens
 from node.learning.model.flat_model import FlatModel, build
 from node.learning.model.modes import lone_sample
 from node.learning.pretrained.build import build_pretrained, nominal_sample
+from node.learning.pretrained.hub import locate
 from node.learning.tasks import create_task
 from node.learning.trained import build_untrained
 from protocol.data.schema import Schema, agree
@@ -118,6 +119,7 @@ def _survey_of(experiment: Experiment, samples: _Samples, files: _Files) -> Surv
         except Exception:  # noqa: BLE001  # a custom task may call its model in another way
             samples = replace(samples, example=None)
     num_gpus = _count_gpus()
+    is_from_hub = experiment.model.is_pretrained and not experiment.model.folder
     has_plain_attention = num_gpus and experiment.training.precision == "float32"
     return Survey(
         **dict(samples.sizes()),
@@ -128,6 +130,7 @@ def _survey_of(experiment: Experiment, samples: _Samples, files: _Files) -> Surv
         data_missing=files.missing,
         data_bytes=files.num_bytes,
         data_fault=files.fault,
+        hub_snapshot=str(locate(experiment.model)) if is_from_hub else "",
         torch=str(torch.__version__),
         torch_cuda=torch.version.cuda or "",
         num_gpus=num_gpus,

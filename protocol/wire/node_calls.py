@@ -79,6 +79,8 @@ class Survey(Sizes):
     """Size of the unpacked files."""
     data_fault: str = ""
     """Unusable data file, and the reason."""
+    hub_snapshot: str = ""
+    """Folder of the pretrained model in the cache of Hugging Face; empty for any other model."""
     torch: str
     torch_cuda: str = ""
     """CUDA version of the torch build; empty without CUDA."""

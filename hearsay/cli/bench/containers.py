@@ -1,6 +1,5 @@
 """Runs an experiment once in the cluster that `hearsay render compose` writes for it."""
 
-import os
 import shutil
 from dataclasses import replace
 from functools import cache
@@ -18,14 +17,13 @@ from coordinator.results.log.event_log import read_events
 from coordinator.results.outcome import Outcome, read_summary
 from hearsay.cli.bench.cases import Request
 from hearsay.cli.bench.program import output_of
-from hearsay.deploy.compose import render_compose
+from hearsay.deploy.compose import FURTHER_ARGUMENTS, create_folders, render_compose
 from hearsay.deploy.compose_input import ComposeInput
 from hearsay.deploy.containers import parse_cores, refuse_in_containers, to_yaml
 from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import dump
 from protocol.host.benchmarking import VARIABLE
-from protocol.host.storage.user_folders import expand_home, user_folder
 
 IMAGES = ("hearsay-coordinator", "hearsay-node")
 ANSWER_WALL_S = 60.0
@@ -96,28 +94,16 @@ def _write_cluster(wanted: Experiment, source: ComposeInput | None, place: Path)
         source = ComposeInput(place / "experiment" / "bench.toml")
         source.file.parent.mkdir()
         source.file.write_text(dump(wanted), encoding="utf-8")
-    (place / "runs").mkdir()
-    if wanted.data.is_downloaded:  # containers have no way out, so they read what local runs read
-        (place / "data").symlink_to(_data_folder(), target_is_directory=True)
-    else:
-        (place / "data").mkdir()
+    create_folders(place)
     file = place / "compose.yaml"
     file.write_text(_rendered(wanted, replace(source, out=file)), encoding="utf-8")
     return file
 
 
-def _data_folder() -> Path:
-    """Return the folder in which local devices find data sets."""
-    for variable in ("HEARSAY_DATA", "HEARSAY_CACHE"):
-        if named := os.environ.get(variable):
-            return expand_home(named, variable).resolve()
-    return user_folder("XDG_CACHE_HOME", ".cache")
-
-
 def _rendered(wanted: Experiment, source: ComposeInput) -> str:
     """Return the Compose file without the page, which nobody opens, and which some engines refuse."""
     text = render_compose(wanted, _survey(wanted), source, cores=parse_cores("", wanted), has_page=False)
-    document = yaml.safe_load(text)
+    document = yaml.safe_load(text.replace(FURTHER_ARGUMENTS, " --no-figure"))
     for service in document["services"].values():
         service["environment"] = service.get("environment", {}) | {VARIABLE: "1"}
     return to_yaml(document)

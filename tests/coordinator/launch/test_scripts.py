@@ -145,7 +145,7 @@ def test_containers_run_the_command_with_a_number_each(tmp_path):
     script = UserScript(("python", str(tmp_path / "train.py"), "$HOME"), tmp_path / "src")
     source = ComposeInput(tmp_path / "net.toml", out=tmp_path / "compose.yaml", script=script)
     node = yaml.safe_load(render_compose(scripts(2), None, source, cores=1))["services"]["node-1"]
-    assert node["command"] == ["python", "/experiments/train.py", "$$HOME"]
+    assert node["command"][-4:] == ["1", "python", "/experiments/train.py", "$$HOME"]
     assert node["working_dir"] == "/experiments/src"
-    assert node["environment"]["HEARSAY_NODE"].endswith("--key /key/run --device 1")
+    assert node["shm_size"] == "8g"
     assert "memory" not in node["deploy"]["resources"]["limits"]

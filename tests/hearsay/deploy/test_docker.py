@@ -9,7 +9,6 @@ import signal
 import subprocess
 import sys
 from contextlib import contextmanager
-from functools import cache
 from urllib.request import urlopen
 
 import numpy as np
@@ -18,33 +17,22 @@ import pytest
 
 from protocol.errors import EXIT_BAD_INPUT
 from tests.support import ROOT
+from tests.support.docker import (
+    BUILD_WALL_S,
+    COMMAND_WALL_S,
+    OWNER,
+    inspect,
+    why_no_engine,
+    write_wheels_override,
+)
 from tests.support.pages import get_json
 from tests.support.runs import SMALL, events, parameters, wait_until
-from tests.support.sites import write_sites, write_table
 
 COMPOSE = ROOT / "docker" / "compose.yaml"
 COMPOSE_GPU = ROOT / "docker" / "compose.gpu.yaml"
 NODES = 4
-OWNER = 4321
-"""User id that owns the folder of runs if the tests run as root."""
-BUILD_WALL_S, COMMAND_WALL_S = 1500, 300
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(BUILD_WALL_S)]
-
-
-@cache
-def why_no_engine():
-    """Return why there is no Docker engine to test with; empty if there is one."""
-    if shutil.which("docker") is None:
-        return "no docker command"
-    for what in (["version"], ["compose", "version"]):
-        try:
-            result = subprocess.run(["docker", *what], capture_output=True, text=True, timeout=20)
-        except subprocess.TimeoutExpired:
-            return f"docker {' '.join(what)}: no answer"
-        if result.returncode:
-            return f"docker {' '.join(what)}: {result.stderr.strip().splitlines()[-1]}"
-    return ""
 
 
 @pytest.fixture(scope="module")
@@ -53,10 +41,7 @@ def overriding(tmp_path_factory):
     if reason := why_no_engine():
         pytest.skip(reason)
     file = tmp_path_factory.mktemp("compose") / "wheels.yaml"
-    wheels = os.environ.get("PIP_FIND_LINKS")
-    contexts = {"additional_contexts": {"wheels": wheels}} if wheels else {}
-    services = {name: {"build": contexts} for name in ("coordinator", "node")}
-    file.write_text(json.dumps({"services": services}))
+    write_wheels_override(file, "coordinator", "node")
     return file
 
 
@@ -116,16 +101,11 @@ class Cluster:
         return {inspect(one, "{{.Config.Hostname}}"): one for one in ids}
 
 
-def inspect(container, what):
-    command = ["docker", "inspect", "--format", what, container]
-    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
-
-
 @contextmanager
 def project(folder, *files):
     """Yield a cluster that is not up yet; remove it afterwards."""
     runs = folder / "runs"
-    runs.mkdir()
+    runs.mkdir(exist_ok=True)
     if os.getuid() == 0:
         os.chown(runs, OWNER, OWNER)
         folder.chmod(0o755)
@@ -161,26 +141,6 @@ def test_image_size_and_user(images):
         assert result.stdout.strip() == str(torch)
         known = "from importlib.metadata import version; version('plotly')"  # as `hearsay doctor` asks
         subprocess.run(["docker", "run", "--rm", name, "python", "-c", known], check=True)
-
-
-def test_compose_up(images, cluster):
-    up = cluster("up", "--scale", "node=5", settings=["rounds=20"])
-    assert up.returncode == 0, up.stderr[-3000:]
-    folder = cluster.folder()
-    summary = json.loads((folder / "summary.json").read_text())
-    assert (summary["devices"], summary["rounds"], summary["how"]) == (5, 20, "finished")
-    assert len(list(folder.glob("device-*.safetensors"))) == 5
-    assert (folder / "report.png").stat().st_size > 10_000
-    owner = cluster.runs.stat().st_uid
-    assert {path.stat().st_uid for path in folder.rglob("*")} == {owner}
-    states = [inspect(one, "{{.State.ExitCode}}") for one in cluster("ps", "-aq").stdout.split()]
-    assert states == ["0"] * 7
-    assert "live dashboard: http://127.0.0.1:" in up.stdout
-    cluster("down")
-    left = ["docker", "ps", "-aq", "--filter", f"label=com.docker.compose.project={cluster.name}"]
-    assert subprocess.run(left, capture_output=True, text=True, check=True).stdout == ""
-    networks = subprocess.run(["docker", "network", "ls"], capture_output=True, text=True, check=True).stdout
-    assert cluster.name not in networks
 
 
 @pytest.mark.parametrize(
@@ -369,11 +329,10 @@ for pid in filter(str.isdecimal, os.listdir("/proc")):
 def test_rendered_compose_file(images, tmp_path):
     """Containers have their shares of the processor, and start again after a death."""
     (tmp_path / "small.toml").write_text(SMALL + SLOW)
-    (tmp_path / "data").mkdir()
     shares, written = (1, 0.5, 0.25), tmp_path / "compose.yaml"
     command = [sys.executable, "-m", "coordinator", "render", "compose", tmp_path / "small.toml"]
     unlike = ["--set", "devices=3", "--set", "device.cpu_hz=[2e9, 1e9, 5e8]", "--set", "rounds=100"]
-    subprocess.run([*command, *unlike, "--cores", "1", "--out", written], check=True)
+    subprocess.run([*command, *unlike, "--cores", "1", "--no-build", "--out", written], check=True)
     with project(tmp_path, written) as cluster:
         up = cluster("up", "-d")
         assert up.returncode == 0, up.stderr[-3000:]
@@ -392,39 +351,14 @@ def test_rendered_compose_file(images, tmp_path):
             )
 
 
-def test_script_in_containers(images, tmp_path):
-    shutil.copytree(ROOT / "examples/script", tmp_path, dirs_exist_ok=True)
-    command = [sys.executable, "-m", "coordinator", "render", "compose", "network.toml", "--set", "devices=2"]
-    command += ["--set", "graph.kind=complete", "--out", "compose.yaml", "--", "python", "train.py"]
-    subprocess.run(command, cwd=tmp_path, check=True)
+def test_file_that_release_0_6_has_rendered(images, tmp_path):
+    shutil.copytree(ROOT / "tests/releases/stored/format6/compose", tmp_path, dirs_exist_ok=True)
     with project(tmp_path, tmp_path / "compose.yaml") as cluster:
         up = cluster("up")
         assert list(cluster.runs.glob("*/summary.json")), up.stdout[-3000:] + up.stderr[-3000:]
         summary = json.loads((cluster.folder() / "summary.json").read_text())
-        assert (summary["how"], summary["rounds"]) == ("finished", 100)
-        assert summary["score_mean"] > 0.8  # each device has five of the ten digits
-
-
-def test_sites_in_containers(images, tmp_path, shell):
-    """Each container has only its own table; the site without rice then finds it in a fourth file."""
-    written = tmp_path / "compose.yaml"
-    code, _, stderr = shell("render", "compose", write_sites(tmp_path), "--out", written)
-    assert code == 0, stderr
-    with project(tmp_path, written) as cluster:
-        up = cluster("up")
-        assert list(cluster.runs.glob("*/summary.json")), up.stdout[-3000:] + up.stderr[-3000:]
-        seen = {"coordinator": "sites.toml"} | {f"node-{k}": f"site-{k}.csv" for k in range(3)}
-        for service, file in seen.items():
-            container = cluster("ps", "-aq", service).stdout.strip()
-            mounts = json.loads(inspect(container, "{{json .Mounts}}"))
-            runs = {str(cluster.runs)} if service == "coordinator" else set()
-            assert {m["Source"] for m in mounts if m["Type"] == "bind"} == {str(tmp_path / file), *runs}
-            assert inspect(container, "{{.State.ExitCode}}") == "0"
-    crops = write_table(tmp_path / "fourth.csv", 30, seed=4)
-    command = [sys.executable, "-m", "coordinator", "predict", cluster.folder(), tmp_path / "fourth.csv"]
-    predicted = subprocess.run([*command, "--device", "2"], capture_output=True, text=True, check=True)
-    assert "rice" in crops
-    assert predicted.stdout.split()[1:] == crops
+        assert (summary["how"], summary["devices"], summary["rounds"]) == ("finished", 2, 3)
+        assert cluster.folder().stat().st_uid == cluster.runs.stat().st_uid
 
 
 def test_compose_file_for_gpus():
@@ -441,6 +375,7 @@ def test_compose_file_for_gpus():
     assert "TORCH_INDEX is missing a value: set it to" in refused.stderr
     services = json.loads(read(TORCH_INDEX="https://wheels.invalid", NODES_PER_GPU="3").stdout)["services"]
     assert services["node"]["deploy"]["replicas"] == 0
+    assert sorted(services["coordinator"]["depends_on"]) == ["node", "node-gpu0", "node-gpu1"]
     assert sorted(services) == ["coordinator", "node", "node-gpu0", "node-gpu1", "page"]
     for number in ("0", "1"):
         service = services[f"node-gpu{number}"]

@@ -18,8 +18,10 @@ def start(tmp_path):
         pytest.skip("root cannot change its groups here")
     variables = {"HEARSAY_RESTARTS": "2", "HEARSAY_OWNER_OF": str(tmp_path), "TMPDIR": str(tmp_path)}
 
-    def start(script):
-        command = [sys.executable, "-S", ENTRYPOINT, "sh", "-c", script]
+    variables["HEARSAY_PIPE"] = str(tmp_path / "pipe")
+
+    def start(script, *options):
+        command = [sys.executable, "-S", ENTRYPOINT, *options, "sh", "-c", script]
         ended = subprocess.run(command, env=os.environ | variables, capture_output=True, text=True)
         return ended.returncode, ended.stdout
 
@@ -45,3 +47,13 @@ def test_later_start_runs_the_device(start, tmp_path):
     assert start("exit 2") == (2, "")
     os.utime(tmp_path / "hearsay-exit-codes", (0, 0))
     assert [start("echo ran"), start("echo ran")] == [(0, "ran\n")] * 2
+
+
+def test_device_runs_only_if_its_coordinator_has_written_the_key(start, tmp_path):
+    os.mkfifo(tmp_path / "pipe")  # without a writer, as after the end of the coordinator
+    key = tmp_path / "key"
+    assert start("echo ran", "--after", key) == (0, "")
+    key.touch()
+    assert start("exit 2", "--after", key) == (2, "")
+    key.unlink()
+    assert start("echo ran", "--after", key) == (2, "")

@@ -1,8 +1,12 @@
 """Rendered containers get the packages and GPUs that their experiment needs."""
 
+import json
 import re
 import subprocess
 import sys
+import tempfile
+import tomllib
+from pathlib import Path
 
 import kubernetes_validate
 import pytest
@@ -22,11 +26,14 @@ PRETRAINED = 'data = {kind = "table", file = "rows.csv"}\nmodel = {kind = "pretr
 
 def packages(target, extras=""):
     """Return the requirements that the Dockerfile installs last for an image, with the argument EXTRAS."""
-    stage = {"node": "packages-node", "coordinator": "build-coordinator"}[target]
+    stage = {"node": "packages-node", "coordinator": "packages-coordinator"}[target]
     text = (ROOT / "docker/Dockerfile").read_text().partition(f" AS {stage}\n")[2].partition("\nFROM ")[0]
     [arguments] = re.findall(r"python requirements\.py (.*) > ", text)
-    command = f"{sys.executable} docker/requirements.py {arguments}"
-    return subprocess.check_output(["sh", "-c", command], cwd=ROOT, env={"EXTRAS": extras}, text=True)
+    command = f"{sys.executable} {ROOT}/docker/requirements.py {arguments}"
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, "project.json").write_text(json.dumps(project))
+        return subprocess.check_output(["sh", "-c", command], cwd=folder, env={"EXTRAS": extras}, text=True)
 
 
 def test_default_image_runs_private_experiments(write, monkeypatch):
@@ -52,13 +59,6 @@ def test_other_extras_get_a_command_that_installs_them(write, monkeypatch, text,
     [(target, extras)] = re.findall(r"--target (\w+) --build-arg EXTRAS=(\S+)", warning)
     assert package in packages(target, extras)
     assert package not in packages(target)
-
-
-def test_compose_cannot_reach_the_hub(write, monkeypatch):
-    monkeypatch.setattr("hearsay.deploy.compose.note", (notes := []).append)
-    file = write(FOUR + PRETRAINED % "owner/model")
-    render_compose(load(file), SURVEY, ComposeInput(file), cores=1)
-    assert ["owner/model: these containers cannot reach the hub" in note for note in notes] == [True]
 
 
 def test_sites_load_an_installed_module_through_the_run_folder(write, tmp_path, monkeypatch):

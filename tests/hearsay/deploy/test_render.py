@@ -1,6 +1,7 @@
 """Rendered compose files: CPU shares and memory limits, YAML quoting, and refused experiments."""
 
 import json
+import shlex
 import shutil
 import subprocess
 
@@ -122,11 +123,22 @@ def test_compose_file(tmp_path):
         "init": True,
         "stop_grace_period": "20s",
         "image": "hearsay-node",
+        "pull_policy": "never",
         "command": [*NODE, "--device", "2"],
-        "volumes": ["./runs:/runs", "./data:/data:ro", "key:/key:ro", "payloads:/payloads"],
-        "environment": {"HEARSAY_DATA": "/data", "HEARSAY_SHARED_MEMORY": "/payloads"},
+        "volumes": [
+            "./runs:/runs",
+            "./data:/data:ro",
+            "key:/key:ro",
+            "alive:/alive:ro",
+            "payloads:/payloads",
+        ],
+        "environment": {
+            "HEARSAY_DATA": "/data",
+            "HEARSAY_SHARED_MEMORY": "/payloads",
+            "HEARSAY_RESTARTS": "3",
+        },
         "restart": "on-failure:3",
-        "depends_on": {"coordinator": {"condition": "service_healthy"}},
+        "shm_size": "8g",
         "deploy": {"replicas": 1, "resources": {"limits": limits["node-2"]}},
         "networks": ["air"],
     }
@@ -148,7 +160,7 @@ def test_paths_of_custom_components(tmp_path):
     overrides = (f"model.kind={tmp_path}/own.py:net", 'log.sinks=["tensorboard","own:sink"]', "devices=4")
     source = ComposeInput(tmp_path / "e.toml", overrides, tmp_path / "compose.yaml")
     text = render_compose(load(source.file, overrides), SURVEY, source, cores=1.0)
-    assert yaml.safe_load(text)["services"]["coordinator"]["command"][4:7:2] == [
+    assert shlex.split(yaml.safe_load(text)["services"]["coordinator"]["command"])[4:7:2] == [
         "model.kind=/experiments/own.py:net",
         'log.sinks=["tensorboard", "/experiments/own.py:sink"]',
     ]
@@ -156,7 +168,7 @@ def test_paths_of_custom_components(tmp_path):
         render_compose(load(source.file, (*overrides, "folder=/")), SURVEY, source, cores=1.0)
 
 
-NODE = ["python", "-P", "-m", "node", "--coordinator", "tcp://coordinator:5555", "--key", "/key/run"]
+NODE = shlex.split("--after /key/run python -P -m node --coordinator tcp://coordinator:5555 --key /key/run")
 
 
 @pytest.mark.processes
@@ -193,7 +205,7 @@ def test_docker_compose_with_odd_names(tmp_path):
         node = services[f"node-{number}"]
         assert node["command"] == [*NODE, "--device", str(number)]
         assert float(node["deploy"]["resources"]["limits"]["cpus"]) == cpus
-        assert node["depends_on"]["coordinator"]["condition"] == "service_healthy"
+        assert f"node-{number}" in coordinator["depends_on"]
     alike = read(render(tmp_path, ALIKE), tmp_path)["services"]["node"]
     assert alike["command"] == NODE
     assert alike["deploy"]["replicas"] == 4
@@ -275,7 +287,8 @@ def test_render_command(shell, small, tmp_path):
     assert (code, stdout) == (0, ""), stderr
     assert load(small, ["seed=2"]).devices == 4
     assert "replicas: 4" in out.read_text()
-    assert "- seed=2" in out.read_text()
+    assert " --set seed=2 " in out.read_text()
+    assert {"runs", "data", ".hearsay"} <= {path.name for path in tmp_path.iterdir() if path.is_dir()}
     out.write_text("precious")
     code, _, stderr = shell("render", "compose", small, "--out", out)
     assert code == 2

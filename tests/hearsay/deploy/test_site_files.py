@@ -39,7 +39,7 @@ def test_container_sees_only_its_own_file(file, tmp_path):
             "--parts",
             "/experiments",
         ]
-        assert services[f"node-{device}"]["environment"]["HEARSAY_OWNER_OF"] == "/key/run"
+        assert services[f"node-{device}"]["environment"]["HEARSAY_OWNER_OF"] == "/alive/coordinator"
 
 
 def test_components_of_a_subfolder_are_where_a_site_looks(file, tmp_path):
@@ -50,7 +50,7 @@ def test_components_of_a_subfolder_are_where_a_site_looks(file, tmp_path):
     services = yaml.safe_load(render_compose(load(file, source.overrides), SURVEY, source, cores=1))[
         "services"
     ]
-    sources = {one["target"]: one["source"] for one in services["node-0"]["volumes"][1:]}
+    sources = {one["target"]: one["source"] for one in services["node-0"]["volumes"][2:]}
     assert [sources[f"/experiments/{name}.py"] for name in ("net", "layers")] == [
         "./lab/net.py",
         "./lab/layers.py",
@@ -71,7 +71,7 @@ def test_no_container_sees_an_invitation(write, tmp_path):
             "/experiments/lab/coordinator.key": "/dev/null",
             "/experiments/lab/device-0.invitation": "/dev/null",
         }
-    assert services["coordinator"]["command"][-1] == "--no-invitations"
+    assert "--no-invitations" in services["coordinator"]["command"].split()
 
 
 def test_pods_need_a_claim(file):

@@ -1,0 +1,76 @@
+"""The coordinator's side of devices that Docker Compose has started."""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import ClassVar
+
+from coordinator.control.interrupt import Interrupt
+from coordinator.control.server import Processes
+from coordinator.launch.launcher import ExternalLauncher, ExternalProcesses, Prepared
+from coordinator.launch.scripts.container import ContainerScript
+from coordinator.launch.scripts.launcher import places_of, variables_of
+from coordinator.launch.scripts.script_processes import ScriptProcesses
+from protocol.experiment.experiment import Experiment
+from protocol.host.network.connections import Keys
+from protocol.host.network.keys import JoinKey, key_file
+
+
+@dataclass
+class ContainerDevices:
+    """Waits for built-in devices in containers, and controls scripts there as `hearsay launch` does."""
+
+    external: ExternalLauncher
+    url: str
+    """The address at which devices reach the coordinator."""
+    sockets: Path
+    """The folder in which the containers of scripts listen."""
+    on_folder: Callable[[Path], None]
+    """Is called with the run folder before devices join."""
+    interrupt: Interrupt = field(default_factory=Interrupt)
+    errors: list[str] = field(default_factory=list)
+    """The last lines of the scripts that have failed."""
+    late_failures: list[str] = field(default_factory=list)
+    """How scripts have failed after the end of the run."""
+    starts_devices: ClassVar = False
+
+    @property
+    def bind(self) -> str:
+        """Address at which the coordinator listens for devices."""
+        return self.external.bind
+
+    @property
+    def relay(self) -> str:
+        """URL of the relay."""
+        return self.external.relay
+
+    def keys(self) -> tuple[Keys | None, JoinKey | None]:
+        """Return the keys of the coordinator's socket, and the key for devices."""
+        return self.external.keys()
+
+    def prepare(self, experiment: Experiment, interrupt: Interrupt) -> Prepared:
+        """Return what devices will be sent; data and GPUs are found in their containers."""
+        self.interrupt = interrupt
+        return self.external.prepare(experiment, interrupt)
+
+    @contextmanager
+    def launch(
+        self, experiment: Experiment, url: str, key: JoinKey | None, logs: Path
+    ) -> Iterator[Processes]:
+        """Write the key, for which the containers wait; start the scripts, and wait for their end."""
+        self.on_folder(logs.parent)
+        with key_file(key, self.external.key_file) if key else nullcontext() as file:
+            if not experiment.has_script:
+                yield ExternalProcesses()
+                return
+            node = ["--coordinator", self.url, *(("--key", str(file)) if file else ("--insecure",))]
+
+            def spawn(device: int, log: Path) -> ContainerScript:
+                environment = variables_of(experiment, device, node) | places_of(device, logs.parent)
+                return ContainerScript.start(self.sockets, device, environment, log)
+
+            processes = ScriptProcesses("the script", spawn, logs, terminal=None, show=self.errors.append)
+            with processes.started(experiment.devices, self.interrupt):
+                yield processes
+            self.late_failures += processes.failures

@@ -1,0 +1,34 @@
+#!/bin/sh
+# Add the packages of /project/requirements.txt to /opt/hearsay, whose own pip was removed by strip.sh.
+set -eu
+packages=$(python -c "import sysconfig; print(sysconfig.get_path('purelib'))")
+
+# A package that needs another torch, or a version that Hearsay does not support, fails the build.
+cd /lists
+python -c "from importlib.metadata import version; print('torch==' + version('torch'))" >/tmp/kept.txt
+python requirements.py node >>/tmp/kept.txt
+
+# Hearsay comes in the next layer. A package that depends on it must not make pip look for it in an index.
+version=$(python -c "import json; print(json.load(open('project.json'))['version'])")
+mkdir "$packages/hearsay-$version.dist-info"
+printf 'Metadata-Version: 2.1\nName: hearsay\nVersion: %s\n' "$version" >"$packages/hearsay-$version.dist-info/METADATA"
+
+# The image has only one file of plotly, so pip must install it if the project needs it.
+rm -r "$packages"/plotly-*.dist-info
+
+# Packages such as torchvision must be built for the same CPU or CUDA version as torch.
+if [ -n "$TORCH_INDEX" ] && ! ls /wheels/torch-*.whl >/dev/null 2>&1; then
+    export PIP_EXTRA_INDEX_URL="$TORCH_INDEX"
+fi
+
+cd /project
+if grep -q 'git+' requirements.txt; then
+    apt-get update -qq
+    apt-get install -qq --yes --no-install-recommends git ca-certificates
+    rm -rf /var/lib/apt/lists/*
+fi
+/usr/local/bin/python3 -m pip --python /opt/hearsay/bin/python install \
+    --find-links /wheels --constraint /tmp/kept.txt --requirement requirements.txt
+
+# /tmp is the home folder of the containers' user, who could not write into root's caches there.
+find /tmp -mindepth 1 -delete

@@ -1,0 +1,104 @@
+"""What `hearsay run` adds in the coordinator's container, so that a Compose run ends like a local one."""
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager, redirect_stderr, redirect_stdout, suppress
+from pathlib import Path
+from typing import TextIO, cast
+
+from coordinator.launch.containers import ContainerDevices
+from coordinator.launch.launcher import ExternalLauncher
+from coordinator.launch.scripts.launcher import require_success
+from coordinator.results.folder.run_folder import SUMMARY, has_run, is_unfinished
+from coordinator.results.log.event_log import is_written
+from hearsay.deploy.host_paths import HostPaths, TranslatedStream
+from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, HOST_FOLDER, HOST_RUNS, require_current_file
+from protocol.errors import BadInput, HearsayError
+from protocol.experiment.experiment import Experiment
+from protocol.host.storage.run_files import EXPERIMENT
+
+HTML_REPORT = "report.html"
+
+
+class ComposeRun:
+    """The run of a Compose cluster."""
+
+    def __init__(self, paths: HostPaths) -> None:
+        self._paths = paths
+        self._devices: ContainerDevices | None = None
+        self._folder: Path | None = None
+        self._has_script = False
+
+    @classmethod
+    @contextmanager
+    def open(cls, *, draws: bool, as_json: bool) -> "Iterator[ComposeRun | None]":
+        """Show the host's paths in the context, and end it with the results; yield None outside Compose."""
+        if HOST_RUNS not in os.environ:
+            yield None
+            return
+        paths = HostPaths(os.environ[HOST_RUNS], os.environ[HOST_FOLDER])
+        stdout = sys.stdout if as_json else cast(TextIO, TranslatedStream(sys.stdout, paths))
+        with redirect_stdout(stdout), redirect_stderr(cast(TextIO, TranslatedStream(sys.stderr, paths))):
+            run = cls(paths)
+            try:
+                yield run
+            finally:
+                run._end(draws=draws)
+
+    def launcher(
+        self, external: ExternalLauncher, experiment: Experiment, resumed: Path | None
+    ) -> ContainerDevices:
+        """Return the launcher of the run, and prepare the folder of one that is resumed; raises BadInput."""
+        require_current_file(experiment)
+        self._has_script = experiment.has_script
+        if resumed and has_run(resumed) and not is_written(resumed):
+            if experiment.has_script:
+                raise BadInput("--resume: scripts continue from their own checkpoints; leave it out")
+            self._folder = resumed.resolve()
+            self._paths.store_for_containers(self._folder)
+        self._devices = ContainerDevices(external, COORDINATOR_URL, Path(ALIVE).parent, self._begin)
+        return self._devices
+
+    def require_success(self) -> None:
+        """Raise RunError if a script has failed after its run."""
+        require_success(self._devices.late_failures if self._devices else ())
+
+    def _begin(self, folder: Path) -> None:
+        """Name the results in advance: some versions of Compose show no output after Ctrl-C."""
+        self._folder = folder
+        sys.stderr.write(f"hearsay: results go to {folder}, also after Ctrl-C\n")
+        if not self._has_script:
+            sys.stderr.write(f"hearsay: {_how_to_resume(folder)}\n")
+
+    def _end(self, *, draws: bool) -> None:
+        """Leave a folder that is usable on the host, and show the errors of scripts last."""
+        sys.stdout.flush()
+        folder = self._folder
+        if folder and (folder / EXPERIMENT).is_file():
+            if draws and (folder / SUMMARY).is_file():
+                _write_html_report(folder)
+            with suppress(OSError, HearsayError):  # the disk is full, as the run has said
+                self._paths.store_for_host(folder)
+        if self._devices and self._devices.interrupt.count:
+            if folder and has_run(folder) and is_unfinished(folder) and not self._has_script:
+                sys.stderr.write(f"hearsay: {_how_to_resume(folder)}\n")
+        elif self._devices:
+            sys.stderr.writelines(map(self._paths.in_text, self._devices.errors))
+
+
+def _how_to_resume(folder: Path) -> str:
+    """Return the hint with a relative path, which is the container's and must not be translated."""
+    return f'to resume in containers, add "--resume --out {folder.relative_to("/")}" to HEARSAY_ARGS'
+
+
+def _write_html_report(folder: Path) -> None:
+    """Save the dashboard, whose server ends with the run."""
+    from hearsay.dashboard.html_file import write_html  # takes a while, so only after the run
+
+    try:
+        write_html(folder, folder / HTML_REPORT)
+    except HearsayError as error:
+        sys.stderr.write(f"hearsay: no {HTML_REPORT}: {error}\n")
+    else:
+        sys.stderr.write(f"report: {folder / HTML_REPORT}\n")

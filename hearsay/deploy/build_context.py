@@ -1,0 +1,152 @@
+"""The folder from which Compose builds the image of a rendered file, in a checkout or with a wheel."""
+
+import os
+import shutil
+import tomllib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from functools import cache
+from hashlib import sha256
+from importlib.metadata import distribution
+from pathlib import Path
+
+from packaging.requirements import Requirement
+
+from hearsay.deploy.compose_input import ComposeInput
+from hearsay.deploy.images import node_image, script_extras, setting_extras
+from hearsay.deploy.requirements import REQUIREMENTS, Requirements
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import custom_components
+from protocol.host.bundled import DOCS, EXAMPLES, EXPERIMENTS, IS_CHECKOUT, PACKAGES
+
+FOLDER = ".hearsay"
+"""Lies beside the Compose files, and has a context for each."""
+IMAGE_PYTHON = "3.11"
+"""As in docker/Dockerfile."""
+_SOURCES = {
+    **{PACKAGES / name: ("**/*",) for name in ("hearsay", "node", "coordinator", "protocol")},
+    EXAMPLES: ("**/*",),
+    EXPERIMENTS: ("**/*.py", "**/*.toml", "larger-*.jsonl"),  # not the data that users put beside these
+    DOCS: ("*.md", "papers/*.md", "rules/*.md"),
+}
+"""The folders of the source tree that the image needs, as in docker/Dockerfile.dockerignore."""
+_LEFT_OUT = {"__pycache__", "bundled", "runs", FOLDER}
+_NOT_OF_A_PACKAGE = {"__pycache__", ".git", ".venv", "runs", FOLDER}
+_IN_IMAGE = {"node", "privacy", "parquet"}
+"""The extras that each image of devices has."""
+
+
+@dataclass(frozen=True)
+class BuildContext:
+    """The files and arguments from which the one image of a rendered file is built."""
+
+    folder: Path
+    name: str
+    """The name of the image, without a tag."""
+    files: Mapping[str, bytes]
+    extras: tuple[str, ...]
+    requirements: Path | None
+
+    @classmethod
+    def of(cls, experiment: Experiment, source: ComposeInput) -> "BuildContext":
+        """Collect Hearsay's sources, and the project's requirements if it has code; raises BadInput."""
+        files = dict(_hearsay_files())
+        extras = setting_extras(experiment)
+        file = _find_requirements(experiment, source)
+        if file:
+            requirements = Requirements.read(file, torch_version())
+            files.update(_project_files(requirements))
+            extras |= requirements.extras
+        elif source.script:
+            extras |= script_extras(source.script)
+        known = tomllib.loads(_build_file("pyproject.toml"))["project"]["optional-dependencies"]
+        usable = known.keys() - {"dev"}  # which needs Hearsay itself
+        folder = source.base / FOLDER / (source.out.stem if source.out else "compose")
+        return cls(folder, node_image(experiment), files, tuple(sorted(extras & usable - _IN_IMAGE)), file)
+
+    @property
+    def target(self) -> str:
+        """The stage of the Dockerfile."""
+        return "project" if self.requirements else "node"
+
+    @property
+    def image(self) -> str:
+        """The image with a tag that follows from its contents, so that Compose never uses a stale one."""
+        digest = sha256(repr(self.extras).encode())
+        for name, content in sorted(self.files.items()):
+            digest.update(repr((name, len(content))).encode() + content)
+        return f"{self.name}:{'project-' if self.requirements else ''}{digest.hexdigest()[:12]}"
+
+    def write(self) -> None:
+        """Replace the folder of the context; raises BadInput."""
+        try:
+            if self.folder.is_dir():
+                shutil.rmtree(self.folder)
+            for name, content in self.files.items():
+                (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
+                (self.folder / name).write_bytes(content)
+            (self.folder.parent / ".gitignore").write_text("*\n", encoding="utf-8")
+        except OSError as error:
+            raise BadInput(f"{error.filename}: cannot be written ({error.strerror})") from error
+
+
+def torch_version() -> str:
+    """Return the version of torch that the image installs."""
+    pins = (
+        Requirement(line) for line in _build_file("constraints.txt").splitlines() if line[:7] == "torch=="
+    )
+    python = {"python_version": IMAGE_PYTHON}
+    [pin] = (one for one in pins if one.marker is None or one.marker.evaluate(python))
+    return str(pin.specifier).removeprefix("==")
+
+
+def _find_requirements(experiment: Experiment, source: ComposeInput) -> Path | None:
+    """Return the requirements.txt in the script's folder or the experiment's; built-in devices need none."""
+    if source.script:
+        folders = [source.script.folder.resolve(), source.folder]
+    else:
+        folders = [source.folder] if custom_components(experiment) else []
+    return next((file for folder in folders if (file := folder / REQUIREMENTS).is_file()), None)
+
+
+@cache
+def _build_file(name: str) -> str:
+    """Return a file of the source tree that belongs to no package; a wheel has it among its metadata."""
+    if IS_CHECKOUT:
+        return (PACKAGES / name).read_text(encoding="utf-8")
+    text = distribution("hearsay").read_text(f"extra_metadata/{name}")
+    if text is None:
+        raise BadInput(f"this installation of Hearsay lacks {name}; install it again, or use --no-build")
+    return text
+
+
+def _hearsay_files() -> Iterator[tuple[str, bytes]]:
+    """Yield the files from which the Dockerfile builds Hearsay, by their paths in the source tree."""
+    wheel = tomllib.loads(_build_file("pyproject.toml"))["tool"]["hatch"]["build"]["targets"]["wheel"]
+    for name in wheel["extra-metadata"]:
+        yield name, _build_file(name).encode()
+    for folder, patterns in _SOURCES.items():
+        for file in (one for pattern in patterns for one in folder.glob(pattern)):
+            inner = file.relative_to(folder)
+            if file.is_file() and _LEFT_OUT.isdisjoint(inner.parts[:-1]):
+                yield f"{folder.name}/{inner.as_posix()}", file.read_bytes()
+
+
+def _project_files(requirements: Requirements) -> Iterator[tuple[str, bytes]]:
+    """Yield the files that docker/install-project.sh reads; raises BadInput."""
+    yield (
+        "project/requirements.txt",
+        "\n".join(["--constraint constraints.txt", *requirements.lines, ""]).encode(),
+    )
+    yield "project/constraints.txt", "\n".join([*requirements.constraints, ""]).encode()
+    try:
+        for name, path in requirements.copies.items():
+            if path.is_file():
+                yield f"project/{name}", path.read_bytes()
+            for parent, folders, files in os.walk(path):
+                folders[:] = set(folders) - _NOT_OF_A_PACKAGE
+                for file in (Path(parent, one) for one in files):
+                    yield f"project/{name}/{file.relative_to(path).as_posix()}", file.read_bytes()
+    except OSError as error:
+        raise BadInput(f"{error.filename}: cannot be read ({error.strerror})") from error

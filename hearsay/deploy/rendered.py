@@ -1,0 +1,46 @@
+"""What a Compose file tells the coordinator's container, and the check that the file is still current."""
+
+import os
+from hashlib import sha256
+from pathlib import Path
+
+from hearsay.deploy.containers import PORT
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+
+COORDINATOR_URL = f"tcp://coordinator:{PORT}"
+KEY_FILE = "/key/run"
+ALIVE = "/alive/coordinator"
+"""The pipe by which other containers learn that the coordinator has ended (docker/entrypoint.py)."""
+
+HOST_RUNS = "HEARSAY_HOST_RUNS"
+HOST_FOLDER = "HEARSAY_HOST_FOLDER"
+"""These two variables name the folders of the runs and of the experiment on the host."""
+DEVICES = "HEARSAY_RENDERED_DEVICES"
+"""The number of devices for which the file has containers; missing if the replicas are counted."""
+REQUIREMENTS = "HEARSAY_RENDERED_REQUIREMENTS"
+"""Hash and path of the requirements in the image, separated by a space; missing without any."""
+
+_RENDER_AGAIN = "repeat hearsay render compose, with --force"
+
+
+def fingerprint(file: Path) -> str:
+    """Return a short hash of a file; empty if it does not exist."""
+    return sha256(file.read_bytes()).hexdigest()[:12] if file.is_file() else ""
+
+
+def require_current_file(experiment: Experiment) -> None:
+    """Raise BadInput if the experiment or its requirements need another Compose file."""
+    rendered = os.environ.get(DEVICES)
+    if rendered is None and experiment.has_script:
+        raise BadInput(
+            "training.loop = script: these containers run built-in devices; write a file for the script with "
+            "hearsay render compose FILE --out compose.yaml -- python train.py"
+        )
+    if rendered not in (None, str(experiment.devices)):
+        raise BadInput(
+            f"devices = {experiment.devices}: the Compose file has containers for {rendered}; {_RENDER_AGAIN}"
+        )
+    installed, _, name = os.environ.get(REQUIREMENTS, "").partition(" ")
+    if name and fingerprint(Path(name)) != installed:
+        raise BadInput(f"{name}: has changed, so the image has other packages; {_RENDER_AGAIN}")

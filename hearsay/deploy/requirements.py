@@ -1,0 +1,156 @@
+"""Reads a project's requirements.txt for the image of its containers.
+
+The image has its own torch and Hearsay, so lines that name these are left out. Included files are merged,
+and local packages are listed, since a build sees only the files that are copied for it.
+"""
+
+import re
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from pathlib import Path
+from urllib.parse import unquote
+
+from packaging.requirements import InvalidRequirement, Requirement
+from packaging.specifiers import SpecifierSet
+from packaging.utils import canonicalize_name
+
+from protocol.errors import BadInput
+from protocol.host.notes import note
+
+REQUIREMENTS = "requirements.txt"
+_OPTION = re.compile(r"(-[rcef]|--requirement|--constraint|--editable|--find-links)[\s=]*(.+)")
+_LONG_OPTIONS = {"-r": "--requirement", "-c": "--constraint", "-e": "--editable", "-f": "--find-links"}
+_ARCHIVES = (".whl", ".tar.gz", ".zip")
+
+
+@dataclass
+class Requirements:
+    """The packages that a project adds to the image.
+
+    Attributes:
+        file: The user's requirements.txt.
+        torch_version: The version of torch in the image.
+        lines: The lines for pip, whose paths are those of the copies.
+        constraints: The lines of the constraint files.
+        copies: The local files and folders that the lines name, by the paths of their copies.
+        extras: The extras of Hearsay that the file asks for.
+    """
+
+    file: Path
+    torch_version: str
+    lines: list[str] = field(default_factory=list)
+    constraints: list[str] = field(default_factory=list)
+    copies: dict[str, Path] = field(default_factory=dict)
+    extras: set[str] = field(default_factory=set)
+    _read: set[Path] = field(default_factory=set)
+
+    @classmethod
+    def read(cls, file: Path, torch_version: str) -> "Requirements":
+        """Read a file with all that it includes; raises BadInput."""
+        requirements = cls(file, torch_version)
+        requirements._include(file, requirements.lines)
+        return requirements
+
+    def _include(self, file: Path, lines: list[str]) -> None:
+        if file.resolve() in self._read:
+            return
+        self._read.add(file.resolve())
+        for number, line in _logical_lines(file):
+            place = f"{file}, line {number}"
+            found = _OPTION.fullmatch(line)
+            option = _LONG_OPTIONS.get(found[1], found[1]) if found else ""
+            value = found[2].strip("'\"") if found else line
+            is_remote = "://" in value and not value.startswith("file:")
+            if option in ("--requirement", "--constraint") and not is_remote:
+                self._include(file.parent / value, self.constraints if option == "--constraint" else lines)
+            elif option == "--find-links" and not is_remote:
+                lines.append(f"{option} {self._copy(_local_path(value, file.parent), place)}")
+            elif line.startswith("-") and option != "--editable":
+                lines.append(line)
+            else:  # an editable package would point into the build, so it is installed like any other
+                lines.extend(self._package(value, place))
+
+    def _package(self, line: str, place: str) -> list[str]:
+        """Return the line that installs a package in the image; none if the image has the package."""
+        text, separator, options = line.partition(" --")
+        requirement = _parse(text, place)
+        location = (requirement.url or "") if requirement else text
+        name = canonicalize_name(requirement.name) if requirement else _name_in(location, self.file.parent)
+        if name == "hearsay":
+            named = re.search(r"\[(.*?)\]", text)
+            self.extras.update(re.findall(r"[\w-]+", named[1]) if named else ())
+            return []
+        if name == "torch":
+            self._warn_of_other_torch(requirement, f"{place}: {text}")
+            return []
+        if not location or ("://" in location and not location.startswith("file:")):
+            return [line]
+        location, bracket, extras = location.partition("[")
+        path = _local_path(location, self.file.parent)
+        if self.file.resolve().is_relative_to(path.resolve()):
+            note(
+                f"warning: {place}: {text} is not installed, since the containers mount the project; list "
+                "its dependencies, or a wheel of it"
+            )
+            return []
+        return [f"{self._copy(path, place)}{bracket}{extras}{separator}{options}"]
+
+    def _warn_of_other_torch(self, requirement: Requirement | None, what: str) -> None:
+        wanted = str(requirement.specifier) if requirement and not requirement.url else None
+        # A suffix such as +cpu names the build, which TORCH_INDEX selects.
+        if wanted is None or self.torch_version not in SpecifierSet(re.sub(r"\+[\w.]+", "", wanted)):
+            note(f"warning: {what} is ignored; the image keeps torch {self.torch_version}")
+
+    def _copy(self, path: Path, place: str) -> str:
+        """Return the path that a local file or folder has in the build."""
+        if not path.exists():
+            raise BadInput(f"{place}: there is no {path}; correct the path, or name a package")
+        name = f"local/{len(self.copies)}/{path.name if path.is_file() else 'folder'}"
+        self.copies[name] = path
+        return f"./{name}"
+
+
+def _logical_lines(file: Path) -> Iterator[tuple[int, str]]:
+    """Yield number and text of the lines, without comments and with continuations joined, as pip does."""
+    try:
+        data = file.read_bytes()
+        # `pip freeze > requirements.txt` writes UTF-16 in PowerShell.
+        text = data.decode(
+            "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig", "replace"
+        )
+    except OSError as error:
+        raise BadInput(f"{file}: cannot be read ({error.strerror}); correct its name") from error
+    begun = ""
+    for number, line in enumerate([*text.splitlines(), ""], start=1):
+        line = begun + re.sub(r"(^|\s)#.*", "", line)
+        begun = line[:-1] if line.endswith("\\") else ""
+        if not begun and line.strip():
+            yield number, " ".join(line.split())
+
+
+def _parse(text: str, place: str) -> Requirement | None:
+    """Return a requirement that begins with a name; None for a path or a URL. Raises BadInput."""
+    if text.endswith(_ARCHIVES) and "@" not in text:
+        return None
+    try:
+        return Requirement(text)
+    except InvalidRequirement as error:
+        if "/" in text or text.startswith("."):
+            return None
+        raise BadInput(f"{place}: {text} is not a requirement; write NAME or NAME==VERSION") from error
+
+
+def _name_in(location: str, folder: Path) -> str:
+    """Return the name of the package at a path or a URL, as far as it shows without a build."""
+    if egg := re.search(r"[#&]egg=([\w.-]+)", location):
+        return canonicalize_name(egg[1])
+    location = location.partition("[")[0].rstrip("/")
+    if "://" not in location and (folder / Path(location).expanduser() / "hearsay" / "peer.py").is_file():
+        return "hearsay"
+    return canonicalize_name(re.split(r"-\d|\.git\b|@", location.rpartition("/")[2])[0])
+
+
+def _local_path(location: str, folder: Path) -> Path:
+    path = unquote(re.sub(r"^file:(//)?", "", location)) if location.startswith("file:") else location
+    return folder / Path(path).expanduser()
