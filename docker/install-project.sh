@@ -28,7 +28,8 @@ if grep -q 'git+' requirements.txt; then
     rm -rf /var/lib/apt/lists/*
 fi
 /usr/local/bin/python3 -m pip --python /opt/hearsay/bin/python install \
-    --find-links /wheels --constraint /tmp/kept.txt --requirement requirements.txt
+    --find-links /wheels --constraint /tmp/kept.txt --requirement requirements.txt torch
+install -m 644 installed-from.json /opt/hearsay
 
 # /tmp is the home folder of the containers' user, who could not write into root's caches there.
 find /tmp -mindepth 1 -delete

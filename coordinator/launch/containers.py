@@ -16,6 +16,9 @@ from protocol.experiment.experiment import Experiment
 from protocol.host.network.connections import Keys
 from protocol.host.network.keys import JoinKey, key_file
 
+LISTENING = "listening"
+"""Appears in the common folder once devices can join; those without a key wait for it."""
+
 
 @dataclass
 class ContainerDevices:
@@ -24,8 +27,8 @@ class ContainerDevices:
     external: ExternalLauncher
     url: str
     """The address at which devices reach the coordinator."""
-    sockets: Path
-    """The folder in which the containers of scripts listen."""
+    common: Path
+    """The folder that all containers mount, and in which those of scripts listen."""
     on_folder: Callable[[Path], None]
     """Is called with the run folder before devices join."""
     interrupt: Interrupt = field(default_factory=Interrupt)
@@ -62,13 +65,14 @@ class ContainerDevices:
         self.on_folder(logs.parent)
         with key_file(key, self.external.key_file) if key else nullcontext() as file:
             if not experiment.has_script:
+                (self.common / LISTENING).touch()
                 yield ExternalProcesses()
                 return
             node = ["--coordinator", self.url, *(("--key", str(file)) if file else ("--insecure",))]
 
             def spawn(device: int, log: Path) -> ContainerScript:
                 environment = variables_of(experiment, device, node) | places_of(device, logs.parent)
-                return ContainerScript.start(self.sockets, device, environment, log)
+                return ContainerScript.start(self.common, device, environment, log, self.interrupt)
 
             processes = ScriptProcesses("the script", spawn, logs, terminal=None, show=self.errors.append)
             with processes.started(experiment.devices, self.interrupt):

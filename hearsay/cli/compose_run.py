@@ -12,6 +12,7 @@ from coordinator.launch.launcher import ExternalLauncher
 from coordinator.launch.scripts.launcher import require_success
 from coordinator.results.folder.run_folder import SUMMARY, has_run, is_unfinished
 from coordinator.results.log.event_log import is_written
+from coordinator.results.summary.summary import Summary
 from hearsay.deploy.host_paths import HostPaths, TranslatedStream
 from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, HOST_FOLDER, HOST_RUNS, require_current_file
 from protocol.errors import BadInput, HearsayError
@@ -60,9 +61,12 @@ class ComposeRun:
         self._devices = ContainerDevices(external, COORDINATOR_URL, Path(ALIVE).parent, self._begin)
         return self._devices
 
-    def require_success(self) -> None:
-        """Raise RunError if a script has failed after its run."""
-        require_success(self._devices.late_failures if self._devices else ())
+    def require_success(self, summary: Summary | None) -> None:
+        """Raise RunError if a script has failed after its run; forget errors that restarts have overcome."""
+        if self._devices:
+            require_success(self._devices.late_failures)
+            if summary and not summary.devices_lost:
+                self._devices.errors.clear()
 
     def _begin(self, folder: Path) -> None:
         """Name the results in advance: some versions of Compose show no output after Ctrl-C."""

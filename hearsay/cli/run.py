@@ -265,7 +265,7 @@ def run(
     print_outcome(console, interrupt, summary, out, as_json=as_json)
     if in_compose:
         with report_errors(result_on_stdout=as_json):
-            in_compose.require_success()
+            in_compose.require_success(summary)
 
 
 def resume(

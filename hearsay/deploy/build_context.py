@@ -1,6 +1,6 @@
 """The folder from which Compose builds the image of a rendered file, in a checkout or with a wheel."""
 
-import os
+import json
 import shutil
 import tomllib
 from collections.abc import Iterator, Mapping
@@ -12,13 +12,15 @@ from pathlib import Path
 
 from packaging.requirements import Requirement
 
-from hearsay.deploy.compose_input import ComposeInput
+from hearsay.deploy.compose_input import ComposeInput, in_container
 from hearsay.deploy.images import node_image, script_extras, setting_extras
+from hearsay.deploy.rendered import INSTALLED_FROM, fingerprint
 from hearsay.deploy.requirements import REQUIREMENTS, Requirements
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import custom_components
 from protocol.host.bundled import DOCS, EXAMPLES, EXPERIMENTS, IS_CHECKOUT, PACKAGES
+from protocol.host.notes import note
 
 FOLDER = ".hearsay"
 """Lies beside the Compose files, and has a context for each."""
@@ -32,7 +34,6 @@ _SOURCES = {
 }
 """The folders of the source tree that the image needs, as in docker/Dockerfile.dockerignore."""
 _LEFT_OUT = {"__pycache__", "bundled", "runs", FOLDER}
-_NOT_OF_A_PACKAGE = {"__pycache__", ".git", ".venv", "runs", FOLDER}
 _IN_IMAGE = {"node", "privacy", "parquet"}
 """The extras that each image of devices has."""
 
@@ -56,7 +57,8 @@ class BuildContext:
         file = _find_requirements(experiment, source)
         if file:
             requirements = Requirements.read(file, torch_version())
-            files.update(_project_files(requirements))
+            files.update(_project_files(requirements, source))
+            note(f"note: the image gets the packages of {file}")
             extras |= requirements.extras
         elif source.script:
             extras |= script_extras(source.script)
@@ -72,7 +74,7 @@ class BuildContext:
 
     @property
     def image(self) -> str:
-        """The image with a tag that follows from its contents, so that Compose never uses a stale one."""
+        """The image with a tag that follows from its contents, so that Compose builds a changed one."""
         digest = sha256(repr(self.extras).encode())
         for name, content in sorted(self.files.items()):
             digest.update(repr((name, len(content))).encode() + content)
@@ -102,9 +104,11 @@ def torch_version() -> str:
 
 
 def _find_requirements(experiment: Experiment, source: ComposeInput) -> Path | None:
-    """Return the requirements.txt in the script's folder or the experiment's; built-in devices need none."""
+    """Return the requirements.txt nearest to the script or experiment; built-in devices need none."""
     if source.script:
-        folders = [source.script.folder.resolve(), source.folder]
+        scripts = [file.resolve() for _, file in source.script.sources() if file.suffix == ".py"]
+        beside = [file.parent for file in scripts[:1] if file.is_relative_to(source.folder)]
+        folders = [*beside, source.script.folder.resolve(), source.folder]
     else:
         folders = [source.folder] if custom_components(experiment) else []
     return next((file for folder in folders if (file := folder / REQUIREMENTS).is_file()), None)
@@ -133,20 +137,15 @@ def _hearsay_files() -> Iterator[tuple[str, bytes]]:
                 yield f"{folder.name}/{inner.as_posix()}", file.read_bytes()
 
 
-def _project_files(requirements: Requirements) -> Iterator[tuple[str, bytes]]:
+def _project_files(requirements: Requirements, source: ComposeInput) -> Iterator[tuple[str, bytes]]:
     """Yield the files that docker/install-project.sh reads; raises BadInput."""
-    yield (
-        "project/requirements.txt",
-        "\n".join(["--constraint constraints.txt", *requirements.lines, ""]).encode(),
-    )
+    lines = ["--constraint constraints.txt", *requirements.lines]
+    yield "project/requirements.txt", "\n".join([*lines, ""]).encode()
     yield "project/constraints.txt", "\n".join([*requirements.constraints, ""]).encode()
+    mounted = sorted(file for file in requirements.sources if file.is_relative_to(source.folder))
     try:
-        for name, path in requirements.copies.items():
-            if path.is_file():
-                yield f"project/{name}", path.read_bytes()
-            for parent, folders, files in os.walk(path):
-                folders[:] = set(folders) - _NOT_OF_A_PACKAGE
-                for file in (Path(parent, one) for one in files):
-                    yield f"project/{name}/{file.relative_to(path).as_posix()}", file.read_bytes()
+        yield from ((f"project/{name}", file.read_bytes()) for name, file in requirements.copies.items())
+        hashes = {in_container(file, source): fingerprint(file) for file in mounted}
     except OSError as error:
         raise BadInput(f"{error.filename}: cannot be read ({error.strerror})") from error
+    yield f"project/{INSTALLED_FROM.name}", json.dumps(hashes).encode()

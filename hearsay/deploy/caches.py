@@ -44,10 +44,13 @@ def find_caches(experiment: Experiment, survey: Survey | None) -> Caches:
     # The other models and data sets of the cache may be those of another site.
     snapshot = Path(survey.hub_snapshot)
     model = snapshot.parents[1]
-    folders = [one for one in (model, model.with_name("blobs")) if one.is_dir()]
+    # Files of the model may be links into a store that all models share.
+    shared = sorted({file.resolve() for file in snapshot.glob("*") if file.is_symlink()})
+    hub = model.parent.resolve()
+    paths = [hub / model.name, *(one for one in shared if one.is_relative_to(hub / "blobs"))]
     return Caches(
         data,
-        [_volume(one, f"{_HUGGING_FACE}/hub/{one.name}", read_only=True) for one in folders],
+        [_volume(one, f"{_HUGGING_FACE}/hub/{one.relative_to(hub)}", read_only=True) for one in paths],
         {"HF_HUB_CACHE": f"{_HUGGING_FACE}/hub", "HF_HUB_OFFLINE": "1"},
         # Without the hub, only a commit is sure to be found in the cache.
         (f'model.revision="{snapshot.name}"',),

@@ -10,6 +10,7 @@ import shlex
 from collections.abc import Sequence
 from pathlib import Path
 
+from coordinator.launch.containers import LISTENING
 from coordinator.launch.invited import invitations_of
 from coordinator.launch.launcher import refuse_objects
 from coordinator.launch.resources.footprint import MIB, footprint
@@ -43,8 +44,6 @@ from hearsay.deploy.rendered import (
     HOST_FOLDER,
     HOST_RUNS,
     KEY_FILE,
-    REQUIREMENTS,
-    fingerprint,
 )
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import PART_KEYS
@@ -189,7 +188,11 @@ def node_command(experiment: Experiment, group: Group) -> list[str]:
     """Return the command that starts a device in its container."""
     number = [] if group.device is None else ["--device", str(group.device)]
     node = ["python", "-P", "-m", "node", "--coordinator", COORDINATOR_URL, *_access(experiment), *number]
-    return ["--after", ALIVE if experiment.transport.in_step else KEY_FILE, *node]
+    return [
+        "--after",
+        f"{Path(ALIVE).parent}/{LISTENING}" if experiment.transport.in_step else KEY_FILE,
+        *node,
+    ]
 
 
 def _access(experiment: Experiment) -> list[str]:
@@ -222,10 +225,6 @@ def _coordinator(
         HOST_FOLDER: relative_to_file(source.folder, source.base),
         DEVICES: str(experiment.devices),
     }
-    if requirements:
-        environment[REQUIREMENTS] = (
-            f"{fingerprint(requirements)} {escaped(in_container(requirements, source))}"
-        )
     knock = f"import socket; socket.create_connection(('127.0.0.1', {PORT}), 2)"
     return {
         **({"build": _build(experiment, source, build)} if build else {}),

@@ -1,5 +1,6 @@
 """What a Compose file tells the coordinator's container, and the check that the file is still current."""
 
+import json
 import os
 from hashlib import sha256
 from pathlib import Path
@@ -18,15 +19,15 @@ HOST_FOLDER = "HEARSAY_HOST_FOLDER"
 """These two variables name the folders of the runs and of the experiment on the host."""
 DEVICES = "HEARSAY_RENDERED_DEVICES"
 """The number of devices for which the file has containers; missing if the replicas are counted."""
-REQUIREMENTS = "HEARSAY_RENDERED_REQUIREMENTS"
-"""Hash and path of the requirements in the image, separated by a space; missing without any."""
+INSTALLED_FROM = Path("/opt/hearsay/installed-from.json")
+"""In the image of a project: the hashes of the mounted files from which its packages were installed."""
 
 _RENDER_AGAIN = "repeat hearsay render compose, with --force"
 
 
 def fingerprint(file: Path) -> str:
-    """Return a short hash of a file; empty if it does not exist."""
-    return sha256(file.read_bytes()).hexdigest()[:12] if file.is_file() else ""
+    """Return a short hash of a file."""
+    return sha256(file.read_bytes()).hexdigest()[:12]
 
 
 def require_current_file(experiment: Experiment) -> None:
@@ -41,6 +42,8 @@ def require_current_file(experiment: Experiment) -> None:
         raise BadInput(
             f"devices = {experiment.devices}: the Compose file has containers for {rendered}; {_RENDER_AGAIN}"
         )
-    installed, _, name = os.environ.get(REQUIREMENTS, "").partition(" ")
-    if name and fingerprint(Path(name)) != installed:
-        raise BadInput(f"{name}: has changed, so the image has other packages; {_RENDER_AGAIN}")
+    hashes = json.loads(INSTALLED_FROM.read_bytes()) if INSTALLED_FROM.is_file() else {}
+    for name, installed in hashes.items():
+        # The coordinator of sites sees only a few files.
+        if Path(name).is_file() and fingerprint(Path(name)) != installed:
+            raise BadInput(f"{name}: has changed, so the image has other packages; {_RENDER_AGAIN}")

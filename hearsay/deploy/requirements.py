@@ -4,6 +4,7 @@ The image has its own torch and Hearsay, so lines that name these are left out. 
 and local packages are listed, since a build sees only the files that are copied for it.
 """
 
+import os
 import re
 from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterator
@@ -22,6 +23,11 @@ REQUIREMENTS = "requirements.txt"
 _OPTION = re.compile(r"(-[rcef]|--requirement|--constraint|--editable|--find-links)[\s=]*(.+)")
 _LONG_OPTIONS = {"-r": "--requirement", "-c": "--constraint", "-e": "--editable", "-f": "--find-links"}
 _ARCHIVES = (".whl", ".tar.gz", ".zip")
+_PART_OF_TORCH = re.compile(
+    r"triton|cuda-(toolkit|bindings)|nvidia-(cu\w+|nccl|nvjitlink|nvshmem|nvtx)(-.+)?"
+)
+"""Packages that `pip freeze` lists with a CUDA build of torch, which chooses their versions."""
+_NOT_OF_A_PACKAGE = re.compile(r"__pycache__|build|runs|\..*|.*\.egg-info")
 
 
 @dataclass
@@ -33,7 +39,7 @@ class Requirements:
         torch_version: The version of torch in the image.
         lines: The lines for pip, whose paths are those of the copies.
         constraints: The lines of the constraint files.
-        copies: The local files and folders that the lines name, by the paths of their copies.
+        copies: The local files that the lines need, by the paths of their copies.
         extras: The extras of Hearsay that the file asks for.
     """
 
@@ -43,7 +49,9 @@ class Requirements:
     constraints: list[str] = field(default_factory=list)
     copies: dict[str, Path] = field(default_factory=dict)
     extras: set[str] = field(default_factory=set)
-    _read: set[Path] = field(default_factory=set)
+    _read: set[tuple[Path, bool]] = field(default_factory=set)
+    """The files that were read, and whether as constraints."""
+    _num_paths: int = 0
 
     @classmethod
     def read(cls, file: Path, torch_version: str) -> "Requirements":
@@ -52,10 +60,16 @@ class Requirements:
         requirements._include(file, requirements.lines)
         return requirements
 
+    @property
+    def sources(self) -> set[Path]:
+        """All files of the user that determine the packages."""
+        return {*(file for file, _ in self._read), *(file.resolve() for file in self.copies.values())}
+
     def _include(self, file: Path, lines: list[str]) -> None:
-        if file.resolve() in self._read:
+        role = file.resolve(), lines is self.constraints
+        if role in self._read:
             return
-        self._read.add(file.resolve())
+        self._read.add(role)
         for number, line in _logical_lines(file):
             place = f"{file}, line {number}"
             found = _OPTION.fullmatch(line)
@@ -65,17 +79,22 @@ class Requirements:
             if option in ("--requirement", "--constraint") and not is_remote:
                 self._include(file.parent / value, self.constraints if option == "--constraint" else lines)
             elif option == "--find-links" and not is_remote:
-                lines.append(f"{option} {self._copy(_local_path(value, file.parent), place)}")
-            elif line.startswith("-") and option != "--editable":
+                folder = _local_path(value, file.parent)
+                lines.append(f"{option} {self._copy(folder, place, only_archives=True)}")
+            elif option == "--editable":  # it would point into the build, so it is installed as a copy
+                lines.extend(self._package(value if "/" in value or value == "." else f"./{value}", place))
+            elif not line.startswith("-"):
+                lines.extend(self._package(line, place))
+            elif "download.pytorch.org" in line:
+                note(f"warning: {place}: {line} is ignored; TORCH_INDEX selects the build of torch")
+            else:
                 lines.append(line)
-            else:  # an editable package would point into the build, so it is installed like any other
-                lines.extend(self._package(value, place))
 
     def _package(self, line: str, place: str) -> list[str]:
         """Return the line that installs a package in the image; none if the image has the package."""
         text, separator, options = line.partition(" --")
         requirement = _parse(text, place)
-        location = (requirement.url or "") if requirement else text
+        location = (requirement.url or "") if requirement else text.partition(";")[0].strip()
         name = canonicalize_name(requirement.name) if requirement else _name_in(location, self.file.parent)
         if name == "hearsay":
             named = re.search(r"\[(.*?)\]", text)
@@ -83,6 +102,9 @@ class Requirements:
             return []
         if name == "torch":
             self._warn_of_other_torch(requirement, f"{place}: {text}")
+            return []
+        if _PART_OF_TORCH.fullmatch(name):
+            note(f"note: {self.file}: CUDA libraries and Triton are left out; they come with torch")
             return []
         if not location or ("://" in location and not location.startswith("file:")):
             return [line]
@@ -94,7 +116,8 @@ class Requirements:
                 "its dependencies, or a wheel of it"
             )
             return []
-        return [f"{self._copy(path, place)}{bracket}{extras}{separator}{options}"]
+        marker = "".join(text.partition(";")[1:])
+        return [f"{self._copy(path, place)}{bracket}{extras}{marker}{separator}{options}"]
 
     def _warn_of_other_torch(self, requirement: Requirement | None, what: str) -> None:
         wanted = str(requirement.specifier) if requirement and not requirement.url else None
@@ -102,13 +125,26 @@ class Requirements:
         if wanted is None or self.torch_version not in SpecifierSet(re.sub(r"\+[\w.]+", "", wanted)):
             note(f"warning: {what} is ignored; the image keeps torch {self.torch_version}")
 
-    def _copy(self, path: Path, place: str) -> str:
-        """Return the path that a local file or folder has in the build."""
+    def _copy(self, path: Path, place: str, *, only_archives: bool = False) -> str:
+        """Note the files of a local package or of a folder of packages; return its path in the build."""
         if not path.exists():
             raise BadInput(f"{place}: there is no {path}; correct the path, or name a package")
-        name = f"local/{len(self.copies)}/{path.name if path.is_file() else 'folder'}"
-        self.copies[name] = path
-        return f"./{name}"
+        copy = f"local/{self._num_paths}"
+        self._num_paths += 1
+        if path.is_file():
+            self.copies[f"{copy}/{path.name}"] = path
+            return f"./{copy}/{path.name}"
+        files = (one for one in path.iterdir() if one.name.endswith(_ARCHIVES))
+        for file in files if only_archives else _files_of_package(path):
+            self.copies[f"{copy}/{file.relative_to(path).as_posix()}"] = file
+        return f"./{copy}"
+
+
+def _files_of_package(folder: Path) -> Iterator[Path]:
+    """Yield the files in a folder, without hidden folders and those that tools generate."""
+    for parent, folders, files in os.walk(folder):
+        folders[:] = [name for name in folders if not _NOT_OF_A_PACKAGE.fullmatch(name)]
+        yield from (Path(parent, name) for name in files)
 
 
 def _logical_lines(file: Path) -> Iterator[tuple[int, str]]:
@@ -131,7 +167,7 @@ def _logical_lines(file: Path) -> Iterator[tuple[int, str]]:
 
 def _parse(text: str, place: str) -> Requirement | None:
     """Return a requirement that begins with a name; None for a path or a URL. Raises BadInput."""
-    if text.endswith(_ARCHIVES) and "@" not in text:
+    if text.partition(";")[0].rstrip().endswith(_ARCHIVES) and "@" not in text:
         return None
     try:
         return Requirement(text)
@@ -153,4 +189,4 @@ def _name_in(location: str, folder: Path) -> str:
 
 def _local_path(location: str, folder: Path) -> Path:
     path = unquote(re.sub(r"^file:(//)?", "", location)) if location.startswith("file:") else location
-    return folder / Path(path).expanduser()
+    return folder / Path(os.path.expandvars(path)).expanduser()

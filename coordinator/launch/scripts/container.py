@@ -20,8 +20,10 @@ from pathlib import Path
 from select import select
 from time import monotonic, sleep
 
+from coordinator.control.interrupt import Interrupt
 from coordinator.launch.scripts.process import LocalScript
 from coordinator.launch.scripts.script_output import Echo
+from protocol.errors import Interrupted
 
 PIPE = "coordinator"
 """The pipe in the common folder that the coordinator's container holds open (docker/entrypoint.py)."""
@@ -40,11 +42,15 @@ class ContainerScript:
     connection: socket.socket
 
     @classmethod
-    def start(cls, folder: Path, device: int, environment: Mapping[str, str], log: Path) -> "ContainerScript":
-        """Start the script of a device, with these variables added; raises OSError."""
+    def start(
+        cls, folder: Path, device: int, environment: Mapping[str, str], log: Path, interrupt: Interrupt
+    ) -> "ContainerScript":
+        """Start the script of a device, with these variables added; raises OSError or Interrupted."""
         address = _address(folder, device)
         deadline_s = monotonic() + LISTEN_WALL_S
         while not address.exists() and monotonic() < deadline_s:
+            if interrupt.count:
+                raise Interrupted
             sleep(LOOK_WALL_S)
         connection = socket.socket(socket.AF_UNIX)
         try:

@@ -10,7 +10,7 @@ from secrets import token_hex
 import yaml
 
 from coordinator.control.interrupt import Interrupt
-from coordinator.launch.describe import survey
+from coordinator.launch.describe import fetch, survey
 from coordinator.results.folder.run_folder import SUMMARY
 from coordinator.results.history.history import history
 from coordinator.results.log.event_log import read_events
@@ -24,6 +24,7 @@ from protocol.errors import BadInput, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import dump
 from protocol.host.benchmarking import VARIABLE
+from protocol.wire.node_calls import Survey
 
 IMAGES = ("hearsay-coordinator", "hearsay-node")
 ANSWER_WALL_S = 60.0
@@ -33,7 +34,11 @@ CHANGE_WALL_S = 600.0
 _ERASE_LINE = "\x1b[2K"
 """Compose begins each line of a log with this, even with `--ansi never`."""
 
-_survey = cache(survey)  # loads torch in another process, and is the same in every repeat
+
+@cache  # it loads torch in another process, and is the same in every repeat
+def _survey(wanted: Experiment) -> Survey:
+    fetch(wanted)  # containers find data sets only in this host's cache
+    return survey(wanted)
 
 
 def require_containers(request: Request, interrupt: Interrupt) -> None:

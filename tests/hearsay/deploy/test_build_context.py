@@ -9,11 +9,11 @@ import yaml
 from hatchling.builders.wheel import WheelBuilder
 
 from coordinator.launch.scripts.user_script import UserScript
-from hearsay.deploy import build_context
+from hearsay.deploy import build_context, rendered
 from hearsay.deploy.build_context import BuildContext
 from hearsay.deploy.compose import render_compose
 from hearsay.deploy.compose_input import ComposeInput
-from hearsay.deploy.rendered import DEVICES, REQUIREMENTS, require_current_file
+from hearsay.deploy.rendered import DEVICES, require_current_file
 from protocol.errors import BadInput
 from tests.support import ROOT
 from tests.support.rendering import ALIKE, SURVEY, experiment
@@ -85,20 +85,29 @@ def test_one_image_is_built_for_all_services(tmp_path):
     ]
 
 
-def test_outdated_file_is_refused(source, tmp_path, monkeypatch):
-    requirements = tmp_path / "requirements.txt"
-    requirements.write_text("six\n")
-    variables = services(SCRIPTS, source, build=BuildContext.of(SCRIPTS, source))["coordinator"][
-        "environment"
-    ]
-    monkeypatch.setenv(DEVICES, variables[DEVICES])
-    monkeypatch.setenv(REQUIREMENTS, variables[REQUIREMENTS].replace("/experiments", str(tmp_path)))
+@pytest.mark.parametrize("changed", ["requirements.txt", "base.txt", "lab/setup.py"])
+def test_outdated_file_is_refused(source, tmp_path, monkeypatch, changed):
+    (tmp_path / "lab").mkdir()
+    for name, text in {"requirements.txt": "-r base.txt", "base.txt": "-e lab", "lab/setup.py": ""}.items():
+        (tmp_path / name).write_text(text)
+    hashes = BuildContext.of(SCRIPTS, source).files["project/installed-from.json"].decode()
+    monkeypatch.setattr(rendered, "INSTALLED_FROM", tmp_path / "hashes.json")
+    rendered.INSTALLED_FROM.write_text(hashes.replace("/experiments", str(tmp_path)))
+    monkeypatch.setenv(DEVICES, services(SCRIPTS, source)["coordinator"]["environment"][DEVICES])
     require_current_file(SCRIPTS)
     with pytest.raises(BadInput, match=r"^devices = 4: the Compose file has containers for 2; repeat "):
         require_current_file(experiment(**ALIKE))
-    requirements.write_text("six\ntqdm\n")
-    with pytest.raises(BadInput, match=r"requirements\.txt: has changed"):
+    (tmp_path / changed).write_text("edited")
+    with pytest.raises(BadInput, match=f"{changed}: has changed"):
         require_current_file(SCRIPTS)
+
+
+def test_requirements_beside_the_script_come_first(tmp_path):
+    (tmp_path / "src").mkdir()
+    for name in ("requirements.txt", "src/requirements.txt", "src/train.py"):
+        (tmp_path / name).touch()
+    source = ComposeInput(tmp_path / "e.toml", script=UserScript(("python", "src/train.py"), tmp_path))
+    assert BuildContext.of(SCRIPTS, source).requirements == tmp_path / "src/requirements.txt"
 
 
 def mounts(service):
@@ -118,12 +127,20 @@ def test_data_set_comes_from_the_cache_or_rendering_says_how(tmp_path, monkeypat
 
 def test_devices_mount_only_their_pretrained_model(tmp_path):
     model = tmp_path / "hub/models--owner--net"
-    model.mkdir(parents=True)
+    store = tmp_path / "hub/blobs"
+    (model / "snapshots/123").mkdir(parents=True)
+    store.mkdir()
+    (store / "weights").touch()
+    (store / "of-another-site").touch()
+    (model / "snapshots/123/model.safetensors").symlink_to("../../../blobs/weights")
     survey = SURVEY.model_copy(update={"hub_snapshot": str(model / "snapshots/123")})
     wanted = experiment(**ALIKE, model={"kind": "pretrained", "name": "owner/net"})
     found = services(wanted, ComposeInput(tmp_path / "project/e.toml"), survey)
     hub = found["node"]["environment"]["HF_HUB_CACHE"]
-    assert mounts(found["node"]) == {f"{hub}/{model.name}": (str(model), True)}
+    assert mounts(found["node"]) == {
+        f"{hub}/{model.name}": (str(model), True),
+        f"{hub}/blobs/weights": (str(store / "weights"), True),
+    }
     assert 'model.revision="123"' in shlex.split(found["coordinator"]["command"])
 
 

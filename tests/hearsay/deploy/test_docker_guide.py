@@ -172,6 +172,7 @@ from lab_images import images
 
 import hearsay
 
+torch.manual_seed(hearsay.device_seed())
 model = torch.nn.Sequential(torch.nn.AdaptiveAvgPool2d(1), torch.nn.Flatten(), torch.nn.Linear(3, 2))
 optimiser = torch.optim.SGD(model.parameters(), lr=0.5)
 loader = torch.utils.data.DataLoader(images(256), 128, num_workers=2)  # 77 MB in each batch
@@ -199,7 +200,7 @@ IMAGES = """\
 import torch
 
 def images(number):
-    return [(torch.full((3, 1, 1), k % 2 - 0.5).expand(3, 224, 224), k % 2) for k in range(number)]
+    return [((torch.rand(3, 1, 1) + k % 2 - 1).expand(3, 224, 224), k % 2) for k in range(number)]
 """
 
 

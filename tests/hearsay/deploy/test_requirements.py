@@ -68,23 +68,44 @@ def test_hearsay_is_never_taken_from_elsewhere(read, line, extras):
     assert (requirements.lines, requirements.extras) == ([], extras)
 
 
-def test_included_and_local_files_are_collected(read, tmp_path, capsys):
-    for name in ("more", "wheels", "lab"):
-        (tmp_path / name).mkdir()
-    (tmp_path / "more/base.txt").write_text("six\n-c pins.txt\n-r ../requirements.txt\n")
-    (tmp_path / "more/pins.txt").write_text("six==1.16.0\ntorch==2.13.0\n")
-    wheel = tmp_path / "a-1.0-py3-none-any.whl"
-    wheel.touch()
-    requirements = read(f"-r more/base.txt\n--find-links=wheels\n{wheel.name}\n-e ./lab[x]\n-e .\n")
-    assert requirements.lines == [
-        "six",
-        "--find-links ./local/0/folder",
-        f"./local/1/{wheel.name}",
-        "./local/2/folder[x]",
+def test_frozen_parts_of_torch_are_left_out(read):
+    frozen = "nvidia-cublas==13.1\nnvidia-nccl-cu12==2.2\ntriton==3.0\nnvidia-ml-py==12\n"
+    assert read(frozen + "--extra-index-url https://download.pytorch.org/whl/cu128").lines == [
+        "nvidia-ml-py==12"
     ]
-    assert list(requirements.copies.values()) == [tmp_path / "wheels", wheel, tmp_path / "lab"]
-    assert requirements.constraints == ["six==1.16.0"]
-    assert "line 5: . is not installed" in capsys.readouterr().err
+
+
+def test_included_and_local_files_are_collected(read, tmp_path, capsys):
+    for name in ("more", "lab/lab.egg-info"):
+        (tmp_path / name).mkdir(parents=True)
+    (tmp_path / "more/base.txt").write_text("six\n-r ../requirements.txt\n")
+    (tmp_path / "more/pins.txt").write_text("tqdm==4.66\ntorch==2.13.0\n")
+    wheel = "a-1.0-py3-none-any.whl"
+    for name in (wheel, "patients.csv", "lab/setup.py", "lab/lab.egg-info/PKG-INFO"):
+        (tmp_path / name).touch()
+    lines = [
+        "-c more/pins.txt",
+        "-r more/pins.txt",
+        "-r more/base.txt",
+        "--find-links=.",
+        "-e lab[x]",
+        "-e .",
+    ]
+    requirements = read("\n".join([*lines, f"{wheel} ; python_version > '3'"]))
+    assert requirements.lines == [
+        "tqdm==4.66",
+        "six",
+        "--find-links ./local/0",
+        "./local/1[x]",
+        f"./local/2/{wheel}; python_version > '3'",
+    ]
+    assert requirements.constraints == ["tqdm==4.66"]
+    assert requirements.copies == {
+        f"local/0/{wheel}": tmp_path / wheel,
+        "local/1/setup.py": tmp_path / "lab/setup.py",
+        f"local/2/{wheel}": tmp_path / wheel,
+    }
+    assert "line 6: . is not installed" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
