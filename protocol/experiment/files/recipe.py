@@ -197,7 +197,7 @@ class Recipe:
         text = ", and ".join(f"{verb} {', '.join(some)}" for verb, some in verbs.items() if some)
         # A user who has chosen SGD in the file may mean the rate that is written there.
         if RATE in self.chosen and settings[RATE] != self.chosen[RATE]:
-            text += f"; to keep the learning rate {_text(self.chosen[RATE])}, remove its entry from {KEY}"
+            text += f"; to keep the learning rate, add --set {RATE}={_text(self.chosen[RATE])}"
         return text
 
 

@@ -2,6 +2,7 @@
 
 import tomllib
 from copy import deepcopy
+from pathlib import Path
 
 import numpy as np
 import pandas as pd
@@ -18,10 +19,12 @@ from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
 from node.commands.describe import describe
 from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.descriptions import choices
 from protocol.experiment.files.inactive import defaults, flat
 from protocol.experiment.files.overrides import with_overrides
-from protocol.experiment.files.recipe import chosen_settings, entries, put_
+from protocol.experiment.files.recipe import Recipe, chosen_settings, entries, put_
+from protocol.experiment.files.resolve import InvalidSettings, settings_in
 from protocol.experiment.files.toml_file import dump, is_same
 from protocol.experiment.files.toml_text import TomlText
 from protocol.experiment.horizon import prevents_extension
@@ -199,11 +202,9 @@ def test_a_loaded_or_stored_experiment_still_gives_way(written):
 def test_the_note_says_how_to_keep_the_learning_rate(written):
     notes = []
     build(written["classes"], {"training.optimiser": "sgd"}, in_file=True, tell=notes.append)
-    assert notes[0].endswith("; to keep the learning rate 0.01, remove its entry from recipe")
-    recipe = [one for one in written["classes"]["recipe"] if "learning_rate" not in one]
-    found = build(
-        written["classes"], {"training.optimiser": "sgd", "recipe": recipe}, in_file=True, tell=notes.append
-    )
+    edited = deepcopy(written["classes"])
+    put_(edited, "training.optimiser", "sgd")
+    found = with_overrides(edited, notes[0].split(" --set ")[1:], source="file", tell=notes.append)
     assert found.training.learning_rate == 0.01
     assert "learning" not in notes[1]
 
@@ -214,6 +215,54 @@ def test_substitutes_give_way_in_turn(written):
     assert build(stored, {"training.clip_norm": np.inf}).training.learning_rate == 0.03
     unclipped = build(written["classes"], {"training.momentum": 0.9, "training.clip_norm": np.inf})
     assert unclipped.training.learning_rate == 0.03
+    assert not build(stored, {"training.optimiser": "adamw"}).model.damp_gradients
+
+
+@pytest.mark.parametrize("setting", [{"data.standardise": False}, {"model.kind": "net:build"}])
+def test_sgd_is_slow_and_unclipped_for_labels_that_cannot_be_scaled(written, tmp_path, setting):
+    (tmp_path / "net.py").write_text("def build(): ...")
+    training = build(written["numbers"], setting | {"training.momentum": 0.9}, folder=tmp_path).training
+    assert (training.learning_rate, training.clip_norm) == (0.003, np.inf)
+
+
+A, B, C, PART = "rounds", "training.batch_size", "training.local_steps", "model.kind"
+
+
+@pytest.mark.parametrize(
+    ("check", "displaced"),
+    [
+        pytest.param(lambda has: [PART in has and C in has], {C}, id="a setting rather than a part"),
+        pytest.param(
+            lambda has: [A in has and B in has, B in has, B not in has and C in has],
+            {B, C},
+            id="a needless step is undone",
+        ),
+        pytest.param(
+            lambda has: [True, True, A in has] if B in has else None,
+            {A},
+            id="an error that hides the others is no progress",
+        ),
+    ],
+)
+def test_the_search_displaces_as_little_as_possible(check, displaced):
+    """`check` takes the remaining keys, and says which rules are broken; None if checking ends early."""
+    chosen = {A: 7, B: 7, C: 7, PART: "cnn"}
+    table = {"recipe": entries(chosen)}
+    for key, value in chosen.items():
+        put_(table, key, value)
+
+    def build_by_rules(table):
+        broken = check(dict(settings_in(table)))
+        if broken is None:
+            raise BadInput("cut short")
+        if any(broken):
+            error = InvalidSettings("file")
+            error.errors = [f"rule {rule}" for rule, is_so in enumerate(broken) if is_so]
+            raise error
+        return Experiment()
+
+    fitted = Recipe.read(table, {}, "file").give_way(build_by_rules, Path())
+    assert chosen.keys() - fitted.chosen.keys() == displaced
 
 
 def test_a_replaced_word_is_the_choice_of_the_user(written):
