@@ -23,6 +23,7 @@ from protocol.experiment.files.toml_file import load
 from protocol.host.notes import note, take_warnings
 from protocol.wire.node_calls import Description
 from tests.support import ROOT
+from tests.support.forked_python import write_program
 from tests.support.hold import VARIABLE, Hold
 from tests.support.preloaded import Commands
 from tests.support.runs import (
@@ -174,6 +175,12 @@ def commands(request):
     commands = Commands(getattr(request.config, "workerinput", {}).get("commands"))
     yield commands
     commands.close()
+
+
+@pytest.fixture(scope="session")
+def forked_python(commands, tmp_path_factory):
+    """Return the path of a `python` that starts with torch imported, in a folder of its own."""
+    return str(write_program(tmp_path_factory.mktemp("bin"), commands.address))
 
 
 @pytest.fixture

@@ -1,7 +1,6 @@
 """Scripts, sites, policies and Python objects of release 0.4 open, report, predict and resume."""
 
 import runpy
-import sys
 from importlib import import_module
 from pathlib import Path
 
@@ -74,8 +73,8 @@ def test_objects_are_recognised_and_resume(commands, study):
 
 @pytest.mark.long
 @pytest.mark.processes
-def test_script_continues_from_its_checkpoints(commands, study):
-    arguments = "launch", "network.toml", "--out=again", "--no-figure", "--", sys.executable, "train.py"
+def test_script_continues_from_its_checkpoints(commands, forked_python, study):
+    arguments = "launch", "network.toml", "--out=again", "--no-figure", "--", forked_python, "train.py"
     finish(commands.start(*arguments, cwd=study / "script"))
     assert_same_models(study / "script/again", study / "script/run")
 

@@ -32,11 +32,11 @@ assert_close = partial(torch.testing.assert_close, atol=1e-5, rtol=0)
 
 
 @pytest.fixture(scope="module")
-def folder(tmp_path_factory):
+def folder(forked_python, tmp_path_factory):
     folder = tmp_path_factory.mktemp("groups")
     for name, text in FILES.items():
         (folder / f"{name}.toml").write_text(f'name = "{name}"\n{text}{COMMON}')
-    finish(["tests.support.group_script", str(folder), *FILES], ROOT)
+    finish(["tests.support.group_script", str(folder), *FILES], ROOT, forked_python)
     return folder
 
 

@@ -91,7 +91,7 @@ def test_a_sweep_repeats_a_point_only_if_its_script_has_changed(start, tmp_path)
     assert run_id() != first
 
 
-def test_different_models_are_named_once(start, tmp_path):
+def test_different_models_are_named_once(start, forked_python, tmp_path):
     (tmp_path / "train.py").write_text(
         "import os, torch, hearsay\n"
         "try:\n"
@@ -99,5 +99,6 @@ def test_different_models_are_named_once(start, tmp_path):
         "except SystemExit as stopped:\n"
         "    os._exit(stopped.code)\n"  # unloading torch could outlast the launcher's patience
     )
-    code, stdout, stderr = finish(start("launch", "net.toml", "--out", "run", *SCRIPT))
+    process = start("launch", "net.toml", "--out", "run", "--", forked_python, "train.py")
+    code, stdout, stderr = finish(process)
     assert (code, (stdout + stderr).count("weight of shape [3, 4]")) == (1, 1), stdout + stderr

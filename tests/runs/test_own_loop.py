@@ -1,7 +1,6 @@
 """A real script under `hearsay launch`, with the habits of ordinary ones."""
 
 import json
-import sys
 
 import numpy as np
 import pytest
@@ -47,13 +46,13 @@ for step, x in enumerate(itertools.cycle(loader)):
 
 
 def test_a_long_pause_is_awaited_and_a_script_that_fails_returns_with_its_neighbours_model(
-    commands, tmp_path
+    commands, forked_python, tmp_path
 ):
     (tmp_path / "network.toml").write_text(NETWORK)
     (tmp_path / "train.py").write_text(SCRIPT)
     options, run = ("--no-figure", "--json", "--out", "run"), tmp_path / "run"
     process = commands.start(
-        "launch", "network.toml", *options, "--", sys.executable, "train.py", cwd=tmp_path
+        "launch", "network.toml", *options, "--", forked_python, "train.py", cwd=tmp_path
     )
     try:
         stdout, stderr = process.communicate(timeout=RUN_WALL_S)

@@ -2,7 +2,6 @@
 
 import json
 import re
-import sys
 
 import pytest
 
@@ -65,8 +64,9 @@ def test_gloo_ends_with_the_bits_of_zmq(torchrun, variant):
     assert weights(folder, f"gloo{variant}", "last") == weights(folder, f"zmq{variant}", "last")
 
 
-def test_gloo_under_launch(tmp_path):
+def test_gloo_under_launch(commands, forked_python, tmp_path):
     (tmp_path / "gloo.toml").write_text(f"devices = 3\n{RING}{GLOO}{COMMON}")
-    options = ["--out", "run", "--no-figure", "--", sys.executable, SCRIPT]
-    finish(["coordinator", "launch", "gloo.toml", *options], tmp_path)
+    options = ["--out", "run", "--no-figure", "--", forked_python, SCRIPT]
+    done = commands.run("launch", "gloo.toml", *options, cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
     check(hearsay.load(tmp_path / "run"), tmp_path, "launch")

@@ -31,7 +31,7 @@ import typer.main
 from coordinator.__main__ import _environment
 from coordinator.launch.fork_server import remove_socket
 from protocol.host.system import watch_process
-from tests.support import ROOT, hold
+from tests.support import ROOT, forked_python, hold
 from tests.support.runs import RUN_WALL_S
 from tests.support.stacks import stacks
 
@@ -266,12 +266,16 @@ def main():
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(environment)
+    tempfile.tempdir = None  # chosen during the imports, in another environment
+    multiprocessing.util.spawnv_passfds = fork_server
+    if program is None:
+        requester, *arguments = arguments
+        forked_python.interpret(watch_process(requester), arguments)
+        return  # scripts rely on the usual shutdown of Python
     environment = _environment()  # it may also leave variables out
     os.environ.clear()
     os.environ.update(environment)
-    tempfile.tempdir = None  # chosen during the imports, in another environment
     sys.argv = ["hearsay", *arguments]
-    multiprocessing.util.spawnv_passfds = fork_server
     code = 0
     try:
         exec(program, {})  # noqa: S102

@@ -10,9 +10,9 @@ import pytest
 from tests.support.runs import RUN_WALL_S, end_session
 
 
-def finish(command, folder):
+def finish(command, folder, python=sys.executable):
     process = subprocess.Popen(
-        [sys.executable, "-m", *command],
+        [python, "-m", *command],
         cwd=folder,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

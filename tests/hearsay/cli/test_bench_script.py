@@ -182,11 +182,11 @@ def test_frame_that_the_host_did_not_deliver():
 
 @pytest.mark.long
 @pytest.mark.processes
-def test_endless_script(shell, tmp_path):
+def test_endless_script(shell, forked_python, tmp_path):
     """Its second run continues from the checkpoint of the first, so its rounds are not those to measure."""
     (tmp_path / "train.py").write_text(ENDLESS)
     options = ("--devices", "2", "--rounds", "6", "--repeats", "2", "--set", "training.local_steps=1")
-    command = (sys.executable, tmp_path / "train.py")
+    command = (forked_python, tmp_path / "train.py")
     code, _, stderr = shell("bench", "latency", *options, "--out", tmp_path / "bench", "--", *command)
     assert code == 2, stderr
     assert "continues from a checkpoint, at round 4; keep checkpoints in $HEARSAY_OUT" in stderr
