@@ -1,6 +1,7 @@
 """Scripts, sites, policies and Python objects of release 0.4 open, report, predict and resume."""
 
 import runpy
+import sys
 from importlib import import_module
 from pathlib import Path
 
