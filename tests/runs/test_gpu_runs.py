@@ -38,11 +38,23 @@ def synchronize():
     gpu._synchronise()
 torch.cuda.current_stream = lambda number: types.SimpleNamespace(synchronize=synchronize)
 """
+WITHOUT_BASELINE = """\
+from hearsay.cli.bench import figure, latency, record
+times = dict.fromkeys(("baseline_wall_s", "zmq_wall_s", "gloo_wall_s", "copy_wall_s"), 1.0)
+latency.measure_limits = lambda size, repeat, **_: record.Limits(repeat=repeat, **times)
+figure.draw = lambda record, path: None
+"""
+"""The baseline and the figure of a benchmark use no GPU, and would take seconds."""
 LIBRARIES = """\
-import node.learning.pretrained.preload, sklearn.datasets
+import node.learning.pretrained.preload, opacus, sklearn.datasets
 from transformers import BertModel, LlamaModel, ResNetModel
 """
 """Each device would take seconds to import them."""
+SHORT_SAMPLE = """\
+from node.learning.language import tasks
+tasks.SAMPLE_BYTES = 20
+"""
+"""A sample that still exceeds the context of the case; the stand-in is slow at generating text."""
 
 WATCHED = (
     r"(model|task|training|codec|aggregation|radio\.analog)\..*"
@@ -104,7 +116,7 @@ def stocked_shell(commands, tmp_path_factory):
     """Yield a host that also has pretrained models and a teacher, and its shell."""
     host = Host(commands, tmp_path_factory.mktemp("gpus"))
     write_models(host.folder)
-    host.first += LIBRARIES
+    host.first += SHORT_SAMPLE + LIBRARIES
     shell = Shell(host, host.folder)
     train(host, shell, f"{TEACHER} resources.gpus=none").rename(host.folder / "teacher")
     yield host, shell
@@ -325,7 +337,7 @@ def test_doctor_trains_on_gpus(host, gpu_shell, monkeypatch):
 def test_benchmark_on_gpus(commands, tmp_path):
     """Devices wait for their GPUs with every transport, but not in a later run of the same process."""
     host = Host(commands, tmp_path)
-    host.first += NOTES_WAITS
+    host.first += NOTES_WAITS + WITHOUT_BASELINE
     shell = Shell(host, tmp_path)
     cases = "--devices 3 --params 2k --radio ideal --processor gpu --transport zmq,tcp,gloo,nccl,memory"
     try:

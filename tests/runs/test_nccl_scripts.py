@@ -3,8 +3,10 @@
 import os
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 from time import sleep
 
 import pytest
@@ -16,6 +18,7 @@ from torch.distributed.fsdp import fully_shard
 from torch.nn.parallel import DistributedDataParallel
 
 import hearsay
+from node.transport import watchdog
 from protocol.experiment.files.toml_file import load_for_script
 from protocol.link.buckets import gossip_buckets
 from protocol.link.channel import frame_layout
@@ -41,6 +44,15 @@ SETTINGS = {
     "pairs": 'graph.kind = "random_pairs"',
     "first_rank": 'method = "gradient_tracking"',
 }
+DELAY_WALL_S = 0.1
+POLL_WALL_S = 0.002
+"""At the usual interval, a rank would poll the stand-in a thousand times during each delay."""
+
+
+def install_stand_in():
+    patch = pytest.MonkeyPatch()
+    gpu.install(patch)
+    patch.setattr(watchdog, "POLL_WALL_S", POLL_WALL_S)
 
 
 def new_model():
@@ -77,13 +89,13 @@ def on_stand_in(group_size, seed):
     rng = Random(100 * seed + rank)  # noqa: S311
 
     def delay(*_):
-        sleep(0.1 * (rng.random() < 0.1))
+        sleep(DELAY_WALL_S * (rng.random() < 0.1))
 
     group, _ = dist.new_subgroups(group_size)
     models = {name: new_model() for name in SETTINGS}
     if group_size > 1:
         models = {name: DistributedDataParallel(one, process_group=group) for name, one in models.items()}
-    gpu.install(pytest.MonkeyPatch())
+    install_stand_in()
     gpu.Nccl.before_end = delay
     for name, model in models.items():
         torch.cuda.set_device(0)  # as in a script that selects no GPU
@@ -122,13 +134,26 @@ def finish(process):
     assert process.returncode == 0, errors
 
 
-def compare_with_cpu(folder, name, group_size):
-    def script(device):
-        expected = train(new_model())
-        for rank in range(device * group_size, (device + 1) * group_size):
-            torch.testing.assert_close(torch.load(folder / f"{name}-{rank}.pt"), expected, atol=1e-5, rtol=0)
+@cache
+def outputs_on_cpu(name, devices):
+    """Return the outputs of each device in a rehearsal, which jobs with groups of any size must repeat."""
+    outputs = {}
 
-    rehearse(load_for_script(folder / f"{name}.toml", ["transport.kind=zmq"]), script=script)
+    def script(device):
+        outputs[device] = train(new_model())
+
+    with TemporaryDirectory() as folder:
+        write_files(Path(folder), devices)
+        experiment = load_for_script(Path(folder, f"{name}.toml"), ["transport.kind=zmq"])
+    rehearse(experiment, script=script)
+    return outputs
+
+
+def compare_with_cpu(folder, devices, group_size):
+    for name in SETTINGS:
+        for rank in range(devices * group_size):
+            expected = outputs_on_cpu(name, devices)[rank // group_size]
+            torch.testing.assert_close(torch.load(folder / f"{name}-{rank}.pt"), expected, atol=1e-5, rtol=0)
 
 
 @pytest.mark.long
@@ -137,8 +162,7 @@ def compare_with_cpu(folder, name, group_size):
 def test_late_ranks_never_hang(commands, tmp_path, group_size, seed):
     write_files(tmp_path, 4)
     finish(commands.python(job_of(on_stand_in, 4 * group_size, group_size, seed), cwd=tmp_path))
-    for name in SETTINGS:
-        compare_with_cpu(tmp_path, name, group_size)
+    compare_with_cpu(tmp_path, 4, group_size)
 
 
 @pytest.mark.gpu
@@ -160,18 +184,17 @@ def test_scripts_on_gpus_match_cpu(tmp_path, monkeypatch, devices, kind):
     ]
     monkeypatch.setenv("PYTHONPATH", str(ROOT), prepend=os.pathsep)
     finish(subprocess.Popen([*torchrun, "train.py"], cwd=tmp_path, start_new_session=True))
-    for name in SETTINGS:
-        compare_with_cpu(tmp_path, name, group_size)
+    compare_with_cpu(tmp_path, devices, group_size)
 
 
 def count_batches(num_buckets):
-    gpu.install(pytest.MonkeyPatch())
+    install_stand_in()
     torch.cuda.set_device(dist.get_rank())
     with hearsay.join(nn.Linear(256, num_buckets, bias=False).cuda(), None, "ring.toml") as peer:
         before = gpu.Nccl.num_batches
-        for _ in range(3):
+        for _ in range(2):
             peer.step()
-        Path(f"batches-{peer.device}").write_text(str((gpu.Nccl.num_batches - before) / 3))
+        Path(f"batches-{peer.device}").write_text(str((gpu.Nccl.num_batches - before) / 2))
 
 
 @pytest.mark.long

@@ -86,10 +86,10 @@ CASES = {
     "orthogonal": f"{VECTORS} radio.kind=analog radio.analog.superposition=orthogonal "
     'attack=[{kind="ipm",devices=[1]}]',
     "analog server": f"{VECTORS} devices=3 aggregation.kind=server radio.kind=analog",
-    "adaptive": f"{VECTORS} training.local_steps=adaptive budget.joules=1 training.averaging=plain "
+    "adaptive": f"{VECTORS} training.local_steps=adaptive budget.joules=0.02 training.averaging=plain "
     "radio.bad_packets=accept radio.tx_power_dbm=-5 codec.kind=int8",
     "fitted": f"{VECTORS} training.local_steps=adaptive training.step_rule=fitted aggregation.kind=tree "
-    "rounds=4 budget.joules=0.5",
+    "rounds=4 budget.joules=0.04",
     "analog": "data.kind=quadratic data.num_samples=16 data.num_features=8 model.kind=vector "
     "task.kind=quadratic radio.kind=analog radio.analog.payload=differences radio.analog.refresh_rounds=2",
     "cnn": f"{FEW} data.kind=digits model.kind=cnn model.channels=[4] transport.kind=nccl",

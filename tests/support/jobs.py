@@ -1,5 +1,6 @@
 """Jobs of several ranks, as torchrun starts them, but forked from a process that has imported torch."""
 
+import gc
 import multiprocessing
 import os
 import sys
@@ -22,6 +23,7 @@ def run_job(main, num_ranks, *arguments, backend="gloo"):
     """Call a function on each rank, and print their exit codes. Unlike torchrun, this kills no rank."""
     for module in ("torch._dynamo", "hearsay.standalone.ranks", "node.script.processes"):
         import_module(module)
+    gc.freeze()  # or each rank would visit the objects of all modules, and so copy their memory
     variables = {
         "MASTER_ADDR": "127.0.0.1",
         "MASTER_PORT": free_ports(1),
