@@ -151,7 +151,9 @@ def test_all_routes_and_a_new_address_give_the_bits_of_one_host(commands, hosts,
         np.testing.assert_array_equal(parameters(out)[name], expected)
 
 
-DEVICES, ROUNDS = 64, 80
+DEVICES, ROUNDS = 16, 50
+SLOW = f'fault=[{{kind="slow",devices={list(range(DEVICES))},round=0,rounds={ROUNDS},wall_s=0.5}}]'
+"""Links need seconds to come back, and no device may spend these in the hold or finish meanwhile."""
 START = """
 import sys
 from pathlib import Path
@@ -167,12 +169,12 @@ with LocalProcesses.launch([(int(device),) for device in devices], url, Path(key
 @pytest.mark.long
 @pytest.mark.processes
 def test_host_is_cut_off(commands, hosts, hold, tmp_path):
-    """Of 64 devices on four hosts, those of one lose their network for a while. All finish in step."""
+    """Of 16 devices on four hosts, those of one lose their network for a while. All finish in step."""
     (tmp_path / "small.toml").write_text(SMALL)
     (tmp_path / "logs").mkdir()
     out, key, url = tmp_path / "run", tmp_path / "key", "tcp://alpha:5555"
     graph = ("graph.kind=torus", "data.num_samples=2000", "runtime.liveness_wall_s=5")
-    settings = (f"devices={DEVICES}", f"rounds={ROUNDS}", *graph)
+    settings = (f"devices={DEVICES}", f"rounds={ROUNDS}", SLOW, *graph)
     overrides = [part for setting in settings for part in ("--set", setting)]
     run = ("run", tmp_path / "small.toml", *overrides, "--no-figure", "--out", out, "--key", key)
     hold.after(ROUNDS // 2)  # however fast the others are, the run outlasts the absence
@@ -180,12 +182,12 @@ def test_host_is_cut_off(commands, hosts, hold, tmp_path):
         coordinator = commands.start(*run, "--listen", "tcp://0.0.0.0:5555", before=hosts[0].entry())
         stack.callback(end_session, coordinator)
         wait_until(key.exists, coordinator)
-        shares = np.arange(DEVICES).reshape(len(hosts), -1).tolist()  # two rows of the torus each
+        shares = np.arange(DEVICES).reshape(len(hosts), -1).tolist()  # a row of the torus each
         for host, devices in zip(hosts, shares, strict=True):
             launcher = commands.python(f"{host.entry()}\n{START}", url, key, tmp_path / "logs", *devices)
             stack.callback(end_session, launcher)
         cut_off = set(shares[3])
-        wait_until(lambda: len(events(out, "consensus")) > 10, coordinator, wall_s=200)
+        wait_until(lambda: len(events(out, "consensus")) > 2, coordinator, wall_s=200)
         hosts[3].do("ip link set cable down")
         wait_until(lambda: {event["device"] for event in events(out, "died")} == cut_off, wall_s=100)
         hosts[3].do("ip link set cable up")
@@ -195,7 +197,8 @@ def test_host_is_cut_off(commands, hosts, hold, tmp_path):
     assert coordinator.returncode == 0, stderr
     assert {event["device"] for event in events(out, "returned")} == cut_off
     [ended] = events(out, "ended")
-    assert (ended["how"], ended["rounds"]) == ("finished", [ROUNDS] * DEVICES)
+    logs = "".join(file.read_text() for file in (tmp_path / "logs").iterdir())
+    assert (ended["how"], ended["rounds"]) == ("finished", [ROUNDS] * DEVICES), logs
     assert len(parameters(out)) == DEVICES
     reports = events(out, "report")
     assert len({(report["device"], report["round"]) for report in reports}) == DEVICES * ROUNDS
