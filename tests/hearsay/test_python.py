@@ -128,17 +128,21 @@ print(*runs, *runs.failed, runs["second"].summary.run_id)
 
 @pytest.mark.long
 @pytest.mark.processes
-def test_interrupted_comparison(python, small):
+def test_interrupted_comparison(commands, small):
     """Repeating the call continues: finished runs stay, and a changed or failed one runs again."""
     folder, out = small.parent, small.parent / "compared"
     (folder / "other.toml").write_text(small.read_text())
-    process = python(folder, COMPARISON.format(rounds=100_000))
-    wait_until(lambda: (out / "second/summary.json").exists(), process)
-    process.send_signal(signal.SIGINT)
-    stdout, stderr = process.communicate(timeout=RUN_WALL_S)
+    process = commands.start(program=COMPARISON.format(rounds=100_000), cwd=folder)
+    try:
+        wait_until(lambda: (out / "second/summary.json").exists(), process)
+        process.send_signal(signal.SIGINT)
+        stdout, stderr = process.communicate(timeout=RUN_WALL_S)
+    finally:
+        end_session(process)
     assert (process.returncode, stdout) == (-signal.SIGINT, "")
     before = hearsay.load(out / "second").summary.run_id
-    stdout, stderr = python(folder, COMPARISON.format(rounds=2)).communicate(timeout=RUN_WALL_S)
+    again = commands.start(program=COMPARISON.format(rounds=2), cwd=folder)
+    stdout, stderr = again.communicate(timeout=RUN_WALL_S)
     assert stdout == f"first second poor {before}\n"
     assert "UserWarning: runs that failed or are not valid: poor: budget.joules: device 0" in stderr
 

@@ -34,9 +34,10 @@ join_wall_s = 300
 HOURS = 24
 
 
-def run(shell, folder, text):
+def run(shell, folder, text, *options):
     (folder / "e.toml").write_text(text + LEARNING)
-    code, stdout, stderr = shell("run", folder / "e.toml", "--no-figure", "--json", "--out", folder / "run")
+    options += ("--no-figure", "--json", "--out", folder / "run")
+    code, stdout, stderr = shell("run", folder / "e.toml", *options)
     assert code == 0, stderr
     return json.loads(stdout)
 
@@ -102,5 +103,7 @@ def test_ninety_two_persons_in_an_office(shell, tmp_path):
     }
     assert used == {((t - table[0, 0]) // 43200, *sorted(pair)) for t, *pair in table.tolist()}
     (tmp_path / "alone").mkdir()
-    alone = run(shell, tmp_path / "alone", text + '[aggregation]\nkind = "none"\n')
+    # Isolated devices can take the steps of all rounds in one.
+    one_round = "--set=rounds=1", f"--set=training.local_steps={23 * 5}"
+    alone = run(shell, tmp_path / "alone", text + '[aggregation]\nkind = "none"\n', *one_round)
     assert together["accuracy_mean"] > alone["accuracy_mean"] + 0.15

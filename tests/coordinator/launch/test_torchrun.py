@@ -5,7 +5,6 @@ import re
 import signal
 import socket
 import subprocess
-import sys
 
 import psutil
 import pytest
@@ -22,20 +21,22 @@ AGENT_WALL_S = 60
 
 
 @pytest.fixture
-def torchrun():
+def torchrun(forked_python):
     """Yield a function that starts a torchrun agent per simulated host; they are killed after the test."""
     agents = []
 
-    def start(arguments, *, hosts, processes):
+    def start(arguments, *, hosts, processes, forks_ranks=True):
+        environment = os.environ | ({"PYTHON_EXEC": forked_python} if forks_ranks else {})
         with socket.create_server(("127.0.0.1", 0)) as free:
             port = free.getsockname()[1]
-        command = [sys.executable, "-m", "torch.distributed.run", f"--nnodes={hosts}"]
+        command = [forked_python, "-m", "torch.distributed.run", f"--nnodes={hosts}"]
         command += [f"--nproc-per-node={processes}", "--rdzv-backend=c10d", "--rdzv-id=test"]
         command += [f"--rdzv-endpoint=127.0.0.1:{port}", "-m", "node", *arguments]
         for _ in range(hosts):
             agents.append(
                 subprocess.Popen(
                     command,
+                    env=environment,
                     stdout=subprocess.PIPE,
                     stderr=subprocess.STDOUT,
                     text=True,
@@ -65,7 +66,7 @@ def test_torchrun_run_equals_local_run(hearsay, whole_run, torchrun, small, kind
 @pytest.mark.long
 def test_killed_rank_ends_run(hearsay, torchrun, small):
     run = hearsay(small, LONG, "devices=3", "transport.kind=gloo", options=LISTEN)
-    [agent] = torchrun(where(run), hosts=1, processes=3)
+    [agent] = torchrun(where(run), hosts=1, processes=3, forks_ranks=False)  # to read their environment
     pids = run.wait_for_round(3)
     assert [psutil.Process(pid).environ()["RANK"] for pid in pids] == ["0", "1", "2"]
     os.kill(pids[2], signal.SIGKILL)

@@ -1,19 +1,15 @@
 """A known delay in a real run shows in its own stage only."""
 
 import json
-import os
-import subprocess
-import sys
 
 import pytest
 
-from tests.support import ROOT
 from tests.support.runs import RUN_WALL_S
 from tests.support.slow_stages import DELAY_WALL_S, FILE
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
-# One process, so that torch is loaded once; the run without a delay is between those with one.
+# The run without a delay is between those with one.
 PROGRAM = """\
 import sys
 from pathlib import Path
@@ -22,6 +18,7 @@ from hearsay.cli.bench.measure import measure_run
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch import fork_server
 fork_server.PRELOAD.append("tests.support.slow_stages")
+fork_server.warm_up()
 case = Case(devices=4, params="100k", transport="zmq", radio="ideal")
 folder, file = map(Path, sys.argv[1:])
 for repeat, stage in enumerate(("send", "none", "train of device 0")):
@@ -35,19 +32,16 @@ rounds hides sleeps that end late. A delay that counts twice, or in another stag
 
 
 @pytest.fixture(scope="module")
-def measured(tmp_path_factory):
+def measured(commands, tmp_path_factory):
     """Measure one case with a slow transport, without a delay, and with one slow device."""
     folder = tmp_path_factory.mktemp("bench")
-    done = subprocess.run(
-        [sys.executable, "-c", PROGRAM, folder, folder / "stage"],
-        capture_output=True,
-        text=True,
-        timeout=RUN_WALL_S,
-        env=os.environ | {"PYTHONPATH": str(ROOT), FILE: str(folder / "stage")},
-    )
-    assert done.returncode == 0, done.stderr
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv(FILE, str(folder / "stage"))
+        process = commands.python(PROGRAM, folder, folder / "stage")
+    stdout, stderr = process.communicate(timeout=RUN_WALL_S)
+    assert process.returncode == 0, stderr
     assert [p.name for p in folder.iterdir()] == ["stage"]  # the folders of the runs are removed
-    return dict(zip(("send", "none", "train"), map(json.loads, done.stdout.splitlines()), strict=True))
+    return dict(zip(("send", "none", "train"), map(json.loads, stdout.splitlines()), strict=True))
 
 
 def medians(times):

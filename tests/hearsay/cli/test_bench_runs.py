@@ -6,14 +6,13 @@ import shlex
 import signal
 import socket
 import subprocess
-import sys
 
 import pytest
 from typer.testing import CliRunner
 
 from hearsay.cli.app import app
 from protocol.errors import RunError
-from tests.support.runs import RUN_WALL_S, new_python
+from tests.support.runs import RUN_WALL_S, end_session, new_python
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
@@ -77,20 +76,24 @@ def test_defaults_of_options(monkeypatch, tmp_path):
     ]
 
 
-def test_external_devices(shell, tmp_path):
+def test_external_devices(commands, forked_python, tmp_path):
     """They join again for each run."""
     (tmp_path / "secret").write_text("0123456789" * 4)
     with socket.create_server(("127.0.0.1", 0)) as free:
         url = f"tcp://127.0.0.1:{free.getsockname()[1]}"
-    node = shlex.join([sys.executable, "-P", "-m", "node", "--coordinator", url, "--secret", "secret"])
+    node = shlex.join([forked_python, "-m", "node", "--coordinator", url, "--secret", "secret"])
     loop = ["sh", "-c", f"while {node} --connect-wall-s 100; do :; done"]
     options = ("--repeats", "2", "--json", "--listen", url, "--secret", tmp_path / "secret")
+    forks_baseline = f"import sys; sys.executable = {forked_python!r}"
     with subprocess.Popen(loop, cwd=tmp_path, start_new_session=True) as devices:
+        arguments = ("bench", "latency", *TINY, *options, "--out", tmp_path / "bench")
+        bench = commands.start(*arguments, before=forks_baseline)
         try:
-            code, stdout, stderr = shell("bench", "latency", *TINY, *options, "--out", tmp_path / "bench")
+            stdout, stderr = bench.communicate(timeout=RUN_WALL_S)
         finally:
+            end_session(bench)
             os.killpg(devices.pid, signal.SIGKILL)
-    assert code == 0, stderr
+    assert bench.returncode == 0, stderr
     [case] = json.loads(stdout)["cases"]
     assert [one["repeat"] for one in case["measurements"]] == [0, 1]
     assert {one["device_cpu_s"] for one in case["measurements"]} == {None}
