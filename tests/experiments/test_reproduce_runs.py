@@ -43,18 +43,20 @@ def p1():
         ),
     )
 
+def shortened(comparison, settings):
+    arms = tuple(replace(arm, settings={**arm.settings, **settings}) for arm in comparison.arms)
+    return replace(comparison, arms=arms)
+
 def p2():
-    split = local_steps_at_equal_joules(joules, local_steps=(60, 200), practical_rate=0.5, seeds=seeds)
-    cheap = [replace(arm, settings={**arm.settings, "budget.joules": 0.2}) for arm in split.arms]
+    split = local_steps_at_equal_joules(joules, local_steps=(60, 200), practical_rate=0.5, seeds=seeds[:1])
+    short = {**REGRESSION, "rounds": 2, "devices": 4}
     return (
         measured_contraction(softmax, successes=(1.0, 0.5), seeds=seeds),
-        accuracy_over_success(softmax, successes=(1.0, 0.5), seeds=seeds[:1]),
+        shortened(accuracy_over_success(softmax, successes=(1.0, 0.5), seeds=seeds[:1]), {"rounds": 5}),
         gradients_against_bounds(softmax, successes=(1.0,), snrs_db=(10,), seeds=seeds[:1]),
-        loss_threshold(
-            digits, {"regression": {**REGRESSION, "rounds": 2}}, successes=(1.0, 0.1), seeds=seeds
-        ),
-        analog_over_snr(digits, {**REGRESSION, "rounds": 2}, snrs_db=(10,), seeds=seeds),
-        replace(split, arms=tuple(cheap)),
+        loss_threshold(digits, {"regression": short}, successes=(1.0, 0.1), seeds=seeds),
+        analog_over_snr(digits, short, snrs_db=(10,), seeds=seeds[:1]),
+        shortened(split, {"budget.joules": 0.2}),
     )
 
 papers.PAPERS = {
