@@ -36,7 +36,7 @@ def test_run_opens_and_reports_the_numbers_that_it_wrote(study, name):
 
 @pytest.mark.parametrize("name", ["sites", "peers", "policy", pytest.param("objects", marks=same_python)])
 def test_run_predicts_as_it_did(study, name):
-    x = runpy.run_path(study / "objects/notebook.py")["x"] if name == "objects" else study / "site-0.csv"
+    x = runpy.run_path(f"{study}/objects/notebook.py")["x"] if name == "objects" else study / "site-0.csv"
     found = hearsay.load(study / name / "run").predict_proba(x)
     np.testing.assert_allclose(found, pd.read_csv(study / name / "probabilities.csv"), atol=1e-5)
 
