@@ -10,7 +10,8 @@ from typing import TextIO, cast
 from coordinator.launch.containers import ContainerDevices
 from coordinator.launch.launcher import ExternalLauncher
 from coordinator.launch.scripts.launcher import require_success
-from coordinator.results.folder.run_folder import SUMMARY, has_run, is_unfinished
+from coordinator.launch.scripts.script_output import describe_end, last_lines, log_file
+from coordinator.results.folder.run_folder import LOGS, SUMMARY, has_run, is_unfinished
 from coordinator.results.log.event_log import is_written
 from coordinator.results.summary.summary import Summary
 from hearsay.deploy.host_paths import HostPaths, TranslatedStream
@@ -62,16 +63,25 @@ class ComposeRun:
         return self._devices
 
     def require_success(self, summary: Summary | None) -> None:
-        """Raise RunError if a script has failed after its run; forget errors that restarts have overcome."""
-        if self._devices:
-            require_success(self._devices.late_failures)
-            if summary and not summary.devices_lost:
-                self._devices.errors.clear()
+        """Keep the errors of scripts whose devices are lost; raise RunError if one failed after the run."""
+        if not (self._devices and self._has_script and summary):
+            return
+        require_success(self._devices.late_failures)
+        errors = self._devices.errors
+        if not summary.devices_lost:  # restarts have overcome them
+            errors.clear()
+        elif not errors:  # the end of the run has terminated a script that was still exiting
+            device = summary.devices_lost[0]
+            log = log_file(Path(summary.run_dir, LOGS), device)
+            if lines := last_lines(log):
+                errors.append(describe_end(device, "lost", log, lines))
 
     def _begin(self, folder: Path) -> None:
         """Name the results in advance: some versions of Compose show no output after Ctrl-C."""
         self._folder = folder
-        sys.stderr.write(f"hearsay: results go to {folder}, also after Ctrl-C\n")
+        sys.stderr.write(
+            f"hearsay: results go to {folder}; after Ctrl-C, `docker compose logs coordinator` shows them\n"
+        )
         if not self._has_script:
             sys.stderr.write(f"hearsay: {_how_to_resume(folder)}\n")
 

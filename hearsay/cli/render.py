@@ -1,6 +1,7 @@
 """`hearsay render`: writes an experiment as a file for another launcher."""
 
 import os
+import shlex
 import sys
 from pathlib import Path
 from typing import Annotated, TypeAlias
@@ -21,6 +22,9 @@ from hearsay.cli.fleet.join import (
 from hearsay.cli.options import File, Metrics, Overrides
 from hearsay.cli.script_command import WithScript, command_after_dashes
 from hearsay.cli.usage import WithSettings
+
+COMPOSE_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
+"""The files that Compose finds without an option."""
 
 render = typer.Typer(help="Write files for Docker Compose, Slurm, Kubernetes or systemd.")
 
@@ -77,6 +81,7 @@ def compose(
         from hearsay.deploy.compose_input import ComposeInput
         from hearsay.deploy.containers import parse_cores
         from protocol.experiment.files.toml_file import load
+        from protocol.host.notes import note
 
         command = command_after_dashes(context)
         script = None if command is None else UserScript.of(command, is_local=False)
@@ -94,6 +99,10 @@ def compose(
         if build:
             build.write()
         write_output(text, out)
+        if out:
+            default = out.name in COMPOSE_NAMES and out.parent.resolve() == Path.cwd()
+            option = "" if default else f" --file {shlex.quote(str(out))}"
+            note(f"wrote {out}; start it with: docker compose{option} up")
 
 
 @render.command(cls=WithSettings)

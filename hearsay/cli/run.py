@@ -38,7 +38,6 @@ Out = Annotated[
 
 
 def run(
-    context: typer.Context,
     file: File,
     overrides: Overrides = None,
     out: Out = None,
@@ -171,13 +170,15 @@ def run(
     from protocol.host.notes import note
     from protocol.metrics import serving_metrics
 
-    in_compose = context.with_resource(ComposeRun.open(draws=figure, as_json=as_json))
     console = open_console(stderr=as_json)
     # The replicas start anyway: they must learn why there is no run.
     finds_replicas = listen and as_many_as and (key or insecure)
     tell_replicas = partial(refuse_replicas, listen, as_many_as, key) if finds_replicas else None
     earlier: dict[str, Summary] = {}
-    with report_errors(tell_replicas, result_on_stdout=as_json):
+    with (
+        ComposeRun.open(draws=figure, as_json=as_json) as in_compose,
+        report_errors(tell_replicas, result_on_stdout=as_json),
+    ):
         stages = load_stages(file, overrides or ())
         experiment = next(iter(stages.values())) if stages else load(file, overrides or ())
         if listen and launcher != "local":
@@ -262,9 +263,8 @@ def run(
             for name, one in earlier.items():
                 score = f"{one.score.name} {one.score_mean:.4g}" if one.score_mean is not None else "no score"
                 console.print(f"stage {name}: {score}, in {one.run_dir}", soft_wrap=True, markup=False)
-    print_outcome(console, interrupt, summary, out, as_json=as_json)
-    if in_compose:
-        with report_errors(result_on_stdout=as_json):
+        print_outcome(console, interrupt, summary, out, as_json=as_json)
+        if in_compose:
             in_compose.require_success(summary)
 
 

@@ -147,7 +147,7 @@ def cannot_resume(folder: Path) -> BadInput:
     """Return the error for a run of scripts that have ended."""
     return BadInput(
         f"{folder}: its devices were scripts, which keep their own checkpoints; start a new run with hearsay "
-        f"launch, in which they load these"
+        f"launch or docker compose up, in which they load these"
     )
 
 

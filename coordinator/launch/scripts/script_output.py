@@ -1,7 +1,7 @@
 """Reads the log files of scripts for the terminal: the lines of device 0, and the last ones of a failure."""
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TextIO
@@ -61,6 +61,16 @@ def last_lines(file: Path, start: int = 0) -> list[str]:
     except OSError:
         return []
     return [line for line in lines if line.strip()][-NUM_LAST_LINES:]
+
+
+def describe_end(device: int, how: str, log: Path, lines: Sequence[str]) -> str:
+    """Return the text that shows the last lines of a copy that has failed."""
+    return f"hearsay: device {device}: {how}; {log} ends:\n" + "".join(f"  {line}\n" for line in lines)
+
+
+def log_file(logs: Path, device: int) -> Path:
+    """Return the file with the output of a device's copies."""
+    return logs / f"device-{device}.log"
 
 
 def _as_shown(line: bytes) -> str:

@@ -14,7 +14,7 @@ from typing import TextIO
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.local import END_WALL_S
 from coordinator.launch.scripts.process import ScriptProcess
-from coordinator.launch.scripts.script_output import Echo, last_lines
+from coordinator.launch.scripts.script_output import Echo, describe_end, last_lines, log_file
 from protocol.errors import BadInput, HearsayError
 from protocol.host.loss import Loss, how_it_ended
 from protocol.host.notes import LONG_WAIT
@@ -134,7 +134,7 @@ class ScriptProcesses:
         """Do nothing, likewise."""
 
     def _log(self, device: int) -> Path:
-        return Path(self.logs, f"device-{device}.log")
+        return log_file(Path(self.logs), device)
 
     def _collect(self) -> dict[int, tuple[_Copy, int]]:
         """Send the signals that are due, and return the copies that have ended, with their exit codes."""
@@ -165,9 +165,8 @@ class ScriptProcesses:
             return
         self._shown.add(lines[-1])
         if device or not self._terminal:
-            shown = "".join(f"  {line}\n" for line in lines)
             show = self._show or sys.stderr.write
-            show(f"hearsay: device {device}: {_how(code)}; {self._log(device)} ends:\n{shown}")
+            show(describe_end(device, str(_how(code)), self._log(device), lines))
 
     def _await_scripts(self, interrupt: Interrupt) -> None:
         """Wait for the code after the loop, which may evaluate or save for long; Ctrl-C ends that."""

@@ -1,12 +1,12 @@
 """An unprivileged user follows docs/docker.md in a fresh folder, with only another source of packages."""
 
 import json
-import os
 import shutil
 import signal
 import subprocess
 from zipfile import ZipFile
 
+import psutil
 import pytest
 from hatchling.builders.wheel import WheelBuilder
 from safetensors.numpy import load_file
@@ -42,6 +42,14 @@ def summary_of(folder):
 def last_lines(output):
     """Return what the containers have printed, without the lines of Compose itself."""
     return [line.partition("| ")[2].rstrip() for line in output.splitlines() if "| " in line]
+
+
+def press_ctrl_c(up):
+    """Signal Compose as a terminal would: without one, `docker` would pass the signal on a second time."""
+    [compose] = (
+        one for one in psutil.Process(up.pid).children(recursive=True) if one.name() == "docker-compose"
+    )
+    compose.send_signal(signal.SIGINT)
 
 
 def layers(image):
@@ -123,7 +131,7 @@ def test_table_and_component_stop_and_resume(user):
 
     up = user.follow_guide(UP)
     wait_for_round(up, 10)
-    os.killpg(up.pid, signal.SIGINT)
+    press_ctrl_c(up)
     user.finish(up, AFTER_CTRL_C)
     [folder] = user.folder.glob("runs/*/")
     first = summary_of(folder)
@@ -232,7 +240,7 @@ def test_script_with_hearsay_from_a_wheel(user):
     user.type(f"{RENDER} -- python train.py")
     up = user.follow_guide(UP)
     wait_until(lambda: len(list(user.folder.glob("device-*.pt"))) == 2, up, wall_s=BUILD_WALL_S)
-    os.killpg(up.pid, signal.SIGINT)
+    press_ctrl_c(up)
     user.finish(up, AFTER_CTRL_C)
     [stopped] = user.folder.glob("runs/*/")
     assert summary_of(stopped)["how"] == "stopped"

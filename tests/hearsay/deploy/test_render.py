@@ -287,6 +287,7 @@ def test_render_command(shell, small, tmp_path):
     assert (code, stdout) == (0, ""), stderr
     assert load(small, ["seed=2"]).devices == 4
     assert "replicas: 4" in out.read_text()
+    assert f"docker compose --file {out} up" in stderr
     assert " --set seed=2 " in out.read_text()
     assert {"runs", "data", ".hearsay"} <= {path.name for path in tmp_path.iterdir() if path.is_dir()}
     out.write_text("precious")
