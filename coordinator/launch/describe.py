@@ -18,6 +18,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from coordinator.control.interrupt import Interrupt
 from coordinator.launch.fork_server import ForkedProcess, become_node, fork, warm_up
+from coordinator.network.error_table import read_error_table
 from protocol.components.loader import TRACEBACK_HEADER
 from protocol.data.schema import Schema
 from protocol.errors import EXIT_BAD_INPUT, BadInput, RunError
@@ -107,11 +108,13 @@ def fetch(experiment: Experiment) -> None:
 def packet_error_tables(experiment: Experiment) -> tuple[PacketErrorTable, ...]:
     """Return the packet errors of every permitted modulation; empty if the experiment uses formulas.
 
-    They are simulated once, with progress on stderr, and then read from a cache.
+    Unless a file has them, they are simulated once, with progress on stderr, and then read from a cache.
     """
     radio = experiment.radio
     if radio.packet_errors == "formula" or (radio.kind != "digital" and radio.refresh is None):
         return ()
+    if radio.error_file:
+        return (read_error_table(radio),)
     return _read(tuple[PacketErrorTable, ...], "--packet-errors", experiment, SIMULATE_WALL_S)
 
 

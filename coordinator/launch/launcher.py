@@ -166,7 +166,7 @@ class ExternalLauncher:
     def prepare(self, experiment: Experiment, interrupt: Interrupt) -> Prepared:
         """Simulate packet-error tables; data and GPUs are found where the devices run."""
         refuse_objects(experiment)
-        if experiment.radio.packet_errors != "formula":
+        if experiment.radio.packet_errors == "sionna":
             require_torch()
         return Prepared(
             packet_error_tables(experiment), (SEEN,) * experiment.devices, worker_size(experiment)

@@ -12,6 +12,7 @@ import numpy as np
 from coordinator.network.changing import MAX_ROUNDS, Rounds, sample_rounds
 from coordinator.network.colouring import distance_two_colouring
 from coordinator.network.custom_components import custom_components_of
+from coordinator.network.error_table import range_warnings
 from coordinator.network.graphs import DeviceGraph, first_points_m, given_edges, graph_of
 from coordinator.network.interference import Interference, slot_interference
 from coordinator.network.losses import GRID_DB, losses_on_grid, snrs_of_losses_db
@@ -92,6 +93,11 @@ class Network:
         """Yield a line for each doubt about the method or a trace, and each way in which the graph fails."""
         yield from unproven_warnings(experiment)
         yield from self.path_loss_warnings
+        if experiment.radio.error_file and self.tables:
+            sinrs_db = [
+                link["mean_sinr_db"][end] for a, b, link in self.graph.edges(data=True) for end in (a, b)
+            ]
+            yield from range_warnings(experiment.radio, self.tables[0], np.array(sinrs_db))
         yield from compressed_update_warnings(experiment)
         yield from self.measured.warnings if self.measured else ()
         yield from tolerance_warnings(experiment, self.rounds.most_heard if self.rounds else self.graph)
@@ -212,6 +218,13 @@ def _lay_out(experiment: Experiment, tables: tuple[PacketErrorTable, ...]) -> Ne
     if len(carried) and carried.min() >= UNUSABLE_PACKET_LOSS and not _may_still_be_heard(experiment):
         if deliveries:
             raise BadInput("trace.links: no link delivers in these rounds; change trace.start_s or rounds")
+        if radio.snr == "none":
+            raise BadInput(
+                f"radio.ber = {radio.ber:g}: every packet of {packet_bits:,} bits has errors; lower it or "
+                'codec.packet_bytes, or set radio.bad_packets = "accept"'
+                if radio.ber
+                else "radio.packet_loss: no link can deliver packets; lower it"
+            )
         best_db = (sinrs_db.min(axis=1) if both_ways else sinrs_db.max(axis=1)).max()
         ratio = "SNR" if np.array_equal(sinrs_db, snrs_db) else "SINR"
         raise BadInput(
@@ -393,6 +406,8 @@ def _what_it_takes(experiment: Experiment) -> str:
     else:
         louder = "radio.tx_power_dbm"
     avoid = "set radio.interference = avoid, " if radio.interference == "add" else ""
+    if radio.error_file:
+        return f"the table of radio.packet_errors loses every packet there; {avoid}raise {louder}"
     if radio.is_real:
         return f"the radio loses every packet there; {avoid}raise {louder}, or use a slower radio.profile"
     if radio.modulation == "shannon":

@@ -47,8 +47,8 @@ def _wrong_ranges(grid: SlotGrid) -> Iterator[str]:
     if not radio.contends or not grid.network.max_degree:
         return
     all_hear = experiment.aggregation.kind == "server" or experiment.graph.kind in CHOSEN_KINDS
-    # A given SNR and a trace say nothing about devices without a link.
-    if not radio.senses_power and (all_hear or radio.snr in ("given", "trace")):
+    # A given SNR or error rate and a trace say nothing about devices without a link.
+    if not radio.senses_power and (all_hear or radio.snr in ("given", "trace", "none")):
         return
     sensitivity = grid.received_power.sensitivity
     number = experiment.devices if radio.senses_power else min(experiment.devices, _MAX_DEVICES)

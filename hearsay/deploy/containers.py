@@ -101,7 +101,7 @@ def refuse_in_containers(experiment: Experiment) -> None:
             "transport.kind = nccl, resources.gpus = [...]: these containers cannot choose their GPU; "
             "see docker/compose.gpu.yaml, or set transport.kind=zmq and resources.gpus=all or none"
         )
-    if experiment.radio.packet_errors != "formula":
+    if experiment.radio.packet_errors == "sionna":
         raise BadInput(
             f"radio.packet_errors = {experiment.radio.packet_errors}: the coordinator's image has no torch "
             f"to simulate them; use formula, or hearsay run --listen on a host with torch"

@@ -1,6 +1,6 @@
 """The tables of `hearsay plan`."""
 
-from math import isfinite
+from math import isfinite, isnan
 
 from rich.console import RenderableType
 from rich.table import Table
@@ -46,6 +46,8 @@ def _totals_table(plan: PlanFields) -> Table:
     if plan.has_radio:
         caveat = "" if plan.collided is None else ", without collisions"
         totals[f"packet loss, mean over {lossy}"] = or_dash(plan.packet_loss_mean, ".2%") + caveat
+        if plan.packet_loss_either_direction is not None:
+            totals["packets lost, either direction"] = f"{plan.packet_loss_either_direction:.2%}" + caveat
     if plan.collided is not None:
         totals["packets lost to collisions"] = f"{plan.collided:.2%}"
     if plan.epsilon is not None:
@@ -120,11 +122,12 @@ def _links_table(plan: PlanFields) -> Table:
         "mixing weight": [_both_ends(ends, ".3f") for ends in weights],
     }
     if plan.has_radio:
-        directed = any(snr_db != back_db for snr_db, back_db in (link.mean_sinr_db for link in plan.links))
+        with_snr = [link for link in plan.links if not isnan(link.mean_snr_db[0])]
+        directed = any(snr_db != back_db for snr_db, back_db in (link.mean_sinr_db for link in with_snr))
         at = ", at both ends" if directed else ""
-        if plan.graph_kind != "trace":
+        if with_snr and plan.graph_kind != "trace":
             columns[f"mean SNR (dB){at}"] = [_both_ends(link.mean_snr_db, ".1f") for link in shown]
-        if any(link.mean_sinr_db != link.mean_snr_db for link in plan.links):
+        if any(link.mean_sinr_db != link.mean_snr_db for link in with_snr):
             columns[f"mean SINR (dB){at}"] = [_both_ends(link.mean_sinr_db, ".1f") for link in shown]
         loss = "uplink packet loss" if plan.has_lossless_downlink else "packet loss"
         columns[f"{loss}{at}"] = [_both_ends(link.packet_loss, ".2%") for link in shown]

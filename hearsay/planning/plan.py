@@ -1,6 +1,6 @@
 """The plan of a run: model and data, graph and links, work, aggregation and theory."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from math import isfinite, nan
 from statistics import fmean
 
@@ -178,6 +178,7 @@ def make_plan(
         if compares
         else _custom_gap(experiment, network),
         packet_loss_mean=float(np.mean([fmean(link.packet_loss) for link in links])) if has_links else None,
+        packet_loss_either_direction=_loss_in_either_direction(experiment, links),
         has_lossless_downlink=(has_server and experiment.radio.kind == "analog")
         or experiment.aggregation.has_ideal_downlink,
         collided=collided,
@@ -218,6 +219,18 @@ def make_plan(
     )
 
 
+def _loss_in_either_direction(experiment: Experiment, links: Sequence[PlannedLink]) -> float | None:
+    """Return the share of packets that symmetric gossip leaves out, if an error rate is given."""
+    radio = experiment.radio
+    is_symmetric = (
+        experiment.aggregation.kind == "gossip" and radio.symmetric and radio.bad_packets == "erase"
+    )
+    if not (links and is_symmetric and radio.kind == "digital" and radio.snr == "none"):
+        return None
+    arrives = 1 - links[0].packet_loss[0] ** radio.attempts
+    return 1 - arrives**2
+
+
 def _num_updates_sent(experiment: Experiment) -> int:
     """Return how often a device of SparseLoCo sends its frame; real networks have no broadcast."""
     num_others = (experiment.devices - 1) * (experiment.aggregation.method == "sparseloco")
@@ -236,7 +249,7 @@ def _planned_links(experiment: Experiment, network: Network) -> Iterator[Planned
     """Yield the links in use. They share one set of field names, which is half of the size of each."""
     fields = set(PlannedLink.model_fields)
     placed = has_positions(experiment)
-    has_radio = experiment.radio.kind != "ideal"
+    has_snr = experiment.radio.kind != "ideal" and experiment.radio.snr != "none"
     num_servers = experiment.aggregation.num_servers
     one_way = network.fixed_matrix(experiment) if network.rounds and experiment.graph.is_directed else None
     for a, b, link in network.graph.edges(data=True):
@@ -253,8 +266,8 @@ def _planned_links(experiment: Experiment, network: Network) -> Iterator[Planned
                 distance_m=link["distance_m"] if placed else None,
                 weight=weight,
                 directed_weights=ends,
-                mean_snr_db=(link["mean_snr_db"][a], link["mean_snr_db"][b]) if has_radio else (nan, nan),
-                mean_sinr_db=(link["mean_sinr_db"][a], link["mean_sinr_db"][b]) if has_radio else (nan, nan),
+                mean_snr_db=(link["mean_snr_db"][a], link["mean_snr_db"][b]) if has_snr else (nan, nan),
+                mean_sinr_db=(link["mean_sinr_db"][a], link["mean_sinr_db"][b]) if has_snr else (nan, nan),
                 packet_loss=(link["packet_loss"][a], link["packet_loss"][b]),
             )
 

@@ -27,7 +27,7 @@ class PlannedLink(Frozen):
     directed_weights: tuple[float, float] | None = None
     """On a fixed directed graph: the weight that each device gives to the other."""
     mean_snr_db: tuple[SnrDb, SnrDb]
-    """NaN over the ideal radio, like the next one."""
+    """NaN over the ideal radio and with a given error rate, like the next one."""
     mean_sinr_db: tuple[SnrDb, SnrDb]
     """With interference from devices in the same slot."""
     packet_loss: tuple[float, float]
@@ -101,6 +101,8 @@ class PlanFields(Frozen):
     it and `theory` are also None with a server, or if links change."""
     packet_loss_mean: float | None
     """Mean over both directions of all links, or over the uplinks if `has_lossless_downlink`."""
+    packet_loss_either_direction: float | None = None
+    """With a given error rate: the share of packets that symmetric gossip leaves out, after all attempts."""
     has_lossless_downlink: bool = False
     """Whether a server answers an analog uplink; the packet losses of `links` are then those of uplinks."""
     collided: float | None = None

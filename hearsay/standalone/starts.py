@@ -9,6 +9,7 @@ from coordinator.control.membership.late_joins import with_estimates
 from coordinator.control.membership.returns import can_return
 from coordinator.control.scheduler import AllReduceScheduler
 from coordinator.control.start.start_messages import StartMessages
+from coordinator.network.error_table import read_error_table
 from coordinator.network.network import Network, lay_out
 from hearsay.standalone.mesh import Contact
 from hearsay.standalone.neighbourhood import Beginning
@@ -44,8 +45,9 @@ class StartPlanner:
     def of(cls, experiment: Experiment, device: int) -> "StartPlanner":
         """Lay out the network; raises BadInput."""
         radio = experiment.radio
-        has_tables = radio.packet_errors != "formula" and (radio.kind == "digital" or radio.refresh)
-        tables = packet_error_tables(experiment) if has_tables else ()
+        tables: tuple[PacketErrorTable, ...] = ()
+        if radio.packet_errors != "formula" and (radio.kind == "digital" or radio.refresh):
+            tables = (read_error_table(radio),) if radio.error_file else packet_error_tables(experiment)
         return cls(experiment, device, lay_out(experiment, tables), tables)
 
     def links(self, contacts: Mapping[int, Contact]) -> dict[int, Neighbour]:

@@ -32,7 +32,7 @@ from protocol.radio.hardware import hardware
 from protocol.radio.link_budget import mean_snr_db, packet_loss_probability, shadowing_db
 from protocol.radio.mobility import Point, Walk
 from protocol.radio.modulation import ROBUST, coded_bit_error_probability
-from protocol.radio.packet_errors import PacketErrorTable, packet_loss, residual_ber
+from protocol.radio.packet_errors import PacketErrorTable, packet_loss, residual_ber, table_in_use
 from protocol.random_streams import Purpose, link_stream, stream
 from protocol.theory.fading_distributions import Complexes, fades_of
 from protocol.topology.places import Places, lag_rounds, mean_snrs_vary
@@ -287,6 +287,7 @@ def apply_channel(
         _receiver_stream(Purpose.BIT_ERRORS, transmission, seed, receiver),
         radio.bad_packets == "accept",
     )
+    table = table_in_use(radio, table)
     if table is None:
         ber = coded_bit_error_probability(radio, transmission.modulation, snr)
     else:
@@ -302,6 +303,9 @@ def apply_channel(
         return Reception(counts == 0, int(counts.sum()))
     if table is None:
         return receive(layout, ber, rng, keep=keep)
+    if table.residual_ber is None:  # only the bit errors of bursts are known
+        counts = rng.binomial(layout.packet_bits, ber)
+        return Reception(~bad & (counts == 0), int(counts.sum()))
     # Where decoding failed, at least one bit is wrong.
     counts = np.maximum(rng.binomial(layout.packet_bits, ber), bad)
     return apply_errors(layout, counts, rng, keep=keep)

@@ -38,7 +38,7 @@ class Channels:
 
     def mean_snr_db(self, round_: int, links: Bools) -> Floats:
         """Return the mean Es/N0 [dB] by sender and receiver, at full power; NaN without a link."""
-        if self._experiment.radio.kind == "ideal":
+        if self._experiment.radio.kind == "ideal" or self._experiment.radio.snr == "none":
             return np.where(links, inf, np.nan)
         found = np.full(links.shape, np.nan)
         for a, b in np.argwhere(links).tolist():

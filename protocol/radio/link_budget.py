@@ -14,7 +14,7 @@ from protocol.experiment.sections.radio import Modulation, Radio
 from protocol.radio.analog import NO_PATH_SNR
 from protocol.radio.custom_path_loss import LinkInRound, custom_loss_db
 from protocol.radio.modulation import coded_bit_error_probability
-from protocol.radio.packet_errors import PacketErrorTable, packet_loss
+from protocol.radio.packet_errors import PacketErrorTable, packet_loss, table_in_use
 from protocol.random_streams import Purpose, link_stream
 from protocol.theory.fading_distributions import equally_likely_gains
 
@@ -79,6 +79,7 @@ def packet_loss_probability(
     It is 1 - (1 - ber)^bits, since bit errors are independent for a given fade, or the value in the table of
     a code. In a Gilbert-Elliott burst the bit-error probability is at least that of the burst.
     """
+    table = table_in_use(radio, table)
     ber = coded_bit_error_probability(radio, modulation, snr)
     loss = _loss(ber, packet_bits) if table is None else packet_loss(table, 10 * np.log10(snr))
     if radio.burst_packets:

@@ -106,7 +106,10 @@ def coded_bit_error_probability(radio: Radio, modulation: Modulation, snr: Float
     bits per symbol arrive with a share p of wrong bits only if b R (1 - h(p)) <= log2(1 + snr), h being the
     binary entropy (MacKay, "Information Theory, Inference, and Learning Algorithms", section 10.1).
     A real radio has its own curve. The Shannon rate has no errors, except in outage, where bits are random.
+    Links without an SNR have `radio.ber`.
     """
+    if radio.snr == "none":
+        return np.full_like(snr, radio.ber)
     if modulation == "shannon":
         return in_outage(radio, snr) / 2
     if radio.is_real:

@@ -1,9 +1,11 @@
-"""Packet errors of a real code over AWGN: a table over the SNR, and interpolation between its points.
+"""Packet errors over AWGN as a table over the SNR, and interpolation between its points.
 
-Legend: snr_db instantaneous Es/N0 (energy per symbol over noise density) in dB. node/radio/ldpc_tables.py
-computes the tables. They are sent as data, so that only one process needs the decoder's library.
+Legend: snr_db instantaneous Es/N0 (energy per symbol over noise density) in dB. A table is simulated
+(node/radio/ldpc_tables.py), read from a file (coordinator/network/error_table.py), or constant
+(`radio.packet_loss`). Tables are sent as data, so that only one process needs the decoder or the file.
 """
 
+from functools import lru_cache
 from itertools import pairwise
 from typing import Annotated, Self, TypeAlias
 
@@ -12,7 +14,7 @@ from pydantic import ConfigDict, Field, PositiveInt, model_validator
 
 from protocol.arrays import Floats
 from protocol.documented import Documented
-from protocol.experiment.sections.radio import Modulation
+from protocol.experiment.sections.radio import SNR_MIN_DB, Modulation, Radio
 
 Probability: TypeAlias = Annotated[float, Field(ge=0, le=1)]
 
@@ -29,14 +31,15 @@ class PacketErrorTable(Documented):
     """Gray-mapped constellation."""
     code_rate: Annotated[float, Field(gt=0, le=1)]
     """Information bits per coded bit."""
-    packet_bits: PositiveInt
-    """Information bits of a packet, CRC included."""
+    packet_bits: PositiveInt | None = None
+    """Information bits of a simulated packet, CRC included."""
     snr_db: Annotated[tuple[Annotated[float, Field(allow_inf_nan=False)], ...], Field(min_length=1)]
     """Grid of Es/N0 in dB."""
     packet_loss: tuple[Probability, ...]
     """Share of packets with at least one wrong information bit after decoding."""
-    residual_ber: tuple[Annotated[float, Field(gt=0, le=1)], ...]
-    """Mean share of wrong information bits in a lost packet; if none was lost, that of the point below."""
+    residual_ber: tuple[Annotated[float, Field(gt=0, le=1)], ...] | None = None
+    """Mean share of wrong information bits in a lost packet; if none was lost, that of the point below.
+    None if it is unknown."""
     num_packets: tuple[PositiveInt, ...]
     """Number of simulated packets."""
 
@@ -44,13 +47,32 @@ class PacketErrorTable(Documented):
     def _check_table(self) -> Self:
         num_points = len(self.snr_db)
         for name in ("packet_loss", "residual_ber", "num_packets"):
-            if len(getattr(self, name)) != num_points:
+            values = getattr(self, name)
+            if values is not None and len(values) != num_points:
                 raise ValueError(f"{name}: needs one entry for each of the {num_points} points of snr_db")
         if any(low >= high for low, high in pairwise(self.snr_db)):
             raise ValueError("snr_db: must rise from point to point")
         if any(low < high for low, high in pairwise(self.packet_loss)):
             raise ValueError("packet_loss: must not rise with the SNR")
         return self
+
+
+def table_in_use(radio: Radio, table: PacketErrorTable | None) -> PacketErrorTable | None:
+    """Return the constant table of `radio.packet_loss` if that is set, and otherwise the given table."""
+    if radio.snr == "none" and radio.packet_loss:
+        return _constant_table(radio.modulation, radio.code_rate, radio.packet_loss)
+    return table
+
+
+@lru_cache(maxsize=8)
+def _constant_table(modulation: Modulation, code_rate: float, loss: float) -> PacketErrorTable:
+    return PacketErrorTable(
+        modulation=modulation,
+        code_rate=code_rate,
+        snr_db=(SNR_MIN_DB,),
+        packet_loss=(loss,),
+        num_packets=(1,),
+    )
 
 
 def packet_loss(table: PacketErrorTable, snr_db: Floats) -> Floats:
@@ -72,6 +94,8 @@ def packet_loss(table: PacketErrorTable, snr_db: Floats) -> Floats:
 def residual_ber(table: PacketErrorTable, snr_db: Floats) -> Floats:
     """Return the share of wrong information bits in a packet lost at snr_db, any shape: linear in dB.
 
-    Outside the grid it is that of the nearest end.
+    Outside the grid it is that of the nearest end. It is 0 if the table has none.
     """
+    if table.residual_ber is None:
+        return np.zeros_like(snr_db)
     return np.interp(snr_db, table.snr_db, table.residual_ber)

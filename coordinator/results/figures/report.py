@@ -210,10 +210,11 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
     frames are late. Links without loss are drawn at the lower edge of the log scale.
     """
     directed = any(there_db != back_db for there_db, back_db in (e.mean_sinr_db for e in run.started.edges))
+    has_snr = _has_snr(run)
     dress(
         axes,
         "packet loss",
-        f"{_ratio(run)} of the link [dB]",
+        f"{_ratio(run)} of the link [dB]" if has_snr else "link",
         "packet loss [%]",
         aside="one marker per link" + (", mean of both directions" if directed else ""),
     )
@@ -224,6 +225,9 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
             for link in links
         ]
     ).T
+    if not has_snr:
+        snr_db = np.arange(len(links))
+        axes.xaxis.set_major_locator(MaxNLocator(integer=True, min_n_ticks=1))
     measured = sent > 0
     shares = np.concatenate([corrupted[measured], lost[measured]])
     bottom_percent = 100 * 10.0 ** floor(log10(min([1e-3, *shares[shares > 0]])))
@@ -266,7 +270,7 @@ def draw_packet_loss(axes: Axes, run: History) -> None:
 def draw_graph(axes: Axes, run: History) -> None:
     """Draw the devices, and their links with the SNR as colour and the packet loss as dashes.
 
-    Devices stand at their positions if these have an effect. Over the ideal radio, links have no SNR.
+    Devices stand at their positions if these have an effect. Links may have no SNR.
     """
     started = run.started
     links = link_losses(run)
@@ -282,7 +286,7 @@ def draw_graph(axes: Axes, run: History) -> None:
     else:
         places = graph_layout(run.num_devices, started.edges)
         axes.set_axis_off()
-    dashes = _draw_links(axes, links, places, snr_label=f"{_ratio(run)} [dB]" if has_radio else None)
+    dashes = _draw_links(axes, links, places, snr_label=f"{_ratio(run)} [dB]" if _has_snr(run) else None)
     keys = dashes if has_losses else []
     area = float(np.clip(6000 / run.num_devices, 16, 170))
     dead = sorted({death.device for death in run.died})
@@ -376,6 +380,11 @@ def _draw_rounds(axes: Axes, curves: Mapping[str, DeviceCurve], runs: Mapping[st
         axes.set_xlabel(f"round (mean of {block} rounds)", fontsize=9)
     if len(runs) > 1 or first.died or first.left_early:
         axes.legend(frameon=False, fontsize=8)
+
+
+def _has_snr(run: History) -> bool:
+    """Say whether links have an SNR; earlier releases logged one for the ideal radio."""
+    return run.started.radio != "ideal" and any(None not in edge.mean_snr_db for edge in run.started.edges)
 
 
 def _ratio(run: History) -> str:

@@ -20,7 +20,7 @@ class LinkLoss:
 
     devices: tuple[int, int]
     snr_db: float
-    """Mean SNR of both directions; interference counts as noise. It is nan without a simulated radio."""
+    """Mean SNR of both directions; interference counts as noise. It is nan if the link has none."""
     expected: float
     """Expected packet loss at one attempt, mean of both directions: both carry the same number of packets."""
     packets_sent: int

@@ -62,6 +62,7 @@ LOOK_WALL_S = 0.1
 COPIES = {
     "graph.file": "edges.txt",
     "radio.snr_file": "snr.txt",
+    "radio.packet_errors": "packet-errors.csv",
     "data.schema_from": "schema.json",
     **dict.fromkeys(TRACE_KINDS, "measured.txt"),
 }

@@ -30,13 +30,13 @@ def start_event(
     """Return the start of a run; devices that are not in `ready` are absent."""
     devices, graph, first = range(experiment.devices), network.graph, ready[min(ready)]
     num_test = tuple(ready[d].num_test if d in ready else 0 for d in devices)
-    has_radio = experiment.radio.kind != "ideal"
+    has_snr = experiment.radio.kind != "ideal" and experiment.radio.snr != "none"
     edges = [
         Edge(
             devices=(a, b),
             weight=network.weights[a, b],
-            mean_snr_db=(link["mean_snr_db"][a], link["mean_snr_db"][b]) if has_radio else (None, None),
-            mean_sinr_db=(link["mean_sinr_db"][a], link["mean_sinr_db"][b]) if has_radio else (None, None),
+            mean_snr_db=(link["mean_snr_db"][a], link["mean_snr_db"][b]) if has_snr else (None, None),
+            mean_sinr_db=(link["mean_sinr_db"][a], link["mean_sinr_db"][b]) if has_snr else (None, None),
             packet_loss=(link["packet_loss"][a], link["packet_loss"][b]),
         )
         for a, b, link in graph.edges(data=True)

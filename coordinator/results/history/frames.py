@@ -169,7 +169,7 @@ def links(run: History) -> pd.DataFrame:
     """Return one row per directed link, from `sender` to `receiver`, with totals of the run.
 
     `mean_snr_db` and `mean_sinr_db` are planned values at the receiver, without and with interference.
-    They are NaN without a simulated radio.
+    They are NaN without a simulated radio, and with a given error rate.
     Only a run with links between hosts has the columns of `RealLink`, which are NaN for its other links.
     """
     reported = run.links

@@ -25,7 +25,7 @@ class Edge(Message):
     devices: tuple[NonNegativeInt, NonNegativeInt]
     weight: float
     mean_snr_db: tuple[float | None, float | None]
-    """SNR of the other device's signal, mean over the fading; None over the ideal radio, from format 6 on."""
+    """SNR of the other device's signal, mean over the fading; None without one, from format 6 on."""
     mean_sinr_db: tuple[float | None, float | None] = Field(default_factory=lambda edge: edge["mean_snr_db"])
     """The same with the interference of devices in the same slot; missing in older logs."""
     packet_loss: tuple[float, float]

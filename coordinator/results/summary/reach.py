@@ -12,6 +12,7 @@ from protocol.components.loader import short
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.aggregation import ROBUST_RULES, neighbours_needed
+from protocol.experiment.sections.radio import Radio
 
 _CAUSES: dict[Cause, str] = {
     "network": "the real network delivered no frames on {links}; " + REMEDY,
@@ -22,15 +23,17 @@ _CAUSES: dict[Cause, str] = {
     "lost": "lost or absent devices cut {links}; restart them, or use a graph with more links",
     "budget": "devices with spent budgets cut {links}; raise their budgets, or use a graph with more links",
     "ended": "scripts that ended early cut {links}; give all loops the same length",
-    "radio": "the radio lost every packet on {links}; raise {snr}",
+    "radio": "the radio lost every packet on {links}; {stronger}",
     "not_finite": 'no finite values arrived on {links}; use codec.kind = "float32"',
     "late": "all frames were late in simulated time on {links}; allow more time, or use a smaller codec",
     "unused": "no values were used on {links}; {remedy}",
 }
-_SNR_SETTINGS = {
-    "geometry": "radio.tx_power_dbm",
-    "given": "radio.snr_db",
-    "matrix": "the SNR in radio.snr_file",
+_STRONGER_LINKS = {
+    "geometry": "raise radio.tx_power_dbm",
+    "given": "raise radio.snr_db",
+    "matrix": "raise the SNR in radio.snr_file",
+    "trace": "raise their SNR",
+    "none": "lower radio.packet_loss or radio.ber",
 }
 
 
@@ -188,8 +191,18 @@ def _explain(experiment: Experiment, separation: Separation, cuts: Collection[Li
         if a < b or (b, a) not in links
     ]
     named = f"link{'s' * (len(names) > 1)} {some(names)}"
-    snr = _SNR_SETTINGS.get(experiment.radio.snr, "their SNR")
-    return _CAUSES[cause].format(links=named, snr=snr, remedy=_remedy_for_unused(experiment))
+    stronger = _remedy_for_losses(experiment.radio)
+    return _CAUSES[cause].format(links=named, stronger=stronger, remedy=_remedy_for_unused(experiment))
+
+
+def _remedy_for_losses(radio: Radio) -> str:
+    if radio.kind != "analog":
+        return _STRONGER_LINKS[radio.snr]
+    if is_custom(radio.transceiver):
+        return f"check why radio.transceiver = {short(radio.transceiver)} keeps their senders silent"
+    if radio.fading == "none":  # only a sender without a path is silent
+        return _STRONGER_LINKS[radio.snr]
+    return "their senders were silent in fades, so lower radio.analog.gain_threshold"
 
 
 def _memories_differ(experiment: Experiment) -> bool:

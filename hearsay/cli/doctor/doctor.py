@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 from coordinator.control.interrupt import Interrupt
+from coordinator.launch.describe import packet_error_tables
 from coordinator.launch.launcher import require_zmq
 from coordinator.launch.resources.footprint import Footprint, footprint
 from coordinator.launch.resources.gpus import query_gpus
@@ -59,8 +60,8 @@ def examine(
     if launcher not in ON_THIS_MACHINE:
         require_zmq(experiment, NAMES[launcher])
         experiment = with_worker_size(experiment, worker_size(experiment))
-    if experiment.radio.packet_errors == "formula":  # other kinds need a simulation, which may take hours
-        lay_out(experiment)
+    if experiment.radio.packet_errors != "sionna":  # that needs a simulation, which may take hours
+        lay_out(experiment, packet_error_tables(experiment))
     facts = probe(experiment, out, interrupt, launcher)
     return diagnose(experiment, facts, footprint(experiment, facts.survey), launcher)
 

@@ -25,9 +25,10 @@ def plot(
         str,
         typer.Option(
             "--x",
-            metavar="round|air_s|joules|wall_s",
+            metavar="round|air_s|joules|wall_s|SETTING",
             help="Horizontal axis: `round`, `air_s` (simulated time of the slowest device), `joules` (energy "
-            "of all devices) or `wall_s` (wall-clock time).",
+            "of all devices) or `wall_s` (wall-clock time). With a swept setting, such as "
+            "`radio.packet_loss`, each run gives one point: its result.",
         ),
     ] = "round",
     y: Annotated[
@@ -71,9 +72,11 @@ def plot(
         from hearsay.sweeps.analysis.curves import BANDS, X_COLUMNS, read_curves
         from hearsay.sweeps.analysis.curves_figure import FORMATS, SIZES_IN, caption, draw
         from protocol.errors import BadInput, nearest
+        from protocol.experiment.files.fields import all_fields
 
         form = out.suffix.lower().removeprefix(".")
-        options = ("--x", x, X_COLUMNS), ("--band", band, BANDS), ("--width", width, SIZES_IN)
+        axes = [*X_COLUMNS, x] if x in all_fields() or "." in x else X_COLUMNS
+        options = ("--x", x, axes), ("--band", band, BANDS), ("--width", width, SIZES_IN)
         for option, value, known in options:
             if value not in known:
                 raise BadInput(f"{option} {value}: {nearest(value, known)}")

@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from math import isfinite
 from pathlib import Path
 
 import numpy as np
@@ -13,7 +14,7 @@ from hearsay.sweeps.analysis.bands import SeedCurve, Trace, mean_curve
 from hearsay.sweeps.analysis.frames import Cell, read_runs
 from hearsay.sweeps.points.axes import SEED
 from hearsay.sweeps.points.grid import label
-from protocol.errors import BadInput
+from protocol.errors import BadInput, nearest
 from protocol.experiment.files.explain import title_of
 
 X_COLUMNS = ("round", "air_s", "joules", "wall_s")
@@ -43,9 +44,10 @@ class Curves:
 def read_curves(folders: Sequence[Path], *, x: str, y: str, band: str, names: Sequence[str] = ()) -> Curves:
     """Read the curves of runs and sweeps.
 
-    x: one of X_COLUMNS. y: a metric of the task, "loss", "consensus" or another column of `rounds`; empty for
-    the score of the task. band: "seed" for intervals, "device" for the range over devices. With intervals, a
-    metric is that of the averaged model in runs that have evaluated it. Raises BadInput.
+    x: one of X_COLUMNS, or a setting in which the runs differ; then each run gives one point, its result.
+    y: a metric of the task, "loss", "consensus" or another column of `rounds`; empty for the score of the
+    task. band: "seed" for intervals, "device" for the range over devices. With intervals, a metric is that of
+    the averaged model in runs that have evaluated it. Raises BadInput.
     names: the label of each run; by default, labels follow from the settings.
     """
     y = CONSENSUS if y == "consensus" else y
@@ -61,7 +63,10 @@ def read_curves(folders: Sequence[Path], *, x: str, y: str, band: str, names: Se
         shown = _progress_column(run.history, y) if band == "seed" else y
         columns.add(shown)
         settings.append(dict(run.settings))
-        traces.append(_trace(run.history, x, shown))
+        if x in X_COLUMNS:
+            traces.append(_trace(run.history, x, shown))
+        else:
+            traces.append(_result(run.history, _take_setting_(settings[-1], x), shown))
     y = min(columns) if len(columns) == 1 else y
     title, labels, unnamed = ("", list(names), []) if names else _conditions(settings)
     curves = [
@@ -129,7 +134,44 @@ def _trace(run: History, x: str, y: str) -> Trace:
     return Trace(places, np.array([mean, values.min(axis=1), values.max(axis=1)]))
 
 
+def _take_setting_(settings: dict[str, Cell], key: str) -> float:
+    """Remove the setting of the horizontal axis from those of a run, and return it; raises BadInput."""
+    if key not in settings:
+        raise BadInput(f"--x {key}: {nearest(key, [*X_COLUMNS, *settings])}")
+    value = settings.pop(key)
+    if not isinstance(value, int | float) or isinstance(value, bool) or not isfinite(value):
+        raise BadInput(f"--x {key}: a run has the value {_text(value)}; name a setting with finite numbers")
+    return value
+
+
+def _result(run: History, place: float, y: str) -> Trace:
+    """Return one point for a run: its last value, or NaN if it has diverged since."""
+    trace = _trace(run, "round", y)
+    values = trace.over_devices[:, -1:]
+    if any(first >= trace.x[-1] for device, first in run.diverged.items() if run.honest([device])):
+        values = np.full_like(values, np.nan)
+    return Trace(np.array([float(place)]), values)
+
+
+def _curve_over_setting(name: str, results: Sequence[Trace], band: str) -> SeedCurve:
+    """Return the curve through the means of the runs that have the same value of the setting."""
+    points = []
+    for place in sorted({one.x[0] for one in results}):
+        points.append(_curve(name, [one for one in results if one.x[0] == place], "round", band))
+    return SeedCurve(
+        name,
+        x=np.concatenate([point.x for point in points]),
+        mean=np.concatenate([point.mean for point in points]),
+        low=np.concatenate([point.low for point in points]),
+        high=np.concatenate([point.high for point in points]),
+        num_runs=min(point.num_runs for point in points),
+        is_cut=False,
+    )
+
+
 def _curve(name: str, traces: Sequence[Trace], x: str, band: str) -> SeedCurve:
+    if x not in X_COLUMNS:
+        return _curve_over_setting(name, traces, band)
     if found := mean_curve(name, traces, band):
         return found
     raise BadInput(f"--x {x}: the runs of {name or 'all seeds'} have no part in common; use --x round")

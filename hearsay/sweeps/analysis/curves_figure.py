@@ -21,8 +21,8 @@ from coordinator.results.figures.drawing import (
 )
 from coordinator.results.history.frames import ROUND_COLUMNS
 from coordinator.results.history.history import MEAN_MODEL
-from hearsay.sweeps.analysis.curves import CONSENSUS, Curves
-from hearsay.sweeps.analysis.quantities import interval_note
+from hearsay.sweeps.analysis.curves import CONSENSUS, X_COLUMNS, Curves
+from hearsay.sweeps.analysis.quantities import axis_label, interval_note
 from protocol.errors import BadInput
 
 SIZES_IN = {"column": (3.5, 2.1), "page": (7.16, 2.4)}
@@ -92,7 +92,7 @@ def draw(found: Curves, path: Path, *, width: str, log_x: bool = False) -> None:
     if log_x:
         axes.set_xscale("log")
         axes.xaxis.set_major_formatter("{x:g}")
-    axes.set_xlabel(_label(found.x), parse_math=False)
+    axes.set_xlabel(_label(found.x) if found.x in X_COLUMNS else axis_label(found.x), parse_math=False)
     axes.set_ylabel(_label(found.y), parse_math=False)
     if len(found.curves) > 1:
         _add_legend(figure, axes, found.title)
@@ -104,6 +104,10 @@ def caption(found: Curves) -> str:
     notes = [interval_note(curve.num_runs for curve in found.curves)]
     if found.band == "device":
         notes = ["mean and range over devices and seeds"]
+    if found.x not in X_COLUMNS:
+        notes.append("values at the end of each run")
+    if any(np.isnan(curve.mean).any() for curve in found.curves):
+        notes.append("points with a run that diverged are left out")
     if found.has_both_scores:
         notes.append(
             'runs with training.evaluate = "mean" show the averaged model, others the mean over devices'
@@ -143,6 +147,9 @@ def _scale(axes: Axes, found: Curves) -> None:
     if found.x == "round":
         axes.xaxis.set_major_locator(MaxNLocator(integer=True, min_n_ticks=1))
     means = np.concatenate([curve.mean for curve in found.curves])
+    means = means[np.isfinite(means)]
+    if not means.size:
+        raise BadInput(f"--y {found.y}: every point has a run that diverged; plot the curves with --x round")
     if found.is_error and means.max() > 0:
         least = 0.7 * means[means > 0].min()  # bands that end at or below 0 need no space
         axes.set_ylim(bottom=max(axes.get_ylim()[0], least))

@@ -68,7 +68,7 @@ class Resync:
 def _remedy(radio: Radio) -> str:
     if radio.kind == "ideal":
         return ""
-    if radio.fading != "none" and radio.snr != "trace" and not radio.coherence_packets:
+    if radio.fade.kind != "none" and not radio.coherence_packets:
         return "retransmissions meet the same fade, so strengthen the links, set radio.coherence_packets, or "
     return "raise radio.max_attempts of radio.arq, or "
 

@@ -11,6 +11,8 @@ from typing import TypeAlias
 from protocol.experiment.base.custom_component import CUSTOM, is_custom
 
 _VALUES: Mapping[str, str | float] = {"true": True, "false": False, "inf": inf, '""': "", "custom": CUSTOM}
+FILE = "FILE.csv"
+"""Placeholder for the name of any file, in a setting that also accepts words."""
 
 
 @dataclass(frozen=True)
@@ -69,8 +71,14 @@ def comparison(text: str, prefix: str = "") -> tuple[str, Wanted]:
 def is_wanted(value: object, wanted: Wanted) -> bool:
     """Say whether a value is among the wanted ones."""
     if isinstance(wanted, tuple):
-        return value in wanted or (CUSTOM in wanted and is_custom(value))
+        is_own = (CUSTOM in wanted and is_custom(value)) or (FILE in wanted and names_file(value))
+        return value in wanted or is_own
     return not is_wanted(value, wanted.values)
+
+
+def names_file(value: object) -> bool:
+    """Say whether the value of a setting that also accepts words is a file; no word has a dot or a slash."""
+    return isinstance(value, str) and ("." in value or "/" in value)
 
 
 def in_sentences(conditions: Sequence[Condition], subject: str = "It applies") -> str:
@@ -114,4 +122,6 @@ def _described(wanted: Wanted) -> tuple[bool, str]:
 
 def quoted(value: object) -> str:
     """Return a value of a comparison as Markdown."""
+    if value == FILE:
+        return f"`{FILE}`"
     return "a custom component" if value == CUSTOM else "empty" if value == "" else f"`{value}`".lower()

@@ -14,7 +14,7 @@ from pydantic import (
 from pydantic_core import PydanticCustomError
 
 from protocol.documented import Documented
-from protocol.experiment.base.condition import When, is_wanted
+from protocol.experiment.base.condition import When, is_wanted, names_file
 from protocol.experiment.base.refusal import Refusal, Refused
 
 NUMBER_OR_WORD = Discriminator(lambda value: "word" if isinstance(value, str) else "number")
@@ -22,6 +22,11 @@ NUMBER_OR_WORD = Discriminator(lambda value: "word" if isinstance(value, str) el
 _Number = TypeVar("_Number")
 OrAuto: TypeAlias = Annotated[
     Annotated[_Number, Tag("number")] | Annotated[Literal["auto"], Tag("word")], NUMBER_OR_WORD
+]
+_Words = TypeVar("_Words")
+OrFile: TypeAlias = Annotated[
+    Annotated[_Words, Tag("word")] | Annotated[str, Tag("file name")],
+    Discriminator(lambda value: "file name" if names_file(value) else "word"),
 ]
 
 

@@ -65,7 +65,9 @@ class Trait(Enum):
     POSITIONS = "the positions of the devices", Reason.PHYSICS
     FIXED_POSITIONS = "fixed positions", Reason.NOT_IMPLEMENTED
     MOVING_LINKS = "SNRs or links that follow from positions", Reason.PHYSICS
-    SNRS = "SNRs instead of measured delivery ratios", Reason.PHYSICS
+    SNRS = "SNRs instead of measured or given losses", Reason.PHYSICS
+    SIMULATED_ERRORS = "simulated errors instead of measured delivery ratios", Reason.NOT_IMPLEMENTED
+    ONE_CURVE = "one modulation and code, whose errors the table gives", Reason.DEFINITION
     TEXTBOOK = "the textbook physical layer", Reason.PHYSICS
     LDPC = "an LDPC code, whose tables include the coding gain", Reason.DEFINITION
     ROUND_FADES = "fades that last for whole rounds", Reason.DEFINITION

@@ -67,6 +67,7 @@ _SERVER = Case("with a server", lambda e: e.aggregation.kind == "server")
 _NO_SERVER = Case("without a server", lambda e: e.aggregation.kind != "server")
 _DIGITAL = Case("on a digital radio", lambda e: e.radio.kind == "digital")
 _ON_AIR = Case("", lambda e: e.radio.kind != "ideal")
+_GIVEN_RATE = Case("with a given error rate", lambda e: e.radio.snr == "none")
 _CHANGING = Case("", lambda e: e.links_change)
 _BY_ROUND = Case("with time-varying links", lambda e: e.graph.has_edges_by_round)
 _PER_LINK = Case(
@@ -91,8 +92,7 @@ MEAN_MODEL = Part(
 EXACT_AVERAGE = Part(
     "aggregation.final_average and aggregation.kind != none",
     "false",
-    needs=(T.PLAIN_MEAN, T.PACKETS, T.TWO_WAY, T.LASTING_LINKS, T.SNRS, T.ALL_STAY),
-    because={T.SNRS: Reason.NOT_IMPLEMENTED},
+    needs=(T.PLAIN_MEAN, T.PACKETS, T.TWO_WAY, T.LASTING_LINKS, T.SIMULATED_ERRORS, T.ALL_STAY),
 )
 SCRIPT = Part(
     "training.loop = script",
@@ -200,7 +200,20 @@ PARTS: tuple[Part, ...] = (
         only=_CHANGING,
     ),
     Part("mobility.kind", needs=(T.MOVING_LINKS,), breaks=(T.FIXED_POSITIONS,)),
-    Part("radio.snr = trace", "geometry", needs=(T.PACKETS,), breaks=(T.SNRS, T.ALL_LINKS), only=_ON_AIR),
+    Part(
+        "radio.snr = trace",
+        "geometry",
+        needs=(T.PACKETS,),
+        breaks=(T.SNRS, T.SIMULATED_ERRORS, T.ALL_LINKS),
+        only=_ON_AIR,
+    ),
+    Part(
+        "radio.snr = none",
+        needs=(T.PACKETS,),
+        breaks=(T.SNRS,),
+        only=_ON_AIR,
+        remedy="use radio.snr_db instead of radio.packet_loss or radio.ber",
+    ),
     Part("radio.snr = geometry and aggregation.kind != none", "given", needs=(T.POSITIONS,), only=_ON_AIR),
     Part(
         "radio.snr != geometry and graph.kind != in_range and graph.changes = false",
@@ -211,6 +224,8 @@ PARTS: tuple[Part, ...] = (
     # Policies
     *_policy_rows("policy.kind"),
     *_policy_rows("policy.power and policy.kind = none"),
+    Part("policy.kind = best_channel|proportional_fair", "random", needs=(T.SNRS,), only=_GIVEN_RATE),
+    Part("policy.power", "max", needs=(T.SNRS,), only=_GIVEN_RATE),
     Part("policy.min_band_share", needs=(T.DIVISIBLE_BAND,), only=_DIGITAL),
     # Methods and rules
     *_rows("aggregation.method", METHOD_SPECS, "mixing").values(),
@@ -307,11 +322,12 @@ PARTS: tuple[Part, ...] = (
         only=_ON_AIR,
         remedy="leave out radio.profile and radio.phy",
     ),
-    Part("radio.rate = adaptive", "fixed", needs=(T.SNRS,)),
+    Part("radio.rate = adaptive", "fixed", needs=(T.SNRS,), breaks=(T.ONE_CURVE,)),
     Part("radio.rate = adaptive and radio.modulation = shannon", "fixed", needs=(T.ANY_LENGTH,)),
-    Part("radio.modulation = shannon", "qpsk", needs=(T.TEXTBOOK, T.SNRS), breaks=(T.LDPC,)),
+    Part("radio.modulation = shannon", "qpsk", needs=(T.TEXTBOOK, T.SNRS), breaks=(T.LDPC, T.ONE_CURVE)),
     Part("radio.packet_errors = sionna", "formula", needs=(T.LDPC,)),
-    Part("radio.coding_gain_db", "0", breaks=(T.LDPC,)),
+    Part("radio.packet_errors != formula|sionna", "formula", needs=(T.SNRS, T.ONE_CURVE)),
+    Part("radio.coding_gain_db", "0", breaks=(T.LDPC, T.ONE_CURVE)),
     Part("radio.coherence_rounds", needs=(T.ROUND_FADES,)),
     Part("radio.coherence_packets", "0", breaks=(T.ROUND_FADES,)),
     # Medium access. Each device simulates the contention of all, so it must know what they send, and when.

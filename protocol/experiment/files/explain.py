@@ -36,6 +36,7 @@ UNITS = {
     "_bytes": "bytes",
     "nakagami_m": "",  # a shape, not metres
 }
+_UNION_TAGS = ("number", "word", "list", "own", "built-in", "file name")
 _MAX_SHOWN = 60
 """Characters of a value or of an unknown name in a message."""
 _MAX_LISTED = 10
@@ -131,6 +132,8 @@ def _choices(fault: ErrorDetails, key: str) -> str:
     words = fault["ctx"]["expected"]
     if key == "resources.gpus":
         return f"a list of GPU numbers, such as [0, 1], or {words}"
+    if key == "radio.packet_errors":
+        return f"a file such as errors.csv, or {words}"
     if key == "aggregation.method":
         return f"{words}; named methods are set by `method`, outside of any section"
     if fault["loc"][-1] == "word" and "number" in _tags(_named(fault["loc"])):
@@ -158,9 +161,7 @@ def _named(location: tuple[int | str, ...]) -> tuple[int | str, ...]:
     for number, part in enumerate(location):
         fields = fields_in(section)
         if part not in fields:
-            return location[:number] + tuple(
-                p for p in location[number:] if p not in ("number", "word", "list", "own", "built-in")
-            )
+            return location[:number] + tuple(p for p in location[number:] if p not in _UNION_TAGS)
         section = fields[str(part)].annotation
     return location
 

@@ -121,7 +121,7 @@ def find_inactive(settings: Settings, key: str) -> Inactive | None:
         if not isinstance(wanted, Not) and not _causes({**settings, cause: wanted[0]}, key)
     ]
     remedy = f"; it needs {' or '.join(remedies)}" if remedies else ""
-    why = ""
+    why = ", which radio.packet_loss and radio.ber imply" if so == "radio.snr = none" else ""
     if (key, so) in WHY_NOT:
         reason, cause = WHY_NOT[key, so]
         why = f", since {cause} (reason: {reason.value})"
@@ -211,7 +211,7 @@ def _causes(settings: Settings, key: str) -> dict[str, Wanted]:
     if _is_replaced(settings, key):
         return {LOOP: ("built_in",)}
     also, indirect = ALSO_ACTIVE.get(key), dict[str, Wanted]()
-    if also and settings[key] == also[0]:
+    if also and is_wanted(settings[key], (also[0],)):
         if not (indirect := _causes_one(settings, *also[1:])):
             return {}
         indirect.pop(also[1], None)  # what is left disables that setting

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from protocol.components.loader import find_custom
 from protocol.errors import BadInput
+from protocol.experiment.base.condition import names_file
 from protocol.experiment.base.custom_component import PART_KEYS, is_custom
 from protocol.experiment.checks.script import LOOP, SCRIPT, why_replaced
 from protocol.experiment.checks.trace import trace_key
@@ -253,6 +254,8 @@ def _with_absolute_paths(key: str, value: Value) -> Value:
     """Return a value for a key or section, in which files are relative to the working directory."""
     match value:
         case str() if value and key in FILE_KEYS:
+            return str(Path(value).absolute())
+        case str() if key == "radio.packet_errors" and names_file(value):
             return str(Path(value).absolute())
         case str() if is_custom(value) and key in PART_KEYS:
             try:

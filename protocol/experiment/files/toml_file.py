@@ -107,6 +107,7 @@ def _files(experiment: Experiment) -> dict[str, str]:
         "task.teacher": experiment.task.teacher,
         "graph.file": experiment.graph.file,
         "radio.snr_file": experiment.radio.snr_file,
+        **({"radio.packet_errors": experiment.radio.error_file} if experiment.radio.error_file else {}),
         **trace_files(experiment),
     }
 
@@ -122,6 +123,7 @@ def files_read(experiment: Experiment) -> dict[str, Path]:
         "task.teacher": experiment.task.kind == "distillation",
         "graph.file": experiment.graph.kind == "edges",
         "radio.snr_file": experiment.radio.snr == "matrix",
+        "radio.packet_errors": True,
         **{key: key == trace_key(experiment) for key in TRACE_KINDS},
     }
     own = {key: file for key, name in custom_components(experiment).items() if (file := file_of(name))}

@@ -10,10 +10,10 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import Field
 
-from protocol.experiment.base.condition import When
+from protocol.experiment.base.condition import FILE, When
 from protocol.experiment.base.custom_component import Options, OrCustom, is_custom, thaw
 from protocol.experiment.base.per_device import Each, PerDevice, least
-from protocol.experiment.base.section import Section
+from protocol.experiment.base.section import OrFile, Section
 from protocol.experiment.sections.contention import Contention
 from protocol.experiment.sections.phy import PhySection, ofdm_code_rate
 from protocol.theory.fading_distributions import Fading, FadingKind, survival_probability
@@ -35,6 +35,7 @@ MIN_SEND_PROBABILITY = 1e-6
 _PACKETS = "kind = digital or radio.analog.refresh_rounds != 0"
 _TEXTBOOK = "radio.phy.kind = textbook"
 _CONSTELLATION = "radio.phy.kind = textbook|ofdm"
+_HAS_SNR = "snr != trace|none"
 _NOT_SHANNON = "unless modulation = shannon"
 _PRICED = "runtime.clock != wall or aggregation.kind = tree|ring|auto"
 
@@ -79,10 +80,16 @@ class Radio(Section):
     rx_antenna_gain_dbi: Annotated[float, Field(ge=-30, le=60), When("snr = geometry")] = 0.0
     """Gain of the receiver's antenna in dBi, in every direction."""
 
-    snr: Literal["geometry", "given", "matrix", "trace"] = "geometry"
+    snr: Literal["geometry", "given", "matrix", "trace", "none"] = "geometry"
     """Source of each link's mean signal-to-noise ratio (SNR). `geometry`: positions and path loss. `given`:
     `snr_db`. `matrix`: `snr_file`. `trace`: the measured delivery ratios of `trace.links` instead, which
-    include all fading."""
+    include all fading. `none`: links have no SNR, and `packet_loss` or `ber` gives their errors."""
+    packet_loss: Annotated[float, Field(ge=0, lt=1), When("snr = none")] = 0.0
+    """Probability that a packet is lost, independently on each link, in each direction and attempt. With
+    `symmetric`, gossip also leaves out the packet of the other direction: 36 % at a loss of 0.2."""
+    ber: Annotated[float, Field(ge=0, le=0.5), When("snr = none")] = 0.0
+    """Bit error rate (BER): the probability that a bit flips, independently of all others. A packet of n bits
+    is then lost with the probability 1 - (1 - ber)^n."""
     snr_db: Annotated[float, Field(ge=SNR_MIN_DB, le=SNR_MAX_DB), When("snr = given")] = 20.0
     """Mean SNR (Es/N0) of every link in dB, averaged over fading."""
     snr_file: Annotated[str, When("snr = matrix")] = ""
@@ -102,8 +109,9 @@ class Radio(Section):
     shadowing_std_db: Annotated[float, Field(ge=0, le=30), When("snr = geometry")] = 0.0
     """Standard deviation of log-normal shadowing in dB. Both directions of a link share it."""
 
-    fading: Annotated[OrCustom[FadingKind], When("snr != trace")] = "rayleigh"
-    """Small-scale fading of each link, with a mean power gain of 1."""
+    fading: Annotated[OrCustom[FadingKind], When(_HAS_SNR)] = "rayleigh"
+    """Small-scale fading of each link, with a mean power gain of 1. `none` leaves only additive white
+    Gaussian noise (AWGN)."""
     rician_k: Annotated[float, Field(ge=0, le=1e4), When("fading = rician")] = 6.0
     """K-factor, the power of the direct path divided by that of the scattered paths. It is linear (6 is 7.8
     dB), and 0 is Rayleigh fading."""
@@ -140,14 +148,16 @@ class Radio(Section):
     code_rate: Annotated[float, Field(gt=0, le=1), When(_PACKETS, _CONSTELLATION, _NOT_SHANNON)] = 1.0
     """Code rate R of forward error correction: information bits per coded bit."""
     coding_gain_db: Annotated[
-        float, Field(ge=0, le=20), When(_PACKETS, "snr != trace", _TEXTBOOK, _NOT_SHANNON)
+        float, Field(ge=0, le=20), When(_PACKETS, _HAS_SNR, _TEXTBOOK, _NOT_SHANNON)
     ] = 0.0
     """Coding gain G in dB, the reduction of the required Eb/N0 at an equal bit-error rate."""
-    packet_errors: Annotated[Literal["formula", "sionna"], When(_PACKETS, "snr != trace", _TEXTBOOK)] = (
-        "formula"
-    )
+    packet_errors: Annotated[
+        OrFile[Literal["formula", "sionna"]],
+        When(_PACKETS, _HAS_SNR, _TEXTBOOK, also=(FILE, "radio.phy.kind != textbook")),
+    ] = "formula"
     """Error model. `formula`: closed-form bit-error rates. `sionna`: packet-error tables of simulated 5G LDPC
-    codes, which need the extra `phy`."""
+    codes, which need the extra `phy`. `FILE.csv`: a table with the columns `snr_db` (Es/N0), `packet_loss`
+    and optionally `ber`, without fading. The path is relative to the experiment file."""
     burst_packets: Annotated[float, Field(ge=0, le=1e6), When(_PACKETS, "snr != trace")] = 0.0
     """Mean length in packets of interference bursts (Gilbert-Elliott model), at least 1. 0 disables
     bursts."""
@@ -171,7 +181,7 @@ class Radio(Section):
     access: Literal["tdma", "parallel", "aloha", "csma"] = "tdma"
     """Medium access (MAC). `tdma`: time slots from a graph colouring. `parallel`: orthogonal links that
     transmit simultaneously. `aloha`, `csma`: slotted ALOHA and CSMA/CA, in which packets can collide."""
-    sensing: Annotated[Literal["graph", "power"], When("access = csma|aloha", "snr != trace")] = "graph"
+    sensing: Annotated[Literal["graph", "power"], When("access = csma|aloha", _HAS_SNR)] = "graph"
     """Which devices sense and disturb each other in random access. `power`: all, by their received power,
     with capture. `graph`: only neighbours, and any overlap destroys a packet."""
     grid: Annotated[
@@ -212,9 +222,19 @@ class Radio(Section):
     """Options of a custom path loss or fading; a file has them beside its name."""
 
     @property
+    def has_snr(self) -> bool:
+        """Whether errors follow from an SNR, and not from a trace or a given rate."""
+        return self.snr not in ("trace", "none")
+
+    @property
+    def error_file(self) -> str:
+        """The file of `packet_errors`; empty if it names none."""
+        return "" if self.packet_errors in ("formula", "sionna") else self.packet_errors
+
+    @property
     def fade(self) -> Fading:
         """Small-scale fading with its shape parameter."""
-        if self.snr == "trace":
+        if not self.has_snr:
             return Fading("none", 0.0, "")
         shapes = {"rician": self.rician_k, "nakagami": self.nakagami_m}
         options = json.dumps(thaw(self.options)) if is_custom(self.fading) else ""
@@ -259,7 +279,7 @@ class Radio(Section):
     @property
     def senses_power(self) -> bool:
         """Whether contending devices sense and disturb each other by received power."""
-        return self.contends and self.sensing == "power" and self.snr != "trace"
+        return self.contends and self.sensing == "power" and self.has_snr
 
     @property
     def assesses_channel(self) -> bool:
@@ -274,6 +294,13 @@ class Radio(Section):
     def _conflicts(self) -> Iterator[str]:
         if self.snr == "matrix" and not self.snr_file:
             yield "radio.snr = matrix: needs radio.snr_file"
+        if self.packet_loss and self.ber:
+            yield "radio.packet_loss, radio.ber: each decides the loss of packets; keep one of them"
+        elif self.packet_loss and self.bad_packets == "accept":
+            yield (
+                "radio.bad_packets = accept: radio.packet_loss does not say how many bits of a packet are "
+                "wrong; set radio.ber instead"
+            )
         if 0 < self.burst_packets < 1:
             yield (f"radio.burst_packets = {self.burst_packets:g}: must be 0 (no bursts) or at least 1")
         elif self.burst_packets and self.burst_share > self.burst_packets / (self.burst_packets + 1):

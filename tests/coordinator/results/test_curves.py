@@ -127,3 +127,19 @@ def test_legend_of_many_curves(tmp_path):
     assert sizes[0][1] + 50 < sizes[1][1]
     with pytest.raises(BadInput, match="19 curves; at most 18"):
         draw(Curves("round", "rmse", "seed", "", [], True, curves), tmp_path / "19.png", width="column")
+
+
+def test_results_over_a_setting(write):
+    """Each run gives its last accuracy; the other setting that differs tells the curves apart."""
+    folders = [
+        write(f"seed = {seed}\nrounds = {rounds}\nradio.packet_loss = {loss}", *reports(0.1, start=start))
+        for rounds in (3, 4)
+        for seed, loss, start in ((1, 0.5, 0.0), (2, 0.5, 0.2), (1, 0.0, 0.4), (2, 0.0, 0.4))
+    ]
+    found = read_curves(folders, x="radio.packet_loss", y="", band="seed")
+    assert [curve.label for curve in found.curves] == ["3", "4"]
+    assert found.curves[0].x.tolist() == [0, 0.5]
+    assert found.curves[0].mean == pytest.approx([0.7, 0.4])
+    assert found.curves[0].high - found.curves[0].mean == pytest.approx([0, 12.706 * 0.1], rel=1e-4)
+    with pytest.raises(BadInput, match=r"--x radio\.paket_loss: did you mean 'radio\.packet_loss'"):
+        read_curves(folders, x="radio.paket_loss", y="", band="seed")

@@ -114,6 +114,8 @@ OTHER = {
     "radio.rx_antenna_gain_dbi": 9.0,
     "radio.snr": "given",
     "radio.snr_db": 8.0,
+    "radio.packet_loss": 0.5,
+    "radio.ber": 1e-3,
     "radio.path_loss": "free_space",
     "radio.path_loss_exponent": 2.7,
     "radio.reference_loss_db": 35.0,

@@ -60,7 +60,9 @@ BAD_VALUES = {
         "noise_figure_db": ("-1", "must be >= 0 and <= 50 dB"),
         "tx_antenna_gain_dbi": ("-31", "must be >= -30 and <= 60 dBi"),
         "rx_antenna_gain_dbi": ("61", "must be >= -30 and <= 60 dBi"),
-        "snr": ("'measured'", "expected 'geometry', 'given', 'matrix' or 'trace'"),
+        "snr": ("'measured'", "expected 'geometry', 'given', 'matrix', 'trace' or 'none'"),
+        "packet_loss": ("1", "must be >= 0 and < 1"),
+        "ber": ("0.6", "must be >= 0 and <= 0.5"),
         "snr_db": ("201", "must be >= -100 and <= 200 dB"),
         "snr_file": ("7", NO_STRING),
         "path_loss": ("'friis'", "expected 'log_distance', 'free_space' or '3gpp'"),
@@ -80,7 +82,7 @@ BAD_VALUES = {
         "target_packet_loss": ("1", "must be > 0 and < 1"),
         "code_rate": ("1.5", "must be > 0 and <= 1"),
         "coding_gain_db": ("21", "must be >= 0 and <= 20 dB"),
-        "packet_errors": ("'measured'", "expected 'formula' or 'sionna'"),
+        "packet_errors": ("'measured'", "expected a file such as errors.csv, or 'formula' or 'sionna'"),
         "burst_packets": ("-1", "must be >= 0 and <= 1e+06"),
         "burst_share": ("0", "must be > 0 and < 1"),
         "burst_ber": ("0.6", "must be > 0 and <= 0.5"),
@@ -709,6 +711,7 @@ TRACKING = Experiment(
         phy=PhySection(decoder="soft"),
     ),
 )
+GIVEN = [Experiment(radio=Radio(snr="none", **{key: 0.1})) for key in ("packet_loss", "ber")]
 SLEEPING = Experiment(graph=Graph(sleep_share=0.1), device=Device(sleep_power_w=1e-5))
 CHIRPS = PhySection(
     kind="chirp", preamble_symbols=2.5, header_bytes=1, max_payload_bytes=9, gap_s=0.1, spreading_factor=8
@@ -739,10 +742,8 @@ def section_of(experiment, name):
 
 def test_round_trip_covers_all_keys():
     every = {f"{name}.{key}" for name, model in SECTIONS.items() for key in model.model_fields.keys() - OWN}
-    assert (
-        set().union(*map(changed, (SETTINGS, OTHERS, TRACKING, SLEEPING, REAL, FEDADAM, STATION, FLEET)))
-        == every
-    )
+    experiments = (SETTINGS, OTHERS, TRACKING, SLEEPING, REAL, FEDADAM, STATION, FLEET, *GIVEN)
+    assert set().union(*map(changed, experiments)) == every
 
 
 @pytest.mark.parametrize("experiment", [SETTINGS, OTHERS, TRACKING], ids=["config", "others", "tracking"])

@@ -8,6 +8,7 @@ from typing import Literal, NamedTuple
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from protocol.errors import BadInput, nearest
+from protocol.experiment.base.condition import names_file
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat, nested
@@ -109,7 +110,7 @@ def _own(file: Path) -> Profile:
             )
         if key == KEY:
             raise BadInput(f"{where}: {KEY}: is not allowed in a profile; write based_on at its top")
-        if is_custom(value) or key.endswith("file"):
+        if is_custom(value) or key.endswith("file") or (key == "radio.packet_errors" and names_file(value)):
             raise BadInput(
                 f"{where}: {key}: a profile cannot refer to other files; move it into the experiment"
             )

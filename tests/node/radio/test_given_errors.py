@@ -1,0 +1,175 @@
+"""Given packet losses, bit error rates and tables: the rates that runs measure, plans, and refusals."""
+
+import numpy as np
+import pytest
+from scipy.stats import binom
+
+from coordinator.launch.describe import packet_error_tables
+from coordinator.network.network import lay_out
+from protocol.errors import BadInput
+from protocol.experiment.files.overrides import with_overrides
+from protocol.experiment.files.toml_file import files_copied, load
+from protocol.experiment.sections.radio import Radio
+from protocol.link.channel import TransmissionKey, apply_channel
+from protocol.radio.link_budget import mean_packet_loss
+from protocol.wire.codecs.codec import Layout
+from tests.support.rehearsal import rehearse
+from tests.support.server_runs import quadratic
+
+PACKET_BITS = 8 * 64
+TABLE = "snr_db,packet_loss,ber\n-5,1,0.2\n0,0.4,0.04\n10,0.1,0.001\n20,0,0\n"
+
+
+def assert_binomial(count, total, probability):
+    low, high = binom.interval(0.999, total, probability)
+    assert low <= count <= high
+
+
+def totals(kind, **radio):
+    """Return the sums of the link counters in a run whose frames have 200 full packets."""
+    experiment = quadratic(
+        data={"num_features": 200 * 15},
+        codec={"packet_bytes": PACKET_BITS // 8},
+        aggregation={"kind": kind},
+        radio={"kind": "digital", "snr": "none"} | radio,
+    )
+    reports = [report for own in rehearse(experiment).reports.values() for report in own]
+    links = [link for report in reports for link in report.links.values()]
+    names = ("packets_sent", "packets_resent", "packets_corrupted", "packets_lost", "bit_errors")
+    return [sum(getattr(link, name) for link in links) for name in names]
+
+
+@pytest.mark.parametrize("kind", ["gossip", "server"])
+@pytest.mark.parametrize(
+    ("radio", "loss"),
+    [
+        ({"packet_loss": 0.2}, 0.2),
+        ({"ber": 1e-3}, 1 - (1 - 1e-3) ** PACKET_BITS),
+        ({"packet_loss": 0.5, "arq": "selective_repeat", "max_attempts": 2, "cast": "unicast"}, 0.5),
+    ],
+)
+def test_measured_rates_are_the_given_ones(kind, radio, loss):
+    sent, resent, corrupted, lost, bit_errors = totals(kind, **radio)
+    assert_binomial(corrupted, sent + resent, loss)
+    assert_binomial(bit_errors, sent * PACKET_BITS, radio.get("ber", 0))
+    after_attempts = loss ** radio.get("max_attempts", 1)
+    if kind == "gossip":  # both ends count the packet that either of them has lost
+        assert_binomial(lost // 2, sent // 2, 1 - (1 - after_attempts) ** 2)
+    else:
+        assert_binomial(lost, sent, after_attempts)
+
+
+def test_a_loss_of_zero_loses_nothing():
+    assert totals("gossip", packet_loss=0.0)[2:] == [0, 0, 0]
+
+
+def test_plan_gives_both_losses_and_no_snr(planned):
+    plan = planned("radio.packet_loss=0.2")
+    assert plan.packet_loss_mean == pytest.approx(0.2)
+    assert plan.packet_loss_either_direction == pytest.approx(0.36)
+    assert plan.theory.agreement.success_mean == pytest.approx(0.64)
+    assert "36.00%" in str(plan)
+    assert "SNR" not in str(plan)
+    assert "SINR" not in str(plan)
+
+
+@pytest.mark.parametrize(
+    ("settings", "error"),
+    [
+        (
+            ["radio.fading=rician"],
+            "radio.fading has no effect with radio.snr = none, which radio.packet_loss",
+        ),
+        (["radio.snr_db=5"], "need different values of radio.snr"),
+        (["radio.ber=1e-4"], "keep one of them"),
+        (["radio.bad_packets=accept"], "set radio.ber instead"),
+        (["radio.rate=adaptive"], "radio.rate = adaptive: needs SNRs"),
+        (["radio.kind=analog"], "needs digital packets"),
+        (["radio.packet_errors=errors.csv"], "radio.packet_errors has no effect"),
+        (["policy.kind=best_channel"], "policy.kind = best_channel: needs SNRs"),
+    ],
+)
+def test_void_settings_are_refused(settings, error):
+    with pytest.raises(BadInput, match=error):
+        with_overrides({}, ["radio.packet_loss=0.2", *settings], source="--set")
+
+
+def test_a_bit_error_rate_that_destroys_all_packets_is_refused():
+    with pytest.raises(BadInput, match=r"radio\.ber = 0\.1: every packet of [\d,]+ bits has errors"):
+        lay_out(with_overrides({}, ["radio.ber=0.1"], source="--set"))
+
+
+@pytest.fixture
+def with_table(tmp_path):
+    """Return a function that loads an experiment beside a table, and returns both."""
+
+    def read(text, *settings):
+        (tmp_path / "errors.csv").write_text(text)
+        (tmp_path / "e.toml").write_text('radio = { packet_errors = "errors.csv" }')
+        experiment = load(tmp_path / "e.toml", settings)
+        return experiment, packet_error_tables(experiment)[0]
+
+    return read
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        TABLE,
+        "Module X\nSNR (dB);PER (%)\n20;0\n10;10\n0;40,0\n-5;100\n",
+        "Eb/N0\tEs/N0\tFER\n-2\t-5\t100%\n3\t0\t4e-1\n13\t10\t.1\n23\t20\t0\n",
+    ],
+)
+def test_spellings_of_a_table(with_table, text):
+    _, table = with_table(text)
+    assert table.snr_db == (-5, 0, 10, 20)
+    assert table.packet_loss == (1, 0.4, 0.1, 0)
+
+
+def test_a_table_gives_the_loss_and_the_bit_errors(with_table, tmp_path):
+    experiment, table = with_table(TABLE, "radio.bad_packets=accept")
+    assert files_copied(experiment) == {"radio.packet_errors": tmp_path / "errors.csv"}
+    # Halfway between two rows, the loss is their geometric mean.
+    assert mean_packet_loss(Radio(fading="none"), 5.0, PACKET_BITS, table=table) == pytest.approx(0.2)
+    layout = Layout("float32", 5000 * 15, PACKET_BITS // 8, checked=True)
+    key = TransmissionKey(0, 0, 0, 0, modulation="qpsk")
+    reception = apply_channel(layout, experiment.radio, np.ones(1), key, seed=0, receiver=1, table=table)
+    assert_binomial(reception.num_corrupted, 5000, 0.4)
+    assert_binomial(reception.bit_errors, reception.num_corrupted * PACKET_BITS, 0.04 / 0.4)
+    assert sum(len(one.packets) for one in reception.bad) == reception.num_corrupted
+
+
+def test_a_table_replaces_the_curve_of_a_real_radio(with_table):
+    experiment, table = with_table(TABLE, "radio.profile=ble", "radio.snr_db=0", "radio.fading=none")
+    assert lay_out(experiment, (table,)).graph.edges[0, 1]["packet_loss"][0] == pytest.approx(0.4)
+
+
+@pytest.mark.parametrize(
+    ("snr_db", "said"), [(-1, "below the table's lowest"), (0, ""), (10, ""), (11, "above")]
+)
+def test_links_outside_a_table_cause_a_warning(with_table, snr_db, said):
+    settings = f"radio.snr_db={snr_db}", "radio.fading=none", "radio.bad_packets=accept"
+    experiment, table = with_table("snr_db,packet_loss,ber\n0,0.4,0.1\n10,0.1,0.01", *settings)
+    warnings = [one for one in lay_out(experiment, (table,)).warnings(experiment) if "packet_errors" in one]
+    assert [said in one for one in warnings] == [True] * bool(said)
+
+
+@pytest.mark.parametrize(
+    ("text", "setting", "error"),
+    [
+        ("snr_db,per\n0,0.5\n1,0.6", "seed=1", "line 3: packet_loss is 0.6 at 1 dB, but 0.5 at 0 dB"),
+        ("snr_db,per\n0,50\n1,6", "seed=1", "line 2: packet_loss is 50; expected 0 to 1"),
+        ("snr_db,per\n0,0.5\n0,0.4", "seed=1", "line 3: repeats the 0 dB of line 2"),
+        ("snr_db,per\n0,0.5\n1,n/a", "seed=1", "line 3: packet_loss is 'n/a'"),
+        ("snr_db,per\n0,0,5\n1,0,4", "seed=1", "line 2: has 3 cells; expected 2"),
+        ("0,0.5\n1,0.4\n2,0", "seed=1", "line 1: .* expected the header"),
+        ("Eb/N0,per\n0,0.5\n1,0.4", "seed=1", "line 1: has Eb/N0"),
+        ("snr_db,per,ber\n0,0.1,0.5\n1,0,0", "seed=1", "line 2: ber is 0.5 at a packet loss of 0.1"),
+        ("snr_db,per\n0,0.5\n1,0.4", "radio.bad_packets=accept", "has no bit error rates"),
+        (TABLE, "radio.rate=adaptive", "needs one modulation and code"),
+        (TABLE, "radio.packet_errors=siona", "expected a file such as errors.csv, or 'formula' or 'sionna'"),
+    ],
+)
+def test_bad_tables_are_refused(with_table, text, setting, error):
+    with pytest.raises(BadInput, match=error):
+        with_table(text, setting)
