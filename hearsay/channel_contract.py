@@ -17,7 +17,7 @@ from protocol.radio.transceiver import Sender, Slot
 NUM_ROUNDS = 3
 STRONG_SNR = 1e8
 WEAK_SNR = 10.0
-NOT_REPEATED = "the same arguments give different results; keep no state, and draw only from {}"
+NOT_REPEATED = "the same arguments give different results; keep no state{}, and draw only from {}"
 
 
 def check_losses(radio: Radio, num_devices: int, seed: int) -> None:
@@ -29,7 +29,7 @@ def check_losses(radio: Radio, num_devices: int, seed: int) -> None:
         calls = [(link.distance_m, link) for link in links]
     else:
         calls = [(distance_m, None) for distance_m in np.geomspace(1, 1000, 50).tolist()]
-    assert is_repeatable(radio, calls), NOT_REPEATED.format("the parameters rng and seed")
+    assert is_repeatable(radio, calls), NOT_REPEATED.format("", "the parameters rng and seed")
     if not link_arguments(radio):  # a table of links need not depend on the distance
         near_db = path_loss_db(1.0, radio)
         far_db = path_loss_db(1000.0, radio)
@@ -43,9 +43,10 @@ def check_sums(radio: Radio, num_devices: int, seed: int, *, server: bool, max_e
 
     def energies(snr: float) -> Floats:
         found = np.zeros(2)
+        memory: dict[object, object] = {}
         for round_, num_senders, num_values in product(range(NUM_ROUNDS), (1, num_devices - 1), (256, 101)):
             rng = np.random.default_rng([seed, round_, num_senders, num_values])
-            slot = Slot(radio.analog, seed, round_, 0, rng, points_m.copy)
+            slot = Slot(radio.analog, seed, round_, 0, rng, points_m.copy, memory, {})
             signals = rng.standard_normal((num_senders, num_values))
             weights = np.ones(num_senders) if server else rng.uniform(0.1, 0.3, num_senders)
             found += _receive(transceiver, slot, signals, weights, snr)
@@ -54,7 +55,9 @@ def check_sums(radio: Radio, num_devices: int, seed: int, *, server: bool, max_e
     error, total = energies(STRONG_SNR)
     weak = energies(WEAK_SNR)
     assert total, "all senders stay silent, even at a mean SNR of 80 dB"
-    assert np.array_equal(weak, energies(WEAK_SNR)), NOT_REPEATED.format("block.rng and block.seed")
+    assert np.array_equal(weak, energies(WEAK_SNR)), NOT_REPEATED.format(
+        " outside block.memory", "block.rng and block.seed"
+    )
     assert error <= max_error * total, (
         f"at a mean SNR of 80 dB, the estimate has a relative squared error of {error / total:.3g}; add "
         "block.weights @ block.signals over the senders that transmit, pass server=True if it is only for a "

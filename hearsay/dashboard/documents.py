@@ -147,6 +147,8 @@ def run_curves(record: RunRecord) -> Object:
         for name, series in history.curves.items()
         if honest
     }
+    for name, series in history.error_curves.items():
+        curves.setdefault(f"metrics/{name}", series.over(honest or [0], num_rounds))
     for name, series in history.mean_model_curves.items():
         curves[f"metrics/{MEAN_MODEL}{name}"] = series.over([0], num_rounds)
     return {name: _curve(curve, record) for name, curve in curves.items() if len(curve.rounds)}

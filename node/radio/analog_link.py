@@ -19,6 +19,7 @@ import torch
 from node.host.processor import bring
 from node.peers.inbox import SyncInbox
 from node.peers.neighbours import Peers, Stamp
+from node.radio.analog_log import Term
 from node.radio.radio import RadioState, SlotTiming
 from node.radio.superposition import TensorSum
 from node.radio.transceivers import transceiver_of
@@ -64,7 +65,7 @@ class AnalogLink:
         self._num_packets = layout.num_packets
         self._statistics_s = statistics_airtime_s(radio.grid.access, layout)
         self._config = radio.config.analog
-        self._transceiver = transceiver_of(radio.config)
+        self._transceiver = transceiver_of(radio.config, is_checked=True)
         self._num_blocks = num_blocks(radio.config, layout)
         packets = min(radio.config.coherence_packets or self._layout.num_packets, self._layout.num_packets)
         self._block_values = packets * self._layout.values_per_packet
@@ -146,7 +147,7 @@ class AnalogLink:
     ) -> None:
         """Add the signals and noise to s and their masses to m, and send each sender its shares of power.
 
-        s: shape (num_values,). m: shape (num_packets,). wait_air_s: signals that end later are left out.
+        s: zeros, shape (num_values,). m: shape (num_packets,). wait_air_s: later signals are left out.
         """
         access = self._grid.access
         deadline_air_s = min(self._start_air_s + wait_air_s, self._radio.until_air_s)
@@ -160,6 +161,7 @@ class AnalogLink:
             together_s = max(*chances.values(), *on_time.values(), 0.0)
             on_time = {d: together_s for d in on_time if together_s + access.data_turn_s <= deadlines[d]}
         together = [tuple(on_time)] if on_time else []
+        is_active = {device: np.zeros(self._num_blocks, dtype=np.bool_) for device in arrivals}
         for group in together if self._over_the_air else [(device,) for device in on_time]:
             shares = self._receive_(
                 s[: self._layout.num_values], m[: self._layout.num_packets], {d: arrivals[d] for d in group}
@@ -167,6 +169,7 @@ class AnalogLink:
             self._radio.ledger.transmit(group, self._norms_s())
             for device in group:
                 self._send_scale(device, shares[device], on_time[device])
+                is_active[device] = ~np.isnan(shares[device])
         for device in arrivals.keys() - on_time.keys():
             counters = self._radio.counters(device)
             counters.missing = "air"
@@ -174,6 +177,10 @@ class AnalogLink:
             self._send_scale(device, np.full(self._num_blocks, LATE), self._start_air_s)
         if on_time:
             self.end_air_s = max(self.end_air_s, max(on_time.values()) + access.data_turn_s)
+        # The exact sum is undefined if a model has diverged.
+        if arrivals and all(np.isfinite(one.energies).all() for one in arrivals.values()):
+            terms = [Term(one.values, one.weight, is_active[device]) for device, one in arrivals.items()]
+            self._radio.analog_log.compare(s[: self._layout.num_values], terms, self._block_values)
         self._add_statistics_(s, m, ((device, arrivals[device]) for device in on_time))
 
     def receive_scale(self, device: int) -> list[slice]:
@@ -217,7 +224,10 @@ class AnalogLink:
         sender = 0 if self._over_the_air else 1 + next(iter(group))
         noise = stream(seed, Purpose.ANALOG_NOISE, round_=self._round, attempt=self._part, a=me, b=sender)
         points_m = partial(self._radio.points_m, self._round)
-        slot = Slot(self._config, seed, self._round, me, noise, points_m)
+        memory = self._radio.transceiver_memory
+        slot = Slot(
+            self._config, seed, self._round, me, noise, points_m, memory, self._radio.analog_log.logged
+        )
         senders = [self._sender(device, arrival) for device, arrival in group.items()]
         shares = {device: np.empty(self._num_blocks) for device in group}
         for block in range(self._num_blocks):

@@ -3,12 +3,14 @@
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from copy import deepcopy
 from dataclasses import dataclass, replace
 from functools import cache
 from math import inf
 from typing import Any
 
 from node.learning.training import Trained
+from node.radio.analog_log import AnalogLog
 from node.radio.policy import DevicePolicy, GossipPolicy
 from node.radio.source_log import SourceLog
 from node.radio.tally import LinkCounters, Tally
@@ -118,6 +120,8 @@ class RadioState:
         self.sources = SourceLog(experiment, device)
         self.values_out_of_range = 0
         """Values of this round's frames that the codec could not represent."""
+        self.analog_log = AnalogLog()
+        self.transceiver_memory: dict[Any, Any] = {}
         self.tables: dict[Modulation, PacketErrorTable] = {
             table.modulation: table
             for table in start.packet_errors
@@ -179,20 +183,26 @@ class RadioState:
         return hardware(self._experiment, device).budget_air_s
 
     def state_dict(self) -> dict[str, Any]:
-        """Return clock, energy and the policy; all else follows from the experiment and the round."""
-        return {
+        """Return clock, energy, policy and transceiver; all else follows from experiment and round."""
+        state: dict[str, Any] = {
             "air_s": self.air_s,
             "spent_j": self.spent_j,
             "until_air_s": self.until_air_s,
             "is_out_of_time": self.is_out_of_time,
             "mixing_has_effect": self.sources.has_effect,
-        } | ({"policy": self.policy.state_dict()} if self.policy else {})
+        }
+        if self.policy:
+            state["policy"] = self.policy.state_dict()
+        if self.transceiver_memory:
+            state["transceiver"] = deepcopy(self.transceiver_memory)
+        return state
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Continue from a checkpoint."""
         self.air_s, self.spent_before_j = state["air_s"], state["spent_j"]
         self.until_air_s, self.is_out_of_time = state["until_air_s"], state["is_out_of_time"]
         self.sources.has_effect = state.get("mixing_has_effect", False)
+        self.transceiver_memory = deepcopy(state.get("transceiver", {}))
         if self.policy and "policy" in state:
             self.policy.load_state_dict(state["policy"])
 
@@ -286,6 +296,7 @@ class RadioState:
             own = replace(own, idle_power_w=self._experiment.device.sleep_power_w)
         self.ledger, self._counters = Ledger(own), defaultdict(LinkCounters)
         self.values_out_of_range = 0
+        self.analog_log = AnalogLog()
 
     @property
     def spent_j(self) -> float:

@@ -1,6 +1,7 @@
 """Passes the fading blocks of a receiver to its analog transceiver."""
 
 from collections.abc import Callable, Sequence
+from copy import deepcopy
 from math import inf, nan
 from numbers import Real
 from typing import TypeAlias
@@ -14,19 +15,27 @@ from protocol.components.loader import bind_first, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.sections.radio import Radio
+from protocol.host.notes import warn
 from protocol.radio.analog import NO_PATH_SNR
 from protocol.radio.transceiver import AnalogBlock, InvalidEstimate, Sender, Slot, invert_channels
 
 KEY = "radio.transceiver"
 MAX_SHARE = 1 + 1e-5
 """The power limit, with room for rounding in float32."""
+CHECKED_ROUNDS = (2, 4, 8)
+"""In these of the rounds that a device runs, counted from 1, a second import repeats the first block."""
 
 Transceiver: TypeAlias = Callable[[Slot, int, Sequence[Sender], TensorSum], Sequence[float]]
 
 
-def transceiver_of(radio: Radio) -> Transceiver:
-    """Return the transceiver of an analog radio; raises BadInput."""
-    return _Custom(radio) if is_custom(radio.transceiver) else _built_in
+def transceiver_of(radio: Radio, *, is_checked: bool = False) -> Transceiver:
+    """Return the transceiver of an analog radio; raises BadInput.
+
+    is_checked: whether a custom one causes a warning if its results do not repeat.
+    """
+    if not is_custom(radio.transceiver):
+        return _built_in
+    return _Checked(radio) if is_checked else _Custom(radio)
 
 
 def _built_in(slot: Slot, index: int, senders: Sequence[Sender], vectors: TensorSum) -> Sequence[float]:
@@ -37,8 +46,9 @@ def _built_in(slot: Slot, index: int, senders: Sequence[Sender], vectors: Tensor
 class _Custom:
     """A user's transceiver, whose results are checked."""
 
-    def __init__(self, radio: Radio) -> None:
-        self._function = bind_first(KEY, radio.transceiver, thaw(radio.options), takes="hearsay.AnalogBlock")
+    def __init__(self, radio: Radio, *, twin: bool = False) -> None:
+        options = thaw(radio.options)
+        self._function = bind_first(KEY, radio.transceiver, options, takes="hearsay.AnalogBlock", twin=twin)
         self._name = f"{KEY} = {short(radio.transceiver)}"
 
     def __call__(
@@ -83,3 +93,43 @@ class _Custom:
         if (shares > 0).any() and not vectors.has_estimate:
             raise BadInput(f"{where}, devices send, but it adds no estimate; call block.add or add_signals")
         return np.where(shares > 0, np.minimum(shares, 1), nan)
+
+
+class _Checked:
+    """A user's transceiver that is compared with a second import of its file, which has seen fewer blocks.
+
+    The two differ if it keeps state outside `block.memory`, which a resumed run would lack.
+    """
+
+    def __init__(self, radio: Radio) -> None:
+        self._radio = radio
+        self._transceiver = _Custom(radio)
+        self._round = -1
+        self._num_rounds = 0
+
+    def __call__(
+        self, slot: Slot, index: int, senders: Sequence[Sender], vectors: TensorSum
+    ) -> Sequence[float]:
+        """Receive a block; raises BadInput."""
+        is_new_round = slot.round != self._round
+        self._round = slot.round
+        self._num_rounds += is_new_round
+        if not (is_new_round and self._num_rounds in CHECKED_ROUNDS):
+            return self._transceiver(slot, index, senders, vectors)
+        same_slot = slot._replace(rng=deepcopy(slot.rng), memory=deepcopy(slot.memory), logged={})
+        same_vectors = TensorSum(vectors.heard.clone(), vectors.sent)
+        shares = self._transceiver(slot, index, senders, vectors)
+        try:
+            again = _Custom(self._radio, twin=True)(same_slot, index, senders, same_vectors)
+        except Exception:  # noqa: BLE001  # the user's code may rely on the calls that this import has missed
+            again = []
+        heard, heard_again = (one.heard.cpu().numpy() for one in (vectors, same_vectors))
+        if not (
+            np.array_equal(shares, again, equal_nan=True)
+            and np.array_equal(heard, heard_again, equal_nan=True)
+        ):
+            warn(
+                f"{KEY} = {short(self._radio.transceiver)}: gives different results for the same block, so "
+                "a resumed run may differ; keep its state in block.memory, and draw only from block.rng"
+            )
+        return shares

@@ -89,6 +89,7 @@ class Reporter:
         bytes_sent, traffic, dropped = peers.bytes_sent(), peers.traffic(), peers.dropped()
         tally, stages = self._radio.tally(), self._watch.stages()
         choice, policy_values = self._radio.choice, self._radio.policy.logged if self._radio.policy else {}
+        analog_values = self._radio.analog_log.values()
         sources, has_effect = self._radio.sources.take(), self._radio.sources.has_effect
         absent = {  # they have no address until they join, and no frame is expected of them
             n
@@ -129,6 +130,7 @@ class Reporter:
                 faults=faults,
                 choice=choice,
                 policy_values=policy_values,
+                analog_values=analog_values,
             )
 
         return PendingReport(

@@ -169,13 +169,16 @@ def bind(
 
 
 def bind_first(
-    key: str, name: str, options: Mapping[str, object], *, takes: str
+    key: str, name: str, options: Mapping[str, object], *, takes: str, twin: bool = False
 ) -> Callable[[object], object]:
-    """Return a component as a function of its first parameter, whose class is `takes`; raises BadInput."""
+    """Return a component as a function of its first parameter, whose class is `takes`; raises BadInput.
+
+    twin: as in `load`.
+    """
     first = next(iter(inspect.signature(load(key, name)).parameters.values()), None)
     if first is None or first.kind not in (first.POSITIONAL_OR_KEYWORD, first.KEYWORD_ONLY):
         raise BadInput(f"{key} = {short(name)}: must take the {takes} as its first parameter")
-    bound: Callable[..., object] = bind(key, name, {first.name: None}, options)
+    bound: Callable[..., object] = bind(key, name, {first.name: None}, options, twin=twin)
     return lambda value: bound(**{first.name: value})
 
 

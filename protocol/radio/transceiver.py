@@ -3,7 +3,8 @@
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from math import inf, isnan
-from typing import NamedTuple, Protocol
+from numbers import Real
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
 from numpy.typing import ArrayLike
@@ -11,11 +12,16 @@ from numpy.typing import ArrayLike
 from protocol.arrays import Float32s, Floats, Ints
 from protocol.experiment.sections.radio import Analog
 from protocol.radio.analog import Signal, truncated_inversion
+from protocol.radio.analog_values import PREFIX
 from protocol.theory.fading_distributions import Complexes
+
+MAX_VALUES = 16
+MAX_NAME_BYTES = 32
+"""Limits of what a transceiver logs, which keep the report of a round small."""
 
 
 class InvalidEstimate(ValueError):
-    """A transceiver has passed values that cannot be added to the sum."""
+    """A transceiver has passed values that cannot be added to the sum, or logged."""
 
 
 class Vectors(Protocol):
@@ -56,6 +62,9 @@ class Slot(NamedTuple):
     receiver: int
     rng: np.random.Generator
     points_m: Callable[[], Floats]
+    memory: dict[Any, Any]
+    logged: dict[str, list[float]]
+    """Name -> the values that the receiver's transceiver has logged in this round."""
 
 
 class AnalogBlock:
@@ -165,6 +174,33 @@ class AnalogBlock:
     def seed(self) -> int:
         """The seed of the run, for draws that last longer than a block."""
         return self._slot.seed
+
+    @property
+    def memory(self) -> dict[Any, Any]:
+        """A dict that this receiver keeps between blocks and rounds, and that checkpoints contain.
+
+        It can hold numbers, strings, arrays, tensors, and lists or dicts of them.
+        """
+        return self._slot.memory
+
+    def log(self, **values: float) -> None:
+        """Add columns to this receiver's row of `Run.rounds`; a round has the mean over its blocks.
+
+        Args:
+            **values: A real number for each name.
+        """
+        logged = self._slot.logged
+        for name, value in values.items():
+            if not isinstance(value, Real | np.bool_):
+                raise InvalidEstimate(f"block.log got a {type(value).__name__} as {name}; expected a float")
+            if name.startswith(PREFIX) or len(name.encode()) > MAX_NAME_BYTES:
+                raise InvalidEstimate(
+                    f"block.log got the name {name!r}; expected at most {MAX_NAME_BYTES} characters that do "
+                    f"not begin with {PREFIX}"
+                )
+            logged.setdefault(name, []).append(float(value))
+        if len(logged) > MAX_VALUES:
+            raise InvalidEstimate(f"block.log got {len(logged)} names; expected at most {MAX_VALUES}")
 
     def add(self, estimate: ArrayLike) -> None:
         """Add to the estimate of the sum.

@@ -47,12 +47,14 @@ def rounds(run: History) -> pd.DataFrame:
     `air_s`, `joules` and `wall_s` count from the start of the run, everything else from the previous round.
     Metrics are NaN in rounds without evaluation. Every device of a round has the consensus distance of all,
     and with `training.evaluate = "mean"` the metrics of the averaged model, as `mean_model_<name>`.
-    Only a run with a policy has the columns of its decisions.
+    Only a run with a policy has the columns of its decisions, and only one with an analog radio those of
+    the aggregation error and of its transceiver.
     """
     joules, wall_s = [0.0] * run.num_devices, [0.0] * run.num_devices
     names, distances, rows = sorted(run.metrics), dict[int, float](), list[tuple[float, ...]]()
     choices: dict[int, Choice] = {}
     logged: dict[tuple[int, int], dict[str, float]] = {}
+    analog: dict[tuple[int, int], dict[str, float]] = {}
     of_mean: dict[int, dict[str, float]] = {}
     for event in run.events:
         if isinstance(event, MeanEvaluated):
@@ -66,6 +68,8 @@ def rounds(run: History) -> pd.DataFrame:
             joules[event.device] += joules_of(event)
             wall_s[event.device] += event.wall_s
             logged |= {(device, event.round): one for device, one in event.policy_values.items()}
+            if event.analog_values:
+                analog[event.device, event.round] = event.analog_values
             if event.choice:
                 choices[len(rows)] = event.choice
             rows.append(
@@ -92,10 +96,19 @@ def rounds(run: History) -> pd.DataFrame:
     table["consensus_distance"] = table["round"].map(distances)
     for name in sorted(run.mean_model_curves):
         table[MEAN_MODEL + name] = table["round"].map({k: one.get(name, nan) for k, one in of_mean.items()})
-    if logged:
-        own = pd.DataFrame([logged.get(row, {}) for row in zip(table["device"], table["round"], strict=True)])
-        table = table.join(own.rename(columns=lambda name: f"policy_{name}" if name in table else name))
+    table = _with_values(table, logged, "policy_")
+    table = _with_values(table, analog, "transceiver_")
     return _simulated(run, table, ("air_s", "joules"))
+
+
+def _with_values(
+    table: pd.DataFrame, values: dict[tuple[int, int], dict[str, float]], prefix: str
+) -> pd.DataFrame:
+    """Return `rounds` with named values by device and round; a name that is taken gets the prefix."""
+    if not values:
+        return table
+    own = pd.DataFrame([values.get(row, {}) for row in zip(table["device"], table["round"], strict=True)])
+    return table.join(own.rename(columns=lambda name: prefix + name if name in table else name))
 
 
 def _decisions(choices: dict[int, Choice]) -> pd.DataFrame:

@@ -30,7 +30,9 @@ from coordinator.results.log.events import (
 )
 from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals, LinkTotals
+from coordinator.results.log.value_totals import ValueTotals
 from protocol.errors import RunError
+from protocol.radio.analog_values import ERRORS
 from protocol.wire.class_counts import ROC_AUC, ClassReport
 from protocol.wire.messages.from_device import Report, Score
 
@@ -83,6 +85,8 @@ class History(Attendance):
         """The newest evaluation of the averaged model."""
         self.mean_model_curves = defaultdict[str, ThinnedSeries](partial(ThinnedSeries, 1))
         """Metrics of the averaged model."""
+        self.error_curves: dict[str, ThinnedSeries] = {}
+        """Aggregation errors of the analog radio."""
         self.consensus = ThinnedSeries(1)
         self.num_measured = 0
         """Number of rounds up to the newest one with a consensus distance."""
@@ -189,6 +193,11 @@ class History(Attendance):
             self.earlier_idle_rounds[report.device] = self.idle_rounds.pop(report.device)
         self.influence.add(report.device, report.round, report.sources)
         self.round_wall_s.add(report.wall_s)
+        for name, error in report.analog_values.items():
+            if name in ERRORS:
+                if name not in self.error_curves:
+                    self.error_curves[name] = ThinnedSeries(self.num_devices)
+                self.error_curves[name].add(report.device, report.round, error)
         if report.classes:
             self._last_classes.setdefault(report.round, {})[report.device] = report.classes
         for name, value in (report.metrics | {LOSS: report.loss}).items():
@@ -320,6 +329,12 @@ class History(Attendance):
             lambda its: its.loss if name == LOSS else its.metrics.get(name),
             is_optional=name == ROC_AUC,
         )
+
+    def mean_error(self, name: str) -> float | None:
+        """Return the mean of an aggregation error over all rounds of the honest receivers, if it has one."""
+        receivers = [self.devices[device].analog for device in self.honest(range(self.num_devices))]
+        totals = sum((own[name] for own in receivers if name in own), ValueTotals())
+        return totals.mean if totals.count else None
 
     def last_classes(self) -> dict[int, ClassReport]:
         """Return the classes in the evaluations that `last_values` chooses."""

@@ -9,6 +9,8 @@ from operator import add, attrgetter
 
 from coordinator.results.log.choice_totals import ChoiceTotals
 from coordinator.results.log.real_totals import RealLinkTotals, RealTotals
+from coordinator.results.log.value_totals import ValueTotals
+from protocol.radio.analog_values import ERRORS
 from protocol.wire.class_counts import ClassReport
 from protocol.wire.link_counts import LINK_COUNTS, RunningCounts
 from protocol.wire.messages.from_device import LinkReport, Report, RoundCost, Stages
@@ -133,6 +135,8 @@ class DeviceTotals:
     """None without links to other hosts."""
     choices: ChoiceTotals | None = None
     """None without a policy."""
+    analog: dict[str, ValueTotals] = field(default_factory=dict)
+    """The built-in values of the analog radio, by name."""
 
     def add(self, report: Report) -> None:
         """Add the report of a round."""
@@ -155,6 +159,9 @@ class DeviceTotals:
             self.links[neighbour].add_outcome(link, report.round, is_mixed=neighbour in senders)
         if report.choice:
             self.choices = ChoiceTotals.sum((self.choices, ChoiceTotals.of(report.choice)))
+        for name, value in report.analog_values.items():
+            if name in ERRORS:
+                self._add_analog(name, ValueTotals.of(value))
         if report.traffic or self.real:
             self.real = self.real or RealTotals()
             self.real.add_links({n: RealLinkTotals.of(one) for n, one in report.traffic.items()})
@@ -175,11 +182,16 @@ class DeviceTotals:
             self.links.setdefault(neighbour, LinkTotals()).extend(link)
         if later.choices:
             self.choices = ChoiceTotals.sum((self.choices, later.choices))
+        for name, totals in later.analog.items():
+            self._add_analog(name, totals)
         if later.real or self.real:
             self.real = self.real or RealTotals()
             self.real.add_links(later.real.links if later.real else {})
             missing = {n: link.missing for n, link in later.links.items()}
             self.real.add_frames(later.last_round + 1 - later.num_rounds, later.last_round, missing)
+
+    def _add_analog(self, name: str, totals: ValueTotals) -> None:
+        self.analog[name] = self.analog.get(name, ValueTotals()) + totals
 
     def _add_common(self, rounds: "Report | DeviceTotals", cost: "RoundCost | DeviceTotals") -> None:
         """Add the fields that reports and totals have in common."""

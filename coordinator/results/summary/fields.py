@@ -160,6 +160,13 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """Invalid frames that receivers dropped (truncated, of a wrong size, run, version or epoch, ...)."""
     stale_rounds_mean: float | None = None
     """In asynchronous gossip: mean age of a mixed frame in rounds."""
+    aggregation_mse: float | None = None
+    """With an analog radio: the mean squared error per value of a received sum, against the exact weighted
+    sum of all senders. This and the next two are means over receivers and rounds."""
+    aggregation_nmse: float | None = None
+    """The squared norm of that error, divided by that of the exact sum."""
+    aggregation_nmse_active: float | None = None
+    """The same ratio against the sum of only the senders that transmitted, so without truncation."""
     policy: PolicySummary | None = None
     """With a policy: means of its decisions."""
     epsilon: float | None = None

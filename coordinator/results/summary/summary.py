@@ -29,6 +29,7 @@ from coordinator.results.summary.validity import (
 )
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
+from protocol.radio.analog_values import ACTIVE_NMSE, MSE, NMSE
 from protocol.wire.class_counts import ROC_AUC
 from protocol.wire.link_counts import LINK_COUNTS
 
@@ -139,6 +140,9 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         frames_missing_dead=missing["dead"],
         frames_dropped=sum(device.frames_dropped for device in run.devices),
         stale_rounds_mean=_mean_stale_rounds(run, experiment),
+        aggregation_mse=run.mean_error(MSE),
+        aggregation_nmse=run.mean_error(NMSE),
+        aggregation_nmse_active=run.mean_error(ACTIVE_NMSE),
         policy=policy_summary(run.devices, experiment),
         **_simulated(run, experiment).model_dump(),
         epsilon=max((one.epsilon for one in spent), default=None),

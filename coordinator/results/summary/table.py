@@ -178,6 +178,11 @@ def _communication_rows(runs: Sequence[SummaryFields]) -> Rows:
         "values out of the codec's range": lambda s: f"{s.values_out_of_range:,}",
     }
     rows |= {label: value for label, value in rare.items() if any(value(s).split()[0] != "0" for s in runs)}
+    if any(s.aggregation_mse is not None for s in runs):
+        rows["aggregation error, MSE"] = lambda s: or_dash(s.aggregation_mse, ".3g")
+        rows["  normalised (NMSE)"] = lambda s: or_dash(s.aggregation_nmse, ".3g")
+    if any(s.aggregation_nmse_active != s.aggregation_nmse for s in runs):
+        rows["  NMSE without silent senders"] = lambda s: or_dash(s.aggregation_nmse_active, ".3g")
     if any(s.stale_rounds_mean is not None for s in runs):
         rows["staleness, mean (rounds)"] = lambda s: or_dash(s.stale_rounds_mean, ".2f")
     if any(s.large_payload_bytes for s in runs):

@@ -17,6 +17,7 @@ export const AXES = {
 export const METRICS = "metrics/";
 export const MEAN_MODEL = "mean_model_";
 export const NOT_TOGETHER = "Devices that did not learn together cannot form the averaged model.";
+const AGGREGATION_ERROR = "aggregation_";
 const LOG_FROM_DECADES = 2;
 const MOST_TICKS = 5;
 const MARKERS_UP_TO = 12;
@@ -91,7 +92,7 @@ export function drawCharts({ id, version, metric, axis, numPoints, linesOf, mark
       : `${lines.length} lines`;
     chart.ariaLabel = `${name} over ${AXES[axis]}, ${course}`;
     const values = lines.flatMap(({ y }) => y.filter(isNumber));
-    const decades = kind === "score" ? 0 : decadesOf(values);
+    const decades = kind === "score" && !metric.startsWith(AGGREGATION_ERROR) ? 0 : decadesOf(values);
     const isLog = decades >= LOG_FROM_DECADES;
     if (!library) {
       drawSketch(chart, lines, isLog);

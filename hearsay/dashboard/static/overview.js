@@ -75,6 +75,7 @@ export function drawTotals({ summary, has_radio: hasRadio }) {
   const totals = [
     ["loss_mean", "training loss", number],
     ["consensus_distance", "consensus distance", number],
+    ["aggregation_nmse", "aggregation error (NMSE)", number],
     ["wall_s", "wall-clock time", seconds],
     ["round_wall_s_p50", "round time, p50", seconds],
     ["round_wall_s_p95", "round time, p95", seconds],

@@ -16,6 +16,7 @@ from hearsay.sweeps.points.axes import SEED
 from hearsay.sweeps.points.grid import label
 from protocol.errors import BadInput, nearest
 from protocol.experiment.files.explain import title_of
+from protocol.radio.analog_values import ERRORS
 
 X_COLUMNS = ("round", "air_s", "joules", "wall_s")
 BANDS = ("seed", "device")
@@ -53,7 +54,7 @@ def read_curves(folders: Sequence[Path], *, x: str, y: str, band: str, names: Se
     y = CONSENSUS if y == "consensus" else y
     if band == "device" and y == CONSENSUS:
         raise BadInput("--band device: all devices share one consensus distance; use --band seed")
-    settings, traces, errors, columns = [], [], {CONSENSUS}, set[str]()
+    settings, traces, errors, columns = [], [], {CONSENSUS, *ERRORS}, set[str]()
     for run in read_runs(folders):
         score = run.history.started.score
         column = frames.metric_column(score.name)
@@ -145,9 +146,16 @@ def _take_setting_(settings: dict[str, Cell], key: str) -> float:
 
 
 def _result(run: History, place: float, y: str) -> Trace:
-    """Return one point for a run: its last value, or NaN if it has diverged since."""
+    """Return one point for a run: its last value, or NaN if it has diverged since.
+
+    An aggregation error is drawn anew in each round, so it gives its mean over the run instead.
+    """
     trace = _trace(run, "round", y)
     values = trace.over_devices[:, -1:]
+    if y in ERRORS:
+        means = [run.devices[device].analog.get(y) for device in run.honest(range(run.num_devices))]
+        of_devices = [one.mean for one in means if one] or [np.nan]
+        values = np.array([[run.mean_error(y)], [min(of_devices)], [max(of_devices)]], dtype=float)
     if any(first >= trace.x[-1] for device, first in run.diverged.items() if run.honest([device])):
         values = np.full_like(values, np.nan)
     return Trace(np.array([float(place)]), values)

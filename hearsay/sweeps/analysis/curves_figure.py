@@ -24,6 +24,7 @@ from coordinator.results.history.history import MEAN_MODEL
 from hearsay.sweeps.analysis.curves import CONSENSUS, X_COLUMNS, Curves
 from hearsay.sweeps.analysis.quantities import axis_label, interval_note
 from protocol.errors import BadInput
+from protocol.radio.analog_values import ACTIVE_NMSE, ERRORS, MSE, NMSE
 
 SIZES_IN = {"column": (3.5, 2.1), "page": (7.16, 2.4)}
 """Width, and height without legend, in inches; the widths are those of IEEE journals."""
@@ -37,6 +38,9 @@ LABELS = {
     "wall_s": "Wall-clock time (s)",
     "loss": "Training loss",
     CONSENSUS: "Consensus distance",
+    MSE: "Aggregation error (MSE)",
+    NMSE: "Aggregation error (NMSE)",
+    ACTIVE_NMSE: "NMSE without silent senders",
     "trains": "Share of devices that train",
     "sends": "Share of devices that send",
     "tx_power_dbm": "Transmit power (dBm)",
@@ -105,7 +109,7 @@ def caption(found: Curves) -> str:
     if found.band == "device":
         notes = ["mean and range over devices and seeds"]
     if found.x not in X_COLUMNS:
-        notes.append("values at the end of each run")
+        notes.append("means over all rounds" if found.y in ERRORS else "values at the end of each run")
     if any(np.isnan(curve.mean).any() for curve in found.curves):
         notes.append("points with a run that diverged are left out")
     if found.has_both_scores:

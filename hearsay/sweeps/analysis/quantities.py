@@ -43,6 +43,7 @@ COSTS = (
         ".3g",
         is_share=True,
     ),
+    Quantity("aggregation_nmse", "aggregation error", "aggregation NMSE", "normalised squared error", ".3g"),
 )
 
 

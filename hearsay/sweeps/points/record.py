@@ -52,6 +52,7 @@ class Numbers(_Part):
     """Share of radio packets lost; only with a digital radio."""
     wall_s: float
     mean_model_score: float | None = None
+    aggregation_nmse: float | None = None
     accuracy_mean: float | None = None
     accuracy_min: float | None = None
     rounds_to_target: int | None = None
@@ -237,6 +238,7 @@ def numbers_of(summary: Summary, *, digital: bool, costs: ToTarget | None = None
         packet_loss=summary.packets_lost / summary.packets_sent if digital and summary.packets_sent else None,
         wall_s=summary.wall_s,
         mean_model_score=summary.mean_model_score,
+        aggregation_nmse=summary.aggregation_nmse,
         accuracy_mean=summary.accuracy_mean,
         accuracy_min=summary.accuracy_min,
         **(costs._asdict() if costs else {}),

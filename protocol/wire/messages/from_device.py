@@ -263,6 +263,8 @@ class Report(Message):
     """What the policy decided for this device; None without a policy."""
     policy_values: dict[int, dict[str, float]] = Field(default_factory=dict)
     """The values that the policy added to its decision, by device; a server reports those of all."""
+    analog_values: dict[str, float] = Field(default_factory=dict)
+    """The aggregation error of its analog sums (analog_values.py), and what its transceiver has logged."""
     warnings: Warnings = ()
     steps_hash: str = ""
     """Of a script, in the first round whose steps changed its parameters: a hash of the result."""

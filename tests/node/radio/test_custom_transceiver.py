@@ -135,7 +135,16 @@ def test_shares_go_to_the_senders_that_the_block_has_offered(part):
         Sender(device, 0.5, 1.0, 100.0, [float(x @ x)], [1.0], [0j], fades=None)
         for device, x in enumerate(signals)
     ]
-    slot = Slot(radio.analog, seed=0, round=0, receiver=3, rng=np.random.default_rng(0), points_m=None)
+    slot = Slot(
+        radio.analog,
+        seed=0,
+        round=0,
+        receiver=3,
+        rng=np.random.default_rng(0),
+        points_m=None,
+        memory={},
+        logged={},
+    )
     vectors = TensorSum(torch.zeros(4), signals)
     np.testing.assert_equal(_Custom(radio)(slot, 0, senders, vectors), [0, np.nan, 0.25])
     assert vectors.heard.tolist() == [0.5] * 4

@@ -1,0 +1,11 @@
+"""The numbers that the analog radio reports for each device and round, by their columns in `Run.rounds`."""
+
+MSE = "aggregation_mse"
+"""Mean squared error per value of a receiver's sums, against the exact weighted sums of all senders."""
+NMSE = "aggregation_nmse"
+"""Squared norm of that error, divided by the squared norm of the exact sums."""
+ACTIVE_NMSE = "aggregation_nmse_active"
+"""The same ratio against the exact sums of only the senders that transmitted."""
+ERRORS = (MSE, NMSE, ACTIVE_NMSE)
+PREFIX = "aggregation_"
+"""Names with this prefix are reserved."""
