@@ -20,6 +20,7 @@ from contextlib import ExitStack
 from functools import cache, partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Literal
 from warnings import warn
 
 import numpy as np
@@ -50,7 +51,7 @@ from protocol.experiment.files.toml_file import load
 from protocol.experiment.sections.aggregation import Codec
 from protocol.experiment.sections.graph import Graph
 from protocol.experiment.sections.learning import Data, Model, TaskSection, Training
-from protocol.experiment.sections.radio import Radio
+from protocol.experiment.sections.radio import Analog, Radio
 from protocol.partition import partition
 from protocol.theory.fading_distributions import equally_likely_gains
 from protocol.wire.codecs.number_format import custom_format
@@ -344,6 +345,7 @@ def check_transceiver(
     num_devices: int = 4,
     server: bool = False,
     max_error: float = 0.01,
+    power_limit: Literal["peak", "mean"] = "peak",
 ) -> None:
     """Check that an analog transceiver estimates the sum, adds noise, keeps the power limit, and repeats.
 
@@ -353,8 +355,12 @@ def check_transceiver(
         num_devices: The number of devices. Device 0 receives from one of the others, and from all.
         server: Whether it is written only for a server, where all weights are 1.
         max_error: The relative squared error that the estimate may have at a mean SNR of 80 dB.
+        power_limit: The value of `radio.analog.power_limit`. Only a run checks a limit on the mean.
     """
-    radio = Radio(kind="analog", transceiver=_name(part, "radio.transceiver"), options=options or {})
+    name = _name(part, "radio.transceiver")
+    radio = Radio(
+        kind="analog", transceiver=name, options=options or {}, analog=Analog(power_limit=power_limit)
+    )
     check_sums(radio, num_devices, SEED, server=server, max_error=max_error)
 
 

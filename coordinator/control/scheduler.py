@@ -11,6 +11,7 @@ from coordinator.schedule.collisions import collision_warnings
 from coordinator.schedule.cost_estimate import estimate_costs, estimate_server_costs, fitted_step_table
 from coordinator.schedule.epochs import Epochs, Reports, SchedulePosition, plan_gossip
 from coordinator.schedule.hearing import hearing_warnings
+from coordinator.schedule.overhead import overhead_warnings
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.server.replay import price_server
 from protocol.experiment.experiment import Experiment
@@ -48,7 +49,7 @@ class AllReduceScheduler:
         self.experiment = with_method(self.experiment, ready.method)
         layout = frame_layout(self.experiment, ready.num_exchanged, ready.num_statistics)
         inputs = CostInputs(self.experiment, layout, self.network, self.packet_errors)
-        self.warnings = tuple(hearing_warnings(inputs.whole.grid))
+        self.warnings = (*hearing_warnings(inputs.whole.grid), *overhead_warnings(inputs.whole.grid))
         if self.experiment.aggregation.kind == "server":
             self.cost_estimates.update(estimate_server_costs(inputs))
             if self.experiment.radio.contends:

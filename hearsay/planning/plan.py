@@ -22,6 +22,7 @@ from coordinator.schedule.collisions import collision_warnings
 from coordinator.schedule.cost_estimate import fitted_step_table
 from coordinator.schedule.epochs import Epochs, plan_gossip
 from coordinator.schedule.hearing import hearing_warnings
+from coordinator.schedule.overhead import overhead_warnings
 from coordinator.schedule.pricing.changing import fullest_access
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.grid import SlotGrid
@@ -204,6 +205,7 @@ def make_plan(
             *limiting_budget(experiment, {k: own.local_steps_first for k, own in enumerate(run.devices)}),
             *policy_warnings(inputs, access),
             *hearing_warnings(grid),
+            *overhead_warnings(grid),
             *collision_warnings(experiment, collided),
             *_privacy_warnings(experiment, described),
             *network.warnings(experiment),

@@ -28,6 +28,7 @@ from protocol.arrays import Float32s, Floats
 from protocol.link.access.medium_access import NORM_BITS, num_blocks, statistics_airtime_s
 from protocol.link.channel import TransmissionKey
 from protocol.radio.analog import energies
+from protocol.radio.analog_values import POWER_SHARE
 from protocol.radio.transceiver import Sender, Slot
 from protocol.random_streams import Purpose, stream
 from protocol.wire.codecs.codec import Layout, side_bytes
@@ -167,6 +168,7 @@ class AnalogLink:
                 s[: self._layout.num_values], m[: self._layout.num_packets], {d: arrivals[d] for d in group}
             )
             self._radio.ledger.transmit(group, self._norms_s())
+            self._radio.ledger.note_side_information(sent_s=self._norms_s())
             for device in group:
                 self._send_scale(device, shares[device], on_time[device])
                 is_active[device] = ~np.isnan(shares[device])
@@ -190,6 +192,7 @@ class AnalogLink:
             return []
         shares, size = scale.payload.view("<f4"), self._block_values
         heard = np.isfinite(shares) & (shares >= 0)
+        used = 0.0
         if heard.any():
             sizes = np.full(self._num_blocks, size)
             sizes[-1] = self._layout.num_values - (self._num_blocks - 1) * size
@@ -201,6 +204,9 @@ class AnalogLink:
         if not (shares == LATE).any():  # a silent sender, too, sends norms and receives an answer
             self._radio.ledger.transmit((device,), self._norms_s() + self._statistics_s)
             self._radio.ledger.receive(device, self._norms_s())
+            self._radio.ledger.note_side_information(sent_s=self._norms_s(), received_s=self._norms_s())
+            if self._config.power_limit == "mean":
+                self._radio.analog_log.logged[POWER_SHARE].append(used / self._layout.num_values)
         self.end_air_s = max(self.end_air_s, scale.header.air_s + access.data_turn_s)
         return [slice(k * size, (k + 1) * size) for k in np.flatnonzero(heard).tolist()]
 
@@ -246,6 +252,7 @@ class AnalogLink:
         # The receiver listens to the sum once, and to the norms and statistics of each sender.
         symbols_s = self._grid.access.symbols_airtime_s(self._layout.num_values)
         listened_s = symbols_s + len(group) * (self._norms_s() + self._statistics_s)
+        self._radio.ledger.note_side_information(received_s=len(group) * self._norms_s())
         for device in group:
             self._radio.counters(device).attempts += 1
             self._radio.ledger.receive(device, listened_s / len(group))

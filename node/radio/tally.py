@@ -44,4 +44,5 @@ class Tally(NamedTuple):
             slot_wait_air_s=ledger.slot_wait_air_s,
             compute_j=ledger.compute_j,
             idle_j=ledger.idle_j,
+            side_information_j=ledger.side_information_j,
         )

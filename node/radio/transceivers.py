@@ -22,6 +22,7 @@ from protocol.radio.transceiver import AnalogBlock, InvalidEstimate, Sender, Slo
 KEY = "radio.transceiver"
 MAX_SHARE = 1 + 1e-5
 """The power limit, with room for rounding in float32."""
+_MAX_FLOAT32 = float(np.finfo(np.float32).max)
 CHECKED_ROUNDS = (2, 4, 8)
 """In these of the rounds that a device runs, counted from 1, a second import repeats the first block."""
 
@@ -50,6 +51,7 @@ class _Custom:
         options = thaw(radio.options)
         self._function = bind_first(KEY, radio.transceiver, options, takes="hearsay.AnalogBlock", twin=twin)
         self._name = f"{KEY} = {short(radio.transceiver)}"
+        self._limits_peak = radio.analog.power_limit == "peak"
 
     def __call__(
         self, slot: Slot, index: int, senders: Sequence[Sender], vectors: TensorSum
@@ -85,14 +87,16 @@ class _Custom:
             )
         shares = shares.astype(np.float64)
         for device, share in zip(block.senders, shares, strict=True):
-            if not 0 <= share <= MAX_SHARE:
+            sends = f"{where}, device {device} sends with {share:.6g} times its power limit"
+            if self._limits_peak and not 0 <= share <= MAX_SHARE:
                 raise BadInput(
-                    f"{where}, device {device} sends with {share:.6g} times its power limit; keep the share "
-                    "between 0 and 1, since radio.tx_power_dbm limits the power of each block"
+                    f'{sends}; keep the share between 0 and 1, or set radio.analog.power_limit = "mean"'
                 )
+            if not 0 <= share <= _MAX_FLOAT32:
+                raise BadInput(f"{sends}; return a finite share of at least 0")
         if (shares > 0).any() and not vectors.has_estimate:
             raise BadInput(f"{where}, devices send, but it adds no estimate; call block.add or add_signals")
-        return np.where(shares > 0, np.minimum(shares, 1), nan)
+        return np.where(shares > 0, np.minimum(shares, 1) if self._limits_peak else shares, nan)
 
 
 class _Checked:

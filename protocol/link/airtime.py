@@ -2,6 +2,7 @@
 
 Side information (headers, bitmaps, norms) is assumed to be error-free. The textbook radio sends it with
 uncoded BPSK. A real radio sends it in packets of its own, as many as it needs, at its slowest rate.
+With `radio.side_information = "free"` it takes no time.
 """
 
 from functools import lru_cache
@@ -70,6 +71,8 @@ class Airtime:
 
 def side_symbols(radio: Radio, bits: float) -> float:
     """Return the airtime of a header with its side information, of so many bits, times the bandwidth."""
+    if radio.has_free_side_information:
+        return 0.0
     if not radio.is_real:
         return bits / BITS_PER_SYMBOL[ROBUST]
     return fragments_s(_most_robust(radio), ceil(bits / 8), ROBUST) * radio.bandwidth_hz

@@ -7,5 +7,6 @@ NMSE = "aggregation_nmse"
 ACTIVE_NMSE = "aggregation_nmse_active"
 """The same ratio against the exact sums of only the senders that transmitted."""
 ERRORS = (MSE, NMSE, ACTIVE_NMSE)
-PREFIX = "aggregation_"
-"""Names with this prefix are reserved."""
+POWER_SHARE = "tx_power_share"
+"""With a limit on the mean power: a sender's mean power in its slots, divided by that limit."""
+BUILT_IN = (*ERRORS, POWER_SHARE)

@@ -12,7 +12,7 @@ from numpy.typing import ArrayLike
 from protocol.arrays import Float32s, Floats, Ints
 from protocol.experiment.sections.radio import Analog
 from protocol.radio.analog import Signal, truncated_inversion
-from protocol.radio.analog_values import PREFIX
+from protocol.radio.analog_values import BUILT_IN
 from protocol.theory.fading_distributions import Complexes
 
 MAX_VALUES = 16
@@ -73,7 +73,8 @@ class AnalogBlock:
     The transceiver adds its estimate of `weights @ signals`, summed over the senders that transmit. It
     returns each sender's share of its power limit, or 0 for one that stays silent. Arrays have one entry or
     row per sender. A symbol x arrives as `sqrt(mean_snr) * fades * x`, beside complex noise of variance 1,
-    and the share of power is the mean of `abs(x) ** 2`.
+    and the share of power is the mean of `abs(x) ** 2`. It may exceed 1 only with
+    `radio.analog.power_limit = "mean"`.
     """
 
     def __init__(
@@ -193,10 +194,10 @@ class AnalogBlock:
         for name, value in values.items():
             if not isinstance(value, Real | np.bool_):
                 raise InvalidEstimate(f"block.log got a {type(value).__name__} as {name}; expected a float")
-            if name.startswith(PREFIX) or len(name.encode()) > MAX_NAME_BYTES:
+            if name in BUILT_IN or len(name.encode()) > MAX_NAME_BYTES:
                 raise InvalidEstimate(
-                    f"block.log got the name {name!r}; expected at most {MAX_NAME_BYTES} characters that do "
-                    f"not begin with {PREFIX}"
+                    f"block.log got the name {name!r}; expected at most {MAX_NAME_BYTES} characters, and "
+                    f"none of {', '.join(BUILT_IN)}"
                 )
             logged.setdefault(name, []).append(float(value))
         if len(logged) > MAX_VALUES:

@@ -10,7 +10,7 @@ from operator import add, attrgetter
 from coordinator.results.log.choice_totals import ChoiceTotals
 from coordinator.results.log.real_totals import RealLinkTotals, RealTotals
 from coordinator.results.log.value_totals import ValueTotals
-from protocol.radio.analog_values import ERRORS
+from protocol.radio.analog_values import BUILT_IN
 from protocol.wire.class_counts import ClassReport
 from protocol.wire.link_counts import LINK_COUNTS, RunningCounts
 from protocol.wire.messages.from_device import LinkReport, Report, RoundCost, Stages
@@ -127,6 +127,7 @@ class DeviceTotals:
     slot_wait_air_s: float = 0.0
     compute_j: float = 0.0
     idle_j: float = 0.0
+    side_information_j: float = 0.0
     wall_s: float = 0.0
     stages_wall_s: tuple[float, ...] = (0.0,) * len(Stages.model_fields)
     links: dict[int, LinkTotals] = field(default_factory=dict)
@@ -160,7 +161,7 @@ class DeviceTotals:
         if report.choice:
             self.choices = ChoiceTotals.sum((self.choices, ChoiceTotals.of(report.choice)))
         for name, value in report.analog_values.items():
-            if name in ERRORS:
+            if name in BUILT_IN:
                 self._add_analog(name, ValueTotals.of(value))
         if report.traffic or self.real:
             self.real = self.real or RealTotals()
@@ -210,3 +211,4 @@ class DeviceTotals:
         self.slot_wait_air_s += cost.slot_wait_air_s
         self.compute_j += cost.compute_j
         self.idle_j += cost.idle_j
+        self.side_information_j += cost.side_information_j

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from coordinator.results.history.device_warnings import name_devices
 from coordinator.results.history.history import History
+from coordinator.results.summary.analog_costs import analog_cost_warnings
 from coordinator.results.summary.majority import majority_warnings
 from coordinator.results.summary.outages import ended_exchange, is_only_slow, network_warnings
 from coordinator.results.summary.reach import network_separation, reach_warnings
@@ -68,6 +69,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         *_no_rounds(run, experiment),
         *_spent_server(run, experiment),
         *unspent_budgets_of_run(run, experiment),
+        *analog_cost_warnings(run, experiment),
         *(
             _rounds_without_server(run, experiment)
             or _rounds_alone(run, experiment)

@@ -5,6 +5,7 @@ import numpy as np
 from node.radio.radio import RadioState
 from protocol.host.notes import warn
 from protocol.link.channel import TransmissionKey, apply_channel
+from protocol.radio.shannon import airtime_share
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.notice import Position
 
@@ -55,7 +56,12 @@ def charge_model(
         reception = apply_channel(
             packets, radio.config, snr, key, seed=radio.seed, receiver=receiver, table=table
         )
-        data_s += access.frame_airtime_s(packets, modulation, side_bits=layout.num_packets * bool(attempt))
+        if radio.config.follows_capacity and radio.config.has_free_side_information:
+            # The lowest rate of the idealised radio is only a threshold of outage, and far too slow.
+            data_s += float(access.each_airtime_s(packets, modulation) @ airtime_share(radio.config, snr))
+        else:
+            side_bits = layout.num_packets * bool(attempt)
+            data_s += access.frame_airtime_s(packets, modulation, side_bits=side_bits)
         acks_s += access.side_airtime_s(layout.num_packets)
         if sends:
             counters.packets_resent += len(missing) * bool(attempt)

@@ -37,7 +37,10 @@ def _policy_rows(when: str) -> tuple[Part, Part]:
 
 def _budget(limit: str) -> Part:
     is_finite = Case("", lambda e: limit in e.budget.limited)
-    return Part(f"budget.{limit}", needs=(T.AIR_TIME, T.KNOWN_COST), breaks=(T.ALL_STAY,), only=is_finite)
+    of_energy = (T.PEAK_POWER,) if limit == "joules" else ()
+    return Part(
+        f"budget.{limit}", needs=(T.AIR_TIME, T.KNOWN_COST, *of_energy), breaks=(T.ALL_STAY,), only=is_finite
+    )
 
 
 def _rows(key: str, specs: Mapping[str, MethodSpec], plain: str) -> dict[str, Part]:
@@ -300,6 +303,7 @@ PARTS: tuple[Part, ...] = (
         breaks=(T.LATE_START,),
         because={T.GOSSIP: Reason.MATHEMATICS},
     ),
+    Part("radio.analog.power_limit = mean and radio.kind = analog", "peak", breaks=(T.PEAK_POWER,)),
     Part("radio.cast = broadcast", "unicast", breaks=(T.OWN_FRAMES,), only=_DIGITAL),
     Part("radio.symmetric = true", "false", needs=(T.SAME_ROUND,), breaks=(T.ALL_PACKETS,), only=_DIGITAL),
     Part("radio.symmetric = false", "true", breaks=(T.KEEPS_MEAN,), only=_DIGITAL),

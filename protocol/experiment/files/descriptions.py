@@ -30,5 +30,5 @@ def choices(key: str) -> list[str]:
     if key == methods.KEY:
         return list(methods.METHODS)
     if key == catalogue.KEY:
-        return list(catalogue.built_in())
+        return list(catalogue.by_name())
     return choices_of(all_fields()[key].annotation)

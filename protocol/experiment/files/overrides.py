@@ -157,7 +157,7 @@ def _build(
     for warning in mislabelled(experiment, chosen):
         tell(f"warning: {warning}")
     if profile is not None and not experiment.is_evaluation:
-        check_effect(experiment, profile, keys + axes, source)
+        check_effect(experiment, profile, keys + axes, source, is_idealised=layered.is_idealised)
         if layered.replaced or shows_method:
             tell(f"note: {layered.note}")
         for warning in layered.warnings(experiment):

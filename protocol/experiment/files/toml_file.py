@@ -311,7 +311,7 @@ def schema() -> str:
     found["properties"][methods.KEY] = {"description": methods.HELP, "enum": list(methods.METHODS)}
     found["$defs"]["Radio"]["properties"]["profile"] = {
         "description": catalogue.HELP,
-        "anyOf": [{"enum": list(catalogue.built_in())}, {"type": "string", "pattern": r"\.toml$"}],
+        "anyOf": [{"enum": list(catalogue.by_name())}, {"type": "string", "pattern": r"\.toml$"}],
     }
     return json.dumps(_finite(found), indent=2, allow_nan=False)
 

@@ -35,6 +35,7 @@ MIN_SEND_PROBABILITY = 1e-6
 _PACKETS = "kind = digital or radio.analog.refresh_rounds != 0"
 _TEXTBOOK = "radio.phy.kind = textbook"
 _CONSTELLATION = "radio.phy.kind = textbook|ofdm"
+_NOT_REAL = "unless radio.phy.kind = oqpsk|gfsk|ofdm|chirp"
 _HAS_SNR = "snr != trace|none"
 _NOT_SHANNON = "unless modulation = shannon"
 _PRICED = "runtime.clock != wall or aggregation.kind = tree|ring|auto"
@@ -53,6 +54,9 @@ class Analog(Section):
     gain_error_variance: Annotated[float, Field(ge=0, le=1)] = 0.0
     """Variance v of the relative channel-estimation error. A signal s arrives as (1 + eps) s, with a complex
     eps ~ CN(0, v) for each sender and block."""
+    power_limit: Annotated[Literal["peak", "mean"], When("radio.transceiver = custom")] = "peak"
+    """What `radio.tx_power_dbm` limits. `peak`: the power of each fading block. `mean`: the mean power over
+    the run, so a transceiver may return shares above 1; a run warns if their mean exceeds 1."""
     payload: Literal["models", "differences"] = "models"
     """What is sent: the parameters (`models`), or their `differences` from the copy that the receiver
     holds."""
@@ -212,6 +216,9 @@ class Radio(Section):
     cast: Annotated[Literal["broadcast", "unicast"], When(_PACKETS)] = "broadcast"
     """Addressing of transmissions. `broadcast`: one transmission for all neighbours, at the rate of the worst
     link. `unicast`: one transmission for each neighbour."""
+    side_information: Annotated[Literal["sent", "free"], When(_NOT_REAL, "access = tdma|parallel")] = "sent"
+    """Cost of headers, acknowledgements, and the norms and running statistics of analog frames. `sent`: they
+    take airtime and energy. `free`: they take neither, as most papers assume."""
     phy: Annotated[PhySection, When("radio.phy.kind != textbook")] = PhySection()
     transceiver: Annotated[OrCustom[Literal["inversion"]], When("kind = analog")] = "inversion"
     """Power control and receiver of the analog radio. `inversion` is truncated channel inversion with one
@@ -275,6 +282,11 @@ class Radio(Section):
     def contends(self) -> bool:
         """Whether devices contend for the channel."""
         return self.kind != "ideal" and self.access in ("aloha", "csma")
+
+    @property
+    def has_free_side_information(self) -> bool:
+        """Whether headers, acknowledgements and norms take no airtime."""
+        return self.side_information == "free" and not (self.is_real or self.contends)
 
     @property
     def senses_power(self) -> bool:

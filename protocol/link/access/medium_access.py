@@ -143,11 +143,13 @@ class Access(Airtime):
 
     def ack_start_s(self, ready_air_s: float, slot: int, turn: int) -> float:
         """Return the first start of a turn of an acknowledgement slot at or after ready_air_s."""
+        if self.radio.has_free_side_information:
+            return ready_air_s
         return self._next(ready_air_s, self.data_s + (slot * self.ack_turns + turn) * self.ack_turn_s)
 
     def acknowledged_s(self, end_air_s: float) -> float:
         """Return the time by which all ACKs of a transmission that ends at end_air_s have arrived."""
-        if not self.ack_turns:
+        if not self.ack_turns or self.radio.has_free_side_information:
             return end_air_s
         if not self.num_slots:
             return end_air_s + self.ack_turn_s

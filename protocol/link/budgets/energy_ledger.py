@@ -41,6 +41,8 @@ class Ledger:
     compute_air_s: float = 0.0
     compute_j: float = 0.0
     idle_j: float = 0.0
+    side_information_j: float = 0.0
+    """The part of its links' energy that went to the norms of analog frames."""
     _entries: dict[int, list[LinkAccount]] = field(default_factory=dict)
     _links_j: list[float] = field(default_factory=list)
     """Joules of all entries."""
@@ -101,6 +103,10 @@ class Ledger:
         heard = LinkAccount(rx_air_s=airtime_s, rx_j=self.hardware.rx_power_w * airtime_s)
         self._links_j.append(heard.rx_j)
         self._entries.setdefault(sender, []).append(heard)
+
+    def note_side_information(self, *, sent_s: float = 0.0, received_s: float = 0.0) -> None:
+        """Record that airtime which is charged to links has carried the norms of analog frames."""
+        self.side_information_j += self.hardware.tx_power_w * sent_s + self.hardware.rx_power_w * received_s
 
     def listen(self, neighbours: Sequence[int], air_s: float) -> None:
         """Keep the radio on for so long; what frames leave of it is charged to the links in equal shares."""

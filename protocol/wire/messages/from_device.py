@@ -185,6 +185,8 @@ class RoundCost(Message):
     compute_j: float
     idle_j: float
     """Energy at idle power, which is drawn all the time; computing, sending and receiving are added to it."""
+    side_information_j: float = 0.0
+    """The part of its links' energy that went to the norms of analog frames."""
 
 
 class Stages(Message):

@@ -142,6 +142,7 @@ OTHER = {
     "radio.max_abs_value": 0.01,
     "radio.symmetric": False,
     "radio.access": "parallel",
+    "radio.side_information": "free",
     "radio.grid": "fitted",
     "radio.contention.send_probability": 0.1,
     "radio.contention.slot_s": 2e-5,
@@ -474,6 +475,7 @@ def test_needs_are_covered():
         r"|data.(categories|missing|match_case|header|columns|sheet|decimal|date_format|image_.*|test_by)$"
         r"|data.(separator|decoding_version|standardise_integers)$"  # in tests/node/learning
         r"|model.(scale_labels|damp_gradients)$"  # in tests/node/validation/test_recipe.py
+        r"|radio.analog.power_limit$"  # in tests/node/radio/test_paper_profile.py
         r"|aggregation.resync"  # it needs a fault, as in test_sparse_loco.py
         r"|trace"  # tests/coordinator/network/traces has their files
         r"|data.(text|quoting|classes|schema_from)$|model.(name|revision|train|image_size|max_tokens|lora_.*)$"

@@ -94,6 +94,7 @@ BAD_VALUES = {
         "access": ("'cdma'", "expected 'tdma', 'parallel', 'aloha' or 'csma'"),
         "sensing": ("'range'", "expected 'graph' or 'power'"),
         "contention": ("7", "expected a section with settings"),
+        "side_information": ("'none'", "expected 'sent' or 'free'"),
         "grid": ("'tight'", "expected 'continuous' or 'fitted'"),
         "duty_cycle": ("0", "must be >= 1e-06 and <= 1"),
         "shared_bandwidth": ("7", NO_BOOLEAN),
@@ -117,6 +118,7 @@ BAD_VALUES = {
         "superposition": ("'none'", "expected 'over_the_air' or 'orthogonal'"),
         "gain_threshold": ("101", "must be >= 0 and <= 100"),
         "gain_error_variance": ("-1", "must be >= 0 and <= 1"),
+        "power_limit": ("'average'", "expected 'peak' or 'mean'"),
         "payload": ("'gradients'", "expected 'models' or 'differences'"),
         "refresh_rounds": ("-1", "must be >= 0"),
     },
@@ -246,7 +248,7 @@ def test_key_in_the_wrong_section(write, key):
         (
             "[radio.analog]\nzzz = 1",
             "'radio.analog.zzz': expected one of: gain_error_variance, gain_threshold, payload, "
-            "refresh_rounds, superposition",
+            "power_limit, refresh_rounds, superposition",
         ),
         ("[analog]\npayload = 'models'", "'analog': did you mean 'radio.analog'?"),
         ("[radio]\npayload = 'models'", "'radio.payload': did you mean 'radio.analog.payload'?"),
@@ -693,6 +695,8 @@ OTHERS = Experiment(
         code_rate=0.5,
         access="parallel",
         shared_bandwidth=True,
+        side_information="free",
+        analog=Analog(power_limit="mean"),
     ),
     mobility=Mobility(
         kind="random_waypoint", speed_min_m_s=1.5, speed_max_m_s=15.0, pause_s=3.0, round_s=0.5

@@ -17,12 +17,14 @@ from protocol.experiment.files.toml_text import read_toml
 
 KEY = "radio.profile"
 FAMILIES = ("ieee802154", "ble", "wifi", "lora")
+PAPER = "paper"
+"""The profile that is no real radio, and leaves the band to the experiment."""
 SUFFIX = ".toml"
 DEFINING = ("radio.phy", "radio.bandwidth_hz", "radio.modulation", "radio.code_rate")
 """What makes it this radio, whatever its power and its surroundings."""
 HELP = (
     f"A preset of the settings of a real radio (see `hearsay docs profiles`): {', '.join(FAMILIES)}, "
-    f"a variant such as ble_2m, or a custom profile FILE{SUFFIX}."
+    f"a variant such as ble_2m, or a custom profile FILE{SUFFIX}. {PAPER} has the idealised costs of papers."
 )
 
 
@@ -56,6 +58,11 @@ class Profile(NamedTuple):
     own_keys: tuple[str, ...] = ()
     """Those that the file of a user sets itself."""
 
+    @property
+    def is_idealised(self) -> bool:
+        """Whether it has the assumptions of papers, which also apply to an analog radio."""
+        return self.settings.get("radio.side_information") == "free"
+
     def source_of(self, key: str) -> Citation | None:
         """Return the last source that names a key or its section."""
         return next((one for one in reversed(self.sources) if names_key(one.keys, key)), None)
@@ -66,15 +73,22 @@ def find_profile(name: object, folders: tuple[Path, ...], source: str) -> Profil
     if isinstance(name, str) and name.endswith(SUFFIX):
         files = [folder / name for folder in folders]
         return _own(next((file for file in files if file.is_file()), files[0]))
-    if not isinstance(name, str) or name not in built_in():
-        hint = nearest(str(name), built_in())
+    if not isinstance(name, str) or name not in by_name():
+        hint = nearest(str(name), by_name())
         raise BadInput(f"{source}: {KEY} = {name}: is neither a profile nor a FILE{SUFFIX}; {hint}")
-    return built_in()[name]
+    return by_name()[name]
+
+
+@cache
+def by_name() -> dict[str, Profile]:
+    """Return all profiles that have a name."""
+    table = read_toml(Path(__file__).with_name(PAPER + SUFFIX))
+    return built_in() | {PAPER: _over(Profile("", {}), _File.model_validate(table))}
 
 
 @cache
 def built_in() -> dict[str, Profile]:
-    """Return all built-in profiles by name; variants follow their family."""
+    """Return the profiles of real radios by name; variants follow their family."""
     found: dict[str, Profile] = {}
     for family in FAMILIES:
         table = read_toml(Path(__file__).with_name(family + SUFFIX))
@@ -100,8 +114,8 @@ def _own(file: Path) -> Profile:
             f"{where}: {place}: {fault['msg'].lower()}; a profile has title, based_on, [radio], [codec], "
             f"[device], and [[source]] with keys, text and status"
         ) from error
-    if written.based_on and written.based_on not in built_in():
-        raise BadInput(f"{where}: based_on = {written.based_on}: {nearest(written.based_on, built_in())}")
+    if written.based_on and written.based_on not in by_name():
+        raise BadInput(f"{where}: based_on = {written.based_on}: {nearest(written.based_on, by_name())}")
     own = _over(Profile("", {}), written).settings
     for key, value in own.items():
         if inner := next((other for other in own if other.startswith(f"{key}.")), None):
@@ -118,7 +132,7 @@ def _own(file: Path) -> Profile:
             raise BadInput(
                 f"{where}: {key}: a profile cannot have per-device values; move the list into the experiment"
             )
-    base = built_in().get(written.based_on, Profile("", {}))
+    base = by_name().get(written.based_on, Profile("", {}))
     profile = _over(base._replace(title=file.name), written)
     if not profile.settings:
         raise BadInput(f"{where}: has no settings; add [radio], [codec] or [device]")

@@ -12,13 +12,14 @@ from protocol.components.loader import read_keywords
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table, Value, named_parts
-from protocol.experiment.files.inactive import flat, inactive, is_spelled_out, nested, value_of
+from protocol.experiment.files.inactive import flat, implied_by, inactive, is_spelled_out, nested, value_of
 from protocol.experiment.files.profiles.catalogue import DEFINING, KEY, Profile, built_in, find_profile
 from protocol.experiment.files.resolve import Origins, names_key, settings_in
 
 _DOUBTFUL = ("second-hand", "unverified")
 _BAND = ("radio.carrier_hz", "radio.reference_loss_db")
 """Each law of path loss reads only one of them."""
+_RATE = ("radio.modulation", "radio.rate", "radio.spectral_efficiency")
 
 
 class Layered(NamedTuple):
@@ -32,6 +33,7 @@ class Layered(NamedTuple):
     note: str = ""
     chosen: Sequence[str] = ()
     """Keys that the user has written: in the experiment, or in a profile file."""
+    is_idealised: bool = False
 
     def warnings(self, experiment: Experiment) -> Iterator[str]:
         """Yield a warning if a user's profile sets its band only by the key that the path loss ignores."""
@@ -78,6 +80,9 @@ def with_profile(
     """
     profile = find_profile(name, (Path(), folder) if names_key(overridden, KEY) else (folder,), source)
     written, replaced = dict(settings_in(deepcopy(table))), list[str]()
+    if profile.is_idealised and not _has_capacity(written):
+        others = {key: value for key, value in profile.settings.items() if key not in _RATE}
+        profile = profile._replace(settings=others)
     for key in _of_former_radio(written, profile) if is_new else ():
         if not names_key(overridden, key):
             before = written.pop(key)
@@ -96,16 +101,31 @@ def with_profile(
     ):
         parts += [f"{words} {', '.join(some)}"] if some else []
     chosen = [*written, *profile.own_keys]
-    return Layered(nested(written | offered), list(offered), replaced, "; ".join(parts), chosen)  # type: ignore[arg-type]
+    layers: Table = nested(written | offered)  # type: ignore[assignment]
+    return Layered(layers, list(offered), replaced, "; ".join(parts), chosen, profile.is_idealised)
 
 
-def check_effect(experiment: Experiment, name: Value, overridden: Sequence[str], source: str) -> None:
-    """Raise BadInput if there is no digital radio for a profile, unless an override has switched it off."""
-    if experiment.radio.kind == "analog":
+def check_effect(
+    experiment: Experiment, name: Value, overridden: Sequence[str], source: str, *, is_idealised: bool
+) -> None:
+    """Raise BadInput if there is no fitting radio for a profile, unless an override has switched it off."""
+    if experiment.radio.kind == "analog" and not is_idealised:
         raise BadInput(f"{source}: {KEY} = {name}: is a digital radio, but radio.kind = analog; keep one")
     found = inactive(experiment, KEY)
     if found and (names_key(overridden, KEY) or not names_key(overridden, *found.causes)):
         raise BadInput(f"{source}: {found.text}")
+
+
+def _has_capacity(written: dict[str, object]) -> bool:
+    """Say whether settings have digital links with an SNR, from which a Shannon rate follows.
+
+    The digital downlink and refresh of an analog radio have a fixed rate, which would be the lowest one.
+    """
+    settings: dict[str, object] = {}
+    for key, value in written.items():
+        settings |= implied_by(key, written) if value != "" else {}
+    settings |= written
+    return settings.get("radio.kind") != "analog" and settings.get("radio.snr") not in ("trace", "none")
 
 
 def _with_status(profile: Profile, keys: Sequence[str], status: str) -> list[str]:
@@ -120,9 +140,13 @@ def _of_former_radio(written: dict[str, object], profile: Profile) -> list[str]:
     usual = flat(Experiment())
     had_profile = written.get("radio.phy.kind", "textbook") != "textbook"
     of_profiles = {key for one in (profile, *built_in().values()) for key in one.settings}
+    defining: Sequence[str] = DEFINING
+    if profile.is_idealised and not had_profile:
+        defining = tuple(key for key in DEFINING if key in profile.settings)
+        of_profiles = set(profile.settings)
     return [
         key
         for key, value in written.items()
-        if names_key(DEFINING, key)
+        if names_key(defining, key)
         or (is_spelled_out(written) and key in of_profiles and (had_profile or value == usual[key]))
     ]

@@ -1,0 +1,42 @@
+"""Warnings about the energy and the power that the senders of an analog radio have used."""
+
+from collections.abc import Iterator
+from math import fsum
+
+from coordinator.results.history.energy_totals import by_device
+from coordinator.results.history.history import History
+from protocol.experiment.experiment import Experiment
+from protocol.radio.analog_values import POWER_SHARE
+
+MAX_SIDE_SHARE = 0.5
+"""Side information beyond this share of the energy of a run causes a warning."""
+MAX_POWER_SHARE = 1.01
+MIN_ROUNDS = 5
+NUM_STANDARD_ERRORS = 4
+"""A mean power must exceed its limit by this much, since a short run may have met only deep fades."""
+
+
+def analog_cost_warnings(run: History, experiment: Experiment) -> Iterator[str]:
+    """Warn if side information has used most of the energy, or a sender more than its mean power."""
+    if experiment.radio.kind != "analog":
+        return
+    side_j = fsum(device.side_information_j for device in run.devices)
+    total_j = fsum(joules.total for joules in by_device(run.devices))
+    if experiment.runtime.clock != "wall" and side_j > MAX_SIDE_SHARE * total_j:
+        yield (
+            f"side information (the senders' norms, sent at full power) takes {side_j / total_j:.0%} of the "
+            'energy; radio.side_information = "free" leaves it out, as most papers do'
+        )
+    excess = {}
+    for device, totals in enumerate(run.devices):
+        shares = totals.analog.get(POWER_SHARE)
+        if shares is None or shares.count < MIN_ROUNDS:
+            continue
+        if shares.mean - NUM_STANDARD_ERRORS * shares.standard_error > MAX_POWER_SHARE:
+            excess[device] = shares.mean
+    if excess:
+        worst = max(excess, key=excess.__getitem__)
+        yield (
+            f"radio.analog.power_limit = mean: device {worst} has sent with {excess[worst]:.3g} times "
+            "radio.tx_power_dbm on average; let radio.transceiver return shares with a mean of at most 1"
+        )

@@ -1,0 +1,129 @@
+"""The profile `paper` against textbook formulas, the limit on mean power, and the warnings about overhead."""
+
+import numpy as np
+import pytest
+
+from coordinator.results.history.history import History
+from coordinator.results.summary.analog_costs import analog_cost_warnings
+from protocol.errors import BadInput
+from protocol.experiment.files.overrides import with_overrides
+from tests.support.logs import STARTED
+from tests.support.rehearsal import rehearse
+
+NUM_VALUES = 2000
+ROUNDS = 5
+POWER_W = 0.01
+BANDWIDTH_HZ = 2e5
+SERVER = ["aggregation.kind=server", "aggregation.server_trains=false", "aggregation.downlink=ideal"]
+PAPER = "radio.profile=paper"
+
+
+def experiment_with(*settings):
+    table = {
+        "devices": 3,
+        "rounds": ROUNDS,
+        "data": {"kind": "quadratic", "num_samples": 101, "num_features": NUM_VALUES},
+        "model": {"kind": "vector"},
+        "task": {"kind": "quadratic"},
+        "training": {"local_steps": 1, "evaluate_every": 0},
+        "device": {"cycles_per_sample": 0},
+        "radio": {"fading": "none", "bandwidth_hz": BANDWIDTH_HZ},
+    }
+    return with_overrides(table, ["data.min_samples_per_device=1", *settings], source="test")
+
+
+@pytest.mark.parametrize("snr_db", [0, 30])
+@pytest.mark.parametrize("kind", [SERVER, []], ids=["server", "gossip"])
+def test_digital_costs_are_those_of_the_shannon_rate(kind, snr_db):
+    run = rehearse(experiment_with(PAPER, f"radio.snr_db={snr_db}", *kind))
+    upload_s = 32 * NUM_VALUES / (BANDWIDTH_HZ * np.log2(1 + 10 ** (snr_db / 10)))
+    assert run.air_s(1) == pytest.approx(ROUNDS * upload_s, rel=0.01)
+    assert run.joules(1) == pytest.approx(ROUNDS * POWER_W * upload_s, rel=0.01)
+
+
+@pytest.mark.parametrize("num_clients", [4, 20])
+def test_an_analog_sum_takes_the_time_of_its_symbols(num_clients):
+    settings = PAPER, "radio.kind=analog", "radio.snr_db=10", f"devices={num_clients + 1}", "rounds=1"
+    run = rehearse(experiment_with(*settings, *SERVER))
+    sum_s = NUM_VALUES / (2 * BANDWIDTH_HZ)
+    assert run.air_s(0) == pytest.approx(sum_s)
+    assert run.joules(0) == 0
+    assert max(map(run.joules, range(1, num_clients + 1))) == pytest.approx(POWER_W * sum_s)
+
+
+def test_a_final_average_has_the_shannon_rate():
+    """The model passes up and down one link."""
+    run = rehearse(experiment_with(PAPER, "radio.snr_db=0", "devices=2", "aggregation.final_average=true"))
+    assert run.air_s(0) == pytest.approx((ROUNDS + 2) * 32 * NUM_VALUES / BANDWIDTH_HZ, rel=0.01)
+
+
+def test_free_acknowledgements_wait_for_no_slot():
+    run = rehearse(experiment_with("radio.side_information=free", "radio.snr_db=60"))
+    frame_s = 32 * NUM_VALUES / (2 * BANDWIDTH_HZ)
+    assert run.air_s(0) == pytest.approx(ROUNDS * 3 * frame_s, rel=0.01)
+
+
+@pytest.mark.parametrize(
+    "setting", ["radio.kind=analog", "radio.analog.payload=differences", "radio.ber=1e-5"]
+)
+def test_links_without_a_capacity_keep_their_modulation(setting):
+    radio = experiment_with(PAPER, setting).radio
+    assert (radio.modulation, radio.rate, radio.side_information) == ("qpsk", "fixed", "free")
+
+
+@pytest.fixture
+def run_with_share(tmp_path):
+    """Return a function that runs clients at a share of their power, and returns the warnings too."""
+    (tmp_path / "parts.py").write_text(
+        "def fixed(block, share):\n    block.add_signals(block.weights)\n    return share * block.weights"
+    )
+
+    def run(share, *settings):
+        own = f"radio.transceiver={tmp_path}/parts.py:fixed", f"radio.share={share}"
+        experiment = experiment_with(*own, "radio.snr_db=10", *SERVER, *settings)
+        found = rehearse(experiment)
+        history = History([STARTED, *(one for own in found.reports.values() for one in own)])
+        return found, list(analog_cost_warnings(history, experiment))
+
+    return run
+
+
+@pytest.mark.parametrize("share", [1.0, 3.0])
+def test_a_mean_power_is_charged_and_checked(run_with_share, share):
+    run, warnings = run_with_share(share, PAPER, "radio.analog.power_limit=mean")
+    assert run.joules(1) == pytest.approx(ROUNDS * share * POWER_W * NUM_VALUES / (2 * BANDWIDTH_HZ))
+    assert ["with 3 times radio.tx_power_dbm" in one for one in warnings] == [True] * (share > 1)
+
+
+def test_an_energy_budget_needs_a_peak_limit(run_with_share):
+    with pytest.raises(BadInput, match="needs a limit on the power of each transmission"):
+        run_with_share(1.0, "radio.analog.power_limit=mean", "budget.joules=1")
+
+
+@pytest.mark.parametrize(("share", "said"), [(1.0, []), (0.01, ["99% of the energy"])])
+def test_warning_of_the_energy_of_norms(run_with_share, share, said):
+    """Three norms of 512 symbols stand against two signals of 1,000 symbols."""
+    _, warnings = run_with_share(share, "device.rx_power_w=0", "device.idle_power_w=0")
+    assert len(warnings) == len(said)
+    assert all(text in line for text, line in zip(said, warnings, strict=True))
+
+
+SHANNON = ["radio.modulation=shannon", "radio.rate=adaptive", "radio.spectral_efficiency=0.1"]
+
+
+@pytest.mark.parametrize(
+    ("settings", "said"),
+    [
+        (["radio.kind=analog", "devices=40"], "side information"),
+        (["radio.kind=analog", "devices=40", PAPER], ""),
+        (["radio.kind=analog", "devices=40", "device.cycles_per_sample=1e9"], ""),
+        ([*SHANNON, "radio.snr_db=30", "radio.fading=none"], "99% of their time is unused"),
+        ([*SHANNON, "radio.snr_db=-10", "radio.fading=none"], ""),
+        ([PAPER], ""),
+        ([], ""),
+    ],
+)
+def test_warnings_of_airtime(planned, settings, said):
+    plan = planned("device.cycles_per_sample=0", "aggregation.kind=server", *settings)
+    warnings = [one for one in plan.warnings if "side information" in one or "slots" in one]
+    assert [said in one for one in warnings] == [True] * bool(said)
