@@ -18,6 +18,8 @@ from protocol.theory.constants import MAX_LOCAL_STEPS
 from protocol.theory.joint import joint_rounds
 from protocol.theory.rounds import device_rounds
 
+STRAGGLER_FACTOR = 1.05
+"""A straggler computes this much longer than the fastest device; equal shares of data differ by less."""
 LIMITS: dict[Binding, str] = {"joules": "energy", "seconds": "time", "drift": "drift"}
 """The name of each limit in tables and messages."""
 
@@ -189,12 +191,12 @@ def _bottleneck(
             return least, f"its {budget} budget does not last for {num_rounds} rounds of even one local step"
         return least, f"its {budget} budget allows {number} local step{'s' * (number > 1)} per round"
     slow = max(range(len(simulated)), key=lambda device: simulated[device].busy_s)
-    if simulated[slow].busy_s > min(state.busy_s for state in simulated):
+    if simulated[slow].busy_s > STRAGGLER_FACTOR * min(state.busy_s for state in simulated):
         return (
             slow,
             f"a straggler: all others wait while it computes for {simulated[slow].busy_s:.3g} s per round",
         )
-    return None, "all devices are equally fast, and no budget limits them"
+    return None, "all devices are about equally fast, and no budget limits them"
 
 
 def _is_limited(experiment: Experiment) -> bool:

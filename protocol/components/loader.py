@@ -337,9 +337,26 @@ def explain_custom_error(error: BaseException) -> str:
         return ""
     if hidden := _hidden_file(error, Path(file)):
         return f"{Path(file).name} cannot import {hidden}: Hearsay has a package of that name; rename it"
-    return "".join(
-        [f"{TRACEBACK_HEADER} {Path(file).name}:\n", *lines, *traceback.format_exception_only(error)]
-    ).rstrip()
+    lines += traceback.format_exception_only(error)
+    return "".join([f"{TRACEBACK_HEADER} {Path(file).name}:\n", *lines]).rstrip() + _copy_hint(
+        error, Path(file)
+    )
+
+
+def _copy_hint(error: BaseException, component: Path) -> str:
+    """Return the remedy if a component lacks a file beside its copy, which the current folder has."""
+    if not (isinstance(error, FileNotFoundError) and isinstance(error.filename, str | Path)):
+        return ""
+    missing = Path(error.filename)
+    if not missing.is_relative_to(component.parent):
+        return ""
+    name = missing.relative_to(component.parent)
+    if not name.exists():
+        return ""
+    return (
+        f"; {component.name} runs from a copy, so open {str(name)!r} without __file__: paths start in the "
+        "folder of the experiment"
+    )
 
 
 def _hidden_file(error: BaseException, importer: Path) -> Path | None:
@@ -361,7 +378,8 @@ def locate_error(error: BaseException) -> str:
     """Return the message of an error in one line, with the line in code of a user that it comes from."""
     frames = [one for one in traceback.extract_tb(error.__traceback__) if one.filename in custom_files]
     where = f"{Path(frames[-1].filename).name}, line {frames[-1].lineno}: " if frames else ""
-    return f"{where}{type(error).__name__}: {error}".partition("\n")[0]
+    hint = _copy_hint(error, Path(frames[-1].filename)) if frames else ""
+    return f"{where}{type(error).__name__}: {error}".partition("\n")[0] + hint
 
 
 @contextmanager

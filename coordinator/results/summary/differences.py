@@ -69,8 +69,14 @@ def find_differences(runs: Sequence[Compared], advise: Callable[[Choices], str] 
         if any(key in run.of_recipe for run in runs):
             of_recipe[key] = open_
         else:
+            is_asked = key == "aggregation.kind" and all(
+                runs[k].experiment.aggregation.kind != "auto" for k in open_
+            )
+            how = (
+                "falls back to another kind where it is impossible" if is_asked else "is chosen automatically"
+            )
             warnings[key] = (
-                f"{key} is chosen automatically, and differs between the runs: {_listed(runs, open_)}; "
+                f"{key} {how}, and differs between the runs: {_listed(runs, open_)}; "
                 f"{_remedy(runs, key, open_, advise)}"
             )
     if "aggregation.correction" in warnings:  # its remedy also removes the step size

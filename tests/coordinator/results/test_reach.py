@@ -274,3 +274,8 @@ def test_rounds_of_an_earlier_release_make_the_reach_unknown_and_keep_the_verdic
     events[1] = events[1].model_copy(update={"sources": None})
     summary = verdict(events)
     assert (summary.reach, summary.valid) == (None, True)
+
+
+def test_silent_analog_senders_are_explained_by_their_threshold():
+    radio = {"kind": "analog", "doppler_hz": 0, "analog": {"gain_threshold": 3.0}}
+    assert "lower radio.analog.gain_threshold" in summary_of(radio=radio).reach.warnings[0]

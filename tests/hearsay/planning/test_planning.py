@@ -200,6 +200,10 @@ def test_shortest_deadline_with_a_slow_device(planned):
     assert joint.rounds * (joint.local_steps * 2 * COMPUTE_AIR_S + plan.aggregation.air_s) <= 7
 
 
+def test_a_small_difference_makes_no_straggler(planned):
+    assert planned(*LOSSLESS, "device.cpu_hz=[1e9, 0.98e9, 1e9, 1e9]").run.bottleneck is None
+
+
 def test_slowest_device_without_budgets(planned):
     run = planned(*LOSSLESS, "device.cpu_hz=[1e9, 5e8, 1e9, 2e9]").run
     assert (run.bottleneck, run.bottleneck_reason) == (

@@ -135,6 +135,7 @@ def test_choices_at_run_time(write, text, logs, values, settings):
     found = find_differences([made(run, **log) for run, log in zip(runs, logs, strict=True)])
     assert [value for choices in found.values for value in choices.values()] == values
     assert remedy(" ".join(found.warnings)) == settings
+    assert ("falls back" in " ".join(found.warnings)) == (text == 'aggregation.kind = "ring"')
 
 
 @pytest.mark.processes

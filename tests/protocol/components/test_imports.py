@@ -40,6 +40,18 @@ def test_each_folder_has_its_own_modules_and_installed_ones_come_first(tmp_path)
     assert "1 / 0" in explain_custom_error(raised.value)
 
 
+def test_a_file_that_is_missing_beside_a_copy_has_a_remedy(tmp_path, monkeypatch):
+    monkeypatch.chdir(write(tmp_path, {"gains.txt": "1"}))
+    source = "from pathlib import Path\ndef read(name): Path(__file__).with_name(name).read_text()"
+    copy = import_file(write(tmp_path / "run", {"part.py": source}) / "part.py")
+    for name in ("gains.txt", "nowhere.txt"):
+        with pytest.raises(FileNotFoundError) as raised:
+            copy.read(name)
+        assert (f"open {name!r} without __file__" in explain_custom_error(raised.value)) == (
+            name == "gains.txt"
+        )
+
+
 def test_part_in_a_package_works_from_its_copies(tmp_path):
     part = write(tmp_path / "study", FILES) / "nets/deep.py"
     copies = {name: file.read_text() for name, file in (imported_files(part) | {"deep.py": part}).items()}
