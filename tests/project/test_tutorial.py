@@ -29,7 +29,7 @@ def test_tutorial(tmp_path, monkeypatch, commands):
     monkeypatch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")
     for language, whole in blocks("docs/tutorial.md"):
         text = whole.replace("rounds = 20", "rounds = 2").replace("seed=1:3", "seed=1")  # enough here
-        text = text.replace("devices = 8", "devices = 3").replace("=-10:10:10", "=-10,10")
+        text = text.replace("devices = 8", "devices = 3").replace("=0:0.8:0.2", "=0,0.2")
         if language != "sh":
             Path(text.split()[1]).write_text(text)  # its name is in the first line, a comment
             continue
@@ -49,7 +49,7 @@ def test_tutorial(tmp_path, monkeypatch, commands):
                 assert all("the radio lost every packet" in one for one in others), line
             else:
                 subprocess.run(shlex.split(line), check=True)
-    assert (tmp_path / "power.pdf").exists()
+    assert (tmp_path / "loss.pdf").exists()
 
 
 @pytest.mark.long
