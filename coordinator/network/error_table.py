@@ -51,6 +51,8 @@ def read_error_table(radio: Radio) -> PacketErrorTable:
     points = [_read_point(row, header, places, source) for row in rows[1:] if row.cells != header.cells]
     points.sort(key=lambda point: point.snr_db)
     _check_order(points, source)
+    # Further rows without loss would be interpolated as a small loss.
+    points = points[: 1 + sum(point.packet_loss > 0 for point in points)]
     least_loss = min((point.packet_loss for point in points if point.packet_loss), default=0.0)
     num_packets = ceil(0.5 / (_ZERO_SHARE * max(least_loss, _MIN_LOSS)))
     return PacketErrorTable(

@@ -81,6 +81,7 @@ class Epochs:
     def __init__(self, experiment: Experiment, network: Network, cost_inputs: CostInputs) -> None:
         self._experiment = experiment
         self._network = network
+        self._has_fading = experiment.radio.fading != "none" and experiment.radio.snr != "none"
         self.cost_inputs = cost_inputs
         self._mean_db = cost_inputs.mean_matrix()
         access = SlotGrid(experiment, cost_inputs.layout, network).of_gossip
@@ -92,7 +93,7 @@ class Epochs:
 
     def first(self) -> ComparedPlan:
         """Plan the first epoch, before any device has reported."""
-        static = self._coherence_s() == inf and self._experiment.radio.fading == "none"
+        static = self._coherence_s() == inf and not self._has_fading
         budgets_j = {device: hardware.budget_j for device, hardware in enumerate(fleet(self._experiment))}
         return self._lay_out(0, self._mean_db if static else None, budgets_j, correlation=0.0)
 
@@ -235,7 +236,7 @@ class Epochs:
         radio = self._experiment.radio
         if mean_snrs_vary(self._experiment):
             return 0.0
-        if radio.fading == "none" or radio.doppler_hz == 0:
+        if not self._has_fading or radio.doppler_hz == 0:
             return inf
         if isfinite(radio.doppler_hz):
             return COHERENCE / radio.doppler_hz

@@ -16,6 +16,8 @@ MAX_SHARE = 0.5
 """Overhead beyond this share of the airtime causes a warning."""
 MIN_SHARE_OF_ROUND = 0.1
 """Overhead below this share of a round with its computing is not worth one."""
+_OUTAGE_RATE = 0.01
+"""The `radio.spectral_efficiency` of the profile `paper`."""
 _MAX_SENDERS = 64
 """Senders whose rates stand for those of all."""
 
@@ -42,6 +44,12 @@ def overhead_warnings(grid: SlotGrid) -> Iterator[str]:
         yield (
             f"side information ({what}) takes {side:.0%} of the airtime of a frame; "
             'radio.side_information = "free" leaves it out, as most papers do'
+        )
+    is_fixed_shannon = radio.modulation == "shannon" and not radio.follows_capacity
+    if is_fixed_shannon and radio.has_free_side_information and radio.spectral_efficiency <= _OUTAGE_RATE:
+        yield (
+            f"radio.spectral_efficiency = {radio.spectral_efficiency:g}: digital frames are sent at this "
+            'low rate, which radio.profile = "paper" means only as the threshold of outage; raise it'
         )
     if dominates(unused := _unused_share(grid)):
         yield (

@@ -203,7 +203,7 @@ def _access(experiment: Experiment) -> list[str]:
 def _override_in_container(override: str, mounted: Experiment) -> str:
     """Return an override with the files that it names as containers see them; so does mounted."""
     key = override.partition("=")[0].strip()
-    if key not in (*FILE_KEYS, *PART_KEYS) and not (key == "model.name" and mounted.model.folder):
+    if key not in (*FILE_KEYS, *PART_KEYS, *files_read(mounted)):
         return override
     value = value_of(mounted, key)
     return f"{key}={json.dumps(value, ensure_ascii=False) if isinstance(value, tuple) else value}"

@@ -1,7 +1,6 @@
 """Passes the fading blocks of a receiver to its analog transceiver."""
 
 from collections.abc import Callable, Sequence
-from copy import deepcopy
 from math import inf, nan
 from numbers import Real
 from typing import TypeAlias
@@ -9,9 +8,10 @@ from typing import TypeAlias
 import numpy as np
 
 from node.learning.global_state.seeded import seeded
+from node.radio.hidden_state import watching
 from node.radio.superposition import TensorSum
 from protocol.arrays import Floats
-from protocol.components.loader import bind_first, short
+from protocol.components.loader import bind_first, load, short
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.sections.radio import Radio
@@ -24,7 +24,7 @@ MAX_SHARE = 1 + 1e-5
 """The power limit, with room for rounding in float32."""
 _MAX_FLOAT32 = float(np.finfo(np.float32).max)
 CHECKED_ROUNDS = (2, 4, 8)
-"""In these of the rounds that a device runs, counted from 1, a second import repeats the first block."""
+"""In these rounds of a device, counted from 1, the first block is watched; round 1 may fill caches."""
 
 Transceiver: TypeAlias = Callable[[Slot, int, Sequence[Sender], TensorSum], Sequence[float]]
 
@@ -47,9 +47,8 @@ def _built_in(slot: Slot, index: int, senders: Sequence[Sender], vectors: Tensor
 class _Custom:
     """A user's transceiver, whose results are checked."""
 
-    def __init__(self, radio: Radio, *, twin: bool = False) -> None:
-        options = thaw(radio.options)
-        self._function = bind_first(KEY, radio.transceiver, options, takes="hearsay.AnalogBlock", twin=twin)
+    def __init__(self, radio: Radio) -> None:
+        self._function = bind_first(KEY, radio.transceiver, thaw(radio.options), takes="hearsay.AnalogBlock")
         self._name = f"{KEY} = {short(radio.transceiver)}"
         self._limits_peak = radio.analog.power_limit == "peak"
 
@@ -99,41 +98,26 @@ class _Custom:
         return np.where(shares > 0, np.minimum(shares, 1) if self._limits_peak else shares, nan)
 
 
-class _Checked:
-    """A user's transceiver that is compared with a second import of its file, which has seen fewer blocks.
-
-    The two differ if it keeps state outside `block.memory`, which a resumed run would lack.
-    """
+class _Checked(_Custom):
+    """A user's transceiver that is watched in a few blocks for state that a resumed run would lack."""
 
     def __init__(self, radio: Radio) -> None:
-        self._radio = radio
-        self._transceiver = _Custom(radio)
+        super().__init__(radio)
+        self._component = load(KEY, radio.transceiver)
         self._round = -1
         self._num_rounds = 0
 
-    def __call__(
-        self, slot: Slot, index: int, senders: Sequence[Sender], vectors: TensorSum
-    ) -> Sequence[float]:
-        """Receive a block; raises BadInput."""
-        is_new_round = slot.round != self._round
-        self._round = slot.round
+    def _shares(self, block: AnalogBlock, vectors: TensorSum) -> Floats:
+        is_new_round = block.round != self._round
+        self._round = block.round
         self._num_rounds += is_new_round
         if not (is_new_round and self._num_rounds in CHECKED_ROUNDS):
-            return self._transceiver(slot, index, senders, vectors)
-        same_slot = slot._replace(rng=deepcopy(slot.rng), memory=deepcopy(slot.memory), logged={})
-        same_vectors = TensorSum(vectors.heard.clone(), vectors.sent)
-        shares = self._transceiver(slot, index, senders, vectors)
-        try:
-            again = _Custom(self._radio, twin=True)(same_slot, index, senders, same_vectors)
-        except Exception:  # noqa: BLE001  # the user's code may rely on the calls that this import has missed
-            again = []
-        heard, heard_again = (one.heard.cpu().numpy() for one in (vectors, same_vectors))
-        if not (
-            np.array_equal(shares, again, equal_nan=True)
-            and np.array_equal(heard, heard_again, equal_nan=True)
-        ):
+            return super()._shares(block, vectors)
+        with watching(self._component) as found:
+            shares = super()._shares(block, vectors)
+        if found:
             warn(
-                f"{KEY} = {short(self._radio.transceiver)}: gives different results for the same block, so "
-                "a resumed run may differ; keep its state in block.memory, and draw only from block.rng"
+                f"{self._name}: {found[0]}, so a repeated or resumed run may differ; keep its state in "
+                "block.memory, and draw only from block.rng"
             )
         return shares

@@ -169,16 +169,13 @@ def bind(
 
 
 def bind_first(
-    key: str, name: str, options: Mapping[str, object], *, takes: str, twin: bool = False
+    key: str, name: str, options: Mapping[str, object], *, takes: str
 ) -> Callable[[object], object]:
-    """Return a component as a function of its first parameter, whose class is `takes`; raises BadInput.
-
-    twin: as in `load`.
-    """
+    """Return a component as a function of its first parameter, whose class is `takes`; raises BadInput."""
     first = next(iter(inspect.signature(load(key, name)).parameters.values()), None)
     if first is None or first.kind not in (first.POSITIONAL_OR_KEYWORD, first.KEYWORD_ONLY):
         raise BadInput(f"{key} = {short(name)}: must take the {takes} as its first parameter")
-    bound: Callable[..., object] = bind(key, name, {first.name: None}, options, twin=twin)
+    bound: Callable[..., object] = bind(key, name, {first.name: None}, options)
     return lambda value: bound(**{first.name: value})
 
 

@@ -180,7 +180,7 @@ class AnalogBlock:
     def memory(self) -> dict[Any, Any]:
         """A dict that this receiver keeps between blocks and rounds, and that checkpoints contain.
 
-        It can hold numbers, strings, arrays, tensors, and lists or dicts of them.
+        It can hold numbers, strings, arrays, tensors, and plain lists or dicts of them.
         """
         return self._slot.memory
 

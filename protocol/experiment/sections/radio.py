@@ -306,6 +306,17 @@ class Radio(Section):
     def _conflicts(self) -> Iterator[str]:
         if self.snr == "matrix" and not self.snr_file:
             yield "radio.snr = matrix: needs radio.snr_file"
+        has_clarke_fades = 0 < self.doppler_hz < inf and self.fade.kind != "none"
+        if (
+            has_clarke_fades
+            and self.kind == "digital"
+            and self.follows_capacity
+            and self.has_free_side_information
+        ):
+            yield (
+                f"radio.doppler_hz = {self.doppler_hz:g}: needs rounds of a known length, which the "
+                'Shannon rate of radio.profile = "paper" leaves open; use radio.coherence_rounds instead'
+            )
         if self.packet_loss and self.ber:
             yield "radio.packet_loss, radio.ber: each decides the loss of packets; keep one of them"
         elif self.packet_loss and self.bad_packets == "accept":

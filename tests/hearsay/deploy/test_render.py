@@ -321,3 +321,11 @@ def test_containers_with_a_gpu_have_memory_for_cuda(tmp_path, settings):
     without = limits_mib("none")
     assert limits_mib("auto") == without
     assert limits_mib("all") == pytest.approx([mib + 2 * (400 + 1024) for mib in without], abs=64)
+
+
+def test_error_table_has_the_path_of_the_container(tmp_path):
+    for name in ("e.toml", "errors.csv"):
+        (tmp_path / name).touch()
+    source = ComposeInput(tmp_path / "e.toml", ("devices=4", f"radio.packet_errors={tmp_path}/errors.csv"))
+    text = render_compose(load(source.file, source.overrides), SURVEY, source, cores=1.0)
+    assert "radio.packet_errors=/experiments/errors.csv" in text

@@ -19,6 +19,7 @@ from tests.support.server_runs import losses, quadratic
 ANALOG = {"kind": "analog", "snr": "given", "snr_db": 10.0, "fading": "none"}
 PARTS = """
 import numpy as np
+from functools import cache
 
 def counting(block, calls):
     calls.append(0)
@@ -29,6 +30,9 @@ def counting(block, calls):
 
 def in_memory(block): return counting(block, block.memory.setdefault("calls", []))
 def in_module(block, calls=[]): return counting(block, calls)
+def cached(block): return counting(block, [0] * constant())
+constant = cache(lambda: 1)
+def unseeded(block): return counting(block, [np.random.default_rng().random()])
 def logs(block, name, value): block.log(**{name: value})
 """
 
@@ -114,6 +118,30 @@ def test_other_state_causes_a_warning_and_keeps_its_results(with_part):
     reports = rehearse(with_part("in_module")).reports[0]
     assert "keep its state in block.memory" in reports[1].warnings[0]
     assert [report.analog_values["calls"] for report in reports] == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize(("function", "warnings"), [("cached", 0), ("unseeded", 2)])
+def test_a_fresh_seed_causes_a_warning_and_a_cache_none(with_part, function, warnings):
+    reports = rehearse(with_part(function)).reports[0]
+    found = [line for report in reports for line in report.warnings]
+    assert ["without a seed" in line for line in found] == [True] * warnings
+
+
+def test_the_check_makes_no_further_call_or_import(tmp_path):
+    """A port of a paper may keep its own log, and its state in an imported module."""
+    (tmp_path / "queues.py").write_text("import numpy as np\nlengths = np.zeros(3)\n")
+    (tmp_path / "logging_part.py").write_text(
+        f"import queues\nlog = open({str(tmp_path / 'own.log')!r}, 'w')\nlog.close()\n"
+        "def receive(block):\n"
+        "    queues.lengths[1] += 1\n"
+        "    with open(log.name, 'a') as file: print(block.round, file=file)\n"
+        "    block.add_signals(block.weights)\n"
+        "    return [1.0] * len(block.senders)\n"
+    )
+    radio = ANALOG | {"transceiver": f"{tmp_path}/logging_part.py:receive"}
+    reports = rehearse(quadratic(rounds=3, radio=radio)).reports[0]
+    assert "keeps state in `lengths`" in reports[1].warnings[0]
+    assert (tmp_path / "own.log").read_text().split() == ["0", "1", "2"]
 
 
 @pytest.mark.parametrize(

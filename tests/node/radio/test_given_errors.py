@@ -116,6 +116,7 @@ def with_table(tmp_path):
     "text",
     [
         TABLE,
+        "snr_db,packet_loss\n-5,1\n0,0.4\n10,0.1\n20,0\n25,0\n30,0\n",
         "Module X\nSNR (dB);PER (%)\n20;0\n10;10\n0;40,0\n-5;100\n",
         "Eb/N0\tEs/N0\tFER\n-2\t-5\t100%\n3\t0\t4e-1\n13\t10\t.1\n23\t20\t0\n",
     ],

@@ -41,7 +41,7 @@ def test_digital_costs_are_those_of_the_shannon_rate(kind, snr_db):
     assert run.joules(1) == pytest.approx(ROUNDS * POWER_W * upload_s, rel=0.01)
 
 
-@pytest.mark.parametrize("num_clients", [4, 20])
+@pytest.mark.parametrize("num_clients", [4, 100])
 def test_an_analog_sum_takes_the_time_of_its_symbols(num_clients):
     settings = PAPER, "radio.kind=analog", "radio.snr_db=10", f"devices={num_clients + 1}", "rounds=1"
     run = rehearse(experiment_with(*settings, *SERVER))
@@ -127,3 +127,14 @@ def test_warnings_of_airtime(planned, settings, said):
     plan = planned("device.cycles_per_sample=0", "aggregation.kind=server", *settings)
     warnings = [one for one in plan.warnings if "side information" in one or "slots" in one]
     assert [said in one for one in warnings] == [True] * bool(said)
+
+
+def test_the_threshold_of_outage_is_no_rate_to_send_at(planned):
+    warnings = planned(PAPER, "radio.rate=fixed").warnings
+    assert sum("sent at this low rate" in one for one in warnings) == 1
+    assert not any("low rate" in one for one in planned(PAPER).warnings)
+
+
+def test_fades_in_continuous_time_need_a_known_round():
+    with pytest.raises(BadInput, match=r"radio\.doppler_hz = 5: needs rounds of a known length"):
+        experiment_with(PAPER, "radio.fading=rayleigh", "radio.doppler_hz=5")

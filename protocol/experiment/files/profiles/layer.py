@@ -80,7 +80,8 @@ def with_profile(
     """
     profile = find_profile(name, (Path(), folder) if names_key(overridden, KEY) else (folder,), source)
     written, replaced = dict(settings_in(deepcopy(table))), list[str]()
-    if profile.is_idealised and not _has_capacity(written):
+    has_shannon_rate = profile.settings.get("radio.modulation") == "shannon"
+    if profile.is_idealised and has_shannon_rate and not _has_capacity(written):
         others = {key: value for key, value in profile.settings.items() if key not in _RATE}
         profile = profile._replace(settings=others)
     for key in _of_former_radio(written, profile) if is_new else ():
