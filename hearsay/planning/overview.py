@@ -86,9 +86,10 @@ def _totals_table(plan: PlanFields) -> Table:
 
 
 def _radio_rows(plan: PlanFields) -> dict[str, str]:
+    at_rate = ", lowest rate" if plan.has_adaptive_rate else ""
     rows = {
         "packets per frame": f"{plan.packets_per_frame:,}",
-        "airtime per frame (s)": f"{plan.airtime_per_frame_s:.4g}",
+        f"airtime per frame{at_rate} (s)": f"{plan.airtime_per_frame_s:.4g}",
     }
     if plan.superframe_s:
         of_all = ", all possible links" if plan.links_change else ""

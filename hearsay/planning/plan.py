@@ -151,6 +151,7 @@ def make_plan(
         update_bytes_sent=_num_updates_sent(experiment) * layout.payload_bytes,
         packets_per_frame=layout.num_packets,
         airtime_per_frame_s=access.data_turn_s if has_links else 0.0,
+        has_adaptive_rate=experiment.radio.kind == "digital" and experiment.radio.rate == "adaptive",
         num_slots=access.num_slots if has_links else 0,
         num_graph_colours=experiment.aggregation.num_servers
         or max(distance_two_colouring(network.graph)) + 1,
@@ -222,15 +223,17 @@ def make_plan(
 
 
 def _loss_in_either_direction(experiment: Experiment, links: Sequence[PlannedLink]) -> float | None:
-    """Return the share of packets that symmetric gossip leaves out, if an error rate is given."""
+    """Return the share of packets that symmetric gossip leaves out, if an error rate or a table is given."""
     radio = experiment.radio
     is_symmetric = (
         experiment.aggregation.kind == "gossip" and radio.symmetric and radio.bad_packets == "erase"
     )
-    if not (links and is_symmetric and radio.kind == "digital" and radio.snr == "none"):
+    # With fading, both directions and all attempts tend to fail together.
+    are_independent = radio.snr == "none" or (radio.error_file and radio.fade.kind == "none")
+    if not (links and is_symmetric and radio.kind == "digital" and are_independent):
         return None
-    arrives = 1 - links[0].packet_loss[0] ** radio.attempts
-    return 1 - arrives**2
+    arrives = 1 - np.array([link.packet_loss for link in links]) ** radio.attempts
+    return float(1 - arrives.prod(axis=1).mean())
 
 
 def _num_updates_sent(experiment: Experiment) -> int:

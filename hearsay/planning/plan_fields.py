@@ -101,8 +101,11 @@ class PlanFields(Frozen):
     it and `theory` are also None with a server, or if links change."""
     packet_loss_mean: float | None
     """Mean over both directions of all links, or over the uplinks if `has_lossless_downlink`."""
+    has_adaptive_rate: bool = False
+    """Whether frames may be shorter than `airtime_per_frame_s`, which is that of the lowest rate."""
     packet_loss_either_direction: float | None = None
-    """With a given error rate: the share of packets that symmetric gossip leaves out, after all attempts."""
+    """With a given error rate, or a table without fading: the share of packets that symmetric gossip
+    leaves out, after all attempts."""
     has_lossless_downlink: bool = False
     """Whether a server answers an analog uplink; the packet losses of `links` are then those of uplinks."""
     collided: float | None = None

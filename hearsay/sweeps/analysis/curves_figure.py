@@ -22,8 +22,9 @@ from coordinator.results.figures.drawing import (
 from coordinator.results.history.frames import ROUND_COLUMNS
 from coordinator.results.history.history import MEAN_MODEL
 from hearsay.sweeps.analysis.curves import CONSENSUS, X_COLUMNS, Curves
-from hearsay.sweeps.analysis.quantities import axis_label, interval_note
+from hearsay.sweeps.analysis.quantities import interval_note
 from protocol.errors import BadInput
+from protocol.experiment.files.explain import title_of
 from protocol.radio.analog_values import ACTIVE_NMSE, ERRORS, MSE, NMSE
 
 SIZES_IN = {"column": (3.5, 2.1), "page": (7.16, 2.4)}
@@ -96,7 +97,7 @@ def draw(found: Curves, path: Path, *, width: str, log_x: bool = False) -> None:
     if log_x:
         axes.set_xscale("log")
         axes.xaxis.set_major_formatter("{x:g}")
-    axes.set_xlabel(_label(found.x) if found.x in X_COLUMNS else axis_label(found.x), parse_math=False)
+    axes.set_xlabel(_label(found.x) if found.x in X_COLUMNS else title_of(found.x), parse_math=False)
     axes.set_ylabel(_label(found.y), parse_math=False)
     if len(found.curves) > 1:
         _add_legend(figure, axes, found.title)

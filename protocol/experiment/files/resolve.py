@@ -186,7 +186,7 @@ def _implied(
                     continue
                 if implied.setdefault(needed, value) != value:
                     raise BadInput(
-                        f"{source}: {by[needed]}, {key}: need different values of {needed}; set {needed}"
+                        f"{source}: {by[needed]}, {key}: need different values of {needed}; keep one"
                     )
                 if needed not in by:
                     by[needed], levels[needed] = key, level

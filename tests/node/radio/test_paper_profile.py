@@ -132,7 +132,9 @@ def test_warnings_of_airtime(planned, settings, said):
 def test_the_threshold_of_outage_is_no_rate_to_send_at(planned):
     warnings = planned(PAPER, "radio.rate=fixed").warnings
     assert sum("sent at this low rate" in one for one in warnings) == 1
-    assert not any("low rate" in one for one in planned(PAPER).warnings)
+    adaptive = planned(PAPER)
+    assert adaptive.has_adaptive_rate
+    assert not any("low rate" in one for one in adaptive.warnings)
 
 
 def test_fades_in_continuous_time_need_a_known_round():

@@ -569,7 +569,7 @@ GEOMETRIC = "[graph]\nkind = 'geometric'\nradius_m = 70"
         (
             "[model]\nhidden = [9]\nchannels = [9]",
             (),
-            "model.hidden, model.channels: need different values of model.kind; set model.kind",
+            "model.hidden, model.channels: need different values of model.kind; keep one",
         ),
     ],
 )
