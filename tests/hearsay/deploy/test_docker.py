@@ -340,7 +340,8 @@ def test_rendered_compose_file(images, tmp_path):
         wait_until(lambda: events(folder, "report"), wall_s=COMMAND_WALL_S)
         user = str(folder.stat().st_uid)
         killed = cluster("exec", "-u", user, "node-0", "python3", "-c", KILL_NODE)
-        assert killed.returncode == 0, killed.stderr
+        # The end of the container may also kill the command that has caused it.
+        assert killed.returncode in (0, 128 + signal.SIGKILL), killed.stderr
         code, summary = cluster.finish()
         assert (code, summary["how"], summary["devices"], summary["rounds"]) == (0, "finished", 3, 100)
         assert [event["device"] for event in events(folder, "returned")] == [0]

@@ -19,8 +19,8 @@ from tests.support.sites import write_sites, write_table
 
 RENDER = "hearsay render compose experiment.toml --out compose.yaml"
 UP = "docker compose up"
-AFTER_CTRL_C = (0, 1, 130)
-"""The exit code of `up` differs between versions of Compose."""
+AFTER_CTRL_C = (0, 1, 2, 130)
+"""The exit code of `up` differs between versions; Compose 2.26 may panic once containers have stopped."""
 
 pytestmark = [pytest.mark.docker, pytest.mark.timeout(BUILD_WALL_S)]
 
