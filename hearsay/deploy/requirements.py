@@ -18,6 +18,7 @@ from packaging.utils import canonicalize_name
 
 from protocol.errors import BadInput
 from protocol.host.notes import note
+from protocol.host.storage.user_folders import expand_home
 
 REQUIREMENTS = "requirements.txt"
 _OPTION = re.compile(r"(-[rcef]|--requirement|--constraint|--editable|--find-links)[\s=]*(.+)")
@@ -182,11 +183,11 @@ def _name_in(location: str, folder: Path) -> str:
     if egg := re.search(r"[#&]egg=([\w.-]+)", location):
         return canonicalize_name(egg[1])
     location = location.partition("[")[0].rstrip("/")
-    if "://" not in location and (folder / Path(location).expanduser() / "hearsay" / "peer.py").is_file():
+    if "://" not in location and (_local_path(location, folder) / "hearsay" / "peer.py").is_file():
         return "hearsay"
     return canonicalize_name(re.split(r"-\d|\.git\b|@", location.rpartition("/")[2])[0])
 
 
 def _local_path(location: str, folder: Path) -> Path:
     path = unquote(re.sub(r"^file:(//)?", "", location)) if location.startswith("file:") else location
-    return folder / Path(os.path.expandvars(path)).expanduser()
+    return folder / expand_home(os.path.expandvars(path), REQUIREMENTS)

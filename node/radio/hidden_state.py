@@ -5,7 +5,7 @@ import random
 import sys
 from collections import deque
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import count, islice
 from numbers import Number
 from zlib import crc32
@@ -63,8 +63,12 @@ def _fingerprint(value: object, depth: int) -> object:
     match value:
         case Number() | np.bool_() | str() | count():
             return repr(value)
-        case torch.Tensor() if value.layout == torch.strided and value.numel() <= MAX_VALUES:
-            return None if value.is_meta else repr(value.detach().abs().sum().item())
+        case torch.Tensor():
+            with suppress(RuntimeError, TypeError, ValueError):  # sparse, quantised, or without values
+                if value.numel() <= MAX_VALUES:
+                    return crc32(
+                        value.detach().cpu().contiguous().view(-1).view(torch.uint8).numpy().tobytes()
+                    )
         case np.ndarray() if value.size <= MAX_VALUES and not value.dtype.hasobject:
             return crc32(value.tobytes())
         case np.random.Generator():

@@ -3,7 +3,10 @@
 import ast
 import re
 from contextlib import suppress
+from pathlib import Path
 from pkgutil import resolve_name
+
+import torch
 
 from tests.support import ROOT
 
@@ -52,6 +55,12 @@ def unknown_names(source):
 def test_patched_names_exist():
     sources = {file: file.read_text(encoding="utf-8") for file in (ROOT / "tests").rglob("*.py")}
     found = {file.name: unknown_names(text) for file, text in sources.items() if ASSIGNMENT.search(text)}
+    # This file adds what only a CUDA build has, so its names must be those that torch declares for one.
+    package = Path(torch.__file__).parent
+    users = ("_C/__init__.pyi", "cuda/__init__.py", "_dynamo/trace_rules.py")
+    declared = "".join((package / name).read_text() for name in users)
+    added = [name.rpartition(".")[2] for name in found.pop("bindings.py")]
+    assert [name for name in added if not re.search(rf"\b{name}\b", declared)] == []
     assert {name: unknown for name, unknown in found.items() if unknown} == {
         "test_patches.py": ["node.radio.packets.planted"]
     }

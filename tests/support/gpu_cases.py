@@ -85,6 +85,8 @@ CASES = {
     "push-sum": f"{VECTORS} aggregation.method=push_sum codec.kind=int8 training.schedule=parts:schedule",
     "orthogonal": f"{VECTORS} radio.kind=analog radio.analog.superposition=orthogonal "
     'attack=[{kind="ipm",devices=[1]}]',
+    "own transceiver": f"{VECTORS} radio.kind=analog radio.transceiver=parts:transceiver "
+    "radio.analog.power_limit=mean",
     "analog server": f"{VECTORS} devices=3 aggregation.kind=server radio.kind=analog",
     "adaptive": f"{VECTORS} training.local_steps=adaptive budget.joules=0.02 training.averaging=plain "
     "radio.bad_packets=accept radio.tx_power_dbm=-5 codec.kind=int8",
@@ -138,6 +140,12 @@ def several_labels():
 
 def model():
     return nn.Sequential(nn.Linear(6, 8), nn.BatchNorm1d(8), nn.Dropout(0.5), nn.Linear(8, 2))
+
+
+def transceiver(block):
+    block.add_signals(block.weights)
+    block.add_noise(1e-3)
+    return [1.5] * len(block.senders)
 
 
 def policy(state):
