@@ -14,13 +14,12 @@ from coordinator.launch.scripts.script_output import describe_end, last_lines, l
 from coordinator.results.folder.run_folder import LOGS, SUMMARY, has_run, is_unfinished
 from coordinator.results.log.event_log import is_written
 from coordinator.results.summary.summary import Summary
-from hearsay.deploy.host_paths import HostPaths, TranslatedStream
-from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, HOST_FOLDER, HOST_RUNS, require_current_file
+from hearsay.cli.html_report import write_html_report
+from hearsay.deploy.host_paths import HOST_FOLDER, HOST_RUNS, HostPaths, TranslatedStream
+from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, require_current_file
 from protocol.errors import BadInput, HearsayError
 from protocol.experiment.experiment import Experiment
 from protocol.host.storage.run_files import EXPERIMENT
-
-HTML_REPORT = "report.html"
 
 
 class ComposeRun:
@@ -34,11 +33,8 @@ class ComposeRun:
 
     @classmethod
     @contextmanager
-    def open(cls, *, draws: bool, as_json: bool) -> "Iterator[ComposeRun | None]":
-        """Show the host's paths in the context, and end it with the results; yield None outside Compose."""
-        if HOST_RUNS not in os.environ:
-            yield None
-            return
+    def open(cls, *, draws: bool, as_json: bool) -> "Iterator[ComposeRun]":
+        """Show the host's paths in the context, and end it with the results."""
         paths = HostPaths(os.environ[HOST_RUNS], os.environ[HOST_FOLDER])
         stdout = sys.stdout if as_json else cast(TextIO, TranslatedStream(sys.stdout, paths))
         with redirect_stdout(stdout), redirect_stderr(cast(TextIO, TranslatedStream(sys.stderr, paths))):
@@ -91,7 +87,7 @@ class ComposeRun:
         folder = self._folder
         if folder and (folder / EXPERIMENT).is_file():
             if draws and (folder / SUMMARY).is_file():
-                _write_html_report(folder)
+                write_html_report(folder)
             with suppress(OSError, HearsayError):  # the disk is full, as the run has said
                 self._paths.store_for_host(folder)
         if self._devices and self._devices.interrupt.count:
@@ -104,15 +100,3 @@ class ComposeRun:
 def _how_to_resume(folder: Path) -> str:
     """Return the hint with a relative path, which is the container's and must not be translated."""
     return f'to resume in containers, add "--resume --out {folder.relative_to("/")}" to HEARSAY_ARGS'
-
-
-def _write_html_report(folder: Path) -> None:
-    """Save the dashboard, whose server ends with the run."""
-    from hearsay.dashboard.html_file import write_html  # takes a while, so only after the run
-
-    try:
-        write_html(folder, folder / HTML_REPORT)
-    except HearsayError as error:
-        sys.stderr.write(f"hearsay: no {HTML_REPORT}: {error}\n")
-    else:
-        sys.stderr.write(f"report: {folder / HTML_REPORT}\n")

@@ -1,7 +1,8 @@
 """`hearsay run`, `resume` and `stop`: run an experiment, with a process for each device."""
 
+import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -10,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from hearsay.cli.exits import EXIT_SIGNAL, report_errors
+from hearsay.cli.html_report import HTML_REPORT, write_html_report
 from hearsay.cli.options import AsJson, Figure, File, Metrics, Overrides
 from hearsay.cli.results.serve import Port
 from protocol.errors import BadInput, RunError
@@ -20,6 +22,7 @@ if TYPE_CHECKING:
 
     from coordinator.control.interrupt import Interrupt
     from coordinator.results.summary.summary import Summary
+    from hearsay.cli.compose_run import ComposeRun
 
 REMOTE, SECURITY = "Devices on other hosts", "Security"
 """Groups of options in `--help`."""
@@ -161,7 +164,6 @@ def run(
     from coordinator.results.summary.summary import Summary
     from coordinator.run import run_and_compare
     from coordinator.stages import run_stages
-    from hearsay.cli.compose_run import ComposeRun
     from hearsay.terminal.console import open_console
     from hearsay.terminal.live_view import LiveView
     from protocol.experiment.experiment import Experiment
@@ -176,7 +178,7 @@ def run(
     tell_replicas = partial(refuse_replicas, listen, as_many_as, key) if finds_replicas else None
     earlier: dict[str, Summary] = {}
     with (
-        ComposeRun.open(draws=figure, as_json=as_json) as in_compose,
+        _open_compose_run(draws=figure, as_json=as_json) as in_compose,
         report_errors(tell_replicas, result_on_stdout=as_json),
     ):
         stages = load_stages(file, overrides or ())
@@ -308,6 +310,8 @@ def resume(
             raise BadInput(f"{folder}: this run is finished; {remedy}")
         with serving_page(folder, console, live=live, port=port), serving_metrics(metrics):
             summary = _continue(folder, console, interrupt, figure=figure, rounds=rounds)
+        if figure and summary and (folder / HTML_REPORT).is_file():  # it would show the earlier rounds only
+            write_html_report(folder)
     print_outcome(console, interrupt, summary, folder, as_json=as_json)
 
 
@@ -358,6 +362,17 @@ def serving_page(folder: Path, console: "Console", *, live: bool, port: int | No
     with live_page(folder, port) as line:
         console.print(line, soft_wrap=True, markup=False, highlight=False)
         yield
+
+
+def _open_compose_run(*, draws: bool, as_json: bool) -> "AbstractContextManager[ComposeRun | None]":
+    """Return the context of a run under Compose; other runs get None, and do not load its modules."""
+    from hearsay.deploy.host_paths import HOST_RUNS
+
+    if HOST_RUNS not in os.environ:
+        return nullcontext()
+    from hearsay.cli.compose_run import ComposeRun
+
+    return ComposeRun.open(draws=draws, as_json=as_json)
 
 
 def _continue(

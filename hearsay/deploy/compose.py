@@ -28,6 +28,7 @@ from hearsay.deploy.containers import (
     refuse_in_containers,
     to_yaml,
 )
+from hearsay.deploy.host_paths import HOST_FOLDER, HOST_RUNS
 from hearsay.deploy.images import COORDINATOR, announce_builds, node_image, wants_gpus
 from hearsay.deploy.mounts import (
     PAYLOADS,
@@ -37,14 +38,7 @@ from hearsay.deploy.mounts import (
     is_site,
     shares_memory,
 )
-from hearsay.deploy.rendered import (
-    ALIVE,
-    COORDINATOR_URL,
-    DEVICES,
-    HOST_FOLDER,
-    HOST_RUNS,
-    KEY_FILE,
-)
+from hearsay.deploy.rendered import ALIVE, COORDINATOR_URL, DEVICES, KEY_FILE
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import PART_KEYS
 from protocol.experiment.base.site_files import is_per_device

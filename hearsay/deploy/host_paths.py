@@ -14,6 +14,9 @@ from coordinator.results.folder.run_folder import write_whole
 from protocol.experiment.files.overrides import FILE_KEYS
 from protocol.host.storage.run_files import EXPERIMENT
 
+HOST_RUNS = "HEARSAY_HOST_RUNS"
+HOST_FOLDER = "HEARSAY_HOST_FOLDER"
+"""These two variables name the folders of the runs and of the experiment on the host."""
 RUNS = "/runs"
 EXPERIMENTS = "/experiments"
 _MOUNTED = re.compile(rf"(?<![\w./~-])({RUNS}|{EXPERIMENTS})(?![\w-]|\.\w)")

@@ -14,9 +14,6 @@ KEY_FILE = "/key/run"
 ALIVE = "/alive/coordinator"
 """The pipe by which other containers learn that the coordinator has ended (docker/entrypoint.py)."""
 
-HOST_RUNS = "HEARSAY_HOST_RUNS"
-HOST_FOLDER = "HEARSAY_HOST_FOLDER"
-"""These two variables name the folders of the runs and of the experiment on the host."""
 DEVICES = "HEARSAY_RENDERED_DEVICES"
 """The number of devices for which the file has containers; missing if the replicas are counted."""
 INSTALLED_FROM = Path("/opt/hearsay/installed-from.json")

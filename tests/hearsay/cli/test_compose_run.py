@@ -1,4 +1,4 @@
-"""The last output of a run of scripts under Compose."""
+"""What a run under Compose shows last, and the report that it leaves."""
 
 from types import SimpleNamespace
 
@@ -6,7 +6,8 @@ import pytest
 
 from coordinator.launch.launcher import ExternalLauncher
 from hearsay.cli.compose_run import ComposeRun
-from hearsay.deploy.rendered import DEVICES, HOST_FOLDER, HOST_RUNS
+from hearsay.deploy.host_paths import HOST_FOLDER, HOST_RUNS
+from hearsay.deploy.rendered import DEVICES
 from tests.support.rendering import experiment
 
 
@@ -25,3 +26,13 @@ def test_error_of_a_lost_script_comes_last(tmp_path, monkeypatch, capsys, errors
         run.launcher(ExternalLauncher(""), scripts, None).errors.extend(errors)
         run.require_success(SimpleNamespace(run_dir=str(tmp_path), devices_lost=lost))
     assert capsys.readouterr().err.splitlines()[-1:] == last
+
+
+@pytest.mark.processes
+def test_resume_on_the_host_renews_the_report(shell, small, tmp_path):
+    out = tmp_path / "run"
+    assert shell("run", small, "--set", "rounds=1", "--out", out, "--no-figure")[0] == 0
+    (out / "report.html").write_text("one round")
+    code, _, stderr = shell("resume", out, "--rounds", "2")
+    assert code == 0, stderr
+    assert 'id="documents"' in (out / "report.html").read_text()
