@@ -56,7 +56,7 @@ def charge_model(
         reception = apply_channel(
             packets, radio.config, snr, key, seed=radio.seed, receiver=receiver, table=table
         )
-        if radio.config.follows_capacity and radio.config.has_free_side_information:
+        if radio.config.has_idealised_rate:
             # The lowest rate of the idealised radio is only a threshold of outage, and far too slow.
             data_s += float(access.each_airtime_s(packets, modulation) @ airtime_share(radio.config, snr))
         else:

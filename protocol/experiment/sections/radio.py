@@ -273,6 +273,11 @@ class Radio(Section):
         return self.modulation == "shannon" and self.rate == "adaptive" and self.kind == "digital"
 
     @property
+    def has_idealised_rate(self) -> bool:
+        """Whether frames take only the time of their capacity; the lowest rate is a threshold of outage."""
+        return self.follows_capacity and self.has_free_side_information
+
+    @property
     def attempts(self) -> int:
         """Maximum number of transmissions of a packet."""
         retransmits = self.kind == "digital" and self.arq == "selective_repeat"
@@ -307,12 +312,7 @@ class Radio(Section):
         if self.snr == "matrix" and not self.snr_file:
             yield "radio.snr = matrix: needs radio.snr_file"
         has_clarke_fades = 0 < self.doppler_hz < inf and self.fade.kind != "none"
-        if (
-            has_clarke_fades
-            and self.kind == "digital"
-            and self.follows_capacity
-            and self.has_free_side_information
-        ):
+        if has_clarke_fades and self.has_idealised_rate:
             yield (
                 f"radio.doppler_hz = {self.doppler_hz:g}: needs rounds of a known length, which the "
                 'Shannon rate of radio.profile = "paper" leaves open; use radio.coherence_rounds instead'

@@ -4,7 +4,8 @@
 
 Devices in different rounds would use different slots at the same time. So all wait for the end of the last
 superframe that a round may need, and the next round counts from there. Asynchronous gossip has no such
-common end, and keeps the slots of all possible links.
+common end, and keeps the slots of all possible links. The idealised rate of papers reserves no time for the
+lowest rate: on parallel links, a device waits only for its partners and for what all are known to need.
 
 If all devices know the decision of a policy, the round is as long as its local steps and frames need. If they
 do not, it keeps all slots, and devices first announce in a header each whether they take part.
@@ -23,6 +24,7 @@ from protocol.link.access.medium_access import Access, least_period_s, plan_turn
 from protocol.link.access.power_medium import PowerMedium, medium_of
 from protocol.link.access.rhythm import Computing, Rhythm
 from protocol.link.received_power import ReceivedPower
+from protocol.radio.shannon import airtime_share
 from protocol.topology.links import Links
 from protocol.wire.choice import UNTUNED
 from protocol.wire.codecs.codec import Layout
@@ -150,8 +152,7 @@ class SlotsOfRounds:
             return replace(access, num_slots=0), 0.0, work.training_s
         if not access.num_slots:
             access = self._fitted(access, decided)
-            attempt_s = 0.0 if access.radio.contends else access.attempt_s
-            return access, 0.0, work.training_s + num_steps * (work.coding_s + attempt_s)
+            return access, 0.0, work.training_s + num_steps * (work.coding_s + self._reserved_s(access))
         access = plan_turns(
             experiment, self._layout, num_colours=num_slots, max_degree=max_degree, slowest=access.slowest
         )
@@ -161,6 +162,17 @@ class SlotsOfRounds:
         before_s = max(work.training_s + work.coding_s, period_s - superframe_s)
         length_s = before_s + (num_steps * experiment.radio.attempts - 1) * period_s + superframe_s
         return replace(access, pauses=Rhythm(period_s)), before_s, length_s
+
+    def _reserved_s(self, access: Access) -> float:
+        """Return the time that all devices spend on a gossip step without slots, even those without links."""
+        radio = access.radio
+        if radio.contends:
+            return 0.0
+        if not radio.has_idealised_rate:
+            return access.attempt_s
+        if radio.snr != "given" or radio.fade.kind != "none" or self._experiment.policy.is_active:
+            return 0.0  # a device knows only the capacities of its own links
+        return access.attempt_s * float(airtime_share(radio, np.array(10 ** (radio.snr_db / 10))))
 
     def _fitted(self, access: Access, decided: Decided | None) -> Access:
         """Return the slots with turns that are as long as the longest frame of a decision."""

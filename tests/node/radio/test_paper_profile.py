@@ -3,6 +3,7 @@
 import numpy as np
 import pytest
 
+from coordinator.network.network import lay_out
 from coordinator.results.history.history import History
 from coordinator.results.summary.analog_costs import analog_cost_warnings
 from protocol.errors import BadInput
@@ -39,6 +40,34 @@ def test_digital_costs_are_those_of_the_shannon_rate(kind, snr_db):
     upload_s = 32 * NUM_VALUES / (BANDWIDTH_HZ * np.log2(1 + 10 ** (snr_db / 10)))
     assert run.air_s(1) == pytest.approx(ROUNDS * upload_s, rel=0.01)
     assert run.joules(1) == pytest.approx(ROUNDS * POWER_W * upload_s, rel=0.01)
+
+
+@pytest.mark.parametrize(
+    "graph", ["graph.kind=random_pairs", "graph.kind=exponential", "graph.sleep_share=0.5"]
+)
+def test_rounds_of_a_changing_graph_have_the_shannon_rate(graph):
+    """A round with any link takes one upload, and a device pays for the rounds in which it has one."""
+    experiment = experiment_with(PAPER, "radio.snr_db=10", "devices=5", graph)
+    run = rehearse(experiment)
+    upload_s = 32 * NUM_VALUES / (BANDWIDTH_HZ * np.log2(11))
+    rounds = lay_out(experiment).rounds.of_run
+    sends = np.array([np.isin(range(5), links.senders) for links in rounds])
+    for device in range(5):
+        assert run.air_s(device) == pytest.approx(sends.any(axis=1).sum() * upload_s, rel=0.01)
+        assert run.joules(device) == pytest.approx(sends[:, device].sum() * POWER_W * upload_s, rel=0.01)
+
+
+def test_unequal_pairs_wait_only_for_each_other():
+    """A pair begins when both are ready, and takes the time of its own link."""
+    experiment = experiment_with(PAPER, "devices=4", "graph.kind=random_pairs")
+    network = lay_out(experiment)
+    clocks_s = np.zeros(4)
+    for links in network.rounds.of_run:
+        for a, b in links.pairs.tolist():
+            snr = 10 ** (network.graph.edges[a, b]["mean_snr_db"][a] / 10)
+            clocks_s[[a, b]] = clocks_s[[a, b]].max() + 32 * NUM_VALUES / (BANDWIDTH_HZ * np.log2(1 + snr))
+    run = rehearse(experiment)
+    assert max(map(run.air_s, range(4))) == pytest.approx(clocks_s.max(), rel=0.01)
 
 
 @pytest.mark.parametrize("num_clients", [4, 100])
