@@ -81,7 +81,9 @@ class Epochs:
     def __init__(self, experiment: Experiment, network: Network, cost_inputs: CostInputs) -> None:
         self._experiment = experiment
         self._network = network
-        self._has_fading = experiment.radio.fading != "none" and experiment.radio.snr != "none"
+        self._has_snrs = experiment.radio.snr != "none"
+        """Otherwise devices report a constant that only stands for the presence of a link."""
+        self._has_fading = experiment.radio.fading != "none" and self._has_snrs
         self.cost_inputs = cost_inputs
         self._mean_db = cost_inputs.mean_matrix()
         access = SlotGrid(experiment, cost_inputs.layout, network).of_gossip
@@ -103,6 +105,8 @@ class Epochs:
         correlation = 0.0 if self._last_db is None else self._correlation(self._last_db, now_db)
         self._last_db = now_db
         plan = self._lay_out(round_, now_db, reports.joules_left, correlation=correlation)
+        if not self._has_snrs:
+            return plan
         snrs_db = {receiver: dict(heard) for receiver, heard in reports.snrs_db.items()}
         return replace(plan, event=plan.event.model_copy(update={"snrs_db": snrs_db}))
 
@@ -131,7 +135,7 @@ class Epochs:
         if now_db is not None:
             now = from_snr.of(now_db, faded=False).without(absent)
         epoch_s = (aggregation.epoch_rounds + 1) * self._round_s  # reports are one round old
-        channel = Channel(mean, now, self._coherence_s(), correlation, epoch_s)
+        channel = Channel(mean, now, self._coherence_s(), correlation, epoch_s, self._has_snrs)
         choice = choose(channel, gossip_option, multicast=self._multicast, deadline_s=self._deadline_s())
         scheme = choice.kind if aggregation.kind == "auto" else aggregation.kind
         reason = choice.reason if aggregation.kind == "auto" else f"aggregation.kind = {scheme}"

@@ -28,6 +28,8 @@ class Channel:
     """Correlation of the fades in the last two reports, which are one epoch apart."""
     epoch_s: float = 0.0
     """Simulated seconds from the latest reports to the end of the epoch that is planned."""
+    has_snrs: bool = True
+    """False if links have a given error rate, which never changes."""
 
 
 @dataclass(frozen=True)
@@ -98,6 +100,8 @@ def _best_tree(cost_model: CostModel, *, multicast: bool) -> tuple[Tree | None, 
 
 def _is_coherent(channel: Channel, *, is_joined: bool) -> tuple[bool, str]:
     """Return whether the channel stays the same for an epoch, and the reason as text."""
+    if not channel.has_snrs:
+        return is_joined, "planned for the given error rate"
     if channel.now is None:
         return False, "planned for mean SNRs: no channel report yet"
     if not is_joined:

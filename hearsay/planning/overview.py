@@ -46,6 +46,8 @@ def _totals_table(plan: PlanFields) -> Table:
     if plan.has_radio:
         caveat = "" if plan.collided is None else ", without collisions"
         totals[f"packet loss, mean over {lossy}"] = or_dash(plan.packet_loss_mean, ".2%") + caveat
+        if plan.packet_loss_after_attempts is not None:
+            totals["packet loss after retransmissions"] = f"{plan.packet_loss_after_attempts:.2%}" + caveat
         if plan.packet_loss_either_direction is not None:
             totals["packets lost, either direction"] = f"{plan.packet_loss_either_direction:.2%}" + caveat
     if plan.collided is not None:

@@ -181,6 +181,7 @@ def make_plan(
         else _custom_gap(experiment, network),
         packet_loss_mean=float(np.mean([fmean(link.packet_loss) for link in links])) if has_links else None,
         packet_loss_either_direction=_loss_in_either_direction(experiment, links),
+        packet_loss_after_attempts=_loss_after_attempts(experiment, links),
         has_lossless_downlink=(has_server and experiment.radio.kind == "analog")
         or experiment.aggregation.has_ideal_downlink,
         collided=collided,
@@ -228,12 +229,25 @@ def _loss_in_either_direction(experiment: Experiment, links: Sequence[PlannedLin
     is_symmetric = (
         experiment.aggregation.kind == "gossip" and radio.symmetric and radio.bad_packets == "erase"
     )
-    # With fading, both directions and all attempts tend to fail together.
-    are_independent = radio.snr == "none" or (radio.error_file and radio.fade.kind == "none")
-    if not (links and is_symmetric and radio.kind == "digital" and are_independent):
+    if not (links and is_symmetric and _has_independent_losses(experiment)):
         return None
     arrives = 1 - np.array([link.packet_loss for link in links]) ** radio.attempts
     return float(1 - arrives.prod(axis=1).mean())
+
+
+def _loss_after_attempts(experiment: Experiment, links: Sequence[PlannedLink]) -> float | None:
+    """Return the share of packets that fail in every attempt, if an error rate or a table is given."""
+    attempts = experiment.radio.attempts
+    if not (links and attempts > 1 and _has_independent_losses(experiment)):
+        return None
+    return float(np.mean(np.array([link.packet_loss for link in links]) ** attempts))
+
+
+def _has_independent_losses(experiment: Experiment) -> bool:
+    """Say whether each transmission fails on its own; with fading, directions and attempts fail together."""
+    radio = experiment.radio
+    has_no_fades = radio.snr == "none" or (bool(radio.error_file) and radio.fade.kind == "none")
+    return radio.kind == "digital" and has_no_fades
 
 
 def _num_updates_sent(experiment: Experiment) -> int:

@@ -106,6 +106,8 @@ class PlanFields(Frozen):
     packet_loss_either_direction: float | None = None
     """With a given error rate, or a table without fading: the share of packets that symmetric gossip
     leaves out, after all attempts."""
+    packet_loss_after_attempts: float | None = None
+    """With the same, and retransmissions: the share of packets that fail in every attempt."""
     has_lossless_downlink: bool = False
     """Whether a server answers an analog uplink; the packet losses of `links` are then those of uplinks."""
     collided: float | None = None

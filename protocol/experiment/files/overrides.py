@@ -23,7 +23,7 @@ from protocol.experiment.files.former import (
     rename_,
     rename_in_file_,
 )
-from protocol.experiment.files.inactive import flat, inactive, value_of
+from protocol.experiment.files.inactive import flat, implied_by, inactive, value_of
 from protocol.experiment.files.methods import KEY, METHODS, apply_method_, mislabelled, split_method
 from protocol.experiment.files.profiles.layer import (
     Layered,
@@ -32,7 +32,7 @@ from protocol.experiment.files.profiles.layer import (
     take_name_,
     with_profile,
 )
-from protocol.experiment.files.resolve import resolve, resolve_leniently, settings_in
+from protocol.experiment.files.resolve import names_key, resolve, resolve_leniently, settings_in
 from protocol.experiment.files.toml_text import dotted_items, parse_value
 from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.host.notes import note
@@ -51,6 +51,8 @@ FILE_KEYS = (
 """Keys whose values are names of files."""
 _ALSO_BESIDE_FILE = ("graph.file", "radio.snr_file")
 """Keys whose overrides the first release looked for beside the experiment file."""
+_LINK_QUALITIES = {"snr_db": (), "snr_file": (), "packet_loss": ("ber",), "ber": ("packet_loss",)}
+"""Settings of the radio that alone say how good links are -> their rivals with the same `radio.snr`."""
 
 
 def with_overrides(
@@ -137,6 +139,8 @@ def _build(
         profile = in_file
     drop_options(table, own_before, folder)
     gather_options(table, keys + axes, folder)
+    if not renamed:
+        _drop_former_quality_(table, keys + axes)
     model = table.get("model")  # only now is it known that `name` is no option of an own model
     if "model.name" in keys + axes and isinstance(model, dict):
         name = model.get("name")
@@ -175,6 +179,20 @@ def _build(
     for key in sorted(ignored.keys() - added):
         tell(f"warning: {ignored[key].text}")
     return experiment
+
+
+def _drop_former_quality_(table: Table, overridden: Sequence[str]) -> None:
+    """Remove the file's source of link qualities if an override gives another, which then implies its own."""
+    radio = table.get("radio")
+    if not isinstance(radio, dict):
+        return
+    for name, rivals in _LINK_QUALITIES.items():
+        if radio.get(name, "") == "" or not names_key(overridden, f"radio.{name}"):
+            continue
+        is_same_source = radio.get("snr") == implied_by(f"radio.{name}")["radio.snr"]
+        for former in rivals if is_same_source else ("snr", *rivals):
+            if not names_key(overridden, f"radio.{former}"):
+                radio.pop(former, None)
 
 
 def _replaced_by_script(table: Table, method: str) -> Iterator[str]:

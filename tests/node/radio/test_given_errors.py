@@ -8,7 +8,7 @@ from coordinator.launch.describe import packet_error_tables
 from coordinator.network.network import lay_out
 from protocol.errors import BadInput
 from protocol.experiment.files.overrides import with_overrides
-from protocol.experiment.files.toml_file import files_copied, load
+from protocol.experiment.files.toml_file import dump, files_copied, load
 from protocol.experiment.sections.radio import Radio
 from protocol.link.channel import TransmissionKey, apply_channel
 from protocol.radio.link_budget import mean_packet_loss
@@ -73,6 +73,45 @@ def test_plan_gives_both_losses_and_no_snr(planned):
     assert "SINR" not in str(plan)
 
 
+def test_plan_of_a_server_gives_the_loss_after_retransmissions(planned):
+    plan = planned("radio.packet_loss=0.5", "aggregation.kind=server", "radio.max_attempts=3")
+    assert plan.packet_loss_after_attempts == pytest.approx(0.125)
+    assert "12.50%" in str(plan)
+    assert planned("radio.packet_loss=0.5", "aggregation.kind=server").packet_loss_after_attempts is None
+
+
+@pytest.mark.parametrize("kind", ["tree", "auto"])
+def test_schedules_have_no_snr(kind):
+    radio = {"kind": "digital", "snr": "none", "packet_loss": 0.01}
+    experiment = quadratic(aggregation={"kind": kind, "epoch_rounds": 2}, radio=radio)
+    whole = rehearse(experiment, checkpoint_every=3)
+    assert len(whole.scheduled) == 3
+    assert not any(event.snrs_db or "SNR" in event.reason for event in whole.scheduled)
+    assert rehearse(experiment, resumes=(whole, 3)).scheduled[-1] == whole.scheduled[-1]
+
+
+QUALITIES = ["radio.packet_loss=0.2", "radio.ber=1e-5", "radio.snr_db=7"]
+
+
+@pytest.mark.parametrize("override", QUALITIES)
+@pytest.mark.parametrize("former", [*QUALITIES, "radio.path_loss_exponent=4"])
+@pytest.mark.parametrize("is_stored", [False, True])
+def test_an_override_replaces_the_quality_of_links(tmp_path, is_stored, former, override):
+    file = tmp_path / "e.toml"
+    file.write_text(former)
+    if is_stored:
+        file.write_text(dump(load(file)))
+    wanted = with_overrides({}, [override], source="--set").radio
+    assert load(file, [override]).radio == wanted
+    assert load(file, swept=[override]).radio == wanted
+
+
+def test_a_given_loss_replaces_the_shannon_rate_of_a_profile():
+    table = {"radio": {"profile": "paper", "snr": "given"}}
+    radio = with_overrides(table, ["radio.packet_loss=0.2"], source="--set").radio
+    assert (radio.snr, radio.rate, radio.access) == ("none", "fixed", "parallel")
+
+
 @pytest.mark.parametrize(
     ("settings", "error"),
     [
@@ -81,6 +120,7 @@ def test_plan_gives_both_losses_and_no_snr(planned):
             "radio.fading has no effect with radio.snr = none, which radio.packet_loss",
         ),
         (["radio.snr_db=5"], "need different values of radio.snr"),
+        (["radio.snr=geometry"], "radio.packet_loss has no effect with radio.snr = geometry"),
         (["radio.ber=1e-4"], "keep one of them"),
         (["radio.bad_packets=accept"], "set radio.ber instead"),
         (["radio.rate=adaptive"], "radio.rate = adaptive: needs SNRs"),
