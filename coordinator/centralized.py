@@ -42,6 +42,7 @@ def check_poolable(experiment: Experiment) -> None:
         raise BadInput(f"{where}: Hearsay cannot pool the data of scripts; run the script alone on all data")
     unknown = {
         "training.local_steps = adaptive": experiment.training.is_adaptive,
+        "training.local_wall_s": experiment.training.is_timed,
         "task.kind = grpo": experiment.task.kind == "grpo",
         **{f"budget.{limit}": True for limit in experiment.budget.limited},
     }

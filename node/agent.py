@@ -151,8 +151,12 @@ class Agent:
         trained = (
             None
             if catches_up
-            else trainer.local_sgd(num_local_steps, mean_local_steps, bias=averager.bias, round_=round_)
+            else trainer.local_sgd(
+                num_local_steps, mean_local_steps, bias=averager.bias, round_=round_, timer=averager.timer
+            )
         )
+        if averager.scaffold and averager.timer and trained:
+            averager.scaffold.share = trained.local_steps / max(1, work.num_steps + work.num_skipped_steps)
         finite = model.is_finite
         averager.watch.lap("train")
         radio.compute(calibration.took if calibration else None)

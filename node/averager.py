@@ -32,6 +32,7 @@ from node.host.faults import PlannedFaults
 from node.host.stopwatch import Stopwatch
 from node.host.turns import current_turn, pass_turn
 from node.learning.model.flat_model import FlatModel
+from node.learning.step_timer import StepTimer, create_timer
 from node.peers.inbox import Inbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
@@ -71,6 +72,8 @@ class Averager:
     """Only a site has one."""
     resync: Resync | None = None
     scaffold: Scaffold | None = None
+    timer: StepTimer | None = None
+    """With `training.local_wall_s`, it cuts the `LocalWork` of a round short."""
     faults_met: tuple[int, ...] = ()
     """Planned faults of the current round, by their index in the experiment."""
     _before: torch.Tensor | None = None
@@ -360,6 +363,7 @@ def create_averager(
         corrector=corrector,
         collective=collective,
         scaffold=scaffold,
+        timer=create_timer(experiment.training.local_wall_s),
         radio=radio,
         peers=peers,
         membership=membership,

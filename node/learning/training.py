@@ -25,6 +25,7 @@ from node.learning.model.modes import evaluating, lone_sample, on_trial
 from node.learning.optimiser import Optimiser
 from node.learning.privacy.steps import PrivateBatch, PrivateSteps
 from node.learning.schedule import Schedule
+from node.learning.step_timer import StepTimer
 from node.learning.supervised import Classification
 from node.learning.task import Samples, Task, as_numbers, overrides
 from node.learning.update_weights import scale_update_
@@ -153,6 +154,7 @@ class Trainer:
         *,
         bias: torch.Tensor | None = None,
         round_: int = 0,
+        timer: StepTimer | None = None,
     ) -> Trained:
         """Take the local steps of one round in place, then scale the update of x.
 
@@ -171,6 +173,7 @@ class Trainer:
         devices: the noise of the mean update is then that of tref steps, however unequal they are.
 
         bias: a vector like the model's `parameters` that is added to every gradient.
+        timer: may end the steps early; the schedule of the learning rate then advances by the missing ones.
         """
         x, began_s = self._model.x, self._clock()
         pending: list[torch.Tensor] = []
@@ -183,6 +186,8 @@ class Trainer:
             self._optimiser.forget()
         start = x.clone() if scale != 1 or self._statistics_weight != 1 or self._training.proximal else x
         module, task, private, num_samples, num_steps = self._model.module, self._task, self._private, 0, 0
+        if timer:
+            timer.begin_round()
         for batch in islice(self._batches(), num_local_steps):
             size = 0  # of a private batch, which must not show
             if not isinstance(batch, PrivateBatch):
@@ -199,6 +204,12 @@ class Trainer:
                 pending.append(loss)  # read at the end, since reading waits for the GPU
             num_steps += 1
             num_samples += size * num_gradients * self._training.gradients_per_step
+            if timer:
+                was_last = timer.is_last_step_due
+                timer.end_step()
+                if was_last:
+                    self.sit_out(num_local_steps - num_steps)
+                    break
         if private:
             num_samples = int(round(num_steps * private.batch_size, 6))  # never more than is planned
         self._model.gather_()

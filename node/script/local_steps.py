@@ -27,7 +27,8 @@ class LocalSteps:
     """Turns the steps of a script into the update of a round, as `Agent.train` does with its own steps.
 
     A round has `training.local_steps` calls of `peer.step` on every device. Only the first
-    `LocalWork.num_steps` of them count, and the script rests during the others.
+    `LocalWork.num_steps` of them count, and the script rests during the others. A device that runs out of
+    time skips some of the calls.
     """
 
     def __init__(
@@ -53,6 +54,7 @@ class LocalSteps:
         self._trained_x: torch.Tensor | None = None
         """The model after the last step that counts, if the script rests for a part of the round."""
         self._costs = costs
+        self._timer = averager.timer
         self._weight = weight
         self._needs_start = weight != 1 or _depends_on_start(experiment)
         self._own_start: torch.Tensor | None = None
@@ -62,6 +64,8 @@ class LocalSteps:
         self.per_round = experiment.training.nominal_local_steps
         self.number = 0
         """The calls of `peer.step` in this round."""
+        self.num_skipped = 0
+        """The steps of this round that the script has left out."""
         self._num_samples = 0
         self.losses: list[torch.Tensor | float] = []
         self.num_not_finite = 0
@@ -73,6 +77,21 @@ class LocalSteps:
         return not self._rest.is_on
 
     @property
+    def position(self) -> int:
+        """The steps of this round that were taken or skipped."""
+        return self.number + self.num_skipped
+
+    @property
+    def is_last_step_due(self) -> bool:
+        """Whether `training.local_wall_s` leaves time for only one more step."""
+        return self._timer is not None and self._timer.is_last_step_due
+
+    def interrupt(self) -> None:
+        """Note that other work comes before the next step, and does not count as its time."""
+        if self._timer:
+            self._timer.interrupt()
+
+    @property
     def num_counted(self) -> int:
         """The steps of this round that count."""
         return self.number if self.trains else min(self.number, self._work.num_steps)
@@ -81,10 +100,13 @@ class LocalSteps:
         """Prepare the steps of a round that the averager has begun."""
         self._work = work
         self.number = 0
+        self.num_skipped = 0
         self._num_samples = 0
         self.losses = []
         self.keep_start()
         self.prepare_steps()
+        if self._timer:
+            self._timer.begin_round()
         self._began_s = self._clock()
 
     def keep_start(self) -> None:
@@ -125,7 +147,9 @@ class LocalSteps:
             self._rest.undo_step_()
         else:
             self._count(loss, num_samples)
-        self._checks.step(ends_round=self.number >= self.per_round, rests=rests)
+        if self._timer:
+            self._timer.end_step(is_typical=not rests)
+        self._checks.step(ends_round=self.position >= self.per_round, rests=rests)
         if self.number == self._work.num_steps < self.per_round:
             with plain_torch():
                 self._model.gather_()
@@ -186,6 +210,7 @@ class LocalSteps:
         """Return the steps of this round so far, and the model before and after them."""
         return {
             "steps": [self.number, self._num_samples, [float(loss) for loss in self.losses]],
+            "skipped": self.num_skipped,
             "x": self._counted_x,
             "start": self._start,
             "costs": self._costs.state_dict(),
@@ -197,6 +222,7 @@ class LocalSteps:
         self._model.scatter_()
         self._checks.restart()
         self.number, self._num_samples, self.losses = state["steps"]
+        self.num_skipped = state.get("skipped", 0)
         self._costs.load_state_dict(state.get("costs", {}))
         self.prepare_steps()
         self._began_s = self._clock()

@@ -91,6 +91,7 @@ class Trait(Enum):
     COMMON_TEST = "one test set for all devices", Reason.NOT_IMPLEMENTED
     FIXED_STEPS = "a fixed, positive number of local steps in every round", Reason.NOT_IMPLEMENTED
     ROUND_LENGTH = "a fixed, positive number in training.local_steps", Reason.NOT_IMPLEMENTED
+    UNTIMED_STEPS = "a number of steps that does not depend on the wall clock", Reason.DEFINITION
     STEP_SUMS = "updates that are plain sums of SGD steps", Reason.MATHEMATICS
     MEAN_UPDATE = "rounds that apply the exact mean of SGD steps at a constant rate", Reason.MATHEMATICS
     NO_MOMENTS = "an optimiser without moments of its own", Reason.DEFINITION

@@ -30,6 +30,7 @@ _KEPT = (
     "training.batch_size",
     "training.device_weights",
     "training.local_steps",
+    "training.local_wall_s",
 )
 
 

@@ -392,6 +392,8 @@ PARTS: tuple[Part, ...] = (
         "1 or more",
         breaks=(T.STEADY_SGD, T.PLAIN_SGD, T.STEPS, T.FIXED_STEPS, T.ROUND_LENGTH),
     ),
+    Part("training.local_wall_s", breaks=(T.STEADY_SGD, T.UNTIMED_STEPS)),
+    Part("training.local_steps = adaptive", "a number", needs=(T.UNTIMED_STEPS,)),
     # Frames announce the steps of the next round.
     Part(
         "training.local_steps = adaptive",
@@ -448,8 +450,9 @@ PARTS: tuple[Part, ...] = (
     # Privacy
     Part(
         "privacy.noise_multiplier",
-        needs=(T.PRIVATE_STEPS, T.ALL_NOISY, T.SAMPLE_LOSS, T.FIXED_DATA),
-        because={T.FIXED_DATA: Reason.PRIVACY},
+        # The duration of a step depends on the size of its batch, which must stay secret.
+        needs=(T.PRIVATE_STEPS, T.ALL_NOISY, T.SAMPLE_LOSS, T.FIXED_DATA, T.UNTIMED_STEPS),
+        because=dict.fromkeys((T.FIXED_DATA, T.UNTIMED_STEPS), Reason.PRIVACY),
         remedy="leave out [privacy]",
     ),
     Part("privacy.max_epsilon and privacy.noise_multiplier", breaks=(T.STEADY_SGD, T.PLAIN_SGD)),

@@ -407,6 +407,10 @@ class Training(Section):
     local_epochs: Annotated[int, Field(ge=0, le=10_000)] = 0
     """Number of passes over a device's samples per round, instead of `local_steps`. The last batch of a pass
     may be incomplete. 0 uses `local_steps`."""
+    local_wall_s: Annotated[float, Field(gt=0), When("local_epochs != 0 or local_steps != 0|1")] = inf
+    """Wall-clock time after which a device ends the local steps of a round, if it has not taken them all [s].
+    Slow devices then take fewer steps instead of making the others wait. Such a run depends on the speed of
+    its hosts, so it does not repeat bit for bit."""
     step_rule: Annotated[Literal["bound", "fitted"], When("local_steps = adaptive")] = "bound"
     """Rule for adaptive local steps. `bound`: spread the budgets over all `rounds`, but take no more steps
     than the bound with the constants of `[theory]` allows. `fitted`: measure the drift in the first rounds,
@@ -486,6 +490,11 @@ class Training(Section):
     def is_adaptive(self) -> bool:
         """Whether devices choose their number of local steps."""
         return self.local_steps == "adaptive"
+
+    @property
+    def is_timed(self) -> bool:
+        """Whether the wall clock may end the local steps of a round."""
+        return self.local_wall_s < inf
 
     @property
     def is_fitted(self) -> bool:
