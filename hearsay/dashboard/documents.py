@@ -26,6 +26,7 @@ from protocol.arrays import Floats
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.radio import Radio
+from protocol.radio.simulated_costs import shows_simulated_costs
 from protocol.stored.format1 import Object
 from protocol.wire.messages.from_device import Score
 
@@ -104,6 +105,7 @@ def run_document(id_: str, follower: Follower) -> Object:
         return document | {"warnings": [*started.warnings, *faults, f"no summary: {error}"]}
     leading = summary.reach.warnings if summary.reach else ()
     return document | {
+        **_straggler_at_sites(summary),
         "valid": summary.valid,
         "invalid_reason": summary.invalid_reason,
         "warnings": [*dict.fromkeys((*leading, *summary.warnings, *summary.epsilon_caveats)), *faults],
@@ -208,10 +210,24 @@ def _slowest(record: RunRecord, figures: Figures, experiment: Experiment | None)
         experiment.graph.sleep_share
         or experiment.aggregation.participation < 1
         or experiment.policy.is_active
+        or experiment.training.is_timed
     ):
-        # A device that chance or a policy has spared less often is not slower.
+        # A device that chance, a policy or a time limit has spared fewer steps is not slower.
         trained = steps / [max(experiment.training.steps_per_round(n), 1) for n in record.num_samples]
+    if experiment and not shows_simulated_costs(experiment, at_sites=record.history.started.at_sites):
+        computed_s[:] = np.nan
     return find_slowest(figures, ratio(computed_s, trained), int(rounds.max()))
+
+
+def _straggler_at_sites(summary: Summary) -> Object:
+    """Return the summary's own answer if it has one, since that also knows links and remedies."""
+    waiting = summary.waiting
+    if waiting is None or not waiting.findings:
+        return {}
+    slow = (one for one in waiting.devices if one.device in waiting.slow_devices)
+    slowest = min(slow, key=lambda one: one.wait_share or 0.0, default=None)
+    text = " ".join(f"{line[0].upper()}{line[1:]}." for line in waiting.findings)
+    return {"slowest": Slowest(slowest.device if slowest else None, text)}
 
 
 def _links(record: RunRecord, radio: Radio) -> Object:

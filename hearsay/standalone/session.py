@@ -91,7 +91,7 @@ def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
     if experiment.model.start_from and experiment.data.kind == "table":
         welcome = welcome.model_copy(update={"start_schema": schema or fixed_schema(experiment)})
     with ExitStack() as stack:
-        log = stack.enter_context(SiteLog.open(folder, welcome))
+        log = stack.enter_context(SiteLog.open(folder, welcome, is_site=place.is_site))
         mesh = stack.enter_context(
             Mesh.open(
                 device,

@@ -42,8 +42,9 @@ class SiteLog:
     leaves the folder as it was.
     """
 
-    def __init__(self, folder: SiteFolder, welcome: Welcome) -> None:
+    def __init__(self, folder: SiteFolder, welcome: Welcome, *, is_site: bool = False) -> None:
         self._folder, self._welcome = folder, welcome
+        self._is_site = is_site
         self._ready: Ready | None = None
         self._descriptor: int | None = None
         self._waiting = bytearray()
@@ -54,9 +55,12 @@ class SiteLog:
 
     @classmethod
     @contextmanager
-    def open(cls, folder: Path | None, welcome: Welcome) -> Iterator["SiteLog"]:
-        """Open the log in a device's site folder (None: the default one); raises BadInput."""
-        log = cls(SiteFolder.create(welcome, folder), welcome)
+    def open(cls, folder: Path | None, welcome: Welcome, *, is_site: bool = False) -> Iterator["SiteLog"]:
+        """Open the log in a device's site folder (None: the default one); raises BadInput.
+
+        is_site: whether the device has an invitation, and is not a rank of torchrun.
+        """
+        log = cls(SiteFolder.create(welcome, folder), welcome, is_site=is_site)
         try:
             yield log
         finally:
@@ -88,6 +92,7 @@ class SiteLog:
             correction_step=start.correction_step,
             uses_gpus=None,
             startup_wall_s=monotonic() - self._began_s,
+            at_sites=self._is_site,
         )
         lines = dict.fromkeys((*ready.warnings, *network.warnings(experiment), *warnings))
         header = Header(

@@ -1,5 +1,6 @@
 """Progress lines of a device that a user has started in the foreground."""
 
+from collections.abc import Mapping
 from contextlib import suppress
 from math import isfinite
 from time import monotonic
@@ -13,6 +14,20 @@ from protocol.wire.messages.from_device import Report
 
 LINE_WALL_S = 2.0
 """Least time between two lines, the last one apart."""
+MIN_WAIT_SHARE = 0.3
+MIN_WAIT_WALL_S = 5.0
+"""A site says how long it has waited if that is this share of its rounds' time, and this many seconds."""
+
+
+def say_waiting(stages_wall_s: Mapping[str, float]) -> None:
+    """Say how long this site has waited in all its rounds, if that matters; it cannot know for what."""
+    wait_wall_s = stages_wall_s["wait"]
+    wall_s = sum(stages_wall_s.values())
+    if wait_wall_s >= max(MIN_WAIT_WALL_S, MIN_WAIT_SHARE * wall_s):
+        say(
+            f"this site waited for other sites or for links in {wait_wall_s / wall_s:.0%} of its rounds' "
+            f"{wall_s:,.0f} s; the summary of the run (hearsay report) has the details"
+        )
 
 
 class SiteProgress:
@@ -34,6 +49,7 @@ class SiteProgress:
             then = "copying the model of a neighbour, since training has already started"
         elif experiment.has_late_devices:
             then = f"starting as soon as {experiment.start_devices} of them are ready"
+            then += ", including the server on device 0" * bool(experiment.aggregation.num_servers)
         else:
             then = "waiting for the other sites"
         say(

@@ -1,6 +1,7 @@
 """Measures the wall time of each stage of a round."""
 
 from collections.abc import Callable, Iterable
+from operator import add
 from time import perf_counter
 from typing import Literal, TypeAlias
 
@@ -17,6 +18,8 @@ class Stopwatch:
 
     def __init__(self) -> None:
         self._now: Callable[[], float] = perf_counter
+        self._spent = dict.fromkeys(_STAGES, 0.0)
+        self._earlier: list[float] = [0.0] * len(_STAGES)
         self.restart()
 
     def include_pending_work(self, tensors: Iterable[torch.Tensor]) -> None:
@@ -38,6 +41,7 @@ class Stopwatch:
     def restart(self) -> None:
         """Reset all stages to zero for a new round."""
         self._lap = self._now()
+        self._earlier = list(map(add, self._earlier, self._spent.values()))
         self._spent = dict.fromkeys(_STAGES, 0.0)
 
     def lap(self, stage: Stage) -> None:
@@ -58,3 +62,7 @@ class Stopwatch:
     def stages(self) -> dict[str, float]:
         """Return the seconds of each stage so far."""
         return self._spent.copy()
+
+    def totals(self) -> dict[str, float]:
+        """Return the seconds of each stage in all rounds of this process."""
+        return dict(zip(_STAGES, map(add, self._earlier, self._spent.values()), strict=True))

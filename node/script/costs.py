@@ -11,6 +11,7 @@ from node.script.flop_observer import FlopObserver
 from protocol.experiment.cycles import cycles_warnings, needs_flops
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
+from protocol.radio.simulated_costs import shows_simulated_costs
 
 COMPARED_STEPS = 3
 """Successive steps of which at least one is assumed to follow no evaluation."""
@@ -23,14 +24,17 @@ class StepCosts:
     the lowest ratio of the two in recent steps, which also holds if the size of batches varies.
     """
 
-    def __init__(self, experiment: Experiment, module: torch.nn.Module, num_ranks: int = 1) -> None:
+    def __init__(
+        self, experiment: Experiment, module: torch.nn.Module, num_ranks: int = 1, *, is_site: bool = False
+    ) -> None:
         """num_ranks: the processes that take each step together, and for which this one reports."""
         self._num_ranks = num_ranks
         self._experiment, self._is_auto = experiment, experiment.device.cycles_per_sample == "auto"
         # A container of several modules does not follow their `eval()`, and frozen parts may always be in it.
         trained = [m for m in module.modules() if any(p.requires_grad for p in m.parameters(recurse=False))]
         self._layer = trained[-1] if trained else module
-        self._observer = FlopObserver.shared() if needs_flops(experiment) else None
+        counts = needs_flops(experiment) and shows_simulated_costs(experiment, at_sites=is_site)
+        self._observer = FlopObserver.shared() if counts else None
         self._forward = self._without_gradient = self._backward = 0
         self._steps: list[tuple[int, int, int]] = []
         """Those three counts for each step of this round."""

@@ -11,6 +11,7 @@ from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.cycles import cycles_warnings
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import has_stale_clients
+from protocol.radio.simulated_costs import shows_simulated_costs
 from protocol.wire.messages.from_device import Ready
 
 LOCAL_FILES = "runtime.site_files = local: sites keep their models; consensus is not measured in each round"
@@ -26,6 +27,7 @@ def start_event(
     correction_step: float,
     uses_gpus: bool | None,
     startup_wall_s: float,
+    at_sites: bool = False,
 ) -> Started:
     """Return the start of a run; devices that are not in `ready` are absent."""
     devices, graph, first = range(experiment.devices), network.graph, ready[min(ready)]
@@ -67,6 +69,7 @@ def start_event(
         has_script=experiment.has_script,
         has_stale_clients=has_stale_clients(experiment),
         chooses_rounds=experiment.training.is_fitted or experiment.validation.is_on,
+        at_sites=at_sites,
         startup_wall_s=startup_wall_s,
     )
 
@@ -84,6 +87,8 @@ def with_notes(
     notes, warnings = (data.encoding.notes, data.encoding.warnings) if data else ((), ())
     if experiment.runtime.site_files == "local":
         notes += (LOCAL_FILES,)
-    warnings += (*cycles_warnings(experiment, started.flops_per_sample), *of_devices)
+    if shows_simulated_costs(experiment, at_sites=started.at_sites):
+        warnings += tuple(cycles_warnings(experiment, started.flops_per_sample))
+    warnings += tuple(of_devices)
     warnings += epsilon_caveats(experiment, data.encoding if data else None, started.num_samples)
     return started.model_copy(update={"data_notes": notes, "warnings": warnings})

@@ -8,6 +8,7 @@ from typing import TypeVar
 from coordinator.results.history.attendance import Attendance
 from coordinator.results.history.device_warnings import DeviceWarnings
 from coordinator.results.history.influence import Influence
+from coordinator.results.history.round_times import RoundTimes
 from coordinator.results.history.script_score import score_among
 from coordinator.results.history.thinning import Sample, ThinnedSeries
 from coordinator.results.log.events import (
@@ -93,6 +94,8 @@ class History(Attendance):
         self.pids = list[int]()
         """Process id of each device, on its own host."""
         self.round_wall_s = Sample()
+        self.round_times = RoundTimes()
+        """Empty unless the devices are sites."""
         self._last_rounds: dict[str, dict[int, dict[int, float]]] = {}
         """Loss or metric -> round -> device -> value, since the last round that all devices have reported."""
         self._last_classes: dict[int, dict[int, ClassReport]] = {}
@@ -116,11 +119,13 @@ class History(Attendance):
             case Thinned():
                 self.devices[event.device].extend(event.totals)
                 self.influence.add_thinned(event)
+                self._add_thinned_steps(event)
             case Consensus():
                 if event.distance is not None:
                     self.consensus.add(0, event.round, event.distance)
                 self.num_measured = event.round + 1
                 self.influence.close(event.round)
+                self.round_times.close(event.round)
                 for rounds in self._last_rounds.values():
                     _forget_before_(rounds, event.round)
                 _forget_before_(self._last_classes, event.round)
@@ -175,6 +180,15 @@ class History(Attendance):
         for name in self.curves.keys() - {LOSS}:
             self.curves[name].weights = self._started.num_test
 
+    def _add_thinned_steps(self, event: Thinned) -> None:
+        """Count removed rounds as idle if none of them had a step, and no policy decided that."""
+        totals = event.totals
+        if totals.local_steps == 0:
+            if totals.choices is None:
+                self.idle_rounds[event.device] += totals.num_rounds
+        elif event.device in self.idle_rounds:
+            self.earlier_idle_rounds[event.device] = self.idle_rounds.pop(event.device)
+
     def _add_report(self, report: Report) -> None:
         self.devices[report.device].add(report)
         if report.warnings:
@@ -193,6 +207,8 @@ class History(Attendance):
             self.earlier_idle_rounds[report.device] = self.idle_rounds.pop(report.device)
         self.influence.add(report.device, report.round, report.sources)
         self.round_wall_s.add(report.wall_s)
+        if self.started.at_sites:
+            self.round_times.add(report)
         for name, error in report.analog_values.items():
             if name in ERRORS:
                 if name not in self.error_curves:

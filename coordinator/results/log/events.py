@@ -85,6 +85,8 @@ class Started(Message):
     """Whether a server sends its model to only some clients in a round; false in logs before release 0.7."""
     chooses_rounds: bool = False
     """Whether the devices choose the number of rounds, and end the run by leaving together."""
+    at_sites: bool = False
+    """Whether the devices are invited sites; false in logs before release 0.7."""
     startup_wall_s: float
     """Host seconds from the start of the first process to this event."""
 

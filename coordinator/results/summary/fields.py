@@ -8,6 +8,7 @@ from coordinator.results.history.real_traffic import RealTraffic
 from coordinator.results.summary.choices import Choices
 from coordinator.results.summary.policy import PolicySummary
 from coordinator.results.summary.reach import Reach
+from coordinator.results.summary.waiting import Waiting
 from protocol.wire.link_counts import LinkCounts
 from protocol.wire.messages.from_device import Score, Way
 from protocol.wire.messages.validation import SiteVerdict
@@ -142,6 +143,10 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """Median over devices and rounds of a round's host seconds, evaluation left out."""
     round_wall_s_p95: float | None
     """95th percentile of the same."""
+    waiting: Waiting | None = None
+    """At sites, or with `training.local_wall_s`: each device's steps and waiting, and what it waited for."""
+    shows_simulated_costs: bool = True
+    """Whether the printed summary has simulated time and energy; at sites, some setting must ask for them."""
     bytes_sent: int
     """Bytes handed to sockets, headers and acknowledgements included."""
     large_payload_bytes: dict[Way, int] | None = None

@@ -18,6 +18,7 @@ from coordinator.results.summary.majority import majority_baseline
 from coordinator.results.summary.notebook import as_html
 from coordinator.results.summary.policy import policy_summary
 from coordinator.results.summary.reach import reach_of
+from coordinator.results.summary.stragglers import waiting_of
 from coordinator.results.summary.table import summary_parts
 from coordinator.results.summary.unused_updates import num_used_updates
 from coordinator.results.summary.validity import (
@@ -30,6 +31,7 @@ from coordinator.results.summary.validity import (
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.experiment import Experiment
 from protocol.radio.analog_values import ACTIVE_NMSE, MSE, NMSE
+from protocol.radio.simulated_costs import shows_simulated_costs
 from protocol.wire.class_counts import ROC_AUC
 from protocol.wire.link_counts import LINK_COUNTS
 
@@ -130,6 +132,8 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         startup_wall_s=run.started.startup_wall_s,
         round_wall_s_p50=float(np.percentile(round_wall_s, 50)) if round_wall_s else None,
         round_wall_s_p95=float(np.percentile(round_wall_s, 95)) if round_wall_s else None,
+        waiting=waiting_of(run, experiment),
+        shows_simulated_costs=shows_simulated_costs(experiment, at_sites=run.started.at_sites),
         bytes_sent=sum(device.bytes_sent for device in run.devices),
         large_payload_bytes=run.ended.large_payload_bytes,
         real_traffic=real_traffic(run),

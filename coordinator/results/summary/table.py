@@ -15,6 +15,7 @@ from coordinator.results.summary.majority import majority_notes
 from coordinator.results.summary.site_scores import site_table, verdict_tables
 from coordinator.results.summary.table_parts import add_groups_, left_table, or_dash
 from coordinator.results.summary.traffic_tables import traffic_tables
+from coordinator.results.summary.waiting import waiting_parts
 from protocol.data.epsilon_caveats import MARK
 from protocol.host.storage.run_files import SAMPLE
 from protocol.wire.class_counts import CLASS_METRICS
@@ -52,6 +53,7 @@ def summary_parts(summary: SummaryFields) -> list[Table | Text]:
     return [
         site_table(summary) if summary.metrics_per_device else summary_table(summary),
         *(traffic_tables(summary.real_traffic) if summary.real_traffic else ()),
+        *(waiting_parts(summary.waiting) if summary.waiting else ()),
         *verdict_tables(summary),
         *map(Text, majority_notes(summary)),
         *map(Text, data_lines(summary.epsilon_caveats, ())),
@@ -226,7 +228,7 @@ def _cost_rows(runs: Sequence[SummaryFields], costs: Mapping[str, tuple[str, str
     return {
         label: cost(field, form)
         for label, (field, form) in costs.items()
-        if any(getattr(s, field) for s in runs)
+        if any(s.shows_simulated_costs and getattr(s, field) for s in runs)
     }
 
 

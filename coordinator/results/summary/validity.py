@@ -4,7 +4,6 @@ Each kind of reason has one function, and `invalid_reasons` lists all of them.
 """
 # See docs/decisions/0029-results-that-are-not-valid-end-with-1.md
 
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from math import isfinite
@@ -13,6 +12,7 @@ from pathlib import Path
 from coordinator.results.history.device_warnings import name_devices
 from coordinator.results.history.history import History
 from coordinator.results.summary.analog_costs import analog_cost_warnings
+from coordinator.results.summary.loop_lengths import loop_warnings
 from coordinator.results.summary.majority import majority_warnings
 from coordinator.results.summary.outages import ended_exchange, is_only_slow, network_warnings
 from coordinator.results.summary.reach import network_separation, reach_warnings
@@ -34,11 +34,6 @@ MAX_NAMED = 2
 """Silent links that a message names; each direction counts by itself."""
 MIN_MEETINGS = 3
 """Silent rounds of a changing link that show a fault of its own: one pause of a device can silence fewer."""
-
-UNLIKELY = 1e-3
-"""The probability below which sleep does not explain a series of rounds without steps."""
-MAX_SHARE_ALONE = 0.05
-"""Share of its rounds that a script may take after all others have ended, without a warning."""
 
 
 def invalid_reasons(run: History, experiment: Experiment) -> list[str]:
@@ -70,11 +65,7 @@ def late_warnings(run: History, experiment: Experiment, *, of_scores: bool = Tru
         *_spent_server(run, experiment),
         *unspent_budgets_of_run(run, experiment),
         *analog_cost_warnings(run, experiment),
-        *(
-            _rounds_without_server(run, experiment)
-            or _rounds_alone(run, experiment)
-            or _missed_closing(run, experiment)
-        ),
+        *loop_warnings(run, experiment),
         *(_values_out_of_range(run, experiment) or _unmixed_packets(run)),
         *(majority_warnings(run, experiment) if of_scores and experiment.training.local_steps != 0 else ()),
     )
@@ -125,49 +116,6 @@ def _spent_server(run: History, experiment: Experiment) -> tuple[str, ...]:
         for left in run.left
         if experiment.aggregation.kind == "server" and left.device == SERVER
         if left.rounds < experiment.rounds and not experiment.validation.is_on
-    )
-
-
-def _rounds_without_server(run: History, experiment: Experiment) -> tuple[str, ...]:
-    """Warn if the script of a server has ended before others."""
-    ends = {
-        device: run.finished.get(device, run.num_rounds)
-        for device in range(experiment.aggregation.num_servers)
-    }
-    return tuple(
-        f"the loop of device {device}, the server, ended after {rounds} of {run.num_rounds} rounds, so later "
-        f"steps of the others were lost; call peer.average() after each loop, or give it the longest loop"
-        for device, rounds in ends.items()
-        if rounds < run.num_rounds
-    )
-
-
-def _rounds_alone(run: History, experiment: Experiment) -> tuple[str, ...]:
-    """Warn if one script has trained for long after all others had ended."""
-    idle = run.idle_rounds - run.earlier_idle_rounds  # a smaller shard pauses in every epoch
-    if sleep_share := experiment.graph.sleep_share:  # a few rounds without steps may all be sleep
-        idle = Counter({device: n for device, n in idle.items() if sleep_share**n < UNLIKELY})
-    ends = sorted((rounds - idle[device], device) for device, rounds in run.finished.items())
-    *others, (longest, device) = ends or [(0, 0)]
-    alone = longest - others[-1][0] if others else 0
-    if not experiment.aggregation.is_peer_to_peer or alone <= max(1, MAX_SHARE_ALONE * longest):
-        return ()
-    return (
-        f"device {device} trained alone for its last {alone} of {longest} rounds, so its model may have "
-        "drifted to its own data; give all loops the same length, and skip peer.round rounds after a restart",
-    )
-
-
-def _missed_closing(run: History, experiment: Experiment) -> tuple[str, ...]:
-    """Warn of scripts that had left at a whole round before another ended an unfinished one."""
-    short_ones = {d for d in run.finished if 0 < run.last_steps[d] < experiment.training.nominal_local_steps}
-    closing = max((run.finished[device] - run.idle_rounds[device] for device in short_ones), default=0)
-    early = sorted(d for d, rounds in run.finished.items() if 0 < rounds < closing and d not in short_ones)
-    if not early or experiment.aggregation.kind == "none":
-        return ()
-    return (
-        f"{name_devices(early)} left before the closing exchange in round {closing}, so the final models "
-        "differ; call peer.average() after the loop, or give all loops the same length",
     )
 
 

@@ -15,6 +15,7 @@ import { openSource } from "./source.js";
 import { drawSweep, withStatus } from "./sweep.js";
 import { drawTimeline } from "./timeline.js";
 import { drawTraffic } from "./traffic.js";
+import { drawWaiting } from "./waiting.js";
 import { drawVerdicts } from "./verdicts.js";
 
 /** While a run goes on: share of the time for drawing map, charts and tables, and their longest pause. */
@@ -159,6 +160,7 @@ function drawDetails(run, compared) {
   drawChoices(run, frames, view);
   drawTimeline(run, frames, view);
   drawLinks(run, frames.at(-1), { ...view, span });
+  drawWaiting(run);
   drawTraffic(run, view);
   const entries = compared.map((id) => known.index.runs.find((entry) => entry.id === id));
   drawCurves(run, entries.map(({ id, label }) => ({ label, run: known.runs.get(id) })), view, redraw);

@@ -32,7 +32,8 @@ export function drawTraffic(run, { device }) {
   ]);
 }
 
-function drawTable(id, noun, columns, items, cellsOf) {
+/** Fill the card with this id; cellsOf returns the name of an item, and its value in each column. */
+export function drawTable(id, noun, columns, items, cellsOf) {
   const head = html(
     "tr",
     {},

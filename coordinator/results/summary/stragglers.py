@@ -1,0 +1,205 @@
+"""Finds what the sites of a run have waited for: slow steps, other work of a site, or the links.
+
+Only runs at sites are judged. Simulated devices share the cores of a host, so their waiting means nothing.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from math import isfinite
+from statistics import fmean, median
+
+from pydantic import ValidationError
+
+from coordinator.results.history.device_warnings import name_devices
+from coordinator.results.history.history import History
+from coordinator.results.log.totals import DeviceTotals
+from coordinator.results.summary.waiting import DeviceTime, Waiting
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.inactive import inactive
+from protocol.wire.messages.from_device import Stages
+
+MIN_SHARE = 0.3
+"""Share of their time that sites must lose by one cause for the summary to name it."""
+MIN_LOST_WALL_S = 2.0
+"""Least time that each of them must lose in the whole run."""
+SLOW_RATIO = 1.5
+"""How many times as long as a fast site a slow one works."""
+MIN_FAST_SHARE = 1 / 4
+"""Share of the sites that must be fast: one fast site among many is no reason to cut the steps of all."""
+MIN_ROUNDS = 5
+"""In fewer rounds, the single transfer by which a slow uplink delays the others would look like work."""
+MIN_TIMED_STEPS = 2
+"""A device may take so many steps in a round, however short its time limit is."""
+
+
+@dataclass(frozen=True)
+class _Gap:
+    """Slow devices, and the fast ones that wait for them; seconds are per round."""
+
+    slow: list[int]
+    fast: list[int]
+    slow_wall_s: float
+    fast_wall_s: float
+    wait_share: float
+
+    def __str__(self) -> str:
+        slow = name_devices(self.slow)
+        return f"{name_devices(self.fast)} waited {self.wait_share:.0%} of the time, mostly for {slow}"
+
+
+def waiting_of(run: History, experiment: Experiment) -> Waiting | None:
+    """Return the times of a run at sites or with timed rounds, and their causes; None for any other run."""
+    started = run.started
+    training = experiment.training
+    if experiment.is_evaluation or not run.num_reports or not (started.at_sites or training.is_timed):
+        return None
+    pids = [pid for pid in run.pids if pid]
+    take_turns = not started.at_sites and len(set(pids)) < len(pids)
+    times = {d: _time_of(d, one, take_turns) for d, one in enumerate(run.devices) if one.num_rounds}
+    note = (
+        f"training.local_wall_s = {training.local_wall_s:g}: the number of local steps depends on the speed "
+        "of each device, so this run does not repeat bit for bit"
+    )
+    waiting = Waiting(devices=tuple(times.values()), notes=(note,) * training.is_timed)
+    if not started.at_sites or started.clock == "paced":  # a paced device waits for its simulated clock
+        return waiting
+    value = None
+    findings = []
+    train_wall_s = {d: median(one.values) for d, one in run.round_times.train_wall_s.items()}
+    gap = _find_gap(train_wall_s, times)
+    if gap and not _had_time_for_all_steps(gap, times, experiment):
+        value = _useful_limit(gap, run, experiment)
+        findings.append(_explain_steps(gap, value, experiment))
+    elif gap := gap or _find_gap(_busy_wall_s(run, times), times):
+        findings.append(_explain_other_work(gap, experiment))
+    findings += _explain_links(run, times)
+    found = {
+        "slow_devices": tuple(gap.slow if gap else ()),
+        "suggested_local_wall_s": value,
+        "findings": tuple(findings),
+    }
+    return waiting.model_copy(update=found)
+
+
+def _stages(totals: DeviceTotals) -> dict[str, float]:
+    return dict(zip(Stages.model_fields, totals.stages_wall_s, strict=False))  # early logs lack the last one
+
+
+def _time_of(device: int, totals: DeviceTotals, take_turns: bool) -> DeviceTime:
+    stages = _stages(totals)
+    return DeviceTime(
+        device=device,
+        rounds=totals.num_rounds,
+        local_steps=totals.local_steps or 0,
+        wall_s=totals.wall_s,
+        train_wall_s=stages["train"],
+        wait_wall_s=None if take_turns else stages["wait"],
+    )
+
+
+def _find_gap(work_wall_s: Mapping[int, float], times: Mapping[int, DeviceTime]) -> _Gap | None:
+    """Return the devices whose work per round has kept others waiting for long, if there are any."""
+    longest_wall_s = max(work_wall_s.values(), default=0.0)
+    fast = sorted(d for d, own in work_wall_s.items() if SLOW_RATIO * own < longest_wall_s)
+    if not fast or len(fast) < MIN_FAST_SHARE * len(work_wall_s):
+        return None
+    fast_wall_s = median(work_wall_s[d] for d in fast)
+    slow = sorted(work_wall_s.keys() - set(fast))
+    # A site that was slow for a few rounds, and then lost, has not cost the others much.
+    lead_wall_s = max((work_wall_s[d] - fast_wall_s) * times[d].rounds for d in slow)
+    waited_wall_s = fmean(times[d].wait_wall_s or 0.0 for d in fast)
+    wall_s = fmean(times[d].wall_s for d in fast)
+    if min(lead_wall_s, waited_wall_s) < max(MIN_LOST_WALL_S, MIN_SHARE * wall_s, waited_wall_s / 2):
+        return None
+    return _Gap(slow, fast, longest_wall_s, fast_wall_s, waited_wall_s / wall_s)
+
+
+def _had_time_for_all_steps(gap: _Gap, times: Mapping[int, DeviceTime], experiment: Experiment) -> bool:
+    """Return whether slow scripts overran the time limit without losing steps: it ignores evaluations."""
+    steps = {d: times[d].local_steps / times[d].rounds for d in (*gap.slow, *gap.fast)}
+    fewest = min(steps[d] for d in gap.slow)
+    has_all = SLOW_RATIO * fewest > max(steps.values()) and fewest > MIN_TIMED_STEPS
+    return (
+        experiment.has_script and has_all and gap.slow_wall_s > SLOW_RATIO * experiment.training.local_wall_s
+    )
+
+
+def _busy_wall_s(run: History, times: Mapping[int, DeviceTime]) -> dict[int, float]:
+    """Return the mean time per round in which each device did not wait, if all did the same rounds.
+
+    Their rounds then took equally long, so any time that a device has not measured went into evaluations.
+    """
+    trained = [times[d] for d in run.round_times.train_wall_s]
+    rounds = {one.rounds for one in trained}
+    has_rested = any(one.device in run.round_times.rested for one in trained)
+    if len(rounds) != 1 or min(rounds) < MIN_ROUNDS or has_rested:
+        return {}
+    wall_s = max(one.wall_s for one in trained)
+    stages = {one.device: _stages(run.devices[one.device]) for one in trained}
+    return {d: (wall_s - own["wait"] - own["send"]) / times[d].rounds for d, own in stages.items()}
+
+
+def _useful_limit(gap: _Gap, run: History, experiment: Experiment) -> float | None:
+    """Return the time of the fast devices' steps, if that limit is allowed and would shorten the rounds."""
+    value = float(f"{gap.fast_wall_s:.2g}")
+    step_wall_s = max(median(run.round_times.step_wall_s[d].values) for d in gap.slow)
+    if SLOW_RATIO * step_wall_s >= gap.slow_wall_s or SLOW_RATIO * value >= experiment.training.local_wall_s:
+        return None
+    return value if _accepts(experiment, "training", "local_wall_s", value) else None
+
+
+def _accepts(experiment: Experiment, section: str, name: str, value: float) -> bool:
+    """Return whether an experiment would be valid with another value of a setting, and would use it."""
+    settings = experiment.model_dump()
+    settings[section][name] = value
+    try:
+        return inactive(Experiment.model_validate(settings), f"{section}.{name}") is None
+    except (ValidationError, BadInput):
+        return False
+
+
+def _explain_steps(gap: _Gap, value: float | None, experiment: Experiment) -> str:
+    remedies = []
+    if value is not None:
+        remedies.append(f"set training.local_wall_s = {value:g}, so that slow devices take fewer steps")
+    elif experiment.training.is_timed:
+        remedies.append("lower training.local_wall_s, unless a single step already exceeds it")
+    num_servers = experiment.aggregation.num_servers
+    may_skip = 0 < num_servers <= gap.slow[0] and not isfinite(experiment.runtime.round_deadline_wall_s)
+    if may_skip and _accepts(experiment, "runtime", "round_deadline_wall_s", gap.slow_wall_s):
+        remedies.append("set runtime.round_deadline_wall_s, so that the server leaves late updates out")
+    remedy = ", or ".join(remedies) or "give slow devices smaller batches or faster hardware"
+    if experiment.has_script:
+        remedy += "; these times include any evaluation in a script, which no limit shortens"
+    return (
+        f"{gap}, whose local steps take {_duration(gap.slow_wall_s)} per round instead of "
+        f"{_duration(gap.fast_wall_s)}; {remedy}"
+    )
+
+
+def _explain_other_work(gap: _Gap, experiment: Experiment) -> str:
+    remedy = "raise training.evaluate_every or runtime.checkpoint_every"
+    if experiment.has_script:
+        remedy = "evaluate and save less often, or at all sites in the same rounds"
+    return (
+        f"{gap}, whose usual local steps do not explain this: {_duration(gap.slow_wall_s - gap.fast_wall_s)} "
+        f"more per round went into other work, such as evaluations, checkpoints or a slow start; {remedy}"
+    )
+
+
+def _explain_links(run: History, times: Mapping[int, DeviceTime]) -> list[str]:
+    """Return a line if the usual round is much longer than any device's work, and all devices wait."""
+    shares = run.round_times.link_shares.values
+    least = min(times.values(), key=lambda one: one.wait_share or 0.0)
+    share = median(shares) if shares else 0.0
+    if min(share, least.wait_share or 0.0) < MIN_SHARE or share * least.wall_s < MIN_LOST_WALL_S:
+        return []
+    return [
+        f"all devices waited for the links, which took {share:.0%} of a round; raise training.local_steps, "
+        "or send fewer bytes (hearsay docs compression)"
+    ]
+
+
+def _duration(seconds: float) -> str:
+    return f"{seconds:.3g} s" if seconds < 100 else f"{seconds:,.0f} s"
