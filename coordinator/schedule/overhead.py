@@ -1,25 +1,30 @@
 """Warns if most of the airtime goes to side information, or to slots that frames do not fill."""
 
 from collections.abc import Iterator
-from itertools import islice
+from math import inf
 
 import numpy as np
 
+from coordinator.schedule.epochs import Epochs, plan_gossip
+from coordinator.schedule.pricing.changing import fullest_access
+from coordinator.schedule.pricing.cost_from_snr import CostInputs
+from coordinator.schedule.pricing.frames import powers_w
 from coordinator.schedule.pricing.grid import SlotGrid
+from coordinator.schedule.pricing.server.replay import price_server
+from protocol.experiment.experiment import Experiment
 from protocol.link.access.medium_access import Access
 from protocol.link.access.rhythm import planned_compute_s
 from protocol.link.access.server_turns import uplink_layout
 from protocol.link.channel import exchanges_s
-from protocol.radio.shannon import mean_airtime_share
 
 MAX_SHARE = 0.5
-"""Overhead beyond this share of the airtime causes a warning."""
+"""Side information beyond this share of the airtime causes a warning."""
+MAX_UNUSED_SHARE = 0.75
+"""The same for unused slots. Waiting for the next superframe alone leaves up to half of them unused."""
 MIN_SHARE_OF_ROUND = 0.1
 """Overhead below this share of a round with its computing is not worth one."""
 _OUTAGE_RATE = 0.01
 """The `radio.spectral_efficiency` of the profile `paper`."""
-_MAX_SENDERS = 64
-"""Senders whose rates stand for those of all."""
 
 
 def overhead_warnings(grid: SlotGrid) -> Iterator[str]:
@@ -33,13 +38,8 @@ def overhead_warnings(grid: SlotGrid) -> Iterator[str]:
     if experiment.aggregation.kind == "none":
         return
     access = grid.of_gossip
-    exchange_s = exchanges_s(experiment, access)
-    round_s = exchange_s + planned_compute_s(experiment)
-
-    def dominates(share: float) -> bool:
-        return share > MAX_SHARE and share * exchange_s > MIN_SHARE_OF_ROUND * round_s
-
-    if dominates(side := _side_share(grid, access)):
+    side = _side_share(grid, access)
+    if side > MAX_SHARE and _matters(experiment, side, exchanges_s(experiment, access)):
         what = "the senders' norms" if radio.kind == "analog" else "headers and acknowledgements"
         yield (
             f"side information ({what}) takes {side:.0%} of the airtime of a frame; "
@@ -51,12 +51,12 @@ def overhead_warnings(grid: SlotGrid) -> Iterator[str]:
             f"radio.spectral_efficiency = {radio.spectral_efficiency:g}: digital frames are sent at this "
             'low rate, which radio.profile = "paper" means only as the threshold of outage; raise it'
         )
-    if dominates(unused := _unused_share(grid)):
-        yield (
-            f"radio.spectral_efficiency = {radio.spectral_efficiency:g}: slots fit this lowest rate, "
-            f"so {unused:.0%} of their time is unused, and a higher SNR does not shorten a round; "
-            + ("raise it" if experiment.links_change else 'raise it, or set radio.access = "parallel"')
-        )
+    yield from _unused_slot_warnings(grid)
+
+
+def _matters(experiment: Experiment, share: float, exchange_s: float) -> bool:
+    """Say whether a share of an exchange matters beside the computing of a round."""
+    return share * exchange_s > MIN_SHARE_OF_ROUND * (exchange_s + planned_compute_s(experiment))
 
 
 def _side_share(grid: SlotGrid, access: Access) -> float:
@@ -72,23 +72,79 @@ def _side_share(grid: SlotGrid, access: Access) -> float:
     return side_s / (side_s + access.payload_airtime_s(layout, access.modulations[0]))
 
 
-def _unused_share(grid: SlotGrid) -> float:
-    """Return the mean share of a slot that a frame at the adaptive Shannon rate leaves empty."""
+def _unused_slot_warnings(grid: SlotGrid) -> Iterator[str]:
+    """Yield a warning if no frame is on the air for most of an exchange.
+
+    Unused slots cost only idle power, which is drawn all the time. So they cannot dominate the energy of a
+    run unless they dominate its time.
+    """
     experiment = grid.experiment
     radio = experiment.radio
+    causes = _causes_of_unused_slots(experiment)
+    if not causes:
+        return
+    used_s, exchange_s = _used_and_whole_s(grid)
+    unused = 1 - used_s / exchange_s if 0 < exchange_s < inf else 0.0
+    if not (unused > MAX_UNUSED_SHARE and _matters(experiment, unused, exchange_s)):
+        return
+    remedies = list(causes.values())
+    if radio.access == "tdma" and not experiment.links_change:
+        remedies.append('set radio.access = "parallel"')
+    yield (
+        f"slots {' and '.join(causes)}, so {min(unused, 0.99):.0%} of their time is unused; "
+        f"to shorten a round, {', or '.join(remedies)}"
+    )
+
+
+def _causes_of_unused_slots(experiment: Experiment) -> dict[str, str]:
+    """Return the reasons for which slots may stay empty, each with its remedy."""
+    radio = experiment.radio
     has_server = experiment.aggregation.kind == "server"
-    if has_server:
-        has_fixed_slots = radio.access == "tdma" and not experiment.policy.is_active
-    else:
-        has_fixed_slots = radio.access == "tdma" or experiment.links_change
-    if not (radio.follows_capacity and has_fixed_slots):
-        return 0.0
-    frames = []
-    for links in islice(grid.network.graph.adj.values(), _MAX_SENDERS):
-        snrs_db = [link["mean_sinr_db"][receiver] for receiver, link in links.items()]
-        is_unicast = has_server or radio.cast == "unicast"
-        frames += [[one] for one in snrs_db] if is_unicast else [snrs_db] * bool(snrs_db)
-    if not frames:
-        return 0.0
-    starts = np.cumsum([0, *map(len, frames[:-1])])
-    return 1 - float(mean_airtime_share(radio, 10 ** (np.concatenate(frames) / 10), starts).mean())
+    reserves_rounds = experiment.links_change and not experiment.aggregation.staleness_rounds
+    has_slots = radio.access == "tdma" or (reserves_rounds and not radio.has_idealised_rate)
+    # A duty cycle is silent on purpose, and a server fits its slots to the decisions of a policy.
+    if radio.kind != "digital" or not has_slots or radio.duty_cycle < 1:
+        return {}
+    if has_server and experiment.policy.is_active:
+        return {}
+    causes = {}
+    if radio.follows_capacity:
+        lowest = f"fit the lowest rate, radio.spectral_efficiency = {radio.spectral_efficiency:g}"
+        causes[lowest] = "raise that rate"
+    elif radio.rate == "adaptive":
+        causes["fit the slowest modulation of radio.rate = adaptive"] = "use a fixed, faster radio.modulation"
+    if experiment.policy.is_active or radio.access != "tdma":
+        return causes
+    if radio.attempts > 1:
+        causes["fit a whole frame in each retransmission"] = "lower radio.max_attempts"
+    if experiment.aggregation.is_scheduled:
+        causes["recur while devices wait for partial sums"] = "raise aggregation.chunks of a tree"
+    if radio.cast == "unicast" and not has_server:
+        causes["fit the unicasts of the device with most neighbours"] = 'set radio.cast = "broadcast"'
+    return causes
+
+
+def _used_and_whole_s(grid: SlotGrid) -> tuple[float, float]:
+    """Return the expected time of an exchange in which its slots carry frames, and its whole time.
+
+    Where devices may share a slot in unknown ways, the first is an upper estimate.
+    """
+    experiment = grid.experiment
+    network = grid.network
+    inputs = CostInputs(experiment, grid.layout, network, network.tables)
+    tx_w, _ = powers_w(experiment)
+    if experiment.aggregation.kind == "server":
+        costs = price_server(inputs)
+        return float(np.sum(costs.tx_j / tx_w)) / experiment.rounds, costs.exchanges_air_s / experiment.rounds
+    if experiment.aggregation.is_scheduled:
+        cost = Epochs(experiment, network, inputs).first().cost
+        return float(np.sum(cost.tx_j / tx_w)), cost.air_s
+    cost = plan_gossip(inputs).cost
+    sending_s = cost.tx_j / tx_w
+    if network.rounds:
+        with_links = (network.rounds.degrees > 0).mean(axis=0)
+        busiest_s = float(np.max(sending_s[with_links > 0] / with_links[with_links > 0], initial=0.0))
+        return busiest_s * max(fullest_access(grid, network.rounds).num_slots, 1), cost.air_s
+    slots_s = np.zeros(network.num_slots)
+    np.maximum.at(slots_s, grid.colours, sending_s)
+    return float(slots_s.sum()), cost.air_s

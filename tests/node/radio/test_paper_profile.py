@@ -6,8 +6,11 @@ import pytest
 from coordinator.network.network import lay_out
 from coordinator.results.history.history import History
 from coordinator.results.summary.analog_costs import analog_cost_warnings
+from coordinator.schedule.overhead import overhead_warnings
+from coordinator.schedule.pricing.grid import SlotGrid
 from protocol.errors import BadInput
 from protocol.experiment.files.overrides import with_overrides
+from protocol.link.channel import frame_layout
 from tests.support.logs import STARTED
 from tests.support.rehearsal import rehearse
 
@@ -156,6 +159,38 @@ def test_warnings_of_airtime(planned, settings, said):
     plan = planned("device.cycles_per_sample=0", "aggregation.kind=server", *settings)
     warnings = [one for one in plan.warnings if "side information" in one or "slots" in one]
     assert [said in one for one in warnings] == [True] * bool(said)
+
+
+@pytest.mark.parametrize(
+    ("settings", "cause"),
+    [
+        ("radio.cast=unicast graph.kind=star devices=12", "the unicasts of the device with most neighbours"),
+        ("radio.cast=unicast devices=12", ""),
+        ("radio.packet_loss=0.01 radio.max_attempts=8 graph.kind=random_pairs", "each retransmission"),
+        ("radio.packet_loss=0.01 radio.max_attempts=8 graph.kind=random_pairs radio.access=parallel", ""),
+        ("radio.packet_loss=0.01 radio.max_attempts=2 graph.kind=random_pairs", ""),
+        ("radio.rate=adaptive mobility.kind=random_waypoint radio.tx_power_dbm=40", "slowest modulation"),
+        ("aggregation.kind=tree graph.kind=ring devices=12 aggregation.chunks=1", "partial sums"),
+        ("aggregation.kind=ring", ""),
+        (f"{PAPER} graph.kind=random_pairs", ""),
+        (f"{' '.join(SHANNON)} radio.access=parallel graph.kind=random_pairs", "the lowest rate"),
+    ],
+)
+def test_warnings_of_unused_slots(planned, settings, cause):
+    warnings = [
+        one for one in planned("device.cycles_per_sample=0", *settings.split()).warnings if "unused" in one
+    ]
+    assert [cause in one for one in warnings] == [True] * bool(cause)
+
+
+def test_the_unused_share_of_a_star():
+    """On a star of 12, a superframe has 12 slots of 11 turns for 22 frames."""
+    experiment = experiment_with(
+        "radio.cast=unicast", "radio.snr_db=30", "graph.kind=star", "devices=12", "rounds=1"
+    )
+    grid = SlotGrid(experiment, frame_layout(experiment, NUM_VALUES), lay_out(experiment))
+    [warning] = overhead_warnings(grid)
+    assert f"so {1 - 22 / 132:.0%} of their time" in warning
 
 
 def test_the_threshold_of_outage_is_no_rate_to_send_at(planned):
