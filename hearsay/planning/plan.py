@@ -211,7 +211,7 @@ def make_plan(
             *collision_warnings(experiment, collided),
             *_privacy_warnings(experiment, described),
             *network.warnings(experiment),
-            *cycles_warnings(experiment, described.flops_per_sample),
+            *cycles_warnings(experiment, described.flops_per_sample, wants_costs=True),
             *evaluation_warnings(
                 experiment,
                 num_samples=[sum(row) for row in described.samples_per_class],

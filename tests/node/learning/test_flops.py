@@ -42,9 +42,27 @@ def test_auto_costs_what_the_model_costs():
 
 
 def test_only_a_default_that_is_far_off_gets_a_warning():
-    warned = [bool(cycles_warnings(Experiment(), flops)) for flops in (0, 1e5, 3e5, 1e7, 3e7)]
+    counted = (0, 1e5, 3e5, 1e7, 3e7)
+    warned = [bool(cycles_warnings(Experiment(), flops, wants_costs=True)) for flops in counted]
     assert warned == [False, True, False, False, True]
     assert not cycles_warnings(Experiment(device={"cycles_per_sample": 5}), 3e7)
+
+
+@pytest.mark.parametrize(
+    ("settings", "matters"),
+    [
+        ({}, False),
+        ({"radio": {"snr": "none", "packet_loss": 0.2}, "aggregation": {"kind": "server"}}, False),
+        ({"budget": {"joules": 1}}, True),
+        ({"device": {"cpu_hz": 1e8}}, True),
+        ({"radio": {"bandwidth_hz": 1e5}}, True),
+        ({"aggregation": {"round_deadline_air_s": 1}}, True),
+        ({"aggregation": {"kind": "auto"}}, True),
+    ],
+)
+def test_a_small_model_gets_a_warning_only_if_costs_matter(settings, matters):
+    assert bool(cycles_warnings(Experiment(**settings), 1e4)) == matters
+    assert cycles_warnings(Experiment(**settings), 3e7)
 
 
 def own_model(folder, layers, **settings):
