@@ -50,7 +50,7 @@ if __name__ == "__main__":
         "transport.kind": "memory",
         "data": {"partition": "dirichlet", "dirichlet_alpha": 0.3},
         "aggregation": {"kind": "server", "server_trains": False},
-        "radio": {"kind": "analog", "snr": "given", "snr_db": -30},
+        "radio": {"kind": "analog", "snr_db": -30},
     }
     variants = {f"{n} elements": {"radio.transceiver": surface, "radio.elements": n} for n in (16, 64)}
     variants["truncated inversion"] = {"radio.analog.gain_threshold": 0.6}

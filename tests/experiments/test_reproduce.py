@@ -116,11 +116,11 @@ def test_budgets_and_rounds_of_the_arms():
         assert experiment.training.is_adaptive == (arm == "adaptive")
 
 
-def test_snr_of_the_arms():
+def test_losses_of_the_arms():
     comparison = accuracy_over_success(SOFTMAX, successes=(1.0, 0.5), seeds=(1,))
-    base = load(SOFTMAX)
     for (arm, _), experiment in experiments_of(comparison).items():
-        assert experiment.radio.snr_db == pytest.approx(snr_db_for(base, arm_of(arm)[1]), abs=1e-4)
+        there, back = lay_out(experiment).graph.edges[0, 1]["packet_loss"].values()
+        assert (1 - there) * (1 - back) == pytest.approx(arm_of(arm)[1])
 
 
 # Verdicts on fake runs

@@ -1,10 +1,11 @@
-"""Links of a given quality: the SNR at which packets arrive in both directions with a given probability."""
+"""Links on which packets arrive in both directions with a given probability."""
 
 import numpy as np
 from scipy.optimize import brentq
 
 import hearsay
 from hearsay.papers.curves import Floats
+from hearsay.settings import Settings
 from protocol.link.channel import frame_layout
 from protocol.radio.link_budget import packet_loss_probability
 from protocol.theory.fading_distributions import equally_likely_gains
@@ -30,6 +31,18 @@ def mixing_weights(run: hearsay.Run) -> Floats:
     return W
 
 
+def with_success(experiment: hearsay.Experiment, success: float) -> Settings:
+    """Return the setting with which a full packet arrives in both directions with a probability.
+
+    A bit error rate, unlike `radio.packet_loss`, draws the same errors as a link with an SNR and no fading.
+    """
+    return {"radio.ber": 1 - success ** (1 / (2 * _packet_bits(experiment)))}
+
+
+def _packet_bits(experiment: hearsay.Experiment) -> int:
+    return int(frame_layout(experiment, _MANY_VALUES).packet_bits[0])
+
+
 def joint_success(experiment: hearsay.Experiment, snr_db: float) -> float:
     """Return the probability that a packet arrives in both directions: E[(1 - loss(g))^2] over the fade g.
 
@@ -37,13 +50,13 @@ def joint_success(experiment: hearsay.Experiment, snr_db: float) -> float:
     symmetric losses.
     """
     radio = experiment.radio
-    bits = int(frame_layout(experiment, _MANY_VALUES).packet_bits[0])
+    bits = _packet_bits(experiment)
     snr = 10 ** (snr_db / 10) * equally_likely_gains(radio.fade)
     return float(np.mean((1 - packet_loss_probability(radio, radio.modulation, snr, bits)) ** 2))
 
 
 def snr_db_for(experiment: hearsay.Experiment, success: float) -> float:
-    """Return the mean SNR [dB] for a joint success probability in (0, 1]; 1 gives a link without losses."""
+    """Return the mean SNR [dB] of a fading link for a joint success probability in (0, 1]."""
     assert 0 < success <= 1
     if success == 1:
         return CLEAN_DB

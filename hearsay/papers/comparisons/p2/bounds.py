@@ -16,7 +16,7 @@ from safetensors.numpy import load_file
 
 import hearsay
 from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown, Table, written
-from hearsay.papers.comparisons.links import equal_weights, snr_db_for
+from hearsay.papers.comparisons.links import equal_weights, with_success
 from hearsay.papers.comparisons.p2.success import P_AXIS, training_of
 from hearsay.papers.curves import (
     PALE,
@@ -50,7 +50,7 @@ def gradients_against_bounds(
     constants = base.theory.constants
     assert constants is not None, "the bounds need a task with known constants"
     calibrate: Settings = {"training.calibration_rounds": base.rounds}
-    digital = [Arm(_digital(p), {**calibrate, "radio.snr_db": snr_db_for(base, p)}) for p in successes]
+    digital = [Arm(_digital(p), {**calibrate, **with_success(base, p)}) for p in successes]
     analog = [
         Arm(
             _analog(snr_db),

@@ -10,7 +10,7 @@ import numpy as np
 
 import hearsay
 from hearsay.papers.comparison import Arm, Comparison, Measured, Quantity, Run, Shown, written
-from hearsay.papers.comparisons.links import equal_weights, snr_db_for
+from hearsay.papers.comparisons.links import equal_weights, with_success
 from hearsay.papers.comparisons.p2.contraction import ring_weights
 from hearsay.papers.comparisons.p2.scaling import SCORE, proportional
 from hearsay.papers.comparisons.p2.success import arm_name
@@ -53,7 +53,7 @@ def complexity(
             {
                 **DECAYING,
                 "graph.kind": graph,
-                "radio.snr_db": snr_db_for(base, p),
+                **with_success(base, p),
                 "rounds": ceil(ROUNDS[graph] / (p * target**0.5)),
             },
         )
@@ -83,7 +83,7 @@ def _rate(graph: str, p: float) -> float:
 
 def _promised(base: hearsay.Experiment, graph: str, p: float) -> Arm:
     """Return the arm with the learning rate and the rounds of (20)."""
-    links: Settings = {"graph.kind": graph, "radio.snr_db": snr_db_for(base, p)}
+    links: Settings = {"graph.kind": graph, **with_success(base, p)}
     eta, rounds = communication_complexity(
         CONSTANTS,
         num_devices=base.devices,

@@ -23,7 +23,7 @@ from hearsay.papers.comparison import (
     packet_success,
     written,
 )
-from hearsay.papers.comparisons.links import equal_weights, snr_db_for
+from hearsay.papers.comparisons.links import equal_weights, with_success
 from hearsay.papers.comparisons.p2.success import P_AXIS, arm_name
 from hearsay.papers.curves import Curve, Floats, draw_curves, dress, legend, panels, ticks_at
 from hearsay.papers.verdicts import Case, judge
@@ -50,7 +50,7 @@ def measured_contraction(file: Path, *, successes: Sequence[float], seeds: Seque
     for graph in GRAPHS:
         on = {**once, "graph.kind": graph}
         base = hearsay.load_experiment(file, on)
-        arms += [Arm(arm_name(graph, p), {**on, "radio.snr_db": snr_db_for(base, p)}) for p in successes]
+        arms += [Arm(arm_name(graph, p), {**on, **with_success(base, p)}) for p in successes]
     return Comparison(
         name="contraction",
         title="Contraction of one exchange over lossy links",

@@ -15,7 +15,7 @@ from hearsay.papers.comparison import (
     consensus_distance,
     packet_success,
 )
-from hearsay.papers.comparisons.links import snr_db_for
+from hearsay.papers.comparisons.links import with_success
 from hearsay.papers.comparisons.p2.success import (
     P_AXIS,
     TOLERANCE,
@@ -51,7 +51,7 @@ def loss_threshold(
         arms=tuple(
             Arm(
                 arm_name(line, p),
-                {**settings, "radio.snr_db": snr_db_for(hearsay.load_experiment(file, settings), p)},
+                {**settings, **with_success(hearsay.load_experiment(file, settings), p)},
             )
             for line, settings in lines.items()
             for p in successes

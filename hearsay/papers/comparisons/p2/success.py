@@ -1,7 +1,7 @@
 """P2: accuracy and consensus over links on which packets arrive with a probability p.
 
 p is the probability of arriving in both directions, since only such packets are used on a link. Every arm
-sets the SNR of all links to the value that gives this p.
+sets the bit error rate that gives this p.
 """
 
 from collections.abc import Mapping, Sequence
@@ -25,7 +25,7 @@ from hearsay.papers.comparison import (
     packet_success,
     written,
 )
-from hearsay.papers.comparisons.links import equal_weights, snr_db_for
+from hearsay.papers.comparisons.links import equal_weights, with_success
 from hearsay.papers.curves import (
     RED,
     Curve,
@@ -66,7 +66,7 @@ def accuracy_over_success(file: Path, *, successes: Sequence[float], seeds: Sequ
         "met, and p_min is the least p that meets it. Below p_min the bound guarantees nothing, but it does "
         "not predict harm either.",
         file=file,
-        arms=tuple(Arm(arm_name("", p), {"radio.snr_db": snr_db_for(base, p)}) for p in successes),
+        arms=tuple(Arm(arm_name("", p), with_success(base, p)) for p in successes),
         seeds=tuple(seeds),
         show=partial(_show_success, base, constants, tuple(successes)),
     )
