@@ -70,6 +70,27 @@ def test_error_of_a_server_equals_the_closed_form(snr_db, superposition, combine
     assert not reports[1][0].analog_values
 
 
+def test_error_of_two_gossip_steps_equals_the_closed_form():
+    """On a complete graph the second step sends the mean. A round pools the errors and sums of both."""
+    num_values = 20_000
+    experiment = quadratic(
+        rounds=1,
+        data={"num_features": num_values},
+        training={"local_steps": 1},
+        graph={"kind": "complete"},
+        aggregation={"kind": "gossip", "gossip_steps": 2, "correction": "none"},
+        radio=ANALOG | {"snr_db": 40.0},
+    )
+    models = np.array([0.1 * (a * b).mean(axis=0) for a, b in losses(experiment)])
+    steps = [models[1:] / 4, np.tile(models.mean(axis=0) / 4, (3, 1))]
+    noise = sum(np.square(signals).sum(axis=1).max() for signals in steps) / 1e4
+    exact = sum(np.square(signals.sum(axis=0)).sum() for signals in steps)
+    values = rehearse(experiment).reports[0][0].analog_values
+    tolerance = 4 * np.sqrt(2 / num_values)
+    assert values["aggregation_mse"] == pytest.approx(noise / (2 * num_values), rel=tolerance)
+    assert values["aggregation_nmse"] == pytest.approx(noise / exact, rel=tolerance)
+
+
 def test_silent_senders_count_only_against_all_senders():
     radio = ANALOG | {"snr_db": 100.0, "fading": "rayleigh", "analog": {"gain_threshold": 0.5}}
     run = rehearse(quadratic(aggregation={"kind": "gossip"}, radio=radio))
