@@ -9,8 +9,10 @@ from typing import Any
 
 import torch
 
+from hearsay.callbacks.metrics import training_metrics
 from hearsay.peer import NODE_VARIABLE, Peer, _in_one_line, explained, is_invitation, join
 from node.script.shard_record import Position, shard_record
+from node.script.trainer_facts import TrainerFacts, joining_with
 from protocol.errors import BadInput
 from protocol.host.notes import note, warn
 
@@ -35,6 +37,8 @@ class BaseCallback:
         *,
         decides: bool,
         num_ranks: int,
+        planned_steps: int | None = None,
+        processor: object = None,
     ) -> Peer:
         """Join the run.
 
@@ -43,6 +47,8 @@ class BaseCallback:
             optimisers: Its optimisers.
             decides: Whether the trainer stops or chooses a model by a metric.
             num_ranks: The processes of the trainer.
+            planned_steps: The length of its whole loop, if that is known.
+            processor: Its tokenizer, if it has one.
         """
         if self._is_spent:
             reason = (
@@ -53,7 +59,9 @@ class BaseCallback:
             self.peer.close()
         with explained():
             options = self._options_of_rank(model, num_ranks) if num_ranks > 1 else self._options
-        peer = self.peer = join(model, optimisers, self._file, **options)
+        # Trainers that decide by a metric wait for each other at every evaluation, so their steps may differ.
+        with joining_with(TrainerFacts(None if decides else planned_steps, processor)):
+            peer = self.peer = join(model, optimisers, self._file, **options)
         if num_ranks > 1 and (position := shard_record().joined):  # the trainer splits the data itself
             shard_record().joined = Position(position.device, position.sharding)
         self._had_run = peer._rounds is not None
@@ -133,6 +141,10 @@ class BaseCallback:
             self.peer.log(**metrics)
         elif self._had_run and metrics:
             note("this evaluation is not recorded, since the run has ended; give the callback keep_open=True")
+
+    def _log_training(self, logged: Mapping[str, object]) -> None:
+        if self._is_training and self._had_run:  # reading the values waits for the GPU
+            self._log(training_metrics(logged))
 
     def _end_training(self) -> None:
         self._end_decisions()

@@ -4,7 +4,7 @@ import os
 import sys
 from collections.abc import Callable, Mapping
 from importlib.util import find_spec
-from math import ceil, isfinite
+from math import ceil, inf, isfinite
 from typing import TYPE_CHECKING, Any
 
 import torch
@@ -19,10 +19,10 @@ if TYPE_CHECKING or (
     "lightning" in sys.modules or ("pytorch_lightning" not in sys.modules and find_spec("lightning"))
 ):
     from lightning.pytorch import Callback, LightningModule, Trainer
-    from lightning.pytorch.callbacks import Checkpoint, EarlyStopping
+    from lightning.pytorch.callbacks import Checkpoint, EarlyStopping, Timer
 else:
     from pytorch_lightning import Callback, LightningModule, Trainer
-    from pytorch_lightning.callbacks import Checkpoint, EarlyStopping
+    from pytorch_lightning.callbacks import Checkpoint, EarlyStopping, Timer
 
 _AVERAGING = ("WeightAveraging", "StochasticWeightAveraging")
 """The callbacks that end with an average over time, by name, since older releases lack the first."""
@@ -32,8 +32,8 @@ class LightningCallback(BaseCallback, Callback):
     """A callback that makes a `Trainer` of Lightning one device of a run.
 
     Pass it as `Trainer(..., callbacks=[hearsay.LightningCallback()])`. It joins the run when training
-    starts, counts the steps, logs the loss and the validation metrics, and adds the peer's state to
-    checkpoints. With an invitation, all processes of the trainer are one device.
+    starts, counts the steps, logs the loss and the metrics of training and validation, and adds the peer's
+    state to checkpoints. With an invitation, all processes of the trainer are one device.
 
     Args:
         file: An experiment file or an invitation; see `join`.
@@ -63,7 +63,11 @@ class LightningCallback(BaseCallback, Callback):
         if trainer.world_size > 1:
             model = trainer.model  # type: ignore[assignment]
         peer = self._join(
-            model, trainer.optimizers, decides=bool(self._monitored), num_ranks=trainer.world_size
+            model,
+            trainer.optimizers,
+            decides=bool(self._monitored),
+            num_ranks=trainer.world_size,
+            planned_steps=_planned_steps(trainer),
         )
         has_average = any(kind.__name__ in _AVERAGING for one in callbacks for kind in type(one).__mro__)
         self._ends_exactly = has_average and peer._can_average_exactly
@@ -94,7 +98,7 @@ class LightningCallback(BaseCallback, Callback):
         loss = outputs.get("loss") if isinstance(outputs, Mapping) else outputs
         # The trainer has divided the loss by the number of batches in a step.
         loss = loss * trainer.accumulate_grad_batches if isinstance(loss, torch.Tensor) else None
-        self.peer.step(loss, num_samples=self._num_samples or None)
+        has_ended = self.peer.step(loss, num_samples=self._num_samples or None)
         self._global_step, self._num_samples = trainer.global_step, 0
         is_last = (
             trainer.current_epoch + 1 == trainer.max_epochs
@@ -102,6 +106,13 @@ class LightningCallback(BaseCallback, Callback):
         )
         if is_last or 0 <= trainer.max_steps <= trainer.global_step:
             self._after_last_step()
+            has_ended = True
+        if has_ended:
+            self._record_training(trainer, of_epoch=False)
+
+    def on_train_epoch_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
+        """Record the training metrics of the last epoch, to which the module's own hook may have added."""
+        self._record_training(trainer, of_epoch=True)
 
     def on_validation_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
         """End the round, if the validation decides something."""
@@ -133,6 +144,7 @@ class LightningCallback(BaseCallback, Callback):
 
     def on_train_end(self, trainer: Trainer, pl_module: LightningModule) -> None:
         """Leave the run, unless it is kept open. Later callbacks may still replace the weights."""
+        self._record_training(trainer, of_epoch=True)
         callbacks = trainer.callbacks  # type: ignore[attr-defined]
         if callbacks[-1] is self:
             self._end_training()
@@ -159,6 +171,15 @@ class LightningCallback(BaseCallback, Callback):
         # With on_step, Lightning adds copies with these endings.
         logged = {k: v for k, v in trainer.callback_metrics.items() if not k.endswith(("_epoch", "_step"))}
         self._log(evaluation_metrics(logged, *prefixes))
+
+    def _record_training(self, trainer: Trainer, *, of_epoch: bool) -> None:
+        logged = [one.meta for one in trainer.fit_loop.epoch_loop._results.values()]
+        if of_epoch:
+            names = [meta.forked_name(on_step=False) for meta in logged if meta.on_epoch]
+        else:
+            names = [meta.name for meta in logged if meta.on_step]
+        values = trainer.callback_metrics if names else {}
+        self._log_training({name: values[name] for name in names if name in values})
 
     def _share(self, trainer: Trainer, names: set[str]) -> None:
         metrics = trainer.callback_metrics
@@ -200,6 +221,14 @@ def _before_decisions(trainer: Trainer, action: Callable[[], None]) -> None:
 def _training_metrics(trainer: Trainer, hook: str | None = None) -> set[str]:
     logged = [one for one in trainer.fit_loop.epoch_loop._results.values() if hook in (None, one.meta.fx)]
     return {one.meta.name + ending for one in logged for ending in ("", "_step", "_epoch")}
+
+
+def _planned_steps(trainer: Trainer) -> int | None:
+    """Return the steps of the whole fit; None if a clock or a stream of data ends it."""
+    if any(isinstance(one, Timer) for one in trainer.callbacks):  # type: ignore[attr-defined]
+        return None
+    steps = trainer.estimated_stepping_batches
+    return int(steps) if 0 < steps < inf else None
 
 
 def _skip_to(trainer: Trainer, step: int) -> None:

@@ -28,8 +28,9 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
     """A callback that makes a `Trainer` of transformers one device of a run.
 
     Pass it as `Trainer(..., callbacks=[hearsay.TrainerCallback()])`. It joins the run when training starts,
-    counts the steps, logs the loss and the metrics of evaluations, and adds the peer's state to checkpoints.
-    With an invitation, all processes of the trainer are one device.
+    counts the steps, logs the loss and the metrics of training and evaluations, stores the tokenizer with the
+    model, and adds the peer's state to checkpoints. With an invitation, all processes of the trainer are one
+    device.
 
     Args:
         file: An experiment file or an invitation; see `join`.
@@ -74,7 +75,16 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
         else:
             decides = bool(args.metric_for_best_model) and args.eval_strategy != "no"
             model = trainer.model_wrapped if trainer and args.world_size > 1 else given["model"]
-            peer = self._join(model, [given["optimizer"]], decides=decides, num_ranks=args.world_size)
+            collator = getattr(trainer, "data_collator", None)  # `save_model` also falls back on it
+            processor = given.get("processing_class")
+            peer = self._join(
+                model,
+                [given["optimizer"]],
+                decides=decides,
+                num_ranks=args.world_size,
+                planned_steps=state.max_steps,
+                processor=getattr(collator, "tokenizer", None) if processor is None else processor,
+            )
             file = Path(checkpoint, STATE_FILE) if checkpoint else _state_file(args, state)
             saved = {}
             resumes = state.global_step and peer.rank == 0  # the first rank has the state of the device
@@ -141,6 +151,8 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
         if "loss" in logs and self._loss_sum is None:
             metrics["loss"] = logs["loss"]
         self._log(metrics)
+        if not (found or any(key.endswith("samples_per_second") for key in logs)):  # of any evaluation
+            self._log_training(logs)
         monitored = f"eval_{(args.metric_for_best_model or '').removeprefix('eval_')}"
         if self._is_training and monitored in logs:  # the Trainer passes this dict on to `on_evaluate`
             logs.update(self._agree({monitored: logs[monitored]}))

@@ -103,6 +103,10 @@ def _reports(preview: Preview) -> Iterator[str]:
     yield "times and traffic" if experiment.privacy.secret else "training losses, times and traffic"
     if experiment.has_script:
         yield "all metrics that the script logs"
+        if min_count == 1:
+            yield "with a callback, the metrics that the trainer logs during training, such as a reward"
+        else:
+            yield "no training metrics of a callback (min_count)"
     elif num_test < min_count:
         yield f"no test scores, since there are fewer than {min_count} test rows"
     elif experiment.classifies and num_test >= MIN_TEST_ROWS:
@@ -127,6 +131,8 @@ def _reports(preview: Preview) -> Iterator[str]:
             yield "all shared parameters at each evaluation"
         if not experiment.is_evaluation:
             yield "the whole model and its checkpoints, with model.local and the optimiser's state"
+        if experiment.has_script:
+            yield "the model's configuration, and a Trainer's tokenizer with its whole vocabulary"
         has_sample = experiment.has_language_model or is_custom(experiment.task.kind)
         if has_sample and preview.welcome.device == 0 and not preview.policy:
             yield "sample.txt, which may quote test samples"
@@ -145,6 +151,8 @@ def _exchange(preview: Preview) -> Iterator[str]:
     if experiment.aggregation.kind == "none":
         return
     yield "the parameters in each round" + (", without model.local" if experiment.model.local else "")
+    if experiment.has_script:
+        yield from _comparisons(preview)
     if experiment.validation.is_on:
         yield f"the change of the validation loss{_validation_limit(preview)}"
     if not privacy.is_on:
@@ -154,6 +162,17 @@ def _exchange(preview: Preview) -> Iterator[str]:
     else:
         limit = f"epsilon at most {privacy.max_epsilon:g}" if isfinite(privacy.max_epsilon) else "no budget"
         yield f"they are trained with DP-SGD: noise multiplier {privacy.noise_multiplier:g}, {limit}"
+
+
+def _comparisons(preview: Preview) -> Iterator[str]:
+    """Yield what a script tells its neighbours before the first exchange."""
+    yield "with a callback, the planned number of steps, from which the size of the data may follow"
+    yield "hashes of the tokenizer's vocabulary and of entries of the model's configuration, such as labels"
+    yield "a few sums of any weights that the script loads after hearsay.join"
+    if preview.policy and preview.policy.min_count > 1:
+        yield "nothing of buffers outside the state_dict (min_count)"
+    else:
+        yield "a few sums of constant buffers outside the state_dict, which reveal a small buffer"
 
 
 def _validation_limit(preview: Preview) -> str:

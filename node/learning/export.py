@@ -24,6 +24,7 @@ from node.learning.pretrained.images import ImageClassifier
 from node.learning.pretrained.library import Network, library, load_tokenizer
 from node.learning.pretrained.of_script import PRETRAINED, Pretrained, write_pretrained
 from node.learning.pretrained.padding import pad_like_
+from node.learning.pretrained.processor_files import PROCESSOR, unpack_processor
 from node.learning.pretrained.texts import max_tokens
 from node.learning.trained import Which, load_of_run, schema_of_run
 from protocol.data.schema import Schema
@@ -105,6 +106,11 @@ def _save_script(run_dir: Path, device: Which, folder: Path, model_format: str) 
             raise BadInput(f"{file.path}: {error}; use the format auto, and load_state_dict") from error
         note(f"{file.path}: {error}, so only the trained tensors are written")
     save_file(tensors, folder / WEIGHTS, metadata=metadata)
+    if PROCESSOR in file.metadata:
+        try:
+            unpack_processor(file.metadata[PROCESSOR], folder)
+        except BadInput as error:
+            raise BadInput(f"{file.path}: {error}; name another device") from error
 
 
 def _ownership(run_dir: Path, device: Which, tensors: Mapping[str, torch.Tensor]) -> dict[str, str] | None:

@@ -5,21 +5,24 @@ from collections.abc import Callable
 from torch import nn
 
 from node.averager import Averager
-from node.script.checks.agreement import Agreement, StartRecord, sketch_of
+from node.script.checks.agreement import Agreement, StartRecord
+from node.script.checks.meanings import Meanings
+from node.script.checks.sketch import sketch_of
 from node.script.model import ScriptModel
 from node.script.shard_record import shard_record
 from node.script.snapshot import snapshot
+from node.script.start_terms import StartTerms
 
 
 class Beginning:
     """What a device starts from, if it starts together with the others."""
 
-    def __init__(self, averager: Averager, model: ScriptModel, *, compares_data: bool) -> None:
+    def __init__(self, averager: Averager, model: ScriptModel, terms: StartTerms, local_steps: int) -> None:
         self._averager = averager
         self._model = model
-        self._compares_data = compares_data
+        self._terms = terms
         place = averager.collective.reducer.place(averager.peers.device, 0)
-        self._agreement = Agreement(averager.peers, place.links)
+        self._agreement = Agreement(averager.peers, place.links, local_steps)
         [self._statistics] = snapshot([model.x[len(model.parameters) :]])
         self._loaded: tuple[float, ...] = ()
         self.has_checkpoint = False
@@ -45,9 +48,19 @@ class Beginning:
 
     def end(self, round_: int) -> None:
         """Tell the neighbours what this device has started from."""
-        data = shard_record().fingerprints if self._compares_data else []
-        self._agreement.announce(
-            StartRecord(
-                round=round_, has_checkpoint=self.has_checkpoint, loaded=self._loaded, data=frozenset(data)
-            )
+        terms = self._terms
+        record = StartRecord(
+            round=round_,
+            has_checkpoint=self.has_checkpoint,
+            loaded=self._loaded,
+            data=frozenset(shard_record().fingerprints if terms.compares_data else ()),
+            planned_steps=terms.planned_steps,
         )
+        own = self._agreement.meanings = terms.meanings.read() if terms.meanings else Meanings()
+        # A buffer may hold statistics of any number of rows.
+        released = own if terms.gate.min_count == 1 else Meanings(own.configuration)
+        record = record.with_meanings(released)
+        if terms.gate.record:
+            names = [*released.configuration, *list(released.buffers)[: len(record.buffers)]]
+            terms.gate.record.add("compared", {**dict(record), "hashed_names": names})
+        self._agreement.announce(record)

@@ -33,6 +33,7 @@ from node.script.plain_torch import plain_torch
 from node.script.rest import Rest
 from node.script.rounds import ScriptRounds
 from node.script.shard_record import Position, shard_record
+from node.script.start_terms import start_terms, store_processor_
 from node.script.weights import checked_size, device_weight
 from protocol.errors import EXIT_CANNOT_JOIN, BadInput, EndedAlone, HearsayError, PolicyRefusal
 from protocol.experiment.cycles import with_flops
@@ -91,6 +92,7 @@ def _run_script(
     group = Group() if ranks else find_group(arguments.model)  # the ranks that each exchange their own part
     all_ranks = ranks.group if ranks else group
     model = _adopt(arguments.model, experiment, state, group, ranks)
+    store_processor_(model, session.gate)
     custom_optimiser = describe(optimisers)
     with_optimiser(experiment, custom_optimiser)  # refuses before any other device depends on this one
     if experiment.transport.kind == "nccl":
@@ -126,6 +128,7 @@ def _run_script(
             first_round = participant.resume()
             participant.find_routes(first_round)
             reporter = participant.create_reporter()
+            terms = start_terms(session, model)
             checks = Checks(experiment, model, with_wrappers(optimiser), welcome.device, group=all_ranks)
         stack.callback(checks.remove)
         costs = StepCosts(welcome.experiment, model.joined, ranks.group.size if ranks else 1)
@@ -151,11 +154,7 @@ def _run_script(
             stack.callback(rounds.first_step.remove)
         ending: BaseException | None = None
         try:
-            rounds.begin(
-                first_round,
-                has_returned=has_returned(participant.start),
-                compares_data=not (place.is_site or place.policy),
-            )
+            rounds.begin(first_round, has_returned=has_returned(participant.start), terms=terms)
             try:
                 yield rounds
             except SystemExit as error:

@@ -155,6 +155,10 @@ class ScriptModel(FlatModel):
         """Return what `hearsay export` needs to know of the script's module."""
         return self._metadata
 
+    def add_metadata(self, metadata: Mapping[str, str]) -> None:
+        """Extend the result of `describe`."""
+        self._metadata |= metadata
+
     def _persistent(self) -> Collection[str]:
         return self._saved_names.keys()
 

@@ -32,12 +32,14 @@ from node.script.plain_torch import plain_torch
 from node.script.reports import DelayedReports
 from node.script.saved_state import read_state, require_own_state, state_settings
 from node.script.snapshot import snapshot
+from node.script.start_terms import StartTerms
 from node.transport.transport import PeerLost
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import server_assigns_work
 from protocol.host.notes import say, warn
 from protocol.host.progress import on_progress
 from protocol.wire.notice import Activity, Notice
+from protocol.wire.training_metrics import split_metrics
 
 MAX_SHARE_HELD = 1 / 3
 """Share of the rounds so far for which the correction of a waiting device may hold the others back."""
@@ -97,12 +99,13 @@ class ScriptRounds:
         """It calls `before_first_step`, unless several ranks have to do so together."""
         self.save: Callable[[], object] = tuple
 
-    def begin(self, round_: int, *, has_returned: bool, compares_data: bool) -> None:
+    def begin(self, round_: int, *, has_returned: bool, terms: StartTerms) -> None:
         """Begin the first round; raises Leave when the run is ended, as all methods do."""
         with self._heartbeat_thread, self._heartbeats, plain_torch():
             self.rounds_done = round_
             if not has_returned:
-                self._beginning = Beginning(self._averager, self._model, compares_data=compares_data)
+                local_steps = self._experiment.training.nominal_local_steps
+                self._beginning = Beginning(self._averager, self._model, terms, local_steps)
             self._begin_round()
             self._received = snapshot([self._model.x])[0] if has_returned else None
             self._new_forms = forms_of(self._state())
@@ -153,8 +156,11 @@ class ScriptRounds:
     def log(self, metrics: Mapping[str, object]) -> None:
         """Add metrics to the last finished round, or else to the first; raises BadInput."""
         numbers = {k: v for one in metrics.items() for k, v in numbers_in(*one, "peer.log")}
+        numbers, of_training = split_metrics(numbers)
         if self._has_rested:
             numbers.pop("loss", None)
+        else:
+            self._reports.metrics |= of_training  # like the loss, they describe steps and no single model
         if "loss" in numbers and (loss := self._steps.mean_loss([numbers.pop("loss")])) is not None:
             self._reports.fields["loss"] = loss
         if numbers and self._is_stale:

@@ -36,6 +36,7 @@ from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wire.messages.from_device import DataRead, Done, Failed, HeaderRead, Ready, Report
 from protocol.wire.messages.mean_model import MeanMetrics, ModelPiece
 from protocol.wire.messages.validation import SiteVerdict
+from protocol.wire.training_metrics import split_metrics
 
 MIN_TEST_ROWS = 5
 """With or without a policy, a site sends no class counts of a smaller test set: they would be its labels."""
@@ -80,6 +81,7 @@ class Gate:
         self.policy = policy
         self.min_count = policy.min_count if policy else 1
         self.record: DisclosureRecord | None = None
+        self.model_has_tokenizer = False
         self._keeps_texts = policy is not None and policy.messages == "local"
         self._batch_size: int | None = None
         """None for a script, whose rows Hearsay does not know."""
@@ -126,9 +128,14 @@ class Gate:
         if self.record is None:
             return report
         report = self._without_few_rows(self.without_texts(report))
-        if report.metrics:
-            scores = report.model_dump(include={"round", "metrics", "classes"})
+        of_evaluation, of_training = split_metrics(report.metrics)
+        if of_evaluation:
+            scores = {"round": report.round, "metrics": of_evaluation, "classes": report.classes}
             self.record.count("evaluation", scores, writes=False)
+        if of_training:
+            self.record.count(
+                "training_metrics", {"round": report.round, "metrics": of_training}, writes=False
+            )
         for line in report.warnings:
             self.record.add("warning", line)
         is_due = monotonic() >= self._saved_s + SAVE_WALL_S
@@ -153,7 +160,10 @@ class Gate:
         if kind == CHECKPOINTS and num_bytes == len(PLACEHOLDER):
             self.record.count("checkpoint_notice", {"file": name})
         else:
-            self.record.count(f"upload of {kind}", {"file": name, "bytes": num_bytes})
+            more = (
+                {"with_tokenizer": True} if self.model_has_tokenizer else {}
+            )  # a script uploads no other file
+            self.record.count(f"upload of {kind}", {"file": name, "bytes": num_bytes} | more)
 
     def without_texts(self, message: _Sent) -> _Sent:
         """Return a message without errors, warnings and notes, if the policy keeps those at the site."""
@@ -173,7 +183,7 @@ class Gate:
     def _without_few_rows(self, report: Report) -> Report:
         """Remove the loss, scores and class counts of too few rows."""
         if self._batch_size is None:
-            return report
+            return self._without_training_metrics(report)
         if report.loss is not None and self._batch_size * (report.local_steps or 0) < self.min_count:
             report = report.model_copy(update={"loss": None, "finite": not report.diverged})
         if report.metrics and self._num_test < self.min_count:
@@ -190,6 +200,16 @@ class Gate:
             report = report.model_copy(update={"metrics": metrics, "classes": _NO_CLASSES})
             return self._explained(report, "scores by class stay at a site with too few test rows of a class")
         return report
+
+    def _without_training_metrics(self, report: Report) -> Report:
+        """Remove what a callback has taken from a trainer's log, since it may describe a single row."""
+        of_evaluation, of_training = split_metrics(report.metrics)
+        if self.min_count == 1 or not of_training:
+            return report
+        return self._explained(
+            report.model_copy(update={"metrics": of_evaluation}),
+            "training metrics stay at a site whose policy has a min_count, since their rows are not known",
+        )
 
     def _explained(self, report: Report, line: str) -> Report:
         """Add a warning to the first report that lacks something, so that the summary can explain the gap."""

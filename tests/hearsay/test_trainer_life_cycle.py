@@ -9,6 +9,7 @@ from torch import nn
 from torch.utils.data import DataLoader
 
 import hearsay
+from protocol.wire.training_metrics import split_metrics
 from tests.support.rehearsal import rehearse, scripted
 
 pytestmark = [pytest.mark.long, pytest.mark.filterwarnings("ignore")]
@@ -174,7 +175,7 @@ def test_last_evaluation_is_that_of_the_closing_exchange(build):
     run = train_all(trainers)
     [x] = {it.point.x.item() for it in trainers}
     last = run.reports[0][-1]
-    assert (last.metrics, last.scored_after) == ({"test_loss": pytest.approx(x**2)}, {})
+    assert (split_metrics(last.metrics)[0], last.scored_after) == ({"test_loss": pytest.approx(x**2)}, {})
 
 
 def test_evaluation_after_training_is_recorded_and_leaves_the_saved_model(build, monkeypatch):

@@ -1,4 +1,4 @@
-"""Compares what devices start from: the data of `hearsay.shard`, the model, and the round.
+"""Compares what devices start from: the data of `hearsay.shard`, the model, the round, and the loop.
 
 Before its first exchange, a device sends a record to its neighbours in a spanning tree, and compares theirs
 as they arrive. Any difference lies on some edge of that tree, and no device has to wait.
@@ -8,18 +8,21 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 
 import numpy as np
-import torch
 from pydantic import BaseModel, ValidationError
 
-from node.host.pieces import in_pieces
 from node.peers.inbox import Inbox
 from node.peers.neighbours import Peers
+from node.script.checks.meanings import Meanings
+from node.transport.envelopes import INLINE_BYTES
 from protocol.host.notes import warn
 from protocol.wire.notice import Notice, Position, Status
 
 ROUNDING = 1e-4
 """Relative difference between models that processors or number formats may cause."""
-SKETCH_SIZE = 7
+MAX_RECORD_BYTES = INLINE_BYTES - len(Notice(Position(0), Status.STARTED).pack())
+"""A record must fit into an envelope of torch.distributed. Further frames could fill a short send queue."""
+MIN_SHARE_OF_STEPS = 0.8
+"""A loop may be this much shorter than another without a warning, since shards are seldom quite equal."""
 
 
 class StartRecord(BaseModel, frozen=True):
@@ -32,17 +35,21 @@ class StartRecord(BaseModel, frozen=True):
     """The sketch of weights that the script has loaded after `join`; empty if it has kept the first model."""
     data: frozenset[str]
     """The fingerprints of the data sets that it has split."""
+    planned_steps: int | None = None
+    """The length of a trainer's loop; None for a plain loop, and in release 0.6."""
+    configuration: str = ""
+    """As `Meanings` packs it; empty in release 0.6, like the buffers."""
+    buffers: dict[str, tuple[float, ...]] = {}
 
-
-def sketch_of(weights: Iterable[torch.Tensor]) -> tuple[float, ...]:
-    """Return a few sums of values. Their relative distance is about that of two models."""
-    sums = torch.zeros(SKETCH_SIZE, dtype=torch.float64)
-    for tensor in weights:
-        for (piece,) in in_pieces(tensor.detach().reshape(-1)):
-            padded = torch.nn.functional.pad(piece.double(), (0, -len(piece) % (2 * SKETCH_SIZE)))
-            plus, minus = padded.view(-1, 2, SKETCH_SIZE).sum(0).cpu()  # a common offset would hide the rest
-            sums += plus - minus
-    return tuple(sums.nan_to_num().tolist())
+    def with_meanings(self, meanings: Meanings) -> "StartRecord":
+        """Return the record with fingerprints, as far as it has room for them."""
+        configuration = meanings.packed_configuration()
+        buffers = meanings.packed_buffers()
+        while True:
+            record = self.model_copy(update={"configuration": configuration, "buffers": buffers})
+            if not buffers or len(record.model_dump_json()) <= MAX_RECORD_BYTES:
+                return record
+            buffers.popitem()
 
 
 def differences(own: StartRecord, other: StartRecord) -> Iterator[str]:
@@ -68,6 +75,17 @@ def differences(own: StartRecord, other: StartRecord) -> Iterator[str]:
         )
 
 
+def unequal_lengths(records: Iterable[StartRecord], local_steps: int) -> str:
+    """Return a warning if one loop ends rounds before another, and well before it."""
+    steps = [one.planned_steps for one in records if one.planned_steps]
+    if not steps or min(steps) >= min(MIN_SHARE_OF_STEPS * max(steps), max(steps) - local_steps):
+        return ""
+    return (
+        f"the trainers plan different numbers of steps, {min(steps):,} and {max(steps):,}, so the model may "
+        "forget the data of the device that ends first; give all trainers the same max_steps"
+    )
+
+
 def _are_close(first: tuple[float, ...], second: tuple[float, ...]) -> bool:
     if len(first) != len(second):
         return False
@@ -77,12 +95,16 @@ def _are_close(first: tuple[float, ...], second: tuple[float, ...]) -> bool:
 class Agreement:
     """One device's part in the comparison."""
 
-    def __init__(self, peers: Peers[Inbox], neighbours: Collection[int]) -> None:
+    def __init__(self, peers: Peers[Inbox], neighbours: Collection[int], local_steps: int) -> None:
         self._peers = peers
         self._neighbours = neighbours
+        self._local_steps = local_steps
+        self.meanings = Meanings()
+        """Those of this device, including any that it does not send."""
         self._own: StartRecord | None = None
-        self._others: set[StartRecord] = set()
+        self._others: list[StartRecord] = []
         self._warnings: set[str] = set()
+        self._has_named_lengths = False
         peers.on_start = self._receive
 
     def announce(self, own: StartRecord) -> None:
@@ -94,14 +116,22 @@ class Agreement:
 
     def _receive(self, notice: Notice) -> None:
         with suppress(ValidationError):
-            if len(self._others) < len(self._neighbours):
-                self._others.add(StartRecord.model_validate_json(notice.values.tobytes()))
+            other = StartRecord.model_validate_json(notice.values.tobytes())
+            if len(self._others) < len(self._neighbours) and other not in self._others:
+                self._others.append(other)
         self._compare()
 
     def _compare(self) -> None:
         if self._own is None:
             return
         lines = {line for other in self._others for line in differences(self._own, other)}
+        for other in self._others:
+            lines.update(self.meanings.differences(other.configuration, other.buffers))
+        # The neighbours are also compared with each other, since a base station has no length of its own.
+        lengths = unequal_lengths([self._own, *self._others], self._local_steps)
+        if lengths and not self._has_named_lengths:
+            self._has_named_lengths = True
+            lines.add(lengths)
         for line in sorted(lines - self._warnings):
             warn(line)
         self._warnings |= lines

@@ -1,0 +1,42 @@
+"""What a script's device adds to its model's file and tells its neighbours, as far as its site allows."""
+
+from dataclasses import dataclass
+
+from node.connecting import Session
+from node.control.supervisor import Supervisor
+from node.learning.pretrained.processor_files import pack_processor
+from node.script.checks.meanings import OwnMeanings
+from node.script.model import ScriptModel
+from node.script.trainer_facts import trainer_facts
+from node.site.gate import Gate
+from protocol.experiment.participation import learners
+
+
+@dataclass(frozen=True)
+class StartTerms:
+    """What a device compares with its neighbours, besides its round and its weights."""
+
+    gate: Gate
+    compares_data: bool
+    planned_steps: int | None = None
+    meanings: OwnMeanings | None = None
+    """None if the devices do not average."""
+
+
+def start_terms(session: Session[Supervisor], model: ScriptModel) -> StartTerms:
+    """Return the terms of a device; call it within `join`."""
+    place = session.place
+    experiment = session.welcome.experiment
+    compares_data = not (place.is_site or place.policy)
+    if experiment.aggregation.kind == "none":
+        return StartTerms(session.gate, compares_data)
+    facts = trainer_facts()
+    planned_steps = facts.planned_steps if session.welcome.device in learners(experiment) else None
+    return StartTerms(session.gate, compares_data, planned_steps, OwnMeanings(model, facts.processor))
+
+
+def store_processor_(model: ScriptModel, gate: Gate) -> None:
+    """Add the trainer's tokenizer, if any, to the file of the model; call it within `join`."""
+    if metadata := pack_processor(trainer_facts().processor):
+        model.add_metadata(metadata)
+        gate.model_has_tokenizer = True
