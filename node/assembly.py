@@ -208,6 +208,7 @@ def _join_run(
         weight=lambda _: data.share.weight,
         heartbeats=heartbeats,
         num_samples=len(data.share.train) if trains else 0,
+        update_weight=data.share.weight,
         num_test=len(data.share.test),
         fingerprint=data.summary.fingerprint,
         score=score_of(learner.task),
@@ -237,7 +238,7 @@ def _create_agent(participant: Participant, learner: _Learner) -> Agent:
     if experiment.training.is_fitted:
         agent.slowdown = SlowdownMeter(trainer, learner.model, experiment.training, learner.data.share.weight)
         agent.checkpoints.parts["slowdown"] = agent.slowdown
-    if experiment.aggregation.final_average:
+    if experiment.has_final_average:
         agent.final_average = FinalAverage(averager.collective)
         agent.checkpoints.parts["final_average"] = agent.final_average
     if experiment.validation.is_on:

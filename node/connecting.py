@@ -133,7 +133,8 @@ def open_transport(session: Session[Supervisor], ready: Ready) -> Iterator[Trans
             folder=BufferFolder.named_in(os.environ) if shares_memory else None,
             keys=Keys(expected=control.expected_keys) if control.has_key and not is_alone else None,
             relay=control.resolve(welcome.relay),
-            skips_congested=isfinite(experiment.runtime.round_deadline_wall_s),
+            skips_congested=isfinite(experiment.runtime.round_deadline_wall_s)
+            and not experiment.has_server_deadline,  # which sends no model to stragglers anyway
             keepalive_wall_s=experiment.runtime.keepalive_wall_s,
         )
 

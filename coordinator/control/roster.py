@@ -360,6 +360,7 @@ class Roster:
             self._data.check(member.device, message.fingerprint)
         except BadInput as error:
             is_dispensable = isinstance(error, SiteRefused) and self.experiment.has_late_devices
+            is_dispensable &= member.device >= self.experiment.aggregation.num_servers
             if self.phase is RunPhase.GATHERING and not (is_dispensable or self._data.spares_others):
                 raise
             return [self._refuse(member, str(error))]
@@ -371,7 +372,7 @@ class Roster:
         if member.lost:
             return self._readmit(member, message, now_s) + self._admit_waiting(now_s)
         member.last_heard_s, member.ready, member.was_terminated = now_s, message, False
-        starters = find_starters(self.members, self.experiment.start_devices)
+        starters = find_starters(self.members, self.experiment)
         try:
             check_models(starters, latest=member)
             requests = request_addresses(starters) if starters else []

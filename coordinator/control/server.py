@@ -520,13 +520,12 @@ class Server:
             raise DevicesLost(f"no device is left ({reasons}); see {logs}{sigkill_hint(losses)}")
 
     def _who_is_missing(self, logs: str) -> str:
-        ready = sum(
-            m.ready is not None or m.has_sent_header or m.has_summarised for m in self._roster.members
-        )
-        return (
-            f"{ready} of {self._roster.experiment.start_devices} devices were ready within "
-            f"{self._roster.experiment.runtime.join_wall_s:g} s (runtime.join_wall_s); see {logs}"
-        )
+        experiment = self._roster.experiment
+        ready = {m.device for m in self._roster.members if m.ready or m.has_sent_header or m.has_summarised}
+        who = f"{len(ready)} of {experiment.start_devices} devices were"
+        if len(ready) >= experiment.start_devices and not experiment.can_start_with(ready):
+            who = "device 0, the server, was not"
+        return f"{who} ready within {experiment.runtime.join_wall_s:g} s (runtime.join_wall_s); see {logs}"
 
 
 def new_keys() -> tuple[Keys, JoinKey]:

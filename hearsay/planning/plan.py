@@ -384,6 +384,8 @@ def _warnings(experiment: Experiment, access: Access, described: Description) ->
         yield "validation.fraction: this plan has all rounds and samples, and lacks the cost of validation"
     if experiment.aggregation.final_average:
         yield "aggregation.final_average = true: the time and energy of that average are not in this plan"
+    elif experiment.has_final_average:
+        yield "runtime.round_deadline_wall_s: this plan omits the server's final transfer to all clients"
     if _has_random_order(experiment):
         yield (
             f"aggregation.staleness_rounds = {experiment.aggregation.staleness_rounds}: the time and energy "

@@ -30,6 +30,7 @@ from node.aggregation.server.roles import Learner, create_phases
 from node.aggregation.server.scaffold import Scaffold
 from node.aggregation.server.scheduled import ScheduledClient, SchedulingServer
 from node.aggregation.server.stragglers import StragglerRole
+from node.aggregation.server.wall_deadline import DeadlineRole
 from node.control.supervisor import Supervisor
 from node.host.stopwatch import Stopwatch
 from node.peers.changing_inbox import ChangingInbox
@@ -123,6 +124,13 @@ def create_aggregator(
     return builder.digital(can_gossip)
 
 
+def _await_clients(peers: Peers[SyncInbox], clients: list[int]) -> None:
+    """Wait for clients as soon as they have the model, or the run could end during their first round."""
+    for client in clients:
+        peers.inbox.await_returned(client)
+        peers.unheard.discard(client)
+
+
 @dataclass
 class _Builder:
     """Builds each kind of aggregator from the arguments of `create_aggregator`."""
@@ -154,7 +162,10 @@ class _Builder:
         else:
             patience = CLIENT_PATIENCE
         peers = self._meet(PartFormat({}, self.layout))
-        membership, loop = self._connect(peers, patience)
+        peers.inbox.keeps_void_frames = experiment.has_server_deadline and server is not None
+        membership, loop = self._connect(peers, patience, keeps_deadline=server is None)
+        if experiment.has_late_devices or experiment.has_server_deadline:
+            membership.on_donated = partial(_await_clients, peers)
         return Connected.of(
             partial(self._role, peers, loop, num_parameters, scaffold, weight), peers, membership
         )
@@ -191,7 +202,11 @@ class _Builder:
         if has_policy:
             scheduled_type = SchedulingServer if server is None else ScheduledClient
             return scheduled_type(learner, links, loop)
-        role_type = StragglerRole if self.aggregation.server_skips_stragglers else Role
+        role_type = Role
+        if self.aggregation.server_skips_stragglers:
+            role_type = StragglerRole
+        elif experiment.has_server_deadline:
+            role_type = DeadlineRole
         return role_type(experiment, links, loop, self.x, scaffold, create_phases(learner, links))
 
     def asynchronous(self) -> Connected:
@@ -322,8 +337,17 @@ class _Builder:
         self.transport.meet(self.start, peers.inbox.waiting_for)
         return peers
 
-    def _connect(self, peers: Peers[Inbox], patience: float = 1.0) -> tuple[Membership, ExchangeLoop]:
-        """Join the neighbours, and return a loop that waits for them for `patience` liveness timeouts."""
+    def _connect(
+        self, peers: Peers[Inbox], patience: float = 1.0, *, keeps_deadline: bool = True
+    ) -> tuple[Membership, ExchangeLoop]:
+        """Join the neighbours, and return the loop of all exchanges with them.
+
+        Args:
+            peers: The neighbours.
+            patience: The liveness timeouts for which the loop waits for a silent one.
+            keeps_deadline: Whether `runtime.round_deadline_wall_s` ends its waits. A client has to wait for
+                its server.
+        """
         runtime = self.experiment.runtime
         membership = Membership(self.welcome, peers, self.transport, self.control)
         self.on_connected(membership)
@@ -338,6 +362,6 @@ class _Builder:
             self.watch,
             pacer,
             wait_wall_s,
-            limit_wall_s=runtime.round_deadline_wall_s,
+            limit_wall_s=runtime.round_deadline_wall_s if keeps_deadline else inf,
         )
         return membership, loop

@@ -24,7 +24,7 @@ class Duties:
         """
         if not (num_servers := self.experiment.aggregation.num_servers) or self.device < num_servers:
             return True
-        if is_last and self.experiment.aggregation.final_average:
+        if is_last and self.experiment.has_final_average:
             has_received = True
         elif self.experiment.policy.is_active:
             has_received = not sits_out

@@ -58,6 +58,8 @@ class ExchangeLoop:
         self._limit_wall_s = limit_wall_s
         self.is_stalled = False
         """Whether the current wait has had no progress for half of its time."""
+        self.has_reached_limit = False
+        """Whether the current wait has lasted for `limit_wall_s`."""
 
     def pace(self) -> None:
         """With a paced clock, wait until the host's clock has reached this device's simulated time."""
@@ -101,6 +103,7 @@ class ExchangeLoop:
         limit_s = 0.0 if peers.is_alone else self._limit_wall_s
         next_look, deadline = SLICE_WALL_S, min(self._liveness_wall_s, limit_s)
         inbox, self.is_stalled = peers.inbox, False
+        self.has_reached_limit = False
         num_taken = num_seen = inbox.num_buckets_taken if isinstance(inbox, SyncInbox) else 0
         while not exchange.advance(watch):
             if isinstance(inbox, SyncInbox) and inbox.num_buckets_taken > num_taken:
@@ -119,6 +122,7 @@ class ExchangeLoop:
                     deadline = min(now + self._liveness_wall_s, limit_s)
                 next_look = now + SLICE_WALL_S
             self.is_stalled = deadline - now < self._liveness_wall_s / 2
+            self.has_reached_limit = now >= self._limit_wall_s
             if now >= deadline:
                 give_up()
         peers.settle()

@@ -23,7 +23,7 @@ import numpy as np
 from node.host.checkpoint import State
 from node.peers.frame_filter import SCHEDULED, Frame, FrameSpec, FrameStatus, PartFormat, Position
 from node.peers.sender_state import SenderState
-from protocol.wire.frame import FLAG_LEAVES, Header, Kind
+from protocol.wire.frame import FLAG_LEAVES, FLAG_VOID, Header, Kind
 
 _NO_PAYLOAD = np.empty(0, dtype=np.uint8)
 ROUNDS_ALONE = 3
@@ -149,6 +149,8 @@ class SyncInbox:
         """Whether a neighbour was ever given up or has returned, or this device has joined."""
         self.dropped: Counter[tuple[int, FrameStatus]] = Counter()
         self.num_buckets_taken = 0
+        self.keeps_void_frames = False
+        """Whether void frames of any later round are kept; a server with a deadline may be far ahead."""
 
     @property
     def may_be_awaited(self) -> bool:
@@ -210,6 +212,8 @@ class SyncInbox:
         sender.dead = True
 
     def _is_too_early(self, sender: Sender, header: Header) -> bool:
+        if self.keeps_void_frames and header.flags & FLAG_VOID:
+            return False
         return header.round > self.round + self.ROUNDS_AHEAD
 
     def _wait_anew_if_all_are_silent(self) -> None:
@@ -297,6 +301,12 @@ class SyncInbox:
         self._senders[device] = Sender(incarnation, silent=True, has_returned=True)
         self._has_had_fault = True
 
+    def await_returned(self, device: int) -> None:
+        """Await a neighbour that has returned from the next exchange on, since it gets all its frames."""
+        sender = self._senders[device]
+        if sender.has_returned:
+            sender.silent = sender.has_returned = False
+
     def join(self, round_: int) -> None:
         """Begin in the middle of a run."""
         self.round, self._position = round_, (round_, SCHEDULED)
@@ -314,6 +324,10 @@ class SyncInbox:
     def has_ended(self, device: int) -> bool:
         """Say whether a neighbour is dead or has left."""
         return self._senders[device].dead or self._senders[device].has_left
+
+    def is_returning(self, device: int) -> bool:
+        """Say whether a neighbour has joined or returned, and is not awaited yet."""
+        return self._senders[device].has_returned
 
     def is_gone(self, device: int) -> bool:
         """Say whether a neighbour can send no more frames for this device's current position."""

@@ -51,6 +51,8 @@ class Membership:
         self._have_model: list[int] = []
         """Neighbours that have offered the first model; they may be training, and answer no offer."""
         peers.on_model = self._answer
+        self.on_donated: Callable[[list[int]], None] = lambda _: None
+        """Is called with the neighbours to which the parameters have been sent."""
 
     def handle_news(self, round_: int = 0) -> bool:
         """Stop waiting for neighbours that have died, and admit those that have returned.
@@ -106,6 +108,7 @@ class Membership:
                 upload.requests.pop(self._have_model.pop(), None)
             with suppress(Leave):  # the next wait finds the reason again; a final model must still be saved
                 self._serve(upload)
+            self.on_donated(reached)
 
     def _serve(self, upload: Upload) -> None:
         """Send buckets until each receiver is done, dead, or has made no progress for too long."""

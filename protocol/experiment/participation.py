@@ -36,7 +36,8 @@ def has_stale_clients(experiment: Experiment) -> bool:
     """Return whether there is a server that sends its model to only some of its clients in a round."""
     aggregation = experiment.aggregation
     selects = aggregation.participation < 1 or experiment.policy.is_active
-    return aggregation.kind == "server" and (selects or aggregation.server_skips_stragglers)
+    skips = aggregation.server_skips_stragglers or experiment.has_server_deadline
+    return aggregation.kind == "server" and (selects or skips)
 
 
 def server_assigns_work(experiment: Experiment) -> bool:

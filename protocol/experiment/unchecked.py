@@ -1,5 +1,7 @@
 """All settings of a run, before sections are checked against each other."""
 
+from collections.abc import Collection
+from math import inf
 from typing import Annotated
 
 from pydantic import Field
@@ -117,7 +119,17 @@ class UncheckedExperiment(Section):
     @property
     def has_collective_calls(self) -> bool:
         """Whether devices may compute a mean over all of them between two rounds."""
-        return self.has_script or self.aggregation.final_average or self.validation.is_on
+        return self.has_script or self.has_final_average or self.validation.is_on
+
+    @property
+    def has_server_deadline(self) -> bool:
+        """Whether a server ends its rounds by `runtime.round_deadline_wall_s`."""
+        return self.aggregation.kind == "server" and self.runtime.round_deadline_wall_s < inf
+
+    @property
+    def has_final_average(self) -> bool:
+        """Whether an exact average ends the run; without one, a server's stragglers would lack its model."""
+        return self.aggregation.final_average or self.has_server_deadline
 
     @property
     def has_verdict(self) -> bool:
@@ -160,6 +172,11 @@ class UncheckedExperiment(Section):
     def start_devices(self) -> int:
         """Number of devices that must be ready before the first round."""
         return self.runtime.start_devices or self.devices
+
+    def can_start_with(self, devices: Collection[int]) -> bool:
+        """Say whether these devices are enough to start the run, and include its servers."""
+        servers = range(self.aggregation.num_servers)
+        return len(devices) >= self.start_devices and all(server in devices for server in servers)
 
     @property
     def has_late_devices(self) -> bool:

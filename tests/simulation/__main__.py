@@ -20,6 +20,7 @@ def main(arguments=None):
     parser.add_argument("--mode", choices=FLEETS, nargs="+", default=FLEETS, help="skip the other plans")
     parser.add_argument("--service", action="store_true", help="add faults of unattended sites to each plan")
     parser.add_argument("--calls", action="store_true", help="add collective calls and a final average")
+    parser.add_argument("--impatient", action="store_true", help="use only servers that need not wait")
     parser.add_argument("--stop", action="store_true", help="stop at the first failure")
     parser.add_argument("--verbose", action="store_true", help="print the transcript of each plan")
     args = parser.parse_args(arguments)
@@ -29,7 +30,8 @@ def main(arguments=None):
         print(f"{num_plans} plans, {num_failed} failed, {process_time() - began_s:.0f} CPU s", dict(applied))
 
     for seed in range(args.first_seed, args.first_seed + args.plans):
-        if (plan := draw(seed)).mode not in args.mode:
+        plan = draw(seed, is_impatient=args.impatient)
+        if plan.mode not in args.mode or (args.impatient and plan.mode == "standalone"):
             continue
         num_plans += 1
         plan = with_service_fault(plan) if args.service else plan
@@ -44,6 +46,7 @@ def main(arguments=None):
                 traceback.print_exc(file=sys.stdout)
             print(f"seed {seed}: {traceback.format_exception_only(error)[0].splitlines()[0]}\n  {plan}")
             options = "--plans 1 --verbose" + " --service" * args.service + " --calls" * args.calls
+            options += " --impatient" * args.impatient
             print(f"  replay: {parser.prog} --first-seed {seed} {options}")
             if args.stop:
                 break

@@ -24,5 +24,5 @@ def calls_agree(fleet):
                 applied["calls"] += 1
                 assert a.calls[position] == b.calls[position], f"neighbours disagree in {position}"
                 assert a.calls[position][0] in means, f"a mean lacks a healthy device in {position}"
-            if fleet.experiment.aggregation.final_average:
+            if fleet.experiment.has_final_average:
                 assert np.array_equal(a.model, b.model), "neighbours end with different models"

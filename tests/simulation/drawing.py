@@ -18,6 +18,18 @@ METHODS = (
     {"codec": {"kind": "rotated"}},
     {"aggregation": {"correction": "none"}},
 )
+SERVERS = (
+    {},
+    {},
+    {"aggregation": {"participation": 0.67}},
+    {"aggregation": {"server_trains": False}},
+    {"aggregation": {"correction": "outer"}},
+    {"aggregation": {"correction": "scaffold"}},
+    {"training": {"proximal": 0.1}},
+    {"training": {"device_weights": "samples"}},
+    {"codec": {"kind": "rotated"}},
+)
+"""Variants of a server that need not wait."""
 KINDS = {
     "local": ("kill", "kill", "kill", "terminate", "pause", "pause", "full_disk"),
     "sites": ("kill", "kill", "terminate", "power_off", "pause", "partition", "partition", "full_disk"),
@@ -55,6 +67,32 @@ def draw_coordinated(seed, mode, methods=METHODS):
         runtime["start_devices"] = len(devices) - 1
         faults.append(Fault("late", random.choice(devices), random.randrange(6)))
     return Plan(mode, tuple(faults), settings | ({"runtime": runtime} if runtime else {}), step_s, seed)
+
+
+def with_impatient_server(plan):
+    """Replace the method by a server with late clients, a wall-clock deadline, or both.
+
+    It has its own random stream, so the faults stay.
+    """
+    random = Random(f"impatient {plan.seed}")  # noqa: S311
+    settings = {key: one for key, one in plan.settings.items() if key not in ("aggregation", "codec")}
+    settings = merged(settings, {"aggregation": {"kind": "server"}, "graph": {"kind": "star"}})
+    variants = [one for one in SERVERS if plan.mode != "scripts" or "training" not in one]
+    settings = merged(settings, random.choice(variants))
+    num_devices, runtime, slow_s = settings["devices"], {"start_devices": 0}, {}
+    faults = [fault for fault in plan.faults if fault.kind != "late"]
+    is_late, has_deadline = random.choice(((True, False), (False, True), (True, True)))
+    if is_late and num_devices > 2:
+        runtime["start_devices"] = num_devices - 1
+        if plan.mode != "local":  # there, the device that loads last is late
+            device = random.randrange(num_devices)
+            late = Fault("late", device, random.randrange(6)) if device else Fault("late", 0, -1, delay_s=3)
+            faults.append(late)
+    if has_deadline or num_devices == 2:
+        runtime["round_deadline_wall_s"] = deadline_s = random.choice((0.5, 1.0, 3.0))
+        if "resources" not in settings and random.random() < 0.6:  # it would hold up its worker
+            slow_s[random.randrange(1, num_devices)] = (plan.step_s + deadline_s) * random.choice((1, 2, 4))
+    return replace(plan, faults=tuple(faults), settings=merged(settings, {"runtime": runtime}), slow_s=slow_s)
 
 
 def with_buckets(plan):

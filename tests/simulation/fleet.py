@@ -24,7 +24,7 @@ class Fleet:
         self.plan, self.experiment = plan, plan.experiment()
         self.devices = range(self.experiment.devices)
         self.targets = [*self.devices]
-        self.truth = Truth(len(self.devices), self.experiment.rounds, plan.step_s, self._on_round)
+        self.truth = Truth(len(self.devices), self.experiment.rounds, plan, self._on_round)
         self.substitutes = dict(self.truth.substitutes)
         self.substitutes[code_hash] = lambda parts: code_hash(parts) + "other" * self.is_copy()
         self.copies = []

@@ -38,6 +38,8 @@ def check_with_coordinator(fleet):
     run_folder_has_the_models(fleet, stayed)
     exit_codes_tell_who_was_alone(fleet)
     verdict_agrees_with_reach(fleet, summary, stayed)
+    servers_start_every_run(fleet)
+    stragglers_stay_in_the_run(fleet, stayed)
     if "never contributed" in fleet.coordinators[-1].output:
         assert "never contributed" in str(summary.reach.warnings), "a printed warning is not in the summary"
     if (last := fleet.coordinators[-1]) not in fleet.struck:
@@ -62,6 +64,9 @@ def healthy_devices_finish(fleet, stayed):
         # That stops the devices too, and neither a takeover nor a resume with a quorum waits for them.
         hit |= {e.device for e in fleet.events if e.kind == "died" and e.cause == "terminated"}
         hit |= {*fleet.summary.devices_absent} if fleet.experiment.runtime.start_devices else set()
+    if fleet.experiment.aggregation.kind == "server" and hit & {0, COORDINATOR}:
+        # All devices may have started again, and a quorum does not wait for the others.
+        hit |= {d for event in fleet.events if event.kind in ("started", "resumed") for d in event.absent}
     is_cut = any(
         f.kind == "partition" and (f.target == COORDINATOR or f.others[1:]) for _, f in fleet.applied
     )
@@ -75,12 +80,38 @@ def restarted_devices_return(fleet, stayed):
     settled_s = fleet.settled_s()
     for device, newest in {life.device: life for life in fleet.truth.lives}.items():
         is_killed = newest.process.exit_code == -signal.SIGKILL and fleet.plan.mode == "local"
-        if newest.process not in fleet.struck and not is_killed:
+        # Cut off from both its donor and the coordinator, a process ends, and its service pauses.
+        has_given_up = "no neighbour sent its parameters" in newest.process.output
+        if newest.process not in fleet.struck and not is_killed and not has_given_up:
             others = [life for life in stayed.values() if device in life.averager.peers.neighbours]
             others = [life for life in others if life.began_s < newest.began_s + 1]  # not of a later resume
             if any(sum(one.ended_s > settled_s + 1 for one in life.rounds.values()) > 2 for life in others):
                 applied["returned"] += 0 not in newest.rounds
                 assert device in stayed, f"a living device has not returned: {device}"
+
+
+def servers_start_every_run(fleet):
+    if fleet.experiment.aggregation.kind == "server" and fleet.experiment.has_late_devices:
+        for event in (one for one in fleet.events if one.kind in ("started", "resumed")):
+            applied["late clients"] += bool(event.absent)
+            assert 0 not in event.absent, "a run has started without its server"
+
+
+def stragglers_stay_in_the_run(fleet, stayed):
+    """No client is lost for being slow, and a warning says if the server has used none of its updates."""
+    if not fleet.experiment.has_server_deadline or 0 not in stayed:
+        return
+    hit = {one for _, fault in fleet.applied if fault.kind != "late" for one in (fault.target, *fault.others)}
+    for device in fleet.plan.slow_s.keys() - hit:
+        if not hit & {0, COORDINATOR, ALL} and not any(f.kind == "partition" for _, f in fleet.applied):
+            applied["stragglers"] += 1
+            died = [event for event in fleet.events if event.kind == "died" and event.device == device]
+            assert not died, f"a slow client counts as dead: {device}"
+        has_trained = device in stayed and any(one.has_trained for one in stayed[device].rounds.values())
+        if has_trained and fleet.plan.is_traced and device not in fleet.truth.reach(stayed[0]):
+            applied["unused"] += 1
+            lines = [line for line in fleet.summary.warnings if f"from device {device} to 0" in line]
+            assert lines or fleet.summary.reach.warnings, f"unused updates get no warning: {device}"
 
 
 def rounds_are_logged_once(fleet, events, stayed):
@@ -169,6 +200,8 @@ def exit_codes_tell_who_was_alone(fleet):
     """Exit code 0 needs an exchange in the last rounds, and 4 needs the lack of one."""
     total, staleness = fleet.experiment.rounds, fleet.experiment.aggregation.staleness_rounds
     first = total - long_outage_rounds(total)
+    if fleet.experiment.aggregation.participation < 1:  # chance may leave a device out of the last rounds
+        return
     for life in fleet.truth.lives:
         if not fleet.site_folder(life.device) or life.process in fleet.struck or not fleet.plan.is_traced:
             continue
@@ -189,6 +222,8 @@ def verdict_agrees_with_reach(fleet, summary, stayed):
         return
     for device, life in stayed.items():
         assert summary.reach.devices[device] >= len(fleet.truth.reach(life)), f"reach is too small: {device}"
+    if fleet.experiment.aggregation.participation < 1:  # chance may leave a device out of the last rounds
+        return
     total, staleness = fleet.experiment.rounds, fleet.experiment.aggregation.staleness_rounds
     first = total - long_outage_rounds(total)
 

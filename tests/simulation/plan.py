@@ -55,6 +55,8 @@ class Plan:
     seed: int = 0
     has_calls: bool = False
     """Whether scripts make collective calls after every other round."""
+    slow_s: dict[int, float] = field(default_factory=dict)
+    """For some devices: their own mean in place of `step_s`. They send heartbeats meanwhile."""
 
     @property
     def is_traced(self):

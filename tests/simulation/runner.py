@@ -5,7 +5,7 @@ from functools import partial
 
 from tests.simulation.calls import calls_agree
 from tests.simulation.coordinated import Local, Sites
-from tests.simulation.drawing import draw_coordinated, with_buckets
+from tests.simulation.drawing import draw_coordinated, with_buckets, with_impatient_server
 from tests.simulation.scripts import Scripts, draw_sites
 from tests.simulation.standalone import Standalone, draw_standalone
 
@@ -14,8 +14,11 @@ DRAW = (partial(draw_coordinated, mode="local"), draw_sites, draw_standalone)
 """Seeds use these in turn."""
 
 
-def draw(seed):
+def draw(seed, *, is_impatient=False):
+    """Return the plan of a seed. is_impatient: whether every plan with a coordinator gets such a server."""
     plan = DRAW[seed % len(DRAW)](seed)
+    if plan.mode != "standalone" and (is_impatient or seed % 5 == 4):
+        plan = with_impatient_server(plan)
     return with_buckets(plan) if seed % 4 == 3 else plan
 
 

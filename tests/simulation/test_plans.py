@@ -48,7 +48,7 @@ def test_seeds_repeat_their_event_logs_in_another_process():
 def test_corrections_that_are_not_reset_after_a_death_fail_a_plan(monkeypatch, capsys):
     settings = {"aggregation": {"correction": "exact_diffusion"}, "runtime": {"restarts": 0}}
     plan = Plan("local", (Fault("kill", 1, 3),), settings)
-    monkeypatch.setattr("tests.simulation.__main__.draw", lambda _: plan)
+    monkeypatch.setattr("tests.simulation.__main__.draw", lambda *_, **__: plan)
     assert main(["--plans", "1"]) == 0
     monkeypatch.setattr("coordinator.control.roster.Roster._reset_corrections", lambda _: [])
     assert main(["--plans", "1", "--first-seed", "7"]) == 1

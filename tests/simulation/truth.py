@@ -5,6 +5,7 @@ when it trains, and another one for each round. Only mixing can carry them into 
 """
 
 from dataclasses import dataclass, field
+from math import ceil
 
 import numpy as np
 
@@ -12,6 +13,8 @@ from node.aggregation.collective.calls import Collective, Meeting
 from node.averager import Averager, create_averager
 from tests.simulation.kernel import Process, running
 
+HEARTBEAT_S = 0.25
+"""The longest time in which a slow device makes no progress."""
 _begin_round, _end_round, _end = Averager.begin_round, Averager.end_round, Averager.end
 _call = Collective.call
 
@@ -27,6 +30,7 @@ class Round:
     """Whether something new of another device has arrived."""
     drift: np.ndarray
     """What mixing and corrections have added to the model; balanced ones sum to zero over the devices."""
+    has_trained: bool
 
 
 @dataclass
@@ -53,11 +57,11 @@ class Life:
 class Truth:
     """Observes all devices, and gives their local steps a duration."""
 
-    def __init__(self, num_devices, num_rounds, step_s, on_round):
+    def __init__(self, num_devices, num_rounds, plan, on_round):
         self.lives = []
         self._num_devices, self._num_rounds = num_devices, num_rounds
         self._num_tracers = num_devices * (1 + num_rounds)
-        self._step_s, self._on_round = step_s, on_round
+        self._plan, self._on_round = plan, on_round
         self._lives, self._before = {}, {}
         self.substitutes = {
             create_averager: self._create,
@@ -104,23 +108,36 @@ class Truth:
         values, random = life.values, thread.world.random
         known, values[: self._num_tracers] = self._before[id(averager)]
         values[self._num_devices + life.device * self._num_rounds + round_] += random.uniform(0.01, 0.02)
-        if learned.trained and learned.trained.local_steps:
+        if has_trained := bool(learned.trained and learned.trained.local_steps):
             values[life.device] += random.uniform(0.01, 0.02)
-            thread.compute(self._step_s * random.uniform(0.8, 1.2))
+            self._work(averager)
         trained = values.copy()
         outcome = _end_round(averager, round_, learned)
         life.model, newest = values.copy(), self.newest(values)
         life.has_finished = round_ + 1 == self._num_rounds
         known[life.device] = self._num_rounds
         drift = values - trained if averager.bias is None else averager.bias.numpy().copy()
-        life.rounds[round_] = Round(thread.world.now_s, newest, bool((newest > known).any()), drift)
+        has_mixed = bool((newest > known).any())
+        life.rounds[round_] = Round(thread.world.now_s, newest, has_mixed, drift, has_trained)
         thread.world.note(f"device {life.device}", f"[round {round_}: has {newest.tolist()}]")
         return outcome
+
+    def _work(self, averager):
+        """Let the time of a round's local steps pass."""
+        thread, slow_s = running.thread, self._plan.slow_s.get(averager.peers.device)
+        duration_s = (slow_s or self._plan.step_s) * thread.world.random.uniform(0.8, 1.2)
+        if not slow_s:
+            thread.compute(duration_s)
+            return
+        num_parts = ceil(duration_s / HEARTBEAT_S)
+        for _ in range(num_parts):
+            thread.compute(duration_s / num_parts)
+            averager.heartbeats.advance()
 
     def _call(self, collective, *arguments):
         life = next(one for one in self.lives if one.averager.collective is collective)
         position, known = collective.reducer.position, self.newest(life.values)
-        life.has_finished &= not collective.experiment.aggregation.final_average
+        life.has_finished &= not collective.experiment.has_final_average
         outcome = _call(collective, *arguments)
         if isinstance(outcome, Meeting):
             running.thread.world.note(f"device {life.device}", f"[{position}: {outcome}]")

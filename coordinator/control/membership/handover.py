@@ -40,7 +40,10 @@ class Handover:
             able = deque(d for d in starters if d not in in_need and point.devices[d].rounds == point.rounds)
         elif experiment.runtime.site_files == "local":  # a server with a damaged checkpoint needs a client
             files = {d: point.devices[d].parameters for d in range(experiment.aggregation.num_servers)}
-            return cls(point, {server: device_of_checkpoint(file) for server, file in files.items() if file})
+            clients = {server: device_of_checkpoint(file) for server, file in files.items() if file}
+            if all(client in starters for client in clients.values()):
+                return cls(point, clients)
+            return cls(point, stranded=frozenset(starters))
         else:
             return cls(point)
         donors = {}

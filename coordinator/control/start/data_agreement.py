@@ -91,7 +91,7 @@ class DataAgreement:
         self.withdraw(device)
         self._headers[device] = header
         self._unanswered.add(device)
-        if len(self._headers) < self.experiment.start_devices:
+        if not self.experiment.can_start_with(self._headers):
             return []
         if not self._have_same_common_table():
             return []
@@ -151,7 +151,7 @@ class DataAgreement:
         if not summary.is_local:
             self._common[device] = summary.fingerprint
         self._refuse_both_kinds()
-        if summary.is_local and len(self._summaries) < self.experiment.start_devices:
+        if summary.is_local and not self.experiment.can_start_with(self._summaries):
             return []
         summaries = dict(sorted(self._summaries.items()))
         try:

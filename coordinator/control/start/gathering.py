@@ -7,6 +7,7 @@ from itertools import islice
 from coordinator.control.member import Member, OutgoingMessage
 from coordinator.control.start.reachability import find_address_changes
 from protocol.errors import RunError
+from protocol.experiment.experiment import Experiment
 from protocol.wire.messages.from_coordinator import ChangeAddress
 from protocol.wire.model_difference import model_difference
 
@@ -19,13 +20,14 @@ class ModelsDiffer(RunError):
         self.devices = devices
 
 
-def find_starters(members: Sequence[Member], num_needed: int) -> list[Member]:
-    """Return the devices that are ready, or none if they are too few."""
-    may_lack = len(members) - num_needed
+def find_starters(members: Sequence[Member], experiment: Experiment) -> list[Member]:
+    """Return the devices that are ready, or none if they are too few or lack a server."""
+    may_lack = len(members) - experiment.start_devices
     lacking = (m for m in members if m.ready is None)
     if may_lack < 0 or next(islice(lacking, may_lack, None), None):
         return []
-    return [m for m in members if m.ready is not None]
+    starters = [m for m in members if m.ready is not None]
+    return starters if experiment.can_start_with({m.device for m in starters}) else []
 
 
 def check_models(starters: Sequence[Member], latest: Member) -> None:

@@ -123,10 +123,8 @@ class StartMessages:
         return sizes if len(sizes) == experiment.devices else ()
 
     def _sizes_for_server(self, device: int) -> tuple[int, ...]:
-        """Return the training samples of each device to a server, which starts only together with all."""
-        if device >= self.experiment.aggregation.num_servers:
-            return ()
-        return tuple(m.ready.num_samples for m in self.members if m.ready is not None)
+        """Return the training samples of each device to a server, with estimates for late ones."""
+        return self.num_samples if device < self.experiment.aggregation.num_servers else ()
 
     @cached_property
     def correction_step(self) -> float:
@@ -154,6 +152,7 @@ class StartMessages:
         neighbours, experiment = [], self.experiment
         simulates_acks = experiment.aggregation.staleness_rounds and experiment.radio.acknowledged
         to_neighbours = self.network.deliveries if simulates_acks else {}
+        is_server = member.device < experiment.aggregation.num_servers
         for link in row(self.network, member.device):
             neighbour = self.members[link.neighbour]
             ready = neighbour.ready
@@ -172,6 +171,7 @@ class StartMessages:
                     position_m=link.position_m,
                     delivery=self.network.deliveries.get((link.neighbour, member.device)),
                     delivery_there=to_neighbours.get((member.device, link.neighbour)),
+                    update_weight=ready.update_weight if ready and is_server else 1.0,
                 )
             )
         return tuple(neighbours)

@@ -278,7 +278,7 @@ def _num_vectors(experiment: Experiment, device: int, degree: int, *, in_buckets
     updates += 2 * experiment.policy.is_active  # the model before its update, and the rounded one
     if aggregation.kind == "server" and experiment.correction == "outer":  # only a server has its state
         updates += aggregation.outer_adam - 1 if device < aggregation.num_servers else -2
-    updates += aggregation.final_average
+    updates += experiment.has_final_average
     updates += 2 * experiment.validation.is_on  # the best model, and the next one
     updates += 6 * experiment.has_verdict  # the models that are compared, and a second optimiser
     if aggregation.is_scheduled and not (in_buckets or codec.has_memory):

@@ -66,7 +66,7 @@ class Collective:
             return result
         total, count, air_s, *marks = result.values.view("<f8").tolist()
         callers = {one: divmod(int(marks[one]), num_devices) for one in Call if marks[one] >= 0}
-        served, is_final = min(callers), self.experiment.aggregation.final_average
+        served, is_final = min(callers), self.experiment.has_final_average
         averages = served is Call.EXACT or (served is Call.LEAVE and is_final)
         if served is Call.MEAN:
             place = self._place_in(result)

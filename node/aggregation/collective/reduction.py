@@ -8,6 +8,7 @@ its next exchange or call, with the result if it has one.
 
 from collections.abc import Callable, Collection, Sequence
 from functools import lru_cache, partial, reduce
+from math import inf
 from time import monotonic
 from typing import TypeAlias
 
@@ -107,6 +108,8 @@ class Reducer:
         peers, runtime, clock = self._peers, self._experiment.runtime, RunningClock(monotonic)
         is_lockstep = not (self._experiment.links_change or self._experiment.aggregation.staleness_rounds)
         round_ = self.position.round if is_lockstep else 2**32
+        # Only such a call gives the stragglers of a server its model.
+        limit_s = inf if self._experiment.has_server_deadline else runtime.round_deadline_wall_s
         heard_s, looked_s, received_s, quiet_s = dict.fromkeys(self._bits, 0.0), 0.0, 0.0, 0.0
         report_progress()  # frequent calls may keep a script's heartbeat thread from running
         self._membership.handle_news()
@@ -124,9 +127,7 @@ class Reducer:
             if is_arriving := outlook is Outlook.ARRIVING and received_s < looked_s:  # of a large frame
                 report_progress()
             looked_s = now_s
-            if is_arriving or (
-                (is_slow or outlook is Outlook.WORKING) and now_s < runtime.round_deadline_wall_s
-            ):
+            if is_arriving or ((is_slow or outlook is Outlook.WORKING) and now_s < limit_s):
                 heard_s, quiet_s = dict.fromkeys(heard_s, now_s), now_s
             elif now_s > quiet_s + runtime.liveness_wall_s / 2:
                 quiet_s, earliest_s = now_s, now_s - PATIENCE * runtime.liveness_wall_s

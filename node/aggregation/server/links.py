@@ -5,6 +5,7 @@ frame is void: it costs nothing, and keeps processes and simulated clocks in ste
 """
 
 from dataclasses import replace
+from functools import partial
 
 from node.aggregation.exchange_loop import ExchangeLoop
 from node.aggregation.programs import Program, ProgramRunner
@@ -40,7 +41,7 @@ class ServerLinks(ProgramRunner):
         self._start([program])  # it listens before any frame is processed
         while self._waits:  # after a silent client, the others get new time for their ACKs
             self._is_overdue = False
-            loop.run(self, self._give_up)
+            loop.run(self, partial(self._give_up, loop))
 
     def advance(self, watch: Stopwatch) -> bool:
         """Run the program as far as frames allow, and return whether it has ended or a wait was given up."""
@@ -57,8 +58,13 @@ class ServerLinks(ProgramRunner):
         frame = self.peers.inbox.get(self._server, Kind.PARAMETERS, part=part)
         return bool(frame.header.flags & FLAG_LEAVES) if frame else self.peers.inbox.has_ended(self._server)
 
-    def _give_up(self) -> None:
+    def _give_up(self, loop: ExchangeLoop) -> None:
         self._is_overdue = True
+        if loop.has_reached_limit:
+            # The next round waits for these clients again. Otherwise fast ones would use up the rounds.
+            for device in self.peers.inbox.waiting_for():
+                self.link.give_up(device)
+            return
         # A client never marks its server as silent: it would run ahead, and not be heard again.
         if not self.peers.inbox.mark_silent(but=self._server) and self._server is not None:
             self.link.give_up(self._server)

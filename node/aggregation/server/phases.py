@@ -46,6 +46,10 @@ class Round:
     """On a server: the devices that its policy lets send; None: those drawn from the seed."""
     uplinks: list[Inbound] = field(default_factory=list)
     """On a server: the digital frames for which its phases listen."""
+    unheard: set[int] = field(default_factory=set)
+    """The senders of which no frame has arrived on the host, not even a void one."""
+    skips_unheard: bool = False
+    """Whether a server sends them no model."""
 
 
 @dataclass(frozen=True)
@@ -230,6 +234,7 @@ class RoundPhase(ABC):
                     del fallbacks[inbound.device]
                     continue
                 link.grant_credit(inbound)
+        round_.unheard |= unheard
         for device in unheard:
             link.record_missing(device)
 
@@ -356,6 +361,7 @@ class Broadcast(RoundPhase):
         grid = self._radio.grid
         start_air_s = grid.access.downlink.data_start_s(round_.ready_air_s, grid.slot, turn.data)
         is_busy = round_.busy_until_air_s.get(device, 0.0) > start_air_s
+        is_busy |= round_.skips_unheard and device in round_.unheard
         return not (is_busy or self._peers.inbox.has_ended(device))
 
 

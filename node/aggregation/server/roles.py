@@ -12,7 +12,7 @@ Source: McMahan et al., "Communication-efficient learning of deep networks from 
 2017.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from operator import attrgetter
@@ -22,6 +22,7 @@ import torch
 from node.aggregation.methods.method import GossipStep
 from node.aggregation.robust.methods import Attacker
 from node.aggregation.server.analog import AnalogGather, AnalogUpload
+from node.aggregation.server.announced_weights import AnnouncedWeights
 from node.aggregation.server.buffered import BufferedGather
 from node.aggregation.server.custom import CustomMessage, CustomModel
 from node.aggregation.server.global_model import GlobalModel
@@ -140,7 +141,7 @@ def _client(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
 def _server(learner: Learner, model: Route, control: Route) -> list[RoundPhase]:
     """Return the phases in which a server applies the updates to the model, and sends it."""
     scaffold = learner.scaffold
-    weights = _weights(learner)
+    weights = _weights(learner, model)
     method = GlobalModel(
         learner.experiment,
         model.frame_format.layout,
@@ -180,7 +181,7 @@ def _custom(learner: Learner, model: Route, *, is_server: bool) -> list[RoundPha
             AnalogUpload(uplink, vector, x) if is_analog else Upload(uplink, vector),
             Overwrite(_downlink(learner, model), x),
         ]
-    weights = _weights(learner)
+    weights = _weights(learner, model)
     method = CustomModel(experiment, layout, x, weights, message.method)
     up = AnalogGather(uplink, method, x, weights) if is_analog else Gather(uplink, method)
     return [message, up, Broadcast(_downlink(learner, model), x, is_last=True)]
@@ -196,10 +197,12 @@ def _update(learner: Learner, round_: Round) -> torch.Tensor | None:
     return Attacker(experiment, me).message(round_.update, GossipStep(me, round_.number, 0, 1.0, {}))
 
 
-def _weights(learner: Learner) -> list[float]:
+def _weights(learner: Learner, route: Route) -> Sequence[float]:
     """Return the weight of each device, 1 on average over those with data."""
     training = learners(learner.experiment)
     total = sum(learner.num_samples)
     if learner.experiment.training.device_weights == "equal":
         return [0.0] * training.start + [1.0] * len(training)
+    if learner.experiment.has_late_devices:
+        return AnnouncedWeights(0.0 if training.start else learner.weight, route.links.peers.neighbours)
     return [own * len(training) / total for own in learner.num_samples]

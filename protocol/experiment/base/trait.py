@@ -53,6 +53,8 @@ class Trait(Enum):
     OWN_MESSAGES = "devices that send their own parameters", Reason.NOT_IMPLEMENTED
     PLAIN_UPLINKS = "digital uplinks without contention or error feedback", Reason.NOT_IMPLEMENTED
     FRESH_UPDATES = "a server that averages the updates of one round", Reason.NOT_IMPLEMENTED
+    DRAWN_CLIENTS = "a server whose clients no policy chooses", Reason.NOT_IMPLEMENTED
+    ONE_DEADLINE = "a server without a second deadline in simulated time", Reason.NOT_IMPLEMENTED
     POLLING = "a server that gives each client the channel in turn", Reason.NOT_IMPLEMENTED
     OVERHEARD = "the separate messages of honest devices", Reason.PHYSICS
     COMPLETE = "a complete graph, since every device must apply every update", Reason.MATHEMATICS

@@ -31,7 +31,7 @@ def _policy_rows(when: str) -> tuple[Part, Part]:
             breaks=(T.FIXED_LINKS, T.ALL_AWAKE, T.STEADY_SGD, T.NO_POLICY),
             because=_RATE_CHANGES,
         ),
-        Part(when, needs=(T.ONE_SERVER, T.FRESH_UPDATES, T.POLLING), only=_SERVER),
+        Part(when, needs=(T.ONE_SERVER, T.FRESH_UPDATES, T.POLLING), breaks=(T.DRAWN_CLIENTS,), only=_SERVER),
     )
 
 
@@ -80,6 +80,8 @@ _PER_LINK = Case(
 _LATE = Case("below `devices`", lambda e: e.has_late_devices)
 
 _DEADLINE = "aggregation.round_deadline_air_s"
+_WALL_DEADLINE = "runtime.round_deadline_wall_s"
+_EXACT_LINKS = (T.PACKETS, T.TWO_WAY, T.LASTING_LINKS, T.SIMULATED_ERRORS, T.ALL_STAY)
 _FEEDBACK = f"codec.kind = {'|'.join(MEMORY_KINDS)}"
 _ROUNDING_KINDS = "|".join(kind for kind in VALUE_KINDS if kind != "float32")
 _UPDATE_KINDS = codec_kinds(lambda spec: spec.sends == "updates")
@@ -95,7 +97,7 @@ MEAN_MODEL = Part(
 EXACT_AVERAGE = Part(
     "aggregation.final_average and aggregation.kind != none",
     "false",
-    needs=(T.PLAIN_MEAN, T.PACKETS, T.TWO_WAY, T.LASTING_LINKS, T.SIMULATED_ERRORS, T.ALL_STAY),
+    needs=(T.PLAIN_MEAN, *_EXACT_LINKS),
 )
 SCRIPT = Part(
     "training.loop = script",
@@ -125,7 +127,7 @@ PARTS: tuple[Part, ...] = (
         "aggregation.kind = server",
         "gossip",
         needs=(T.WHOLE_MODEL, T.SUPERVISION),
-        breaks=(T.GOSSIP, T.EQUALS, T.OVERHEARD, T.LATE_START),
+        breaks=(T.GOSSIP, T.EQUALS, T.OVERHEARD),
     ),
     Part("aggregation.kind = server", "tree", needs=(T.ALL_LINKS,)),
     Part("aggregation.kind != server", "server", breaks=(T.SERVER,)),
@@ -140,7 +142,7 @@ PARTS: tuple[Part, ...] = (
     ),
     Part("aggregation.downlink = ideal", "radio", needs=(T.ONE_SERVER,), only=_SERVER),
     Part("aggregation.outer_adam", "false", needs=(T.SERVER,), because={T.SERVER: Reason.NOT_IMPLEMENTED}),
-    Part(_DEADLINE, needs=(T.PLAIN_UPLINKS, T.FRESH_UPDATES), only=_SERVER),
+    Part(_DEADLINE, needs=(T.PLAIN_UPLINKS, T.FRESH_UPDATES), breaks=(T.ONE_DEADLINE,), only=_SERVER),
     Part(
         "aggregation.staleness_rounds",
         "0",
@@ -476,8 +478,27 @@ PARTS: tuple[Part, ...] = (
     Part("device.compute = measured", "modelled", needs=(T.ONE_THREAD,), breaks=(T.KNOWN_COST,)),
     Part("runtime.torch_threads", "1", breaks=(T.ONE_THREAD,)),
     # Hosts. Only one end of a link misses a late frame.
-    Part("runtime.round_deadline_wall_s", needs=(T.GOSSIP,), breaks=(T.KEEPS_MEAN,)),
+    Part(
+        _WALL_DEADLINE,
+        needs=(T.ONE_HOP,),
+        breaks=(T.KEEPS_MEAN,),
+        remedy=f"use training.local_wall_s instead of {_WALL_DEADLINE}",
+    ),
+    # A final average gives the server's model to its stragglers.
+    Part(
+        _WALL_DEADLINE,
+        needs=(T.ONE_SERVER, T.FRESH_UPDATES, T.DRAWN_CLIENTS, T.ONE_DEADLINE, *_EXACT_LINKS),
+        breaks=(T.CURRENT_MODEL,),
+        because=_ONLY_DIGITAL,
+        only=_SERVER,
+    ),
     Part("runtime.start_devices", needs=(T.LATE_START,), only=_LATE),
+    Part(
+        "runtime.start_devices and aggregation.kind = server",
+        needs=(T.ONE_SERVER, T.DRAWN_CLIENTS, T.PACKETS),
+        because=_ONLY_DIGITAL,
+        only=_LATE,
+    ),
     Part("runtime.site_files = local", breaks=(T.UPLOADS,)),
     Part("log.sinks", needs=(T.GATHERING,), remedy="leave out log.sinks, and use hearsay report"),
     Part("transport.kind = zmq"),

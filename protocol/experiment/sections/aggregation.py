@@ -180,7 +180,8 @@ class Aggregation(Section):
     reaches consensus."""
     final_average: bool = False
     """Whether a final exact average gives all living devices the same model. It travels as float32 along a
-    spanning tree, and lost packets are retransmitted and charged."""
+    spanning tree, and lost packets are retransmitted and charged. A server with
+    `runtime.round_deadline_wall_s` always ends with it."""
 
     @property
     def method_spec(self) -> MethodSpec:

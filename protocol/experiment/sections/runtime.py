@@ -57,16 +57,17 @@ class Runtime(Section):
     round_deadline_wall_s: Annotated[
         float, Field(gt=0), When("transport.kind = zmq|memory", "aggregation.kind != none")
     ] = inf
-    """Wall-clock seconds after which a gossip step continues without stragglers, even if their bytes are
-    still arriving."""
+    """Wall-clock seconds after which a gossip step or a server continues without stragglers, even if their
+    bytes are still arriving. They count from the end of the device's own local steps. With a server, the run
+    then ends as with `aggregation.final_average`."""
     coordinator_grace_s: Annotated[float, Field(ge=0)] = inf
     """Wall-clock seconds for which a device continues without the coordinator; `inf` means to the end of the
     run. Before the first round, the limit is at most 5 seconds."""
     join_wall_s: Annotated[float, Field(gt=0, le=86_400)] = 120.0
     """Start-up timeout, within which each device must be ready or progress in loading."""
     start_devices: Annotated[int, Field(ge=0, le=MAX_DEVICES)] = 0
-    """Number of ready devices that start the run; 0 means all. Others join later, with a neighbour's
-    model."""
+    """Number of ready devices that start the run; 0 means all. A server must be among them. Others join
+    later, with the model of a neighbour or the server."""
     restarts: Annotated[int, Field(ge=0, le=1_000_000)] = 3
     """Maximum restarts of a crashed device, with increasing delays."""
     checkpoint_every: OrAuto[Annotated[int, Field(ge=0, le=10_000_000)]] = "auto"

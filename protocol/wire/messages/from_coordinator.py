@@ -106,6 +106,8 @@ class Neighbour(Message):
     """With a link trace: share of the neighbour's packets that arrive at this device."""
     delivery_there: Delivery | None = None
     """The same for this device's packets, if it simulates the neighbour's ACKs (asynchronous gossip)."""
+    update_weight: PositiveFloat = 1.0
+    """For a server: as in the `Ready` of this client."""
 
 
 class TreePosition(Message):

@@ -119,6 +119,8 @@ class Ready(Message):
     """None unless the method is a custom one."""
     payload_bytes: int
     num_samples: int
+    update_weight: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 1.0
+    """The factor by which the built-in trainer scales its updates, for `training.device_weights`."""
     num_test: NonNegativeInt = 0
     fingerprint: str = ""
     """Hash of the data that the device has read."""

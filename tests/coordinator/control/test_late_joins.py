@@ -367,7 +367,7 @@ def test_restart_with_new_rows(tmp_path, is_allowed):
     [
         ({"first": 4}, "at most the 3 devices"),
         ({"transport": {"kind": "gloo"}}, "cannot be combined with transport.kind = gloo"),
-        ({"aggregation": {"kind": "server"}}, "cannot be combined with aggregation.kind = server"),
+        ({"aggregation": {"kind": "server", "clusters": 2}, "devices": 4}, "needs a single server"),
         ({"data": {"file": "all.csv", "allow_new_rows": True}}, "needs data on each device"),
         ({"data": {"file": "all.csv", "schema_from": "data.json"}}, "needs a table on each device"),
     ],
@@ -381,3 +381,11 @@ def test_run_folder_in_place_of_its_schema(tmp_path):
     error = r"^data\.schema_from = .* name the data\.json"
     with pytest.raises(BadInput, match=error), fleet(tmp_path, data={"schema_from": str(tmp_path)}):
         pass
+
+
+def test_data_of_a_late_server_are_part_of_the_schema(tmp_path):
+    with fleet(tmp_path, aggregation={"kind": "server"}, graph={"kind": "star"}) as it:
+        assert not it.read(1, rows("1")) + it.read(2, rows("2"))
+        assert len(it.read(0, rows("0", classes=("a", "b", "c")))) == 3
+        assert not it.ready(1, rows("1")) + it.ready(2, rows("2"))
+        assert [kind for _, kind in sent(it.ready(0, rows("0")))] == [Start] * 3

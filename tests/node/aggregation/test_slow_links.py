@@ -38,7 +38,7 @@ def test_wait_for_a_frame_that_never_completes(monkeypatch, outlook, runtime, wa
     assert list(elapsed_s.values()) == [waited_s] * 2
 
 
-def test_deadline_needs_gossip_and_chooses_no_correction():
+def test_deadline_is_refused_in_a_tree_and_chooses_no_correction():
     runtime = {"round_deadline_wall_s": 1}
     assert (experiment_of().correction, experiment_of(runtime=runtime).correction) == (
         "exact_diffusion",

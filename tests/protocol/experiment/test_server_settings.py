@@ -8,6 +8,7 @@ from protocol.experiment.files.toml_file import load
 from tests.support import ROOT
 
 QUICKSTART = ROOT / "experiments/quickstart.toml"
+WALL_DEADLINE = "runtime.round_deadline_wall_s=5"
 SERVER, SCAFFOLD = "aggregation.kind=server", "aggregation.correction=scaffold"
 
 
@@ -34,6 +35,12 @@ def test_the_graph_of_a_file_gives_way_to_a_star_over_the_same_places():
         ([SERVER, SCAFFOLD, "training.momentum=0.9"], "without momentum"),
         ([SERVER, "attack=[{kind='alie',devices=[1]}]"], "separate messages"),
         (["aggregation.outer_adam=true"], "needs a server"),
+        (["method=diloco", WALL_DEADLINE], "use training.local_wall_s instead"),
+        ([SERVER, WALL_DEADLINE, "aggregation.staleness_rounds=1"], "updates of one round"),
+        ([SERVER, WALL_DEADLINE, "aggregation.round_deadline_air_s=1"], "without a second deadline"),
+        ([SERVER, WALL_DEADLINE, "policy.kind=random"], "whose clients no policy chooses"),
+        ([SERVER, WALL_DEADLINE, "validation.fraction=0.1"], "the model of each round on every device"),
+        ([SERVER, "runtime.start_devices=4", "aggregation.clusters=2"], "needs a single server"),
     ],
 )
 def test_refusal_has_the_reason(settings, reason):

@@ -1,0 +1,50 @@
+"""Rounds that a server ends by `runtime.round_deadline_wall_s`, without the clients that are late.
+
+Such a straggler gets a void frame in place of the model, so no backlog builds up on its link. It skips the
+rounds that the server has ended meanwhile, and takes no local steps until it has a new model. So every update
+starts from the model of its own round. A final average gives the last model to all clients.
+"""
+# See docs/decisions/0060-the-server-lies-with-device-0.md
+
+from node.aggregation.server.phases import Round
+from node.aggregation.server.role import Role
+from node.host.checkpoint import State
+from protocol.experiment.participation import SERVER, chosen
+from protocol.wire.frame import Kind
+
+
+class DeadlineRole(Role):
+    """A server with a wall-clock deadline, or one of its clients."""
+
+    _stragglers: frozenset[int] = frozenset()
+    """On the server: the clients that missed the last deadline."""
+
+    def state_dict(self) -> State:
+        """Return the states of all phases, and whether this device lacks the model of the next round."""
+        return super().state_dict() | {"sits_out": self.sits_out}
+
+    def load_state_dict(self, state: State) -> None:
+        """Continue from a checkpoint, which may be of a run without a deadline."""
+        super().load_state_dict(state)
+        self.sits_out = state.get("sits_out", False)
+
+    def _exchange(self, round_: Round) -> None:
+        round_.skips_unheard = True
+        super()._exchange(round_)
+        if self._peers.device == SERVER:
+            self._record_stragglers(round_)
+            # A client that is still training learns from this that it can skip the round.
+            self._peers.send_round_passed(round_.number + 1, self._links.radio.air_s)
+        else:
+            model = self._peers.inbox.get(SERVER, Kind.PARAMETERS, part=self._phases[0].part)
+            self.sits_out = model is None or model.is_void
+
+    def _record_stragglers(self, round_: Round) -> None:
+        """Report exactly those updates as late that the deadline has cost."""
+        inbox = self._peers.inbox
+        for device in self._stragglers.intersection(chosen(self._experiment, round_.number)):
+            self._links.link.record_missing(device)  # it had no model to train from
+        returning = set(filter(inbox.is_returning, round_.unheard))
+        for device in returning:  # it was not awaited
+            self._links.radio.counters(device).missing = "dead"
+        self._stragglers = frozenset(d for d in round_.unheard - returning if not inbox.has_ended(d))
