@@ -114,6 +114,12 @@ def test_sums_of_a_round_are_pooled_over_blocks_and_tiles(monkeypatch):
     assert log.values() == pytest.approx(expected)
 
 
+def test_a_round_reports_the_mean_of_logged_values():
+    log = AnalogLog()
+    log.logged["queue"] += [1.0, 2.0, 6.0]
+    assert log.values() == {"queue": 3.0}
+
+
 def test_tables_and_totals_have_the_values():
     values = [{"aggregation_mse": 1.0, "loss": 5.0}, {"aggregation_mse": 3.0, "queue": 7.0}]
     reports = [make_report(0, round_, analog_values=one) for round_, one in enumerate(values)]

@@ -59,6 +59,17 @@ def test_measured_rates_are_the_given_ones(kind, radio, loss):
         assert_binomial(lost, sent, after_attempts)
 
 
+def test_attempts_and_gossip_steps_lose_packets_independently():
+    layout = Layout("float32", 5000 * 15, PACKET_BITS // 8, checked=True)
+    radio = Radio(snr="none", packet_loss=0.5)
+    key = TransmissionKey(0, 0, 0, 0, modulation="qpsk")
+    lost = [
+        ~apply_channel(layout, radio, np.ones(1), one, seed=0, receiver=1).intact
+        for one in (key, key._replace(attempt=1), key._replace(part=1))
+    ]
+    assert_binomial(np.all(lost, axis=0).sum(), 5000, 0.5**3)
+
+
 def test_a_loss_of_zero_loses_nothing():
     assert totals("gossip", packet_loss=0.0)[2:] == [0, 0, 0]
 

@@ -11,6 +11,8 @@ from coordinator.schedule.pricing.grid import SlotGrid
 from protocol.errors import BadInput
 from protocol.experiment.files.overrides import with_overrides
 from protocol.link.channel import frame_layout
+from protocol.radio.analog_values import POWER_SHARE
+from tests.support.builders import make_report
 from tests.support.logs import STARTED
 from tests.support.rehearsal import rehearse
 
@@ -93,6 +95,10 @@ def test_free_acknowledgements_wait_for_no_slot():
     run = rehearse(experiment_with("radio.side_information=free", "radio.snr_db=60"))
     frame_s = 32 * NUM_VALUES / (2 * BANDWIDTH_HZ)
     assert run.air_s(0) == pytest.approx(ROUNDS * 3 * frame_s, rel=0.01)
+    settings = "radio.side_information=free", "radio.snr_db=60", "graph.kind=star", "devices=4", "rounds=1"
+    star = rehearse(experiment_with(*settings))
+    # A leaf needs only its own slot and that of the hub, which comes first.
+    assert sorted(map(star.air_s, range(4))) == pytest.approx(np.array([2, 3, 4, 4]) * frame_s, rel=0.01)
 
 
 @pytest.mark.parametrize(
@@ -125,6 +131,13 @@ def test_a_mean_power_is_charged_and_checked(run_with_share, share):
     run, warnings = run_with_share(share, PAPER, "radio.analog.power_limit=mean")
     assert run.joules(1) == pytest.approx(ROUNDS * share * POWER_W * NUM_VALUES / (2 * BANDWIDTH_HZ))
     assert ["with 3 times radio.tx_power_dbm" in one for one in warnings] == [True] * (share > 1)
+
+
+@pytest.mark.parametrize(("shares", "warns"), [([0.0, 3.0] * 3, False), ([1.4, 1.6] * 3, True)])
+def test_a_mean_power_must_exceed_its_limit_significantly(shares, warns):
+    reports = [make_report(0, k, analog_values={POWER_SHARE: share}) for k, share in enumerate(shares)]
+    warnings = analog_cost_warnings(History([STARTED, *reports]), experiment_with("radio.kind=analog"))
+    assert ["1.5 times" in one for one in warnings] == [True] * warns
 
 
 def test_an_energy_budget_needs_a_peak_limit(run_with_share):
