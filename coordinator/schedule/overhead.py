@@ -81,7 +81,7 @@ def _unused_slot_warnings(grid: SlotGrid) -> Iterator[str]:
     experiment = grid.experiment
     radio = experiment.radio
     causes = _causes_of_unused_slots(experiment)
-    if not causes:
+    if not causes or experiment.is_evaluation:
         return
     used_s, exchange_s = _used_and_whole_s(grid)
     unused = 1 - used_s / exchange_s if 0 < exchange_s < inf else 0.0
