@@ -143,9 +143,11 @@ $(VENV)/docs.installed: $(VENV)/bin/pip pyproject.toml constraints.txt
 	touch $@
 
 # byzfl is an oracle of the tests. They need none of its other packages, and torchvision would choose the torch.
-$(VENV)/dev.installed: $(VENV)/bin/pip pyproject.toml constraints.txt
+$(VENV)/dev.installed: $(VENV)/bin/pip pyproject.toml constraints.txt tests/flower-requirements.txt
 	$(PIP) --editable '.[node,dev]'
 	$(PIP) --no-deps byzfl
+	rm -rf $(VENV)/flower-library
+	$(BIN)/pip install --no-deps --no-compile --target $(VENV)/flower-library --requirement tests/flower-requirements.txt
 	touch $@ $(VENV)/node.installed $(VENV)/docs.installed
 
 # Flower needs other versions of some packages. Those that it does not install, torch among them, are Hearsay's.

@@ -49,6 +49,7 @@ nav:  # docs/site_files.py adds the pages of decisions/, and makes study.md of e
       - install.md
       - tutorial.md
       - scripts.md
+      - migrating.md
       - fleet.md
       - site-policy.md
       - site-models.md

@@ -14,8 +14,8 @@ from hearsay.cli.init.examples import (
     DEFAULT,
     NOTEBOOK,
     NOTEBOOK_FILE,
-    SCRIPT,
     SCRIPT_FILE,
+    SCRIPTS,
     SITES,
     examples,
     read_example,
@@ -84,7 +84,8 @@ def init(
             typer.echo(found)
         else:
             text, files = read_example(example)
-        command = {SITES: "invite", SCRIPT: "launch"}.get(example.removesuffix(".toml"), "run")
+        commands = {SITES: "invite"} | dict.fromkeys(SCRIPTS, "launch")
+        command = commands.get(example.removesuffix(".toml"), "run")
         files = {FILE: commented(text, SCRIPT_FOOT if command == "launch" else FOOT).encode()} | files
         _write_new(folder, files)
         _report_written(folder, list(files))

@@ -9,8 +9,9 @@ DEFAULT = "quickstart"
 DEFAULT_RECIPE = ("method", "graph.kind", "graph.radius_m", "radio.fading")
 """The settings of the default example that other settings can rule out."""
 SITES = "sites"
-SCRIPT = "script"
 SCRIPT_FILE = "train.py"
+SCRIPTS = {"script": (), "grpo": (), "flower": ("adapter.py", "client_app.py")}
+"""The examples for `hearsay launch`, with the files that their script imports."""
 NOTEBOOK = "notebook"
 NOTEBOOK_FILE = EXAMPLES / "study.ipynb"
 
@@ -19,7 +20,7 @@ def examples() -> dict[str, Path]:
     """Return the file of each example by its name."""
     files = {file.stem: file for folder in (EXPERIMENTS, EXAMPLES) for file in folder.glob("*.toml")}
     files |= {f"lab-{file.stem}": file for file in EXAMPLES.glob("lab/*.toml")}
-    files[SCRIPT] = EXAMPLES / SCRIPT / "network.toml"
+    files |= {name: EXAMPLES / name / "network.toml" for name in SCRIPTS}
     files.pop("repeats", None)  # the former name of retransmissions
     return dict(sorted(files.items()))
 
@@ -37,8 +38,9 @@ def read_example(name: str) -> tuple[str, dict[str, bytes]]:
     if file is None:
         raise BadInput(f"--example {name}: no such example; {nearest(name, [*examples(), NOTEBOOK])}")
     experiments = load_stages(file).values() or [load(file)]
-    if file == examples()[SCRIPT]:
-        return file.read_text(encoding="utf-8"), {SCRIPT_FILE: file.with_name(SCRIPT_FILE).read_bytes()}
+    if file.name == "network.toml":
+        names = [SCRIPT_FILE, *SCRIPTS[file.parent.name]]
+        return file.read_text(encoding="utf-8"), {one: file.with_name(one).read_bytes() for one in names}
     needed = [
         Path(of_device(one, device))
         for experiment in experiments

@@ -10,7 +10,7 @@ import pytest
 from sklearn.datasets import load_wine
 
 from hearsay.cli.init.comments import commented
-from hearsay.cli.init.examples import examples
+from hearsay.cli.init.examples import SCRIPTS, examples
 from node.commands.describe import describe
 from protocol.experiment.base.site_files import of_device
 from protocol.experiment.files.inactive import inactive
@@ -28,7 +28,7 @@ def experiments(file):
     return list(load_stages(file).values()) or [load(file)]
 
 
-@pytest.mark.parametrize("name", sorted(examples().keys() - {"script"}))
+@pytest.mark.parametrize("name", sorted(examples().keys() - SCRIPTS.keys()))
 def test_example_is_whole(name, tmp_path):
     assert init(tmp_path, "--example", name).exit_code == 0
     file = tmp_path / "experiment.toml"
