@@ -43,11 +43,20 @@ def welcome_of(device, experiment=RING, run_id="run-1"):
 
 
 def process(
-    parent, device, rounds=range(20), end="done", *, run_id="run-1", loss=1.0, news=(), experiment=RING
+    parent,
+    device,
+    rounds=range(20),
+    end="done",
+    *,
+    run_id="run-1",
+    loss=1.0,
+    news=(),
+    experiment=RING,
+    **place,
 ):
     """Write the log of a process whose ten parameters all equal its device number."""
     folder = parent / f"site{device}"
-    with SiteLog.open(folder, welcome_of(device, experiment, run_id)) as log:
+    with SiteLog.open(folder, welcome_of(device, experiment, run_id), **place) as log:
         log.add(make_ready(device, public_key=KEY, num_samples=10 + device))
         log.start(make_start(make_neighbour(public_key=KEY, relay_ticket="abcdef")), lay_out(RING))
         for round_ in rounds:
@@ -204,6 +213,13 @@ def test_a_merge_warns_of_a_script_that_trained_alone(tmp_path, capsys):
         process(tmp_path, device, range(rounds), experiment=scripts)
     merged(tmp_path)
     assert "device 2 trained alone for its last 5 of 9 rounds" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("is_site", [True, False])
+def test_a_merge_shows_the_waiting_of_sites_but_not_of_ranks(tmp_path, is_site):
+    for device in range(3):
+        process(tmp_path, device, is_site=is_site)
+    assert (merged(tmp_path).summary.waiting is not None) == is_site
 
 
 def test_a_missing_site_is_named_and_can_be_added(tmp_path, capsys):

@@ -19,6 +19,7 @@ from tests.support.browser import open_page, plotted, shown
 from tests.support.logs import SITES, STARTED, between_hosts, in_turns, log_of
 from tests.support.pages import rounds_of, write_run, write_sweep
 from tests.support.runs import RUN_WALL_S, end_session, wait_until
+from tests.support.waiting import TIMED, waiting_log
 
 pytestmark = pytest.mark.processes
 
@@ -264,6 +265,19 @@ def test_real_traffic(browser, shell, tmp_path):
         slowest = [cells(page, "real-links", column)[0] for column in range(1, 6)]
         assert slowest == ["1 → 2", "relayed", "2.50 MB", "1.00 Mbit/s", "130 ms"]
         assert cells(page, "real-devices", 2)[:2] == ["14.0 MB / 5.00 MB", "11.5 MB / 12.5 MB"]
+
+
+def test_steps_and_waiting(browser, tmp_path):
+    write_run(tmp_path / "run", waiting_log([1.0, 1.25, 1.0], TIMED, steps=[10, 2, 10])[1], **TIMED)
+    write_html(tmp_path / "run", tmp_path / "page.html")
+    with open_page(browser, (tmp_path / "page.html").as_uri()) as page:
+        shown(page, "#waiting tbody tr")
+        rows = list(zip(*(cells(page, "waiting", column) for column in range(1, 7)), strict=True))
+        assert rows[:2] == [
+            ("1", "40", "2.00", "25.0 s", "0 s", "0 %"),
+            ("0", "200", "10.0", "20.0 s", "5.00 s", "20.0 %"),
+        ]
+        assert "does not repeat bit for bit" in page.locator("#waiting p").inner_text()
 
 
 def test_sites_show_nothing_of_a_radio(browser, tmp_path):

@@ -21,6 +21,8 @@ from protocol.wire.messages.from_device import Stages
 
 MIN_SHARE = 0.3
 """Share of their time that sites must lose by one cause for the summary to name it."""
+MIN_LINK_SHARE = 0.5
+"""The same for the links. It is higher, since sites that share a busy host also wait for its cores."""
 MIN_LOST_WALL_S = 2.0
 """Least time that each of them must lose in the whole run."""
 SLOW_RATIO = 1.5
@@ -193,7 +195,7 @@ def _explain_links(run: History, times: Mapping[int, DeviceTime]) -> list[str]:
     shares = run.round_times.link_shares.values
     least = min(times.values(), key=lambda one: one.wait_share or 0.0)
     share = median(shares) if shares else 0.0
-    if min(share, least.wait_share or 0.0) < MIN_SHARE or share * least.wall_s < MIN_LOST_WALL_S:
+    if share < MIN_LINK_SHARE or (least.wait_wall_s or 0.0) < max(MIN_LOST_WALL_S, MIN_SHARE * least.wall_s):
         return []
     return [
         f"all devices waited for the links, which took {share:.0%} of a round; raise training.local_steps, "

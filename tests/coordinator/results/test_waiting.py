@@ -4,52 +4,14 @@ import json
 
 import pytest
 
-from coordinator.network.network import lay_out
-from coordinator.results.folder.start_event import start_event, with_notes
 from coordinator.results.history.history import history
-from coordinator.results.log.events import Consensus, Ended, Finished
+from coordinator.results.log.events import Finished
 from coordinator.results.log.former_events import parse_event
 from coordinator.results.log.thinning import thin
 from coordinator.results.summary.notebook import as_text
 from coordinator.results.summary.summary import Summary, summarise
 from coordinator.results.summary.table import summary_parts
-from protocol.experiment.files.resolve import parse
-from tests.support.builders import make_cost, make_ready, make_report, make_stages
-
-SCRIPTS = {"training": {"loop": "script", "local_steps": 10}}
-TIMED = {"training": SCRIPTS["training"] | {"local_wall_s": 1.0}}
-BUILT_IN = {"training": {"local_steps": 10}}
-
-
-def log_of(train, settings=SCRIPTS, *, steps=None, link_s=0.0, unmeasured=None, rounds=20, **start):
-    """Return an experiment and its log, in which a round lasts as long as the longest work and the links.
-
-    train, steps, unmeasured: the values of all devices, or a function of the round that returns them.
-    """
-
-    def of(values, round_, usual):
-        return values(round_) if callable(values) else values or [usual] * devices
-
-    devices = len(of(train, 0, None))
-    experiment = parse({"devices": devices, "radio": {"kind": "ideal"}} | settings, source="test")
-    ready = {device: make_ready(device, flops_per_sample=10.0) for device in range(devices)}
-    pids = start.pop("pids", {device: 1 + device for device in ready})
-    start = {"run_id": "r", "correction_step": 0.0, "uses_gpus": None, "at_sites": True} | start
-    started = start_event(experiment, lay_out(experiment), ready, pids, startup_wall_s=0.0, **start)
-    events = [with_notes(started, experiment, None, ())]
-    for round_ in range(rounds):
-        own = list(zip(of(train, round_, 0), of(unmeasured, round_, 0), of(steps, round_, 10), strict=True))
-        round_s = link_s + max(train_s + other_s for train_s, other_s, _ in own)
-        for device, (train_s, other_s, local_steps) in enumerate(own):
-            times = {
-                "stages_wall_s": make_stages(train=train_s, wait=round_s - train_s - other_s),
-                "wall_s": round_s - other_s,
-                "cost": make_cost(air_s=round_ + 1.0, compute_j=0.5),
-            }
-            events.append(make_report(device, round_, local_steps=local_steps, **times))
-        events.append(Consensus(round=round_, distance=None, devices=devices))
-    events += [Finished(device=device, rounds=rounds) for device in ready if experiment.has_script]
-    return experiment, [*events, Ended(how="finished", rounds=(rounds,) * devices, wall_s=1.0)]
+from tests.support.waiting import BUILT_IN, SCRIPTS, TIMED, waiting_log
 
 
 def thinned(events):
@@ -62,7 +24,7 @@ def thinned(events):
 @pytest.fixture
 def summary_of(tmp_path):
     def summary(*arguments, change=list, **options):
-        experiment, events = log_of(*arguments, **options)
+        experiment, events = waiting_log(*arguments, **options)
         return summarise(history(change(events)), experiment, [], tmp_path)
 
     return summary
@@ -91,6 +53,7 @@ def test_a_slow_site_is_named_with_the_time_of_the_fast_ones(summary_of, change)
     ("train", "options"),
     [
         pytest.param([1.0, 1.2, 1.3], {}, id="similar"),
+        pytest.param([1.0, 1.0, 1.0], {"link_s": 0.5}, id="a short exchange"),
         pytest.param([0.001, 0.005, 0.001], {}, id="a fraction of a second in all"),
         pytest.param(lambda k: [1 + 4 * (k % 3 == d) for d in range(3)], {"rounds": 21}, id="slow in turn"),
         pytest.param([1.0] + [3.0] * 7, {}, id="one fast site among many"),
@@ -211,3 +174,9 @@ def test_sites_print_simulated_costs_only_if_a_setting_asks_for_them(summary_of,
 def test_a_summary_of_an_earlier_release_opens_and_prints_as_before(summary_of):
     stored = json.loads(summary_of([1.0, 5.0]).model_dump_json(exclude={"waiting", "shows_simulated_costs"}))
     assert "(J)" in printed(Summary.model_validate(stored))
+
+
+@pytest.mark.parametrize(("train", "is_named"), [([1.0, 5.0, 1.0], True), ([5.0, 1.0, 1.0], False)])
+def test_a_server_can_leave_out_a_slow_client_but_not_itself(summary_of, train, is_named):
+    [finding] = summary_of(train, BUILT_IN | {"aggregation": {"kind": "server"}}).waiting.findings
+    assert ("runtime.round_deadline_wall_s" in finding) == is_named

@@ -19,6 +19,7 @@ from tests.support.builders import make_cost, make_link, make_report, make_stage
 from tests.support.logs import STARTED
 from tests.support.pages import rounds_of, shown, write_run
 from tests.support.traces import POSITIONS
+from tests.support.waiting import BUILT_IN, waiting_log
 
 STORED = ROOT / "tests" / "releases" / "stored"
 EQUAL = ("rounds", "accuracy_mean", "loss_mean", "joules", "air_s", "wall_s", "bytes_sent", "packets_lost")
@@ -248,3 +249,21 @@ def test_device_that_slept_less_is_not_slower(tmp_path, compute_air_s, named):
         events.append(make_report(device, round_, local_steps=5 * is_awake, cost=cost))
     write_run(tmp_path, events, graph={"sleep_share": 0.5})
     assert shown(tmp_path)["slowest"]["device"] == named
+
+
+@pytest.mark.parametrize(
+    ("link_s", "named", "said"), [(0, 1, "set training.local_wall_s = 1,"), (20, None, "for the links")]
+)
+def test_straggler_of_sites_is_that_of_the_summary(tmp_path, link_s, named, said):
+    write_run(tmp_path, waiting_log([1.0, 5.0, 1.0], BUILT_IN, link_s=link_s)[1], **BUILT_IN)
+    slowest = shown(tmp_path)["slowest"]
+    assert (slowest["device"], said in slowest["text"]) == (named, True)
+
+
+def test_device_with_time_for_more_steps_is_not_slower(tmp_path):
+    events = [STARTED]
+    for round_, device in np.ndindex(4, 3):
+        steps = 5 if device == 1 else 2
+        events.append(make_report(device, round_, local_steps=steps, cost=make_cost(compute_air_s=steps)))
+    write_run(tmp_path, events, training={"local_wall_s": 1.0})
+    assert shown(tmp_path)["slowest"]["device"] is None

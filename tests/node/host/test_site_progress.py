@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.host import site_progress
+from node.host import site_progress, stopwatch
 from node.host.site_progress import SiteProgress
 from protocol.experiment.experiment import Experiment
 from protocol.host import notes
@@ -42,3 +42,18 @@ def test_late_site_says_what_happens_to_it(capsys, monkeypatch):
     assert moved.startswith("hearsay: this host's address has changed from 10.0.0.2 to 10.0.0.9")
     assert gone.startswith("hearsay: the coordinator is down")
     assert back == "hearsay: the coordinator is back"
+
+
+@pytest.mark.parametrize(("train_s", "wait_s", "says"), [(1, 3, True), (10, 3, False), (0.1, 0.3, False)])
+def test_site_says_how_long_it_has_waited_in_all_rounds(capsys, monkeypatch, train_s, wait_s, says):
+    now_s = 0.0
+    monkeypatch.setattr(stopwatch, "perf_counter", lambda: now_s)
+    watch = stopwatch.Stopwatch()
+    for _ in range(4):
+        watch.restart()
+        for stage, wall_s in ("train", train_s), ("wait", wait_s):
+            now_s += wall_s
+            watch.lap(stage)
+    site_progress.say_waiting(watch.totals())
+    said = capsys.readouterr().err
+    assert "75% of its rounds' 16 s" in said if says else not said

@@ -133,3 +133,16 @@ def test_the_ledger_equals_that_of_the_right_number_also_after_a_checkpoint_with
     assert run(0, **AUTO, flops_per_cycle=2) == expected
     assert run(3, **AUTO, flops_per_cycle=2) == expected[1:]
     assert not is_observed()
+
+
+@pytest.mark.parametrize(
+    ("is_site", "radio", "warns"), [(True, "ideal", False), (True, "digital", True), (False, "ideal", True)]
+)
+def test_a_site_is_warned_of_simulated_costs_only_if_it_has_asked_for_them(is_site, radio, warns):
+    model = nn.Linear(400, 400)
+    costs = StepCosts(scripted(radio={"kind": radio}), model, is_site=is_site)
+    costs.listen()
+    for _ in range(3):
+        backward(model, torch.ones(100, 400))
+        costs.step(1)  # a sample of 100 tokens takes far more than the default
+    assert ["cycles_per_sample" in line for line in take_warnings()] == [True] * warns
