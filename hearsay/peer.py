@@ -25,6 +25,7 @@ from protocol.errors import (
     PolicyRefusal,
 )
 from protocol.host.notes import name_program, note
+from protocol.host.sigterm import SigtermWatch
 
 if TYPE_CHECKING:  # a script that runs alone loads none of these
     import torch
@@ -51,7 +52,8 @@ _launched = set[str]()
 class Peer:
     """The handle of a training script in a run, as `join` returns it. It is a context manager.
 
-    If the script runs alone, the peer only counts steps and rounds.
+    If the script runs alone, the peer only counts steps and rounds. It does the same after SIGTERM, at which
+    the device leaves the run, so that a script with its own signal handler can go on and save.
     """
 
     def __init__(self) -> None:
@@ -67,15 +69,21 @@ class Peer:
         self._rounds: ScriptRounds | RankRounds | None = None
         self._can_average_exactly = False
         self._may_rest = False
+        self._is_timed = False
         self._has_stale_clients = False
         self._stack = ExitStack()
+        self._sigterm = SigtermWatch(before_death=self.close)
+        self._is_alone = True
+        self._is_preempted = False
         self._exit_code, self._pid = 0, os.getpid()
         self._is_closed = self._is_site = self._has_coordinator = self._only_logs = False
 
     @property
     def round(self) -> int:
         """Number of finished rounds; a script that was restarted continues at that of its neighbours."""
-        return self._rounds.rounds_done if self._rounds else self._steps_alone // self._local_steps
+        if self._rounds is None or self._is_preempted:
+            return self._steps_alone // self._local_steps
+        return self._rounds.rounds_done
 
     @property
     def trains(self) -> bool:
@@ -84,10 +92,12 @@ class Peer:
         It is False while the device rests: if a server or a policy has not chosen it, if it sleeps, or if it
         is a base station. Steps then change neither the model nor the optimiser, and cost nothing.
         """
-        return self._rounds is None or self._rounds.trains
+        return self._rounds is None or self._is_preempted or self._rounds.trains
 
     def step(self, loss: torch.Tensor | float | None = None, *, num_samples: int | None = None) -> bool:
         """Count an optimiser step, and average the parameters after every `training.local_steps` calls.
+
+        With `training.local_wall_s`, a round may end after fewer calls, so loop `while peer.round < N`.
 
         Args:
             loss: The loss of this step, which is logged.
@@ -100,14 +110,28 @@ class Peer:
         Raises:
             SystemExit: The run was stopped. The exit code is 3.
         """
-        if self._rounds is None:
-            self._steps_alone += 1
-            return self._steps_alone % self._local_steps == 0
-        try:
-            return self._open().step(loss, num_samples)
-        except HearsayError as error:
-            self._end_with(error)
-            raise
+        if self._is_last_step_due:
+            self._skip(self._local_steps)
+        return self._step(loss, num_samples)
+
+    def _step(self, loss: torch.Tensor | float | None, num_samples: int | None) -> bool:
+        """Count a step without skipping any; a callback must skip them in its trainer too."""
+        if not self._is_alone:
+            with self._sigterm:
+                try:
+                    return self._open().step(loss, num_samples)
+                except HearsayError as error:
+                    self._end_with(error)
+        self._steps_alone += 1
+        return self._steps_alone % self._local_steps == 0
+
+    @property
+    def _is_last_step_due(self) -> bool:
+        return self._is_timed and self._rounds is not None and self._rounds.is_last_step_due
+
+    def _skip(self, max_steps: int) -> int:
+        """Leave out up to so many steps of this round, but not its last one; return their number."""
+        return 0 if self._rounds is None or self._is_closed else self._rounds.skip(max_steps)
 
     def average(self, *, exact: bool = False) -> None:
         """End the round now, as before an evaluation or a checkpoint. All devices must call it.
@@ -123,7 +147,7 @@ class Peer:
             BadInput: The experiment has no exact average, as with a robust rule or the analog radio.
             SystemExit: The run was stopped. The exit code is 3.
         """
-        if self._rounds is None:
+        if self._is_alone:
             self._steps_alone += -self._steps_alone % self._local_steps
         else:
             with self._leaving_on_error():
@@ -146,10 +170,10 @@ class Peer:
         except (TypeError, ValueError, RuntimeError) as error:
             line = f"peer.mean: this {type(value).__name__} is not a single number; pass one number per call"
             raise _in_one_line(BadInput(line)) from error
-        if self._rounds is None:
-            return number
-        with self._leaving_on_error():
-            return self._open().mean(number)
+        if not self._is_alone:
+            with self._leaving_on_error():
+                number = self._open().mean(number)
+        return number
 
     def log(self, *named: Mapping[str, object], **metrics: object) -> None:
         """Record metrics with the last finished round, unless this is a client with an outdated model.
@@ -160,7 +184,7 @@ class Peer:
         """
         if not all(isinstance(one, Mapping) for one in named):
             raise _in_one_line(BadInput("peer.log: a metric needs a name, as in peer.log(accuracy=0.9)"))
-        if self._rounds is not None:
+        if not self._is_alone:
             given = {str(name): value for one in named for name, value in one.items()}
             with explained():
                 self._open(logs=True).log(given | metrics)
@@ -174,8 +198,10 @@ class Peer:
         """
         if self._rounds is None:
             return {_STEPS_ALONE: self._steps_alone}
+        state = None
         with self._leaving_on_error():
-            return self._rounds.state_dict()
+            state = self._rounds.state_dict()
+        return state or self._rounds.state_dict()  # the device has left after SIGTERM in the first call
 
     def load_state_dict(self, state: Mapping[str, Any]) -> None:
         """Continue from a checkpoint.
@@ -185,12 +211,12 @@ class Peer:
         Args:
             state: The result of `state_dict`.
         """
-        if self._rounds is None:
+        if self._is_alone:
             self._steps_alone = state.get(_STEPS_ALONE, self._steps_alone)
         else:
             if state.keys() == {_STEPS_ALONE}:  # a checkpoint of the script alone begins a new run
                 state = {}
-            try:
+            with self._leaving_on_error():
                 if state and (baseline := os.environ.get("HEARSAY_COMPARE")):
                     raise BadInput(
                         f"peer.load_state_dict: the baseline {baseline} must start at round 0, not from the "
@@ -198,9 +224,6 @@ class Peer:
                     )
                 if self._open().load_state_dict(state) and self.rank == 0:
                     note(f"device {self.device} continues from a checkpoint, at round {self.round}")
-            except HearsayError as error:
-                self._end_with(error)
-                raise
 
     def close(self) -> None:
         """End an unfinished round and leave the run with the others, as the end of a `with` block does."""
@@ -214,6 +237,7 @@ class Peer:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         """Leave the run; after an exception, the other devices continue without this one."""
+        was_open = not self._is_closed
         self._is_closed = True
         atexit.unregister(self._close_at_exit)
         if os.getpid() != self._pid:
@@ -222,12 +246,35 @@ class Peer:
             # A forked child would hang on its parent's sockets, even if it only finalised these contexts.
             ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._stack))
             return
-        with explained():
+        if self._rounds is None or not was_open:
+            return
+        from node.control.control import Terminated
+
+        with self._sigterm, explained():
+            if self._sigterm.has_arrived():
+                # However the loop has ended, it was cut short, and a finished device could not return.
+                error = None if self._only_logs else Terminated("terminated")
+                kind = type(error) if error else None
+                traceback = None
             try:
                 self._stack.__exit__(kind, error, traceback)
             except EndedAlone as alone:  # the rest of the script still runs, and may save its results
                 note(str(alone))
                 self._exit_code = EXIT_ALONE
+            except Terminated as during_close:
+                error = during_close
+            if isinstance(error, Terminated):
+                self._continue_alone(self._rounds.rounds_done)
+
+    def _continue_alone(self, rounds_done: int) -> None:
+        self._is_alone = True
+        self._is_preempted = True
+        self._steps_alone = rounds_done * self._local_steps
+        if self.rank == 0:
+            note(
+                f"device {self.device} got SIGTERM, and has left the run after {rounds_done} rounds; further "
+                "steps are not averaged"
+            )
 
     def _end_steps(self) -> None:
         """Make the closing exchange now."""
@@ -249,17 +296,21 @@ class Peer:
 
     @contextmanager
     def _leaving_on_error(self) -> Iterator[None]:
-        try:
-            yield
-        except HearsayError as error:
-            self._end_with(error)
-            raise
+        with self._sigterm:
+            try:
+                yield
+            except HearsayError as error:
+                self._end_with(error)
 
     def _end_with(self, error: HearsayError) -> None:
-        """Leave at once, since a script without a `with` block may catch the error, or exit by it."""
+        """Leave at once, since a script without a `with` block may catch the error, or exit by it.
+
+        The error is raised, unless the cause is SIGTERM: the script's own handler decides how it ends.
+        """
         self.__exit__(type(error), error, error.__traceback__)
-        with explained():
-            raise error
+        if not self._is_preempted:
+            with explained():
+                raise error
 
     def _close_at_exit(self) -> None:
         error = getattr(sys, "last_value", None) if not (hasattr(sys, "ps1") or self._only_logs) else None
@@ -322,13 +373,17 @@ def join(
         BadInput: The model, the optimiser or the file cannot be used. If the script does not catch it, it
             ends with one line and exit code 2, or 5 if the site policy refuses the run of a coordinator.
     """
-    peer, terminated = Peer(), Event()
-    with explained():
+    peer = Peer()
+    terminated = peer._sigterm.terminated
+    with peer._sigterm, explained(), ExitStack() as stack:
         if optimiser is None:
             optimiser = optimizer
         elif optimizer is not None:
             raise BadInput("hearsay.join: got both optimiser and optimizer; pass one, or a list of several")
         _check_positional_arguments(model, optimiser, file)
+        if file is not None or os.environ.get(NODE_VARIABLE):
+            peer._sigterm.start()
+            stack.callback(peer._sigterm.stop)
         with _without_collections():
             run = _find_run(
                 None if file is None else Path(file),
@@ -346,13 +401,13 @@ def join(
             from node.script.processes import join_run
             from protocol.wire.messages.from_device import Score
 
-        with ExitStack() as stack:
-            name_program("hearsay")
-            stack.callback(name_program, "node")
-            shown = Score(name=score, higher_is_better=higher_is_better)
-            arguments = JoinArguments(model, optimiser, shown, optimiser_state, num_samples)
-            peer._rounds, info = stack.enter_context(join_run(*run, arguments, terminated))
-            peer._stack = stack.pop_all()
+        name_program("hearsay")
+        stack.callback(name_program, "node")
+        shown = Score(name=score, higher_is_better=higher_is_better)
+        arguments = JoinArguments(model, optimiser, shown, optimiser_state, num_samples)
+        peer._rounds, info = stack.enter_context(join_run(*run, arguments, terminated))
+        peer._stack = stack.pop_all()
+    peer._is_alone = False
     peer.device = info.device
     peer.num_devices = info.sharding.devices
     peer.rank = peer._rounds.group.rank
@@ -360,6 +415,7 @@ def join(
     peer._local_steps = info.local_steps
     peer._can_average_exactly = info.can_average_exactly
     peer._may_rest = info.may_rest
+    peer._is_timed = info.is_timed
     peer._has_stale_clients = info.has_stale_clients
     peer._is_site = info.is_site
     peer._has_coordinator = info.has_coordinator
@@ -450,7 +506,8 @@ def _find_run(
         options = [f"--{name}={value}" for name, value in given.items() if value]
 
         def connect() -> AbstractContextManager[Session[Supervisor]]:
-            wait_for_coordinator(invitation.coordinator, invitation.key, CONNECT_WALL_S)
+            address = invitation.coordinator
+            wait_for_coordinator(address, invitation.key, CONNECT_WALL_S, is_stopped=terminated.is_set)
             return with_coordinator(options, terminated, source=str(file), has_ranks=bool(link))
 
         return FoundRun(_as_site(connect, place), link)

@@ -2,6 +2,7 @@
 
 import socket
 import sys
+from collections.abc import Callable
 from time import monotonic, sleep
 from urllib.parse import urlsplit
 
@@ -25,14 +26,21 @@ _ZMTP_SIGNATURE = b"\xff"
 
 
 def wait_for_coordinator(
-    url: str, key: JoinKey, wait_wall_s: float, pause_wall_s: float = 0, *, has_joined: bool = False
+    url: str,
+    key: JoinKey,
+    wait_wall_s: float,
+    pause_wall_s: float = 0,
+    *,
+    has_joined: bool = False,
+    is_stopped: Callable[[], bool] = bool,
 ) -> None:
     """Return once the coordinator at url has admitted the key, and say why until then; raises BadInput.
 
     has_joined: whether the key has worked before. A coordinator with another key is then the one at fault.
+    is_stopped: returns whether to give up waiting.
     """
     deadline, said, num_rejections = monotonic() + wait_wall_s, "", 0
-    while reason := _knock(url, key):
+    while not is_stopped() and (reason := _knock(url, key)):
         if has_joined and reason == _REJECTED:
             reason = "the coordinator there is ending, or uses other invitations"
         num_rejections = num_rejections + 1 if reason == _REJECTED else 0

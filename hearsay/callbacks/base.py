@@ -1,7 +1,7 @@
 """The life cycle of a trainer in a run, whatever its library."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from math import ceil
 from multiprocessing import parent_process
 from pathlib import Path
@@ -27,6 +27,8 @@ class BaseCallback:
         self.peer: Peer | None = None
         self._is_training = self._has_returned = self._agrees = self._had_run = self._is_spent = False
         self._agreed: dict[str, float] = {}
+        self._steps_ahead = 0
+        """The steps by which the checkpoint of a restarted trainer is ahead of the run."""
         self._ends_exactly = False
         """Whether the trainer ends with an EMA or SWA of its own, of which the devices take the mean."""
 
@@ -100,6 +102,32 @@ class BaseCallback:
         periods, rounds = divmod(self.peer.round, ceil(period / local_steps))
         return periods * period + rounds * local_steps
 
+    def _rejoin_at(self, own_step: int, step_of_run: int) -> None:
+        """Note where a trainer begins. Steps that it took before a restart count for the current round."""
+        self._steps_ahead = max(0, own_step - step_of_run) if self._has_returned else 0
+
+    def _is_last_step_due(self) -> bool:
+        """Before a step, return whether the time of the round requires `_skip_steps`."""
+        if self.peer and self._steps_ahead:
+            self._steps_ahead -= self.peer._skip(self._steps_ahead)
+        return self.peer is not None and self.peer._is_last_step_due
+
+    def _skip_steps(self, steps_to_events: Iterable[int]) -> int:
+        """Return how many steps the trainer must skip, so that the next one ends the round.
+
+        A step after which the trainer evaluates, saves or stops is never skipped. So all devices do these
+        things at the same steps, and in the same rounds.
+
+        Args:
+            steps_to_events: The steps that remain until each such event; 1 if it follows the next step.
+        """
+        assert self.peer is not None
+        return self.peer._skip(min(steps_to_events, default=self.peer._local_steps) - 1)
+
+    @property
+    def _is_preempted(self) -> bool:
+        return self.peer is not None and self.peer._is_preempted
+
     def _before_evaluation(self) -> None:
         if self._agrees and self.peer:
             # Decisions must rest on the server's model, which only the chosen clients have.
@@ -139,7 +167,7 @@ class BaseCallback:
     def _log(self, metrics: Mapping[str, object]) -> None:
         if self.peer and not self.peer._is_closed:
             self.peer.log(**metrics)
-        elif self._had_run and metrics:
+        elif self._had_run and metrics and not self._is_preempted:
             note("this evaluation is not recorded, since the run has ended; give the callback keep_open=True")
 
     def _log_training(self, logged: Mapping[str, object]) -> None:

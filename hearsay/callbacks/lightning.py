@@ -10,9 +10,16 @@ from typing import TYPE_CHECKING, Any
 import torch
 
 from hearsay.callbacks.base import BaseCallback
+from hearsay.callbacks.lightning_steps import (
+    has_fixed_order,
+    skip_to,
+    skip_within_epoch,
+    steps_to_events,
+    stride_of,
+)
 from hearsay.callbacks.metrics import evaluation_metrics
-from hearsay.callbacks.schedulers import advance_
 from hearsay.peer import Peer
+from protocol.host.notes import warn
 
 # Lightning has two packages, and a trainer takes only the callbacks of its own.
 if TYPE_CHECKING or (
@@ -51,6 +58,7 @@ class LightningCallback(BaseCallback, Callback):
         super().__init__(file, keep_open=keep_open, **options)
         self._saved: dict[str, Any] = {}
         self._monitored = set[str]()
+        self._has_skipped = False
         self._global_step = self._num_samples = self._first_step = 0
 
     def on_train_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
@@ -76,6 +84,7 @@ class LightningCallback(BaseCallback, Callback):
         interval = (trainer.val_check_batch or 0) / trainer.accumulate_grad_batches
         interval = ceil(interval) * (trainer.check_val_every_n_epoch or 1) if isfinite(interval) else 0
         self._global_step, self._first_step = trainer.global_step, self._steps_of_run(interval)
+        self._rejoin_at(trainer.global_step // stride_of(trainer), self._first_step)
         if self._agrees:  # early stopping must find the mean, wherever the user has listed it
             own = callbacks.index(self) + 1
             callbacks[:own] = sorted(callbacks[:own], key=monitors.__contains__)
@@ -83,10 +92,21 @@ class LightningCallback(BaseCallback, Callback):
     def on_train_batch_start(
         self, trainer: Trainer, pl_module: LightningModule, batch: object, batch_idx: int
     ) -> None:
-        """Move a restarted trainer to the round of the run; until now, it would have reset its counters."""
-        if self._first_step:
-            _skip_to(trainer, self._first_step)
-            self._global_step, self._first_step = trainer.global_step, 0
+        """Skip the steps that a restarted trainer has missed, or for which a round has no time."""
+        if self._first_step:  # until now, the trainer would have reset its counters
+            skip_to(trainer, self._first_step)
+            self._first_step = 0
+        begins_step = trainer.fit_loop.epoch_loop.batch_idx % trainer.accumulate_grad_batches == 0
+        is_due = begins_step and self._is_last_step_due()
+        if is_due and (num_steps := self._skip_steps(steps_to_events(trainer))):
+            skip_within_epoch(trainer, num_steps)
+            if not self._has_skipped and has_fixed_order(trainer):
+                warn(
+                    "training.local_wall_s shortens the epochs of this device, and its data loader does not "
+                    "shuffle, so the last batches are never used; pass shuffle=True"
+                )
+            self._has_skipped = True
+        self._global_step = trainer.global_step
 
     def on_train_batch_end(
         self, trainer: Trainer, pl_module: LightningModule, outputs: object, batch: object, batch_idx: int
@@ -98,7 +118,7 @@ class LightningCallback(BaseCallback, Callback):
         loss = outputs.get("loss") if isinstance(outputs, Mapping) else outputs
         # The trainer has divided the loss by the number of batches in a step.
         loss = loss * trainer.accumulate_grad_batches if isinstance(loss, torch.Tensor) else None
-        has_ended = self.peer.step(loss, num_samples=self._num_samples or None)
+        has_ended = self.peer._step(loss, self._num_samples or None)
         self._global_step, self._num_samples = trainer.global_step, 0
         is_last = (
             trainer.current_epoch + 1 == trainer.max_epochs
@@ -109,6 +129,8 @@ class LightningCallback(BaseCallback, Callback):
             has_ended = True
         if has_ended:
             self._record_training(trainer, of_epoch=False)
+        if self._is_preempted and not trainer.received_sigterm:  # only another rank got the signal
+            trainer.should_stop = True
 
     def on_train_epoch_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
         """Record the training metrics of the last epoch, to which the module's own hook may have added."""
@@ -155,9 +177,9 @@ class LightningCallback(BaseCallback, Callback):
         """Leave the run during training; the other devices continue."""
         if self.peer is not None and self._is_training:
             self._is_training = self._agrees = False
-            # At SIGTERM Lightning raises SystemExit without a code, which would count as the end of the loop.
-            error = InterruptedError("got SIGTERM") if trainer.received_sigterm else exception
-            self.peer.__exit__(type(error), error, None)
+            if trainer.received_sigterm:  # its SystemExit has no code, and would count as the end of the loop
+                self.peer._sigterm.terminated.set()
+            self.peer.__exit__(type(exception), exception, None)
 
     def state_dict(self) -> dict[str, Any]:
         """Return the state of the peer, for the trainer's checkpoint."""
@@ -229,36 +251,6 @@ def _planned_steps(trainer: Trainer) -> int | None:
         return None
     steps = trainer.estimated_stepping_batches
     return int(steps) if 0 < steps < inf else None
-
-
-def _skip_to(trainer: Trainer, step: int) -> None:
-    """Advance counters and schedulers, so that the batch that has begun follows this step."""
-    fit, loop, accumulated = trainer.fit_loop, trainer.fit_loop.epoch_loop, trainer.accumulate_grad_batches
-    is_automatic = trainer.lightning_module.automatic_optimization
-    stride = 1 if is_automatic else len(trainer.optimizers)  # global_step counts the steps of each optimiser
-    epoch_batches = int(min(trainer.num_training_batches, sys.maxsize))
-    epoch_steps = ceil(epoch_batches / accumulated)
-    limits = trainer.max_steps // stride, (trainer.max_epochs or 0) * epoch_steps
-    step = min([step, *(limit - 1 for limit in limits if limit > 0)])
-    if (steps := step - trainer.global_step // stride) <= 0:
-        return
-    epochs = max(0, step // epoch_steps - trainer.current_epoch)
-    batches = step % epoch_steps * accumulated - loop.batch_idx
-    automatic, manual = loop.automatic_optimization.optim_progress, loop.manual_optimization
-    for tracker, number in (
-        (fit.epoch_progress.total, epochs),
-        (fit.epoch_progress.current, epochs),
-        (loop.batch_progress.total, epochs * epoch_batches + batches),
-        (loop.batch_progress.current, batches),
-        ((automatic.optimizer.step if is_automatic else manual.optim_step_progress).total, steps * stride),
-    ):
-        tracker.load_state_dict({name: count + number for name, count in tracker.state_dict().items()})
-    loop._batches_that_stepped += steps
-    if (fetcher := fit._data_fetcher) and fetcher.length:
-        fetcher.fetched += batches
-        fetcher.done = loop.batch_progress.is_last_batch = fetcher.fetched >= fetcher.length
-    for one in trainer.lr_scheduler_configs:
-        advance_(one.scheduler, (steps if one.interval == "step" else epochs) // one.frequency)
 
 
 def _batch_size(batch: object) -> int:

@@ -1,4 +1,4 @@
-"""Moves the learning-rate scheduler of a restarted trainer to the step of the run."""
+"""Moves the learning-rate scheduler of a trainer past steps that it does not take."""
 
 import warnings
 from inspect import signature

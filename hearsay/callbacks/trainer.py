@@ -2,6 +2,7 @@
 
 import os
 import sys
+from collections.abc import Iterator
 from math import ceil
 from pathlib import Path
 from traceback import walk_stack
@@ -10,6 +11,7 @@ from zipfile import ZipFile
 
 import torch
 import transformers
+from torch.optim.lr_scheduler import LRScheduler
 from transformers import TrainerControl, TrainerState, TrainingArguments
 from transformers.trainer_utils import PREFIX_CHECKPOINT_DIR, has_length
 
@@ -48,7 +50,9 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
         super().__init__(file, keep_open=keep_open, **options)
         self._global_step = 0
         self._epoch_steps = 0
-        """Is set if steps were skipped, since the data loader's epochs are then not the run's."""
+        self._has_skipped = False
+        """If so, the data loader's epochs are not those of the run."""
+        self._is_stopping = False
         self._loss_sum: torch.Tensor | None = None
         """The Trainer's running sum, if the device may rest: logged means would include discarded steps."""
         self._sum_before_step: torch.Tensor | float = 0.0
@@ -98,21 +102,45 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
                 )
             peer.load_state_dict(saved)
             step = self._steps_of_run(int(state.eval_steps) if args.eval_strategy == "steps" else epoch_steps)
+            self._rejoin_at(state.global_step, step)
         if self.peer and self.peer._may_rest:
             self._loss_sum = getattr(trainer, "_tr_loss", None)
-        skipped = max(0, min(step, state.max_steps - 1) - state.global_step)
-        state.global_step = self._global_step = state.global_step + skipped
-        self._epoch_steps = epoch_steps if skipped else 0
-        if skipped:
-            advance_(given["lr_scheduler"], skipped)
-            if trainer is not None:  # it divides the sum of the losses by the steps since then
-                trainer._globalstep_last_logged = trainer._initial_global_step = state.global_step
+        self._epoch_steps = epoch_steps
+        self._has_skipped = False
+        self._is_stopping = False
+        self._advance(state, given["lr_scheduler"], min(step, state.max_steps - 1) - state.global_step)
+        self._global_step = state.global_step
+
+    def _advance(self, state: TrainerState, scheduler: LRScheduler, num_steps: int) -> None:
+        """Move the Trainer forward, as if it had taken so many steps."""
+        if num_steps <= 0:
+            return
+        self._has_skipped = True
+        state.global_step += num_steps
+        advance_(scheduler, num_steps)
+        if (trainer := _caller()[0]) is not None:  # it divides sums of losses by the steps since these
+            trainer._globalstep_last_logged += num_steps
+            trainer._initial_global_step = getattr(trainer, "_initial_global_step", 0) + num_steps
+
+    def _steps_to_events(self, args: TrainingArguments, state: TrainerState) -> Iterator[int]:
+        """Yield the steps until the end of training, the next evaluation and the next checkpoint."""
+        yield state.max_steps - state.global_step
+        for strategy, steps in (args.eval_strategy, state.eval_steps), (args.save_strategy, state.save_steps):
+            if interval := {"steps": steps, "epoch": self._epoch_steps}.get(strategy):
+                yield int(interval - state.global_step % interval)
 
     def on_step_begin(
-        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: object
+        self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **given: Any
     ) -> None:
-        """Note the sum of the losses so far, since a callback is not given the loss of a step."""
-        if self._loss_sum is not None:
+        """Skip the steps for which a round has no time, and note the sum of the losses so far."""
+        if self._is_last_step_due():
+            before = state.global_step
+            self._advance(state, given["lr_scheduler"], self._skip_steps(self._steps_to_events(args, state)))
+            if interval := {"steps": state.logging_steps, "epoch": self._epoch_steps}.get(
+                args.logging_strategy
+            ):
+                control.should_log |= state.global_step // interval > before // interval
+        if self._loss_sum is not None:  # a callback is not given the loss of a step
             self._sum_before_step = self._loss_sum.clone()
 
     def on_step_end(
@@ -122,24 +150,36 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
         if self.peer is not None:
             batch_size = state.train_batch_size if args.auto_find_batch_size else args.train_batch_size
             loss = None if self._loss_sum is None else self._loss_sum - self._sum_before_step
-            self.peer.step(loss, num_samples=batch_size * args.gradient_accumulation_steps)
+            self.peer._step(loss, batch_size * args.gradient_accumulation_steps)
         self._global_step = state.global_step
-        if self._epoch_steps:
+        if self._has_skipped and self._epoch_steps:
             state.epoch = state.global_step / self._epoch_steps
             control.should_epoch_stop |= state.epoch.is_integer()
         if control.should_evaluate:
             self._before_evaluation()
         if state.global_step >= state.max_steps:
             self._after_last_step()
+        self._stop_if_preempted(args, control)
+
+    def _stop_if_preempted(self, args: TrainingArguments, control: TrainerControl) -> None:
+        """Save and stop at once, since the Trainer's own checkpoint after SIGTERM would lack the peer."""
+        if self._is_preempted:
+            saves = getattr(args, "enable_jit_checkpoint", False) or args.save_strategy != "no"
+            control.should_save = saves and not self._is_stopping
+            control.should_evaluate = False
+            control.should_training_stop = True
+            self._is_stopping = True
 
     def on_epoch_end(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **_: object
     ) -> None:
         """End the round before an evaluation that decides something."""
-        if self._epoch_steps and not (control.should_epoch_stop or control.should_training_stop):
+        is_shifted = self._has_skipped and self._epoch_steps
+        if is_shifted and not (control.should_epoch_stop or control.should_training_stop):
             control.should_evaluate = control.should_save = False
         if control.should_evaluate:
             self._before_evaluation()
+        self._stop_if_preempted(args, control)
 
     def on_log(
         self, args: TrainingArguments, state: TrainerState, control: TrainerControl, **given: Any

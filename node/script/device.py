@@ -146,7 +146,7 @@ def _run_script(
             costs=costs,
             weight=weight(participant.start),
         )
-        rounds = ScriptRounds(experiment, averager, model, steps, reporter, checks, group)
+        rounds = ScriptRounds(experiment, averager, model, steps, reporter, checks, group, terminated)
         if not place.is_site:  # a site stores its model once, with the final score
             rounds.save = partial(save_parameters, model, participant.welcome, participant.files)
         if not ranks:

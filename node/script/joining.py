@@ -35,6 +35,7 @@ class RunInfo(BaseModel, frozen=True):
     batch_size: int
     can_average_exactly: bool
     may_rest: bool
+    is_timed: bool
     has_stale_clients: bool
     is_site: bool
     has_coordinator: bool
@@ -50,6 +51,7 @@ class RunInfo(BaseModel, frozen=True):
             batch_size=experiment.training.batch_size,
             can_average_exactly=is_possible(EXACT_AVERAGE, experiment),
             may_rest=may_rest(experiment),
+            is_timed=experiment.training.is_timed,
             has_stale_clients=has_stale_clients(experiment),
             is_site=session.place.is_site,
             has_coordinator=session.coordinator is not None,

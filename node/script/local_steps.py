@@ -148,7 +148,7 @@ class LocalSteps:
         else:
             self._count(loss, num_samples)
         if self._timer:
-            self._timer.end_step(is_typical=not rests)
+            self._timer.end_step(is_typical=not rests or loss is not None)
         self._checks.step(ends_round=self.position >= self.per_round, rests=rests)
         if self.number == self._work.num_steps < self.per_round:
             with plain_torch():

@@ -33,7 +33,7 @@ def join_run(
             yield rounds, RunInfo.of(session)
         return
     with ExitStack() as stack:
-        ranks = RankRounds(stack.enter_context(link), arguments)
+        ranks = RankRounds(stack.enter_context(link), arguments, terminated)
         ranks.meet()
         if ranks.group.rank == 0:
             session = stack.enter_context(connection)

@@ -3,6 +3,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
+from threading import Event
 from typing import Any
 
 import torch
@@ -11,7 +12,7 @@ from node.aggregation.aggregator import Outcome
 from node.aggregation.collective.calls import Call, Meeting
 from node.aggregation.correction import steps_scale
 from node.averager import Averager
-from node.control.control import Leave
+from node.control.control import Leave, Terminated
 from node.host.checkpoint import Forms, State, forms_of, plain_state
 from node.learning.task import numbers_in
 from node.planner import LocalWork
@@ -57,6 +58,7 @@ class ScriptRounds:
         reporter: Reporter,
         checks: Checks,
         group: Group,
+        terminated: Event,
     ) -> None:
         self._experiment = experiment
         self._averager = averager
@@ -71,7 +73,7 @@ class ScriptRounds:
         self._has_rested = False
         """Whether the device has rested throughout the last round, which then has no training loss."""
         self.group = group
-        self._ranks = RankChecks(group, model, averager.peers.device)
+        self._ranks = RankChecks(group, model, averager.peers.device, terminated)
         self._waits = LongWaits(averager)
         self._heartbeat_thread = HeartbeatThread(
             self._attend, self._waits.check, experiment.runtime.heartbeat_wall_s / 2
@@ -127,17 +129,31 @@ class ScriptRounds:
         if self._beginning and not (self.trains or self._steps.number) and self._checks.skips_steps:
             self.before_first_step()  # no optimiser will announce it in this round
         self._steps.add(loss, num_samples)
-        if self._steps.number < self._steps.per_round:
-            self._heartbeat_thread.check()
+        if self._steps.position < self._steps.per_round:
+            try:
+                self._heartbeat_thread.check()
+            except Terminated:
+                if self.group.size == 1:  # several ranks agree on it at the end of the round
+                    raise
             return False
         self._ranks.compare_replicas()
-        with self._heartbeat_thread, self._heartbeats, plain_torch():
+        with self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
             self._end_steps()
             # Neighbours that have stopped waiting for this device are ahead; it follows without steps.
             while self._averager.peers.can_catch_up(self.rounds_done):
                 self._end_round()
-        self._ranks.compare_exchanges()
         return True
+
+    @property
+    def is_last_step_due(self) -> bool:
+        """Whether `training.local_wall_s` leaves time for only one more step in this round."""
+        return self._steps.is_last_step_due
+
+    def skip(self, max_steps: int) -> int:
+        """Leave out up to so many steps of this round, but not its last one; return their number."""
+        num_steps = max(0, min(max_steps, self._steps.per_round - self._steps.position - 1))
+        self._steps.num_skipped += num_steps
+        return num_steps
 
     @property
     def trains(self) -> bool:
@@ -146,8 +162,8 @@ class ScriptRounds:
 
     @property
     def steps_in_round(self) -> int:
-        """The local steps since the last exchange."""
-        return self._steps.number
+        """The local steps since the last exchange, taken or skipped."""
+        return self._steps.position
 
     def add_losses(self, losses: Sequence[float]) -> None:
         """Record the losses of steps of this round that `step` is not given."""
@@ -163,6 +179,8 @@ class ScriptRounds:
             self._reports.metrics |= of_training  # like the loss, they describe steps and no single model
         if "loss" in numbers and (loss := self._steps.mean_loss([numbers.pop("loss")])) is not None:
             self._reports.fields["loss"] = loss
+        if numbers:
+            self._steps.interrupt()
         if numbers and self._is_stale:
             self._explain_missing_metrics()
         elif numbers:
@@ -186,18 +204,18 @@ class ScriptRounds:
             require_exact_average(self._experiment)
         if self._steps.number:
             self._ranks.compare_replicas()
-        with self._heartbeat_thread, self._heartbeats, plain_torch():
+        with self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
             self._calls.announce(Activity.COLLECTIVE)
             if self._steps.number:
                 self._end_steps()
             self._calls.call(Call.EXACT if exact else Call.AVERAGE)
-        self._ranks.compare_exchanges()
 
     def mean(self, value: float) -> float:
         """Return the mean of a number over all devices."""
         first, *others = self.group.gather(value)
         value = sum(others, first) / (1 + len(others))
-        with self._heartbeat_thread, self._heartbeats, plain_torch():
+        self._steps.interrupt()
+        with self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
             self._calls.announce(Activity.COLLECTIVE)
             return self._calls.call(Call.MEAN, value)
 
@@ -205,11 +223,12 @@ class ScriptRounds:
         """End an unfinished round, and take part in the closing rounds and the calls of other devices."""
         aggregation, peers, reducer = self._experiment.aggregation, self._averager.peers, self._calls.reducer
         if self._closed_at == self.rounds_done and not self._steps.number:
-            self._heartbeat_thread.check()
+            with suppress(Terminated):  # the model is final
+                self._heartbeat_thread.check()
             return
         with plain_torch():
             has_chosen = any(self.group.gather(any(self._checks.find_other_weights())))
-        with self._heartbeat_thread, self._heartbeats, plain_torch():
+        with self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
             stays = self._steps.number or aggregation.final_average or server_assigns_work(self._experiment)
             self._calls.announce(Activity.COLLECTIVE if stays else Activity.FINISHED)
             if reducer.activity is Activity.FINISHED and aggregation.staleness_rounds:
@@ -227,7 +246,6 @@ class ScriptRounds:
                 if aggregation.final_average or reducer.position.round > self.rounds_done:
                     raise
             self._closed_at = self.rounds_done
-        self._ranks.compare_exchanges()
 
     def end_training(self) -> None:
         """Leave the neighbours and fix the final model; the last report still waits for metrics."""
@@ -267,8 +285,9 @@ class ScriptRounds:
     def state_dict(self) -> State:
         """Return all that the rounds depend on; the model's shared values are part of it."""
         if self._beginning and not self._steps.number and self._checks.is_idle:
-            with self._heartbeat_thread, plain_torch():
+            with suppress(Terminated), self._heartbeat_thread, plain_torch():
                 self._accept_loaded_weights()
+        self._steps.interrupt()
         self._model.gather_()
         return plain_state(self._state(), self._new_forms)
 
@@ -351,7 +370,7 @@ class ScriptRounds:
         averager.peers.begin_exchange(self._calls.reducer.position)
         if call >= Call.EXACT:
             model.gather_(trained=False)
-        num_steps = self.rounds_done * self._steps.per_round - self._steps_missed + self._steps.number
+        num_steps = self.rounds_done * self._steps.per_round - self._steps_missed + self._steps.position
         averager.watch.lap("train")
         self._waits.begin(CALL_NAMES[call])
         with self._opening.postponed():
@@ -395,7 +414,7 @@ class ScriptRounds:
 
     def _end_steps(self) -> None:
         """End the round with the steps so far, if any."""
-        self._steps_missed += self._steps.per_round - self._steps.number
+        self._steps_missed += self._steps.per_round - self._steps.position
         if self._steps.number:
             self._num_followed = 0
         self._end_round()

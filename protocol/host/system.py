@@ -10,6 +10,7 @@ import fcntl
 import os
 import platform
 import resource
+import signal
 import socket
 import struct
 import sys
@@ -17,7 +18,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from time import clock_gettime, sleep
-from typing import NamedTuple
+from typing import NamedTuple, NoReturn
 
 import psutil
 
@@ -288,6 +289,13 @@ def set_exit_code(code: int) -> None:
     else:
         sys.stdout.flush()
         os._exit(code)
+
+
+def die_of_signal(number: int) -> NoReturn:
+    """End the process as a signal without a handler does. Unlike `signal.signal`, any thread may call it."""
+    ctypes.CDLL(None).signal(number, None)  # SIG_DFL
+    signal.raise_signal(number)
+    os._exit(128 + number)  # the first process of a container ignores such a signal
 
 
 def return_free_memory() -> None:

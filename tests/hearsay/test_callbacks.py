@@ -1,8 +1,5 @@
 """The callbacks with the real trainers of transformers and Lightning, in rehearsed runs."""
 
-import signal
-from types import SimpleNamespace
-
 import pytest
 import torch
 from torch import nn
@@ -152,28 +149,3 @@ def test_trainer_reports_the_loss_of_the_steps_that_count(tmp_path, monkeypatch)
     )
     first_steps = torch.tensor(losses).view(-1, 4)[:, :2].mean(1)
     assert [report.loss for report in run.reports[1]] == pytest.approx(first_steps.tolist(), abs=1e-6)
-
-
-def test_lightning_leaves_at_sigterm_as_after_a_failure_so_that_the_device_may_return():
-    import lightning
-
-    class Module(lightning.LightningModule):
-        def __init__(self):
-            super().__init__()
-            self.classifier = Classifier()
-
-        def training_step(self, batch):
-            callback.peer = SimpleNamespace(
-                step=lambda *_, **__: None, __exit__=lambda *it: left.append(it[0])
-            )
-            signal.raise_signal(signal.SIGTERM)
-            return self.classifier(**batch)["loss"]
-
-        def configure_optimizers(self):
-            return torch.optim.SGD(self.parameters())
-
-    callback, left = hearsay.LightningCallback(), []
-    trainer = lightning.Trainer(max_epochs=1, logger=False, enable_checkpointing=False, callbacks=[callback])
-    with pytest.raises(SystemExit):
-        trainer.fit(Module(), DataLoader(samples(0), 4))
-    assert left == [InterruptedError]

@@ -1,6 +1,7 @@
 """Sites whose devices are training loops that call `hearsay.join`."""
 
 import atexit
+import signal
 import sys
 from dataclasses import replace
 
@@ -12,12 +13,18 @@ from hearsay.cli.fleet.issuing import invitation_file
 from node.__main__ import exit_code_of
 from node.script.device import run_script
 from protocol.experiment.files.resolve import parse
+from protocol.host.sigterm import SigtermWatch
 from protocol.host.system import set_exit_code
 from tests.simulation.coordinated import Sites
 from tests.simulation.drawing import draw_coordinated
 from tests.simulation.kernel import running
 from tests.simulation.plan import SMALL, merged
 from tests.simulation.system import process
+
+
+def _handle_sigterm(watch):
+    """Stand for a script with its own handler, which ends once the peer has left."""
+    signal.signal(signal.SIGTERM, lambda *_: watch.terminated.set())
 
 
 class Scripts(Sites):
@@ -37,6 +44,7 @@ class Scripts(Sites):
             run_script: lambda *arguments: self._admitted.add(process()) or run_script(*arguments),
             (atexit, "register"): lambda handler: self._at_exit[process()].append(handler),
             set_exit_code: sys.exit,
+            (SigtermWatch, "start"): _handle_sigterm,
         }
 
     def join(self, device):
@@ -54,7 +62,7 @@ class Scripts(Sites):
         optimiser = torch.optim.SGD(model.parameters(), lr=0.05)
         invitation = invitation_file(self.invitations, device)
         with hearsay.join(model, optimiser, invitation, folder=self.site_folder(device)) as peer:
-            while peer.round < self.experiment.rounds:
+            while peer.round < self.experiment.rounds and not peer._is_preempted:
                 optimiser.zero_grad()
                 loss = (model(inputs) - 1).square().mean()
                 loss.backward()
@@ -64,6 +72,8 @@ class Scripts(Sites):
                     running.thread.compute(self.plan.step_s * self.world.random.random())  # an evaluation
                     peer.mean(10.0**device)
                     peer.average(exact=peer.round % 4 == 0)
+        if peer._is_preempted:
+            sys.exit(128 + signal.SIGTERM)
 
 
 def draw_sites(seed):

@@ -15,7 +15,7 @@ from typing import Any
 import torch
 from torch.distributed import PrefixStore, distributed_c10d  # type: ignore[attr-defined]
 
-from node.control.control import Leave
+from node.control.control import Leave, Terminated
 from node.script.group import Group
 from node.transport.process_group import ENDLESS, ProcessGroup, error_line
 from protocol.errors import BadInput, EndedAlone, HearsayError, PolicyRefusal, RunError
@@ -26,7 +26,7 @@ TIMEOUT = timedelta(minutes=30)
 """How long a rank waits for one that has no exchange to do. This is also the default of torch for gloo."""
 NOTE_WALL_S = 30.0
 """The time after which the first rank says that it waits for the others."""
-_ERRORS = (Leave, EndedAlone, PolicyRefusal, BadInput, HearsayError)
+_ERRORS = (Terminated, Leave, EndedAlone, PolicyRefusal, BadInput, HearsayError)
 """The kinds of error that end a script differently, with subclasses first."""
 
 

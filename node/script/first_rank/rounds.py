@@ -4,10 +4,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import zip_longest
 from math import isfinite
+from threading import Event
 from typing import Any
 
 import torch
 
+from node.control.control import Terminated
 from node.host.checkpoint import State
 from node.script.checks.replicas import Replicas
 from node.script.first_rank.link import RankLink
@@ -27,6 +29,7 @@ from protocol.host.notes import warn
 from protocol.stored.version import FORMAT
 
 _JOIN = "hearsay.join()"
+_FIRST_STEP = "optimiser.step()"
 _CLOSE = "peer.close()"
 _EMPTY_STATE = {"hearsay_format": FORMAT}
 """The state of any rank but the first. A distributed checkpoint has this key with any number of ranks."""
@@ -40,7 +43,8 @@ class RankRounds:
     """Only the first rank has it."""
     _replicas: Replicas
 
-    def __init__(self, link: RankLink, arguments: JoinArguments) -> None:
+    def __init__(self, link: RankLink, arguments: JoinArguments, terminated: Event) -> None:
+        self._terminated = terminated
         self._link = link
         self.group = link.group
         self._optimisers = unwrap(arguments.optimiser)
@@ -50,6 +54,8 @@ class RankRounds:
         """The training samples of this rank; after `meet`, the first rank has their sum."""
         self.rounds_done = 0
         self._steps_in_round = 0
+        self.is_last_step_due = False
+        """The first rank's clock decides, and all ranks learn that from the previous call."""
         self._losses: list[torch.Tensor | float] = []
         """The losses that the first rank does not know yet. Reading them waits for the GPU."""
         self._may_repeat_batches = bool(shard_record().assumed) and self.group.size > 1
@@ -130,7 +136,7 @@ class RankRounds:
             self._remove_hook()
 
     def _before_first_step(self) -> None:
-        self._call("optimiser.step()", lambda _: self._rounds.before_first_step(), may_end_round=False)
+        self._call(_FIRST_STEP, lambda _: self._rounds.before_first_step(), may_end_round=False)
 
     def step(self, loss: torch.Tensor | float | None, num_samples: int | None) -> bool:
         """Count a local step of all ranks; return whether it has ended a round."""
@@ -146,6 +152,14 @@ class RankRounds:
             may_end_round=self._steps_in_round >= self.info.local_steps,
         )
         return bool(has_ended)
+
+    def skip(self, max_steps: int) -> int:
+        """Leave out up to so many steps of this round on all ranks; return their number."""
+        num_steps = max(0, min(max_steps, self.info.local_steps - self._steps_in_round - 1))
+        self._steps_in_round += num_steps
+        if self._link.is_first:
+            self._rounds.skip(num_steps)
+        return num_steps
 
     def average(self, *, exact: bool) -> None:
         """End the round, and wait for all devices."""
@@ -198,12 +212,21 @@ class RankRounds:
         with plain_torch(), self._link.closed_if_interrupted():
             own = self._contribution(value, may_end_round=may_end_round)
             if self._link.is_first:
-                result = run(self._combine(self._link.begin_call(name, own)))
-                reply: list[Any] = [result, self._rounds.rounds_done, self._rounds.steps_in_round]
+                values = self._combine(self._link.begin_call(name, own))
+                if self._terminated.is_set() and name != _FIRST_STEP:  # only the peer can leave the run
+                    raise Terminated("terminated")
+                result = run(values)
+                rounds = self._rounds
+                reply: list[Any] = [
+                    result,
+                    rounds.rounds_done,
+                    rounds.steps_in_round,
+                    rounds.is_last_step_due,
+                ]
                 self._link.end_call(reply)
             else:
                 reply = self._link.follow(name, own, self._handlers)
-        result, self.rounds_done, self._steps_in_round = reply
+        result, self.rounds_done, self._steps_in_round, self.is_last_step_due = reply
         return result
 
     def _leave(self) -> None:
@@ -216,16 +239,19 @@ class RankRounds:
                 self._link.follow(_CLOSE, own, self._handlers)
 
     def _contribution(self, value: float, *, may_end_round: bool) -> list[object]:
-        """Return what this rank adds to a call: its value, its new losses, and its checksums."""
+        """Return this rank's part of a call: its value, new losses, checksums, and whether it must leave."""
+        is_terminated = self._terminated.is_set()
         if not (may_end_round and self._steps_in_round):
-            return [value, [], []]
+            return [value, [], [], is_terminated]
         losses = [float(loss) for loss in self._losses]
         self._losses = []
-        return [value, losses, self._replicas.end_round()]
+        return [value, losses, self._replicas.end_round(), is_terminated]
 
     def _combine(self, contributions: list[Any]) -> list[float]:
         """Record the losses of all ranks, compare their parameters, and return their values."""
-        values, losses, checksums = zip(*contributions, strict=True)
+        values, losses, checksums, are_terminated = zip(*contributions, strict=True)
+        if any(are_terminated):
+            self._terminated.set()
         self._replicas.compare(checksums)
         steps = list(zip(*filter(None, losses), strict=False))  # some ranks may pass no loss
         self._rounds.add_losses([sum(step) / len(step) for step in steps])
