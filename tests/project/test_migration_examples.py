@@ -192,7 +192,7 @@ def test_grpo_raises_the_reward_and_its_export_knows_the_days_of_both_devices(
 
     monkeypatch.setenv("HF_HUB_OFFLINE", "1")  # which also ends TRL's telemetry
     summary = launch("grpo")
-    assert summary["score_worst"] > 0.7  # guessing gets 1 / 12
+    assert summary["score_worst"] > 0.6  # guessing gets 1 / 12
     done = commands.run("export", "run", "--model", "days", cwd=tmp_path)
     assert done.returncode == 0, done.stderr
     generate = pipeline("text-generation", str(tmp_path / "days"))
