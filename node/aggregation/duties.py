@@ -20,13 +20,14 @@ class Duties:
 
         That is the model of each server. A client that has just received it evaluates it only if its
         own test set or components of the model may give another result. With a policy, clients receive it at
-        the start of a round, unless they sit that round out. A final average gives it to all of them.
+        the start of a round, unless they sit that round out. With a wall-clock deadline, those without it
+        sit the next round out. A final average gives it to all of them.
         """
         if not (num_servers := self.experiment.aggregation.num_servers) or self.device < num_servers:
             return True
         if is_last and self.experiment.has_final_average:
             has_received = True
-        elif self.experiment.policy.is_active:
+        elif self.experiment.policy.is_active or self.experiment.has_server_deadline:
             has_received = not sits_out
         else:
             has_received = is_sampled(self.experiment, self.device, round_ + 1)

@@ -34,6 +34,7 @@ KINDS = {
     "local": ("kill", "kill", "kill", "terminate", "pause", "pause", "full_disk"),
     "sites": ("kill", "kill", "terminate", "power_off", "pause", "partition", "partition", "full_disk"),
 }
+TIMED_STEPS = 6
 DURATIONS_S = (0.2, 1.0, 3.0, 6.0, 15.0)
 """On both sides of the timeouts of neighbours, coordinator, TCP and outages."""
 
@@ -93,6 +94,16 @@ def with_impatient_server(plan):
         if "resources" not in settings and random.random() < 0.6:  # it would hold up its worker
             slow_s[random.randrange(1, num_devices)] = (plan.step_s + deadline_s) * random.choice((1, 2, 4))
     return replace(plan, faults=tuple(faults), settings=merged(settings, {"runtime": runtime}), slow_s=slow_s)
+
+
+def with_timed_rounds(plan):
+    """Let a slow device end its local steps by time, unless the method needs equally many on all devices."""
+    aggregation = plan.settings.get("aggregation", {})
+    if aggregation.get("correction") == "exact_diffusion" or "method" in aggregation:
+        return plan
+    training = {"local_steps": TIMED_STEPS, "local_wall_s": plan.step_s}
+    slow_s = plan.slow_s or {plan.seed % plan.settings["devices"]: 3 * plan.step_s}
+    return replace(plan, settings=merged(plan.settings, {"training": training}), slow_s=slow_s)
 
 
 def with_buckets(plan):

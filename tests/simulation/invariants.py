@@ -107,11 +107,21 @@ def stragglers_stay_in_the_run(fleet, stayed):
             applied["stragglers"] += 1
             died = [event for event in fleet.events if event.kind == "died" and event.device == device]
             assert not died, f"a slow client counts as dead: {device}"
-        has_trained = device in stayed and any(one.has_trained for one in stayed[device].rounds.values())
+        has_trained = device in stayed and any(one.num_steps for one in stayed[device].rounds.values())
         if has_trained and fleet.plan.is_traced and device not in fleet.truth.reach(stayed[0]):
             applied["unused"] += 1
             lines = [line for line in fleet.summary.warnings if f"from device {device} to 0" in line]
             assert lines or fleet.summary.reach.warnings, f"unused updates get no warning: {device}"
+
+
+def timed_rounds_end_early(fleet):
+    """With a time limit, a device that needs over twice as long never takes all its steps."""
+    training = fleet.experiment.training
+    for life in fleet.truth.lives:
+        if fleet.plan.slow_s.get(life.device, 0) > 2 * training.local_wall_s:
+            applied["timed"] += 1
+            num_steps = [one.num_steps for one in life.rounds.values()]
+            assert max(num_steps, default=0) < training.local_steps, f"steps ignore the time: {life.device}"
 
 
 def rounds_are_logged_once(fleet, events, stayed):

@@ -5,7 +5,8 @@ from functools import partial
 
 from tests.simulation.calls import calls_agree
 from tests.simulation.coordinated import Local, Sites
-from tests.simulation.drawing import draw_coordinated, with_buckets, with_impatient_server
+from tests.simulation.drawing import draw_coordinated, with_buckets, with_impatient_server, with_timed_rounds
+from tests.simulation.invariants import timed_rounds_end_early
 from tests.simulation.scripts import Scripts, draw_sites
 from tests.simulation.standalone import Standalone, draw_standalone
 
@@ -19,6 +20,8 @@ def draw(seed, *, is_impatient=False):
     plan = DRAW[seed % len(DRAW)](seed)
     if plan.mode != "standalone" and (is_impatient or seed % 5 == 4):
         plan = with_impatient_server(plan)
+    if seed % 7 == 6:
+        plan = with_timed_rounds(plan)
     return with_buckets(plan) if seed % 4 == 3 else plan
 
 
@@ -28,4 +31,5 @@ def simulate(plan):
     with FLEETS[plan.mode].run(plan) as fleet:
         fleet.check()
         calls_agree(fleet)
+        timed_rounds_end_early(fleet)
         yield fleet

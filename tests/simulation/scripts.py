@@ -33,7 +33,8 @@ class Scripts(Sites):
     def __init__(self, plan):
         super().__init__(plan)
         self._at_exit = {}
-        settings = merged(SMALL, plan.settings) | {"training": {"loop": "script", "local_steps": 1}}
+        settings = merged(SMALL, plan.settings)
+        settings["training"] = {"loop": "script", "local_steps": 1} | plan.settings.get("training", {})
         # The default would be checked by counting operations, which a killed process would never stop.
         settings = merged({"device": {"cycles_per_sample": 1e6}}, settings)
         self.loaded = parse(
@@ -67,8 +68,7 @@ class Scripts(Sites):
                 loss = (model(inputs) - 1).square().mean()
                 loss.backward()
                 optimiser.step()
-                peer.step(loss)
-                if self.plan.has_calls and peer.round % 2 == 0:
+                if peer.step(loss) and self.plan.has_calls and peer.round % 2 == 0:
                     running.thread.compute(self.plan.step_s * self.world.random.random())  # an evaluation
                     peer.mean(10.0**device)
                     peer.average(exact=peer.round % 4 == 0)

@@ -1,13 +1,16 @@
 """A server that starts without late clients, or ends its rounds by a wall-clock deadline."""
 
+from collections import Counter
 from itertools import pairwise
 
 import numpy as np
 import pytest
 
+from node.peers.neighbours import Peers
+from node.script.rounds import ScriptRounds
 from tests.simulation.invariants import finishers
 from tests.simulation.plan import Fault, Plan, merged
-from tests.simulation.runner import simulate
+from tests.simulation.runner import FLEETS, simulate
 
 STEP_S, DEADLINE_S, ROUNDS = 0.3, 0.5, 10
 SERVER = {"aggregation": {"kind": "server"}, "graph": {"kind": "star"}, "rounds": ROUNDS}
@@ -75,9 +78,40 @@ def test_client_that_misses_deadlines_trains_again_from_a_new_model(mode, more):
         assert 5 <= used[2] <= 8
         assert used[2:] == [*range(used[2], ROUNDS)]
         assert all(rounds[round_ - 1].newest[1] == round_ - 1 for round_ in used[1:])
-        assert [round_ for round_, one in rounds.items() if one.has_trained] == sorted([2, *used])
+        assert [round_ for round_, one in rounds.items() if one.num_steps] == sorted([2, *used])
         [dropped] = warnings_of(fleet)
         assert f"dropped late frames: {ROUNDS - len(used)} of 10 from device 2 to 0; " in dropped
+
+
+def test_late_script_skips_the_rounds_whose_frames_are_still_in_its_connection(monkeypatch):
+    num_steps, step = Counter(), ScriptRounds.step
+
+    def count_step(rounds, *arguments):
+        num_steps[rounds._averager.peers.device] += 1
+        return step(rounds, *arguments)
+
+    monkeypatch.setattr(ScriptRounds, "step", count_step)
+    monkeypatch.setattr(Peers, "drain", lambda _: None)
+    with simulate(Plan("scripts", (), DEADLINE, STEP_S, slow_s={2: 14})) as fleet:
+        assert_all_end_with_one_model(fleet)
+    assert num_steps == {0: ROUNDS, 1: ROUNDS, 2: 1}
+
+
+def test_final_transfer_waits_for_a_client_that_is_many_short_rounds_behind():
+    slow = {"kind": "slow", "devices": [2], "round": 0, "rounds": ROUNDS, "wall_s": 1.5}
+    with simulate(Plan("local", (), DEADLINE | {"fault": [slow]}, 0.05)) as fleet:
+        assert_all_end_with_one_model(fleet)
+        assert rounds_used(fleet, 2) == []
+        assert "device 2 never contributed" in str(fleet.summary.warnings)
+
+
+def test_straggler_scores_no_outdated_model():
+    settings = merged(DEADLINE, {"training": {"evaluate_every": 1}, "model": {"local": ["*bias"]}})
+    with FLEETS["local"].run(Plan("local", (), settings, STEP_S, slow_s={2: 14})) as fleet:
+        scored = [
+            one.round for one in fleet.events if one.kind == "report" and one.device == 2 and one.metrics
+        ]
+        assert scored == [ROUNDS - 1]
 
 
 def test_deadline_that_all_clients_meet_changes_no_bit():

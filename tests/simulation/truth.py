@@ -11,12 +11,14 @@ import numpy as np
 
 from node.aggregation.collective.calls import Collective, Meeting
 from node.averager import Averager, create_averager
+from node.learning.step_timer import StepTimer
 from tests.simulation.kernel import Process, running
 
 HEARTBEAT_S = 0.25
 """The longest time in which a slow device makes no progress."""
 _begin_round, _end_round, _end = Averager.begin_round, Averager.end_round, Averager.end
 _call = Collective.call
+_end_step = StepTimer.end_step
 
 
 @dataclass
@@ -30,7 +32,7 @@ class Round:
     """Whether something new of another device has arrived."""
     drift: np.ndarray
     """What mixing and corrections have added to the model; balanced ones sum to zero over the devices."""
-    has_trained: bool
+    num_steps: int
 
 
 @dataclass
@@ -69,6 +71,7 @@ class Truth:
             (Averager, "end_round"): self._end_round,
             (Averager, "end"): self._end,
             (Collective, "call"): self._call,
+            (StepTimer, "end_step"): self._end_step,
         }
 
     def after(self, life):
@@ -108,9 +111,10 @@ class Truth:
         values, random = life.values, thread.world.random
         known, values[: self._num_tracers] = self._before[id(averager)]
         values[self._num_devices + life.device * self._num_rounds + round_] += random.uniform(0.01, 0.02)
-        if has_trained := bool(learned.trained and learned.trained.local_steps):
+        if num_steps := learned.trained.local_steps if learned.trained else 0:
             values[life.device] += random.uniform(0.01, 0.02)
-            self._work(averager)
+            if not averager.timer:
+                self._work(averager)
         trained = values.copy()
         outcome = _end_round(averager, round_, learned)
         life.model, newest = values.copy(), self.newest(values)
@@ -118,14 +122,20 @@ class Truth:
         known[life.device] = self._num_rounds
         drift = values - trained if averager.bias is None else averager.bias.numpy().copy()
         has_mixed = bool((newest > known).any())
-        life.rounds[round_] = Round(thread.world.now_s, newest, has_mixed, drift, has_trained)
+        life.rounds[round_] = Round(thread.world.now_s, newest, has_mixed, drift, num_steps)
         thread.world.note(f"device {life.device}", f"[round {round_}: has {newest.tolist()}]")
         return outcome
 
-    def _work(self, averager):
-        """Let the time of a round's local steps pass."""
+    def _end_step(self, timer, **options):
+        """Let time pass step by step in timed rounds."""
+        averager = next(life.averager for life in self.lives if life.averager.timer is timer)
+        self._work(averager, share=1 / self._plan.settings["training"]["local_steps"])
+        _end_step(timer, **options)
+
+    def _work(self, averager, share=1):
+        """Let the time of a round's local steps pass, or a share of it."""
         thread, slow_s = running.thread, self._plan.slow_s.get(averager.peers.device)
-        duration_s = (slow_s or self._plan.step_s) * thread.world.random.uniform(0.8, 1.2)
+        duration_s = share * (slow_s or self._plan.step_s) * thread.world.random.uniform(0.8, 1.2)
         if not slow_s:
             thread.compute(duration_s)
             return

@@ -12,6 +12,9 @@ from node.host.checkpoint import State
 from protocol.experiment.participation import SERVER, chosen
 from protocol.wire.frame import Kind
 
+BACKLOG_WALL_S = 0.1
+"""The longest pause between two frames that are waiting in a connection."""
+
 
 class DeadlineRole(Role):
     """A server with a wall-clock deadline, or one of its clients."""
@@ -38,6 +41,19 @@ class DeadlineRole(Role):
         else:
             model = self._peers.inbox.get(SERVER, Kind.PARAMETERS, part=self._phases[0].part)
             self.sits_out = model is None or model.is_void
+            if self.sits_out and self._experiment.has_script:
+                self._read_backlog(round_.number + 1)
+
+    def _read_backlog(self, round_: int) -> None:
+        """Find out whether the server has ended the next round, too, since a script rests for a whole loop.
+
+        A socket holds only a few frames, and fetches further ones from its connection in the background.
+        """
+        peers = self._peers
+        if peers.device in chosen(self._experiment, round_):  # otherwise it may not be late at all
+            wait_wall_s = min(BACKLOG_WALL_S, self._experiment.runtime.round_deadline_wall_s / 4)
+            while not peers.inbox.is_behind(round_) and peers.receive(wait_wall_s):
+                pass
 
     def _record_stragglers(self, round_: Round) -> None:
         """Report exactly those updates as late that the deadline has cost."""
