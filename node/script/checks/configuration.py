@@ -7,6 +7,7 @@ every path, version or training choice that it lacks.
 import json
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import is_dataclass
 
 from torch import nn
@@ -33,7 +34,8 @@ def configuration_entries(module: nn.Module, processor: object = None) -> dict[s
     entries: dict[str, object] = {}
     tokenizer = getattr(processor, "tokenizer", processor)
     if callable(get_vocab := getattr(tokenizer, "get_vocab", None)):
-        entries[VOCABULARY] = sorted(get_vocab().items())
+        with suppress(NotImplementedError):  # of the base class; some tokenizers have bytes as tokens
+            entries[VOCABULARY] = sorted((int(number), str(token)) for token, number in get_vocab().items())
     entries.update(_entries(module, ""))
     return entries
 

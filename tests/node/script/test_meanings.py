@@ -127,11 +127,11 @@ def test_dataclass_of_a_plain_model_is_compared():
 
 def test_order_of_a_vocabulary_matters_only_by_its_numbers():
     def compare_with(vocabulary):
-        tokenizers = [SimpleNamespace(get_vocab=one.copy) for one in ({"a": 0, "b": 1}, vocabulary)]
+        tokenizers = [SimpleNamespace(get_vocab=one.copy) for one in ({"a": 0, b"b": 1}, vocabulary)]
         return compare(with_buffers(), with_buffers(), processors=tokenizers)
 
-    assert not compare_with({"b": 1, "a": 0})
-    assert "the tokenizer's vocabulary" in compare_with({"b": 0, "a": 1})[0]
+    assert not compare_with({b"b": 1, "a": 0})
+    assert "the tokenizer's vocabulary" in compare_with({b"b": 0, "a": 1})[0]
 
 
 def llama(lora=None, **changes):
