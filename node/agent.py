@@ -82,6 +82,7 @@ class Agent:
     def _validate(self, round_: int) -> str:
         """Compare the model with the best one so far if that is due; return any reason for all to stop."""
         if self.best_round and (change := self.best_round.validate(round_ + 1)) is not None:
+            self.averager.watch.lap_evaluation()
             with self.exchanging():
                 return self.best_round.agree(round_ + 1, change)
         return ""
@@ -100,7 +101,7 @@ class Agent:
         metrics = self.evaluate(round_) if self.is_evaluated(round_, learned) else {}
         if self.mean_model:
             self.mean_model.end_round(round_)
-            self.averager.watch.skip()
+            self.averager.watch.lap_evaluation()
         self.checkpoints.save_if_due(round_ + 1)
         is_last = self.is_last(round_)
         if is_last and not metrics:
@@ -174,7 +175,7 @@ class Agent:
         metrics = self.trainer.evaluate() if is_due else {}
         if metrics and self.best_round:
             metrics.update(self.best_round.metrics)
-        self.averager.watch.skip()
+        self.averager.watch.lap_evaluation()
         return metrics
 
     def is_last(self, round_: int) -> bool:

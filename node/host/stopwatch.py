@@ -43,11 +43,19 @@ class Stopwatch:
         self._lap = self._now()
         self._earlier = list(map(add, self._earlier, self._spent.values()))
         self._spent = dict.fromkeys(_STAGES, 0.0)
+        self.evaluation_wall_s = 0.0
+        """Seconds of this round's evaluations, which are in no stage."""
 
     def lap(self, stage: Stage) -> None:
         """Add the time since the last lap to a stage."""
         now = self._now()
         self._spent[stage] += now - self._lap
+        self._lap = now
+
+    def lap_evaluation(self) -> None:
+        """Add the time since the last lap to the evaluations."""
+        now = self._now()
+        self.evaluation_wall_s += now - self._lap
         self._lap = now
 
     def set_aside(self, stage: Stage, wall_s: float) -> None:

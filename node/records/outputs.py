@@ -88,6 +88,7 @@ class Reporter:
         finite = learned.finite and (not is_last or self._model.is_finite)
         bytes_sent, traffic, dropped = peers.bytes_sent(), peers.traffic(), peers.dropped()
         tally, stages = self._radio.tally(), self._watch.stages()
+        evaluation_wall_s = self._watch.evaluation_wall_s
         choice, policy_values = self._radio.choice, self._radio.policy.logged if self._radio.policy else {}
         analog_values = self._radio.analog_log.values()
         sources, has_effect = self._radio.sources.take(), self._radio.sources.has_effect
@@ -127,6 +128,7 @@ class Reporter:
                 deadlines_missed=outcome.deadlines_missed,
                 wall_s=sum(stages.values()),
                 stages_wall_s=Stages(**stages),
+                evaluation_wall_s=evaluation_wall_s,
                 faults=faults,
                 choice=choice,
                 policy_values=policy_values,

@@ -18,7 +18,7 @@ STALE = (
 )
 
 
-HOST_DEPENDENT = {"run_id", "wall_s", "stages_wall_s", "bytes_sent"}
+HOST_DEPENDENT = {"run_id", "wall_s", "stages_wall_s", "evaluation_wall_s", "bytes_sent"}
 """Bytes, since the number of clock messages depends on the host."""
 
 

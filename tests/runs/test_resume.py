@@ -59,7 +59,8 @@ def results(out):
     """Return all reports without host times, and the parameters."""
     reports = {(e["device"], e["round"]): e for e in events(out, "report")}
     for report in reports.values():
-        for name in ("run_id", "wall_s", "stages_wall_s", "bytes_sent"):  # clock messages depend on the host
+        # Clock messages depend on the host, and so do the bytes.
+        for name in ("run_id", "wall_s", "stages_wall_s", "evaluation_wall_s", "bytes_sent"):
             report.pop(name)
     return reports, parameters(out)
 

@@ -22,7 +22,7 @@ def reports_of(run):
     """Return (device, round) -> report without host-dependent values."""
     reports = {}
     for report in run.events("report"):
-        of_host = {"run_id", "wall_s", "stages_wall_s"}
+        of_host = {"run_id", "wall_s", "stages_wall_s", "evaluation_wall_s"}
         reports[report["device"], report["round"]] = {k: v for k, v in report.items() if k not in of_host}
     return reports
 

@@ -72,8 +72,9 @@ class Rehearsal:
 
     def ledgers(self):
         """Return device -> reports without host times."""
+        untimed = {"wall_s": 0, "stages_wall_s": None, "evaluation_wall_s": 0}
         return {
-            device: [report.model_copy(update={"wall_s": 0, "stages_wall_s": None}) for report in reports]
+            device: [report.model_copy(update=untimed) for report in reports]
             for device, reports in sorted(self.reports.items())
             if reports
         }

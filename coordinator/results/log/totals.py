@@ -130,6 +130,7 @@ class DeviceTotals:
     side_information_j: float = 0.0
     wall_s: float = 0.0
     stages_wall_s: tuple[float, ...] = (0.0,) * len(Stages.model_fields)
+    evaluation_wall_s: float = 0.0
     links: dict[int, LinkTotals] = field(default_factory=dict)
     """Neighbour -> traffic with it."""
     real: RealTotals | None = None
@@ -206,6 +207,7 @@ class DeviceTotals:
         self.metrics |= rounds.metrics
         self.classes = rounds.classes or self.classes
         self.wall_s += rounds.wall_s
+        self.evaluation_wall_s += rounds.evaluation_wall_s
         self.air_s = max(self.air_s, cost.air_s)
         self.compute_air_s += cost.compute_air_s
         self.slot_wait_air_s += cost.slot_wait_air_s

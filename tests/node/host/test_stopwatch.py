@@ -26,3 +26,15 @@ def test_pending_work_counts_in_its_stage(processor, expected_s, monkeypatch):
     watch.lap("train")
     watch.lap("encode")
     assert (watch.stages()["train"], watch.stages()["encode"]) == (expected_s, 0.0)
+
+
+def test_evaluations_are_in_no_stage(monkeypatch):
+    monkeypatch.setattr("node.host.stopwatch.perf_counter", iter([0.0, 1.0, 4.0, 9.0, 11.0, 12.0]).__next__)
+    watch = stopwatch.Stopwatch()
+    watch.lap("train")
+    watch.lap_evaluation()
+    watch.lap_evaluation()
+    watch.lap("checkpoint")
+    assert (watch.evaluation_wall_s, sum(watch.stages().values())) == (8.0, 3.0)
+    watch.restart()
+    assert watch.evaluation_wall_s == 0
