@@ -52,6 +52,7 @@ from protocol.stored.site_models import Finished
 from protocol.wire.messages.from_coordinator import Start, Welcome
 from protocol.wire.messages.from_device import Done, Ready, Routes
 from protocol.wire.messages.validation import SiteVerdict
+from protocol.wire.training_metrics import recorded_name
 
 RETRY_FACTOR = 20
 """The pause after a failed write in units of its duration, so that a large model keeps no disk busy."""
@@ -125,11 +126,12 @@ class Participant:
         if alone_after is not None and (coordinator := self.session.coordinator):  # whose run may be over
             coordinator.grace_s = min(coordinator.grace_s, welcome.experiment.runtime.liveness_wall_s)
         if has_finished and alone_after is None and self.averager.model.is_finite:
-            score = self.metrics.get(self.score_name)
+            name = recorded_name(self.score_name, self.metrics)
+            score = self.metrics.get(name)
             verdict = judge()
             self.files.why_held = verdict.why_held or self.files.why_held
             self.files.finished = Finished(
-                time_s=time(), rounds=rounds, score_name=self.score_name, score=score, is_poor=verdict.is_poor
+                time_s=time(), rounds=rounds, score_name=name, score=score, is_poor=verdict.is_poor
             )
         parameters, saves = "", welcome.experiment.rounds > 0
         if saves:

@@ -17,6 +17,7 @@ from coordinator.results.log.former_events import parse_event
 from coordinator.results.log.real_totals import CoordinatorBytes
 from coordinator.results.log.totals import DeviceTotals
 from protocol.wire.messages.from_device import Report
+from protocol.wire.training_metrics import split_metrics
 
 
 def thin(read: Callable[[], Iterable[bytes]], keep_every: int, settled_rounds: int) -> Iterator[bytes]:
@@ -26,7 +27,8 @@ def thin(read: Callable[[], Iterable[bytes]], keep_every: int, settled_rounds: i
     evaluated one and all later ones are kept, since the run may end with them.
     """
     reports = (event for event in map(parse_event, read()) if isinstance(event, Report))
-    evaluated = max((one.round for one in reports if one.metrics and one.round < settled_rounds), default=-1)
+    scored = (one.round for one in reports if split_metrics(one.metrics)[0])
+    evaluated = max((round_ for round_ in scored if round_ < settled_rounds), default=-1)
     removed = defaultdict[int, DeviceTotals](DeviceTotals)
     sources = defaultdict[int, list[SourceSpan]](list)
     transferred = defaultdict[int, CoordinatorBytes](CoordinatorBytes)

@@ -21,6 +21,7 @@ from protocol.host.storage.run_files import SAMPLE
 from protocol.wire.class_counts import CLASS_METRICS
 from protocol.wire.messages.from_device import Way
 from protocol.wire.messages.validation import R2, VALIDATION_LOSS
+from protocol.wire.training_metrics import IN_TRAINING
 
 MAX_METRICS = 8
 """Metrics of scripts that the table shows besides the score; summary.json has all."""
@@ -316,7 +317,8 @@ def _logged_rows(summary: SummaryFields) -> Rows:
     if summary.loss_mean is not None:
         rows["first training loss, mean"] = lambda s: or_dash(s.first_loss_mean, ".4f")
         rows["last training loss, mean"] = lambda s: or_dash(s.loss_mean, ".4f")
-    others = [name for name in summary.metrics_mean if name != score.name][:MAX_METRICS]
+    names = sorted(summary.metrics_mean, key=lambda name: name.startswith(IN_TRAINING))
+    others = [name for name in names if name != score.name][:MAX_METRICS]
     rows |= {f"{name}, mean": mean_of(name) for name in others}
     return rows or {"metrics (peer.log)": lambda _: "none"}
 

@@ -144,6 +144,22 @@ def test_the_score_is_chosen_among_the_logged_metrics(names, score):
     assert tuple(score_among(names, Score()).model_dump().values()) == score
 
 
+@pytest.mark.parametrize(
+    ("named", "names", "score"),
+    [
+        ("accuracy", ["in_training/accuracy"], "accuracy"),
+        ("accuracy", ["in_training/accuracy", "test_loss"], "test_loss"),
+        ("kl", ["in_training/reward", "in_training/kl", "test_loss"], "in_training/kl"),
+        ("kl", ["in_training/kl", "kl"], "kl"),
+        ("in_training/accuracy", ["accuracy", "in_training/accuracy"], "in_training/accuracy"),
+    ],
+)
+def test_a_training_metric_is_the_score_only_if_the_script_has_named_it(named, names, score):
+    assert score_among(names, Score(name=named, higher_is_better=False)) == Score(
+        name=score, higher_is_better=False
+    )
+
+
 def test_a_plan_for_a_script_has_the_costs_of_built_in_devices_of_its_size(planned, small):
     built_in = planned("training.local_steps=2", "training.batch_size=4")
     table = hearsay.load_experiment(small).model_dump(include={"devices", "seed", "graph", "radio", "codec"})
