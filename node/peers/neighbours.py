@@ -124,8 +124,6 @@ class Peers(Generic[InboxT_co]):
         self.unheard: set[int] = set()
         """Neighbours that collective calls leave out until their next frame."""
         self.on_model: Callable[[Header], None] = lambda _: None
-        self.on_frame: Callable[[int], None] = lambda _: None
-        """Is called with the sender of each frame of an exchange, whatever its round."""
         self.on_notice: Callable[[int, Notice], None] = lambda *_: None
         self.on_start: Callable[[Notice], None] = lambda _: None
 
@@ -330,7 +328,6 @@ class Peers(Generic[InboxT_co]):
                 status = None if is_surplus or is_notice else self.inbox.feed(frame)
                 if status in _GENUINE:
                     self._note_contact(frame.header)
-                    self.on_frame(frame.header.sender)
                 is_accepted = status in _ACCEPTED
                 if is_accepted:
                     self.epoch.hear(frame.header.correction_epoch)

@@ -98,8 +98,15 @@ def test_late_script_skips_the_rounds_whose_frames_are_still_in_its_connection(m
 
 
 def test_final_transfer_waits_for_a_client_that_is_many_short_rounds_behind():
-    slow = {"kind": "slow", "devices": [2], "round": 0, "rounds": ROUNDS, "wall_s": 1.5}
-    with simulate(Plan("local", (), DEADLINE | {"fault": [slow]}, 0.05)) as fleet:
+    slow = {
+        "kind": "slow",
+        "devices": [2],
+        "round": 0,
+        "rounds": 24,
+        "wall_s": 0.4,
+    }  # too short for a heartbeat
+    settings = merged(SERVER, {"rounds": 24, "fault": [slow], "runtime": {"round_deadline_wall_s": 0.1}})
+    with simulate(Plan("local", (), settings, 0.02)) as fleet:
         assert_all_end_with_one_model(fleet)
         assert rounds_used(fleet, 2) == []
         assert "device 2 never contributed" in str(fleet.summary.warnings)

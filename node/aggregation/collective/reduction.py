@@ -71,8 +71,6 @@ class Reducer:
         self._heard: set[int] = set()
         self._results: dict[Position, Notice] = {}
         peers.on_notice = self._receive
-        if experiment.has_server_deadline:  # a straggler may be many short rounds behind
-            peers.on_frame = self._heard.add
 
     @property
     def silent(self) -> set[int]:
@@ -122,8 +120,7 @@ class Reducer:
                 self._control.say_cut_off()
             has_received, now_s = peers.receive(min(SLICE_WALL_S, runtime.heartbeat_wall_s)), clock()
             heard_s |= dict.fromkeys(self._heard, now_s)
-            self._heard.clear()
-            received_s = now_s if has_received else received_s
+            self._heard, received_s = set(), now_s if has_received else received_s
             if has_received and now_s < looked_s + SLICE_WALL_S:
                 continue
             is_slow, outlook = self._membership.handle_news(round_), peers.look(round_)
