@@ -30,7 +30,7 @@ from coordinator.control.membership.liveness import Liveness
 from coordinator.control.membership.returns import Returns, can_return
 from coordinator.control.membership.slow_work import SlowWork
 from coordinator.control.membership.takeover import restore_members_
-from coordinator.control.scheduler import AllReduceScheduler
+from coordinator.control.scheduler import AllReduceScheduler, on_networks
 from coordinator.control.start.data_agreement import DataAgreement, NewData, SiteRefused
 from coordinator.control.start.gathering import ModelsDiffer, check_models, find_starters, request_addresses
 from coordinator.control.start.reachability import Unreachable
@@ -737,7 +737,7 @@ class Roster:
         ready = [m.ready for m in first if m.ready is not None]
         sizes = {m.device: r.num_samples for m, r in zip(first, ready, strict=True)}
         self._begin_with([sizes.get(d, 0) for d in range(self.experiment.devices)], ready[0].flops_per_sample)
-        places = self._scheduler.begin(ready[0])
+        places = on_networks(self._scheduler.begin(ready[0]), (one.network for one in ready))
         absent = add_absent(self.members, self.experiment.devices, self.resumes_at, now_s)
         if absent and self.experiment.is_evaluation:
             self.notices.append(f"the other devices have {self.silence_timeout_s:g} s to join the evaluation")

@@ -1,7 +1,7 @@
 """Gives all devices of a tree or a ring the schedule of the next epoch, once all wait for it."""
 # See docs/decisions/0022-a-schedule-is-for-an-epoch.md
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from coordinator.control.member import Member, OutgoingMessage
@@ -19,7 +19,7 @@ from protocol.experiment.sized import with_method
 from protocol.link.channel import frame_layout
 from protocol.radio.hardware import fleet
 from protocol.radio.packet_errors import PacketErrorTable
-from protocol.wire.messages.from_coordinator import CostEstimate, Schedule
+from protocol.wire.messages.from_coordinator import CostEstimate, Schedule, TreePosition
 from protocol.wire.messages.from_device import Ready
 
 
@@ -101,6 +101,17 @@ class AllReduceScheduler:
         self.planned.append(plan.event)
         for member in active:
             member.gains = None
-        return [
-            OutgoingMessage(m.peer, Schedule(round=round_, place=plan.places.get(m.device))) for m in active
-        ]
+        places = on_networks(plan.places, (m.ready.network for m in active if m.ready))
+        return [OutgoingMessage(m.peer, Schedule(round=round_, place=places.get(m.device))) for m in active]
+
+
+def on_networks(
+    places: Mapping[int, SchedulePosition], networks: Iterable[str]
+) -> Mapping[int, SchedulePosition]:
+    """Return the places for devices with these `Ready.network`; each network namespace counts as a host."""
+    if len(set(networks)) <= 1:
+        return places
+    return {
+        device: place.model_copy(update={"spans_hosts": True}) if isinstance(place, TreePosition) else place
+        for device, place in places.items()
+    }

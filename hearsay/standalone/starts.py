@@ -7,7 +7,7 @@ from typing import NamedTuple
 from coordinator.control.member import Member
 from coordinator.control.membership.late_joins import with_estimates
 from coordinator.control.membership.returns import can_return
-from coordinator.control.scheduler import AllReduceScheduler
+from coordinator.control.scheduler import AllReduceScheduler, on_networks
 from coordinator.control.start.start_messages import StartMessages
 from coordinator.network.error_table import read_error_table
 from coordinator.network.network import Network, lay_out
@@ -69,7 +69,7 @@ class StartPlanner:
         sizes = with_estimates([starters[d].num_samples if d in starters else 0 for d in devices])
         experiment = with_sizes(with_flops(self.experiment, flops), sizes)
         scheduler = AllReduceScheduler(experiment, self.network, self.packet_errors, None)
-        places = scheduler.begin(ready)
+        places = on_networks(scheduler.begin(ready), (one.network for one in starters.values()))
         all_ready = {
             device: ready.model_copy(
                 update={

@@ -146,6 +146,7 @@ class Standalone:
                 optimiser=ready.optimiser,
                 frozen_hash=ready.frozen_hash,
                 saved_rounds=self.past.saved_rounds,
+                network=ready.network,
             ),
             introduction=Introduction(
                 incarnation=welcome.incarnation,

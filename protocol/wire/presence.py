@@ -40,6 +40,8 @@ class Starter(Message):
     """These two are those of a script's Ready."""
     saved_rounds: Counter = 0
     """Rounds of its newest checkpoint."""
+    network: Annotated[str, Field(max_length=256)] = ""
+    """That of its Ready."""
     revision: Counter = 0
     """A neighbour that loses the process makes this odd, and the process, if it lives, even again."""
 

@@ -28,7 +28,9 @@ from protocol.wire.codecs.codec import Chunk, Layout
 from protocol.wire.messages.from_coordinator import RingPosition, TreePosition
 
 ONE_CHUNK_BYTES = 2**20
-"""Up to this size, further frames cost a tree more than their overlap saves."""
+"""Up to this size, further frames cost a tree on one host more than their overlap saves."""
+ONE_CHUNK_BYTES_BETWEEN_HOSTS = 2**14
+"""The same between hosts, where the way down should use the links while the way up still does."""
 
 
 def create_allreduce(
@@ -49,7 +51,11 @@ def create_allreduce(
     buckets = _cut_model(place, layout, experiment, streams=streams)
     chunks = _create_means(link, codec, buckets, place.members, x, adaptive=experiment.training.is_adaptive)
     if isinstance(place, TreePosition):
-        route = tree_route(radio, place, chunks, experiment.aggregation)
+        # A window would save a small model no memory, and cost it further round trips.
+        has_window = not _is_small(layout, experiment)
+        route = tree_route(radio, place, chunks, experiment.aggregation, has_window=has_window)
+        if not has_window:
+            link.max_in_flight = max(link.max_in_flight, len(buckets))
     else:
         route = ring_route(radio, place, chunks, experiment.aggregation)
         link.max_in_flight = place.members + 1  # a stall reaches the sender only by way of all others
@@ -67,13 +73,29 @@ def _cut_model(
     else:
         chunks = list(tree_chunks(experiment, layout))
         num_waiting = max(place.max_children, 1)
-        is_small = layout.payload_bytes <= min(bucket_bytes, ONE_CHUNK_BYTES)
-        if streams and is_small and layout.kind == "float32":
+        if streams and _is_one_chunk(place, layout, experiment):
             [whole] = cut_frame(FrameFormat(0, layout))
             num_packets = sum(chunk.layout.num_packets for chunk in chunks)
             return [[replace(whole, num_packets=num_packets, num_frames=len(chunks))]]
+        if _is_small(layout, experiment):
+            return [_cut_chunk(chunk, None) for chunk in chunks]
     share_bytes = bucket_bytes // min(num_waiting, MAX_DIVISOR) if streams else None
     return [_cut_chunk(chunk, share_bytes) for chunk in chunks]
+
+
+def _is_small(layout: Layout, experiment: Experiment) -> bool:
+    """Return whether a model of float32 values is small enough to be under way as a whole."""
+    max_bytes = min(bucket_bytes_of(experiment), ONE_CHUNK_BYTES)
+    return layout.kind == "float32" and layout.payload_bytes <= max_bytes
+
+
+def _is_one_chunk(place: TreePosition, layout: Layout, experiment: Experiment) -> bool:
+    """Return whether a model crosses a tree faster as a whole than in its chunks."""
+    # In lockstep, each further frame would cost a round trip.
+    gains_by_chunks = place.spans_hosts and not experiment.transport.in_step
+    if gains_by_chunks and layout.payload_bytes > ONE_CHUNK_BYTES_BETWEEN_HOSTS:
+        return False
+    return _is_small(layout, experiment)
 
 
 def _cut_chunk(chunk: Chunk, bucket_bytes: int | None) -> list[Bucket]:

@@ -20,7 +20,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.link.budgets.step_rule import starts_epoch
 from protocol.wire.codecs.codec import Layout
 from protocol.wire.device_stats import DeviceStats
-from protocol.wire.messages.from_coordinator import Schedule
+from protocol.wire.messages.from_coordinator import Schedule, TreePosition
 from protocol.wire.messages.from_device import Gains
 
 
@@ -80,10 +80,19 @@ class Scheduled(Aggregator):
 
     def load_state_dict(self, state: State) -> None:
         """Continue from a checkpoint."""
-        self.follow(Schedule.model_validate_json(state["schedule"]) if state["schedule"] else None)
+        self.follow(self._on_present_hosts(state["schedule"]) if state["schedule"] else None)
         if self._allreduce is not None:
             self._allreduce.broken = state["broken"]
         self._codec.load_state_dict(state)
+
+    def _on_present_hosts(self, stored: str) -> Schedule:
+        """Return a stored schedule for the hosts of this start, which devices without a checkpoint use."""
+        schedule = Schedule.model_validate_json(stored)
+        present = self._schedule.place if self._schedule else None
+        if not (isinstance(schedule.place, TreePosition) and isinstance(present, TreePosition)):
+            return schedule
+        place = schedule.place.model_copy(update={"spans_hosts": present.spans_hosts})
+        return schedule.model_copy(update={"place": place})
 
     @property
     def max_energy_j(self) -> float:

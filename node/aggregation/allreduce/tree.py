@@ -21,21 +21,34 @@ DOWN_TURN = 1
 
 
 def tree_route(
-    radio: RadioState, place: TreePosition, chunks: Sequence[Sequence[Mean]], aggregation: Aggregation
+    radio: RadioState,
+    place: TreePosition,
+    chunks: Sequence[Sequence[Mean]],
+    aggregation: Aggregation,
+    *,
+    has_window: bool,
 ) -> Route:
-    """Return the route of a device in a tree, given the means of the buckets of each chunk."""
+    """Return the route of a device in a tree, given the means of the buckets of each chunk.
+
+    Without a window, a device sends its buckets up without waiting for earlier ones to come back.
+    """
     is_broadcast = radio.config.cast == "broadcast"
     links = place.children if place.parent is None else (*place.children, place.parent)
     num_down_turns = 1 if is_broadcast else place.max_children
     turns = Turns(data=1 + num_down_turns, ack=1 + place.max_children)
     grid = radio.scheduled_grid(largest_frame(chunks), links, turns, place.slowest)
     max_radio_j = max_energy.tree_j(grid.access, radio.hardware, place, num_chunks=len(chunks))
-    programs = _hops(place, chunks, aggregation, is_broadcast=is_broadcast)
+    programs = _hops(place, chunks, aggregation, is_broadcast=is_broadcast, has_window=has_window)
     return Route("tree", programs, grid, len(links), max_radio_j)
 
 
 def _hops(
-    place: TreePosition, chunks: Sequence[Sequence[Mean]], aggregation: Aggregation, *, is_broadcast: bool
+    place: TreePosition,
+    chunks: Sequence[Sequence[Mean]],
+    aggregation: Aggregation,
+    *,
+    is_broadcast: bool,
+    has_window: bool,
 ) -> tuple[list[Hop], list[Hop]]:
     """Return the hops of the way down and of the way up. The former run first, since they open the window."""
     parent = place.parent
@@ -57,7 +70,7 @@ def _hops(
                 receivers=children if parent is None else {parent: UP_TURN},
                 source_steps=[place.height],
                 deadline_s=place.height * aggregation.round_deadline_air_s,
-                num_earlier=len(way_up),
+                num_earlier=len(way_up) if has_window else 0,
             )
             way_up.append(reduction)
             if parent is not None:

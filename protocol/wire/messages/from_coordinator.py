@@ -127,6 +127,9 @@ class TreePosition(Message):
     """With adaptive rates: slowest modulation of frames along the tree, which slots are planned for."""
     height: NonNegativeInt
     """Links on the longest path from this device down to a leaf; each level waits for the one below it."""
+    spans_hosts: bool = False
+    """Whether the devices of the tree are on several hosts. It decides how a small model is cut into chunks,
+    so it is the same for all devices. Results do not depend on it."""
 
 
 class RingPosition(Message):

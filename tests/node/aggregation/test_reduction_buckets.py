@@ -68,6 +68,44 @@ def test_a_small_model_crosses_a_tree_in_one_frame():
     assert results(run) == results(in_whole_frames(experiment))
 
 
+def on_hosts(monkeypatch, hosts):
+    """Put the devices on these hosts, in the order in which they get ready."""
+    monkeypatch.setattr("node.connecting.network_namespace", iter(hosts).__next__)
+
+
+def chunks_sent(run):
+    frames = [header for said in run.said.values() for _, header, _ in said]
+    return {(header.part - 1) // 2 for header in frames if header.kind is Kind.PARAMETERS}
+
+
+@pytest.mark.parametrize(("hidden", "num_chunks"), [(24, 1), (400, 8)])
+def test_between_hosts_only_a_tiny_model_is_one_chunk(hidden, num_chunks, monkeypatch):
+    experiment = ideal(aggregation={"kind": "tree", "epoch_rounds": 1}, model={"hidden": [hidden]})
+    on_one_host = rehearse(experiment)
+    on_hosts(monkeypatch, "aaaab")
+    run = rehearse(experiment)
+    assert (len(chunks_sent(on_one_host)), len(chunks_sent(run))) == (1, num_chunks)
+    assert results(run) == results(on_one_host)
+
+
+def test_chunks_of_a_small_model_do_not_wait_for_earlier_ones_to_come_back(monkeypatch):
+    on_hosts(monkeypatch, "ab")
+    experiment = ideal(devices=2, rounds=1, aggregation={"kind": "tree"}, model={"hidden": [400]})
+    run = rehearse(experiment, lets_through=lambda sender, to, header: header.part % 2 == 1)
+    [leaf] = [device for device, start in run.starts.items() if start.schedule.place.parent is not None]
+    assert {header.part for _, header, _ in run.said[leaf]} >= set(range(1, 17, 2))
+
+
+@pytest.mark.parametrize(("before", "after", "num_chunks"), [("aaa", "aab", 8), ("aab", "aaa", 1)])
+def test_a_resumed_tree_is_cut_for_its_new_hosts(before, after, num_chunks, monkeypatch):
+    experiment = ideal(devices=3, rounds=3, aggregation={"kind": "tree"}, model={"hidden": [400]})
+    on_hosts(monkeypatch, before + after)
+    whole = rehearse(experiment, checkpoint_every=1)
+    resumed = rehearse(experiment, resumes=(whole, 1))
+    assert len(chunks_sent(resumed)) == num_chunks
+    assert results(resumed)[1] == results(whole)[1]
+
+
 @pytest.mark.parametrize(("aggregation", "devices"), [(TREE, 4), (SERVER, 3), (SERVER, 9)])
 def test_few_buckets_wait_at_a_device(aggregation, devices, monkeypatch):
     keep, waiting_bytes = Sender.keep, []
