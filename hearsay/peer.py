@@ -14,6 +14,7 @@ from threading import Event
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
+from hearsay.sigterm import SigtermWatch
 from protocol.errors import (
     EXIT_ALONE,
     EXIT_BAD_INPUT,
@@ -25,7 +26,6 @@ from protocol.errors import (
     PolicyRefusal,
 )
 from protocol.host.notes import name_program, note
-from protocol.host.sigterm import SigtermWatch
 
 if TYPE_CHECKING:  # a script that runs alone loads none of these
     import torch
@@ -98,6 +98,7 @@ class Peer:
         """Count an optimiser step, and average the parameters after every `training.local_steps` calls.
 
         With `training.local_wall_s`, a round may end after fewer calls, so loop `while peer.round < N`.
+        With `aggregation.overlap_steps`, the average arrives later, so call `average` before an evaluation.
 
         Args:
             loss: The loss of this step, which is logged.
@@ -275,6 +276,12 @@ class Peer:
                 f"device {self.device} got SIGTERM, and has left the run after {rounds_done} rounds; further "
                 "steps are not averaged"
             )
+
+    def _apply_exchange(self) -> None:
+        """With `aggregation.overlap_steps`, wait for the last round's result, without ending this round."""
+        if self._rounds is not None and not (self._is_closed or self._only_logs):
+            with self._leaving_on_error():
+                self._rounds.apply_exchange()
 
     def _end_steps(self) -> None:
         """Make the closing exchange now."""

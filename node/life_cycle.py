@@ -30,6 +30,7 @@ from node.control.run_files import RunFiles
 from node.control.site_files import open_run_files
 from node.control.supervisor import NewsFeed, Supervisor
 from node.custom_components import with_custom_components_from_disk
+from node.host.site_progress import say_waiting
 from node.host.turns import once, pause
 from node.learning.model.flat_model import FlatModel
 from node.peers.membership import Membership
@@ -122,6 +123,8 @@ class Participant:
         """
         control, welcome, transport = self.session.supervisor, self.welcome, self.transport
         self.status.update(state="finishing")
+        if self.session.place.is_site:
+            say_waiting(self.averager.watch.totals())
         alone_after = self.averager.alone_after(rounds)
         if alone_after is not None and (coordinator := self.session.coordinator):  # whose run may be over
             coordinator.grace_s = min(coordinator.grace_s, welcome.experiment.runtime.liveness_wall_s)

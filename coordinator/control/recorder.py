@@ -59,8 +59,10 @@ class Recorder:
         *,
         launched_s: float,
         warnings: tuple[str, ...] = (),
+        at_sites: bool = False,
     ) -> None:
         self._launcher_warnings = warnings
+        self._at_sites = at_sites
         self._roster = roster
         self._folder = folder
         self._view = view
@@ -108,6 +110,7 @@ class Recorder:
             correction_step=self._roster.correction_step,
             uses_gpus=None if "seen" in gpus else any(gpu is not None for gpu in gpus),
             startup_wall_s=monotonic() - self._launched_s,
+            at_sites=self._at_sites,
         )
         point, data = self._folder.resumes_at, self._roster.data
         self._folder.begin(data)

@@ -135,7 +135,9 @@ class Server:
         self._on_start = on_start
         self._clock = RunningClock(monotonic)
         """Clock for the timeouts of joining, liveness and stopping."""
-        self._recorder = Recorder(roster, folder, view, launched_s=launched_s, warnings=warnings)
+        self._recorder = Recorder(
+            roster, folder, view, launched_s=launched_s, warnings=warnings, at_sites=admission is not None
+        )
         is_scheduled = roster.experiment.aggregation.is_scheduled  # then links need not be those of the graph
         num_links = roster.experiment.devices if is_scheduled else roster.network.max_degree
         self._max_message_bytes = MAX_MESSAGE_BYTES + num_links * MAX_LINK_BYTES

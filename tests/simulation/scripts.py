@@ -10,10 +10,10 @@ import torch
 import hearsay
 import node.script.session  # noqa: F401  # it is imported late, and only loaded modules get substitutes
 from hearsay.cli.fleet.issuing import invitation_file
+from hearsay.sigterm import SigtermWatch
 from node.__main__ import exit_code_of
 from node.script.device import run_script
 from protocol.experiment.files.resolve import parse
-from protocol.host.sigterm import SigtermWatch
 from protocol.host.system import set_exit_code
 from tests.simulation.coordinated import Sites
 from tests.simulation.drawing import draw_coordinated

@@ -12,7 +12,7 @@ from tests.support.runs import RUN_WALL_S
 pytestmark = pytest.mark.processes
 SETUP = """
 import ctypes, os, signal, threading
-from protocol.host import sigterm
+import hearsay.sigterm as sigterm
 watch = sigterm.SigtermWatch(lambda: print("left", flush=True))
 def terminate(): os.kill(os.getpid(), signal.SIGTERM)
 def own(*_): print("own", flush=True)
