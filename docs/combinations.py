@@ -69,6 +69,8 @@ FEATURES: Mapping[str, Settings] = {
     "[Random access](access.md)": {"radio.access": "csma"},
     "[Simulated deadlines](aggregation.md)": {"aggregation.round_deadline_air_s": 1},
     "[Wall-clock deadlines](networks.md)": {"runtime.round_deadline_wall_s": 1},
+    "[Timed rounds](scripts.md#timed-rounds)": {"training.local_wall_s": 1},
+    "[Overlapped exchanges](slow-links.md#train-during-the-exchange)": {"aggregation.overlap_steps": 1},
     "[Policies](policies.md)": {"policy.kind": "random"},
     "[Budgets](budgets.md)": {"budget.joules": 100},
     "[Adaptive local steps](budgets.md)": {"training.local_steps": "adaptive", "budget.joules": 100},

@@ -16,6 +16,7 @@ from node.host.turns import of_worker
 from node.learning.global_state.device_globals import SharedArrays
 from node.learning.slowdown import SlowdownMeter
 from node.learning.training import Trainer
+from node.overlap import BackgroundExchange
 from node.planner import LocalWork
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
@@ -23,6 +24,7 @@ from node.records.outputs import LocalUpdate, Reporter
 from node.records.privacy_ledger import PrivacyLedger
 from node.validation.best_round import BestRound
 from protocol.experiment.experiment import Experiment
+from protocol.host.progress import on_progress
 
 
 @dataclass(kw_only=True)
@@ -68,7 +70,7 @@ class Agent:
     def _average(self, round_: int, learned: LocalUpdate) -> Outcome:
         """Exchange, mix, correct and validate the parameters. The last round leaves the final model."""
         with self.exchanging():
-            outcome = self.averager.end_round(round_, learned)
+            outcome = self._exchange(round_, learned)
             if self.slowdown:
                 self.slowdown.end_round(round_)
             self.averager.watch.lap("mix")  # the correction, such as an outer step
@@ -78,6 +80,34 @@ class Agent:
         if stop_reason:  # only now, since a device with a reason counts as finished if it is stopped
             self.averager.planner.leave_reason = stop_reason
         return outcome
+
+    def _exchange(self, round_: int, learned: LocalUpdate) -> Outcome:
+        """End the round; with `aggregation.overlap_steps`, take the first steps of the next one meanwhile."""
+        averager = self.averager
+        head_start = self.trainer.head_start
+        if head_start is None:
+            return averager.end_round(round_, learned)
+        head_start.trained = None  # a device that catches up drops its steps
+        num_steps = min(self.experiment.overlap_steps, learned.trained.local_steps if learned.trained else 0)
+        if not num_steps or self.is_last(round_):
+            return averager.end_round(round_, learned)
+        averager.corrector.add_known_step_(head_start.vector[: len(averager.model.parameters)])
+        bias = None if averager.bias is None else averager.bias.clone()  # the exchange changes it
+        exchange = BackgroundExchange(averager, round_, learned)
+
+        def attend() -> None:
+            if exchange.has_failed:
+                exchange.result(num_steps)
+            if exchange.has_ended:  # until then, the thread sends the heartbeats
+                averager.heartbeats.advance()
+
+        exchange.start()
+        try:
+            with on_progress(attend):
+                self.trainer.train_ahead(num_steps, bias, round_ + 1)
+        finally:
+            exchange.wait()
+        return exchange.result(num_steps)
 
     def _validate(self, round_: int) -> str:
         """Compare the model with the best one so far if that is due; return any reason for all to stop."""
@@ -89,6 +119,8 @@ class Agent:
 
     def _choose_final_model(self) -> None:
         """Return to the best round and average exactly, as far as the experiment asks for these."""
+        if self.trainer.head_start:
+            self.trainer.head_start.trained = None  # a run that is extended must not continue these steps
         if self.best_round:
             self.best_round.restore_()
         if self.final_average:

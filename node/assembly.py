@@ -33,7 +33,7 @@ from node.learning.supervised import reports_progress
 from node.learning.task import Task
 from node.learning.tasks import create_task, introduce, score_of
 from node.learning.trained import build_model, build_untrained, find_custom_components
-from node.learning.training import Trainer
+from node.learning.training import HeadStart, Trainer
 from node.learning.trial import try_step
 from node.learning.unused_results import unused_results
 from node.learning.update_weights import averages_exactly
@@ -235,6 +235,9 @@ def _create_agent(participant: Participant, learner: _Learner) -> Agent:
         reporter=participant.create_reporter(has_own_test=own_test),
         evaluates_throughout=is_evaluated_throughout(experiment, device),
     )
+    if experiment.overlap_steps:
+        trainer.head_start = HeadStart(torch.empty_like(learner.model.x))
+        agent.checkpoints.parts["head_start"] = trainer.head_start
     if experiment.training.is_fitted:
         agent.slowdown = SlowdownMeter(trainer, learner.model, experiment.training, learner.data.share.weight)
         agent.checkpoints.parts["slowdown"] = agent.slowdown

@@ -128,6 +128,11 @@ class BaseCallback:
     def _is_preempted(self) -> bool:
         return self.peer is not None and self.peer._is_preempted
 
+    def _apply_exchange(self) -> None:
+        """Before the model is evaluated or saved, give it the result of an overlapped exchange."""
+        if self.peer:
+            self.peer._apply_exchange()
+
     def _before_evaluation(self) -> None:
         if self._agrees and self.peer:
             # Decisions must rest on the server's model, which only the chosen clients have.

@@ -138,6 +138,7 @@ class LightningCallback(BaseCallback, Callback):
 
     def on_validation_start(self, trainer: Trainer, pl_module: LightningModule) -> None:
         """End the round, if the validation decides something."""
+        self._apply_exchange()
         if self._agrees and self._monitored - _training_metrics(trainer):
             self._before_evaluation()
 
@@ -156,6 +157,8 @@ class LightningCallback(BaseCallback, Callback):
                 self._before_evaluation()
                 self._share(trainer, names)
 
+        if trainer.checkpoint_callbacks:
+            self._apply_exchange()
         share()
         if self._agrees or self._agreed:  # the module's own hook follows this one, and may log more
             _before_decisions(trainer, lambda: share("on_train_epoch_end"))

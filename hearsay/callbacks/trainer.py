@@ -155,11 +155,16 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
         if self._has_skipped and self._epoch_steps:
             state.epoch = state.global_step / self._epoch_steps
             control.should_epoch_stop |= state.epoch.is_integer()
-        if control.should_evaluate:
-            self._before_evaluation()
+        self._prepare_model(control)
         if state.global_step >= state.max_steps:
             self._after_last_step()
         self._stop_if_preempted(args, control)
+
+    def _prepare_model(self, control: TrainerControl) -> None:
+        if control.should_evaluate or control.should_save:
+            self._apply_exchange()
+        if control.should_evaluate:
+            self._before_evaluation()
 
     def _stop_if_preempted(self, args: TrainingArguments, control: TrainerControl) -> None:
         """Save and stop at once, since the Trainer's own checkpoint after SIGTERM would lack the peer."""
@@ -177,8 +182,7 @@ class TrainerCallback(BaseCallback, transformers.TrainerCallback):  # type: igno
         is_shifted = self._has_skipped and self._epoch_steps
         if is_shifted and not (control.should_epoch_stop or control.should_training_stop):
             control.should_evaluate = control.should_save = False
-        if control.should_evaluate:
-            self._before_evaluation()
+        self._prepare_model(control)
         self._stop_if_preempted(args, control)
 
     def on_log(

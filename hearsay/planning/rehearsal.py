@@ -167,8 +167,9 @@ def _simulate_rounds(plan: EpochPlan, active: list[SimulatedDevice], *, round_: 
         state.busy_s = cycles / hz + hardware.compute_air_s(state.coding_cycles)
         state.joules += times * state.awake_share * hardware.switched_capacitance * hz**2 * cycles
     slowest_s = max(state.busy_s for state in active)
+    hidden_s = hidden_air_s(active[0].rule.experiment, slowest_s + plan.event.air_s)
     for state in active:
-        round_s = slowest_s + plan.event.air_s - state.lead_s
+        round_s = slowest_s + plan.event.air_s - state.lead_s - hidden_s
         # A device measures its compression as part of the exchange, and reserves time for both.
         exchange_s = state.hardware.compute_air_s(state.coding_cycles) + plan.event.air_s
         state.exchange = ExchangeCost(state.exchange.joules, exchange_s, slowest_s - state.busy_s)
@@ -177,6 +178,16 @@ def _simulate_rounds(plan: EpochPlan, active: list[SimulatedDevice], *, round_: 
         state.joules = min(spent_j, state.hardware.budget_j)  # no device sends or waits beyond its budget
         state.air_s += times * round_s
         state.first = state.last if round_ == 0 else state.first
+
+
+def hidden_air_s(experiment: Experiment, round_air_s: float) -> float:
+    """Return by how much `aggregation.overlap_steps` shortens the mean round; the last exchange stays."""
+    if not experiment.overlap_steps:
+        return 0.0
+    slowest = max(fleet(experiment), key=lambda own: own.local_steps * own.local_step_air_s)
+    exchange_air_s = round_air_s - slowest.local_steps * slowest.local_step_air_s
+    early_air_s = min(experiment.overlap_steps, slowest.local_steps) * slowest.local_step_air_s
+    return max(0.0, min(exchange_air_s, early_air_s)) * (1 - 1 / experiment.rounds)
 
 
 def _plan_round(experiment: Experiment, state: SimulatedDevice, round_: int) -> None:

@@ -14,7 +14,7 @@ from coordinator.schedule.pricing.server.replay import (
     price_server,
 )
 from hearsay.planning.aggregation import Alternative, PlannedAggregation, plan_only
-from hearsay.planning.rehearsal import Account
+from hearsay.planning.rehearsal import Account, hidden_air_s
 from hearsay.planning.work import PlannedRun, PlannedWork, work_of
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER, learners, num_chosen
@@ -57,14 +57,15 @@ def _unlimited(costs: ServerCosts, accounts: Sequence[Account]) -> Iterator[Plan
     radios_j = costs.tx_j + costs.rx_j + costs.coding_j
     for account, times, radio_j in zip(accounts, costs.rounds_chosen, radios_j, strict=True):
         own, num_rounds = account.hardware, account.rule.experiment.rounds
+        air_s = costs.air_s - num_rounds * hidden_air_s(account.rule.experiment, costs.air_s / num_rounds)
         steps = min(times * own.local_steps, account.most_steps)
-        waiting_air_s = costs.air_s - steps * own.local_step_air_s
+        waiting_air_s = air_s - steps * own.local_step_air_s
         yield work_of(
             account,
             local_steps_mean=steps / num_rounds,
             rounds=round(times),
-            joules=steps * own.local_step_j + radio_j + own.idle_power_w * costs.air_s,
-            air_s=costs.air_s,
+            joules=steps * own.local_step_j + radio_j + own.idle_power_w * air_s,
+            air_s=air_s,
             exchange_j=(radio_j + own.idle_power_w * waiting_air_s) / num_rounds,
             exchange_air_s=waiting_air_s / num_rounds,
         )

@@ -135,6 +135,13 @@ class OuterStep(Correction):
         """Continue from a checkpoint."""
         self._velocity = state["velocity"]
 
+    def add_known_step_(self, parameters: torch.Tensor) -> bool:
+        """Add the part of the next step that only the velocity determines; return whether there is one."""
+        if self._velocity is None:
+            return False
+        parameters.add_(self._velocity, alpha=self._rate * self._momentum ** (2 if self._nesterov else 1))
+        return True
+
     def after(self, x: torch.Tensor, y: torch.Tensor, u: torch.Tensor, scale: float) -> torch.Tensor:
         """Return u, overwritten with the parameters after the outer step. Ignores y."""
         if self._velocity is None:
@@ -203,6 +210,10 @@ class Corrector:
         """Take a piece of size parameters, before mixing (y, overwritten) and after it (u)."""
         assert isinstance(self._correction, ExactDiffusion)
         self._correction.after_piece(y, u, self._scale, start, size)
+
+    def add_known_step_(self, parameters: torch.Tensor) -> bool:
+        """Add the part of an outer step that needs no message; return whether the parameters have changed."""
+        return isinstance(self._correction, OuterStep) and self._correction.add_known_step_(parameters)
 
     def begin_anew(self) -> None:
         """Forget all biases."""

@@ -18,7 +18,7 @@ class Optimiser:
     """Takes local steps in place; its momentum and moment estimates never leave the device."""
 
     def __init__(self, model: FlatModel, training: Training) -> None:
-        self._parameters = model.parameters
+        self._model = model
         self._torch = _create(model, training)
         self._rates = [None if g.get("lr") is None else float(g["lr"]) for g in self._torch.param_groups]
         closure = inspect.signature(self._torch.step).parameters.get("closure")
@@ -62,12 +62,13 @@ class Optimiser:
         if not self._wants_closure:
             self._torch.step()
             return losses[0], 1
-        start = [self._parameters.clone()]
+        start = [self._model.trained_parameters.clone()]
 
         def closure() -> torch.Tensor:
             self._may_refuse_closure = False
             has_gradients = any(p.grad is not None for g in self._torch.param_groups for p in g["params"])
-            if not (start and torch.equal(start.pop(), self._parameters) and has_gradients):
+            is_unmoved = start and torch.equal(start.pop(), self._model.trained_parameters)
+            if not (is_unmoved and has_gradients):
                 with torch.enable_grad():
                     losses.append(gradient())
             return losses[-1]

@@ -4,7 +4,7 @@
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext
 from copy import deepcopy
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from functools import partial
 from itertools import islice
 from math import ceil, isfinite
@@ -54,6 +54,37 @@ class Trained:
     local_steps: int = 0
     cycles: float | None = None
     """Processor cycles, if they were counted in the steps themselves."""
+
+    def followed_by(self, later: "Trained") -> "Trained":
+        """Return the results of these steps and later ones together."""
+        parts = [(one.loss, one.local_steps) for one in (self, later) if one.loss is not None]
+        num_steps = sum(steps for _, steps in parts)
+        return Trained(
+            loss=sum(loss * steps for loss, steps in parts) / num_steps if parts else None,
+            samples=self.samples + later.samples,
+            processor_s=self.processor_s + later.processor_s,
+            local_steps=self.local_steps + later.local_steps,
+        )
+
+
+@dataclass
+class HeadStart:
+    """The first steps of a round, which were taken during the exchange before it; see node/overlap.py."""
+
+    vector: torch.Tensor
+    """Before these steps, the model from which they start. After them, how they have changed it."""
+    trained: Trained | None = None
+    """None if there are no such steps, or once the round has taken them over."""
+
+    def state_dict(self) -> dict[str, Any]:
+        """Return the steps that the next round will take over."""
+        return {"change": self.vector, "trained": list(astuple(self.trained))} if self.trained else {}
+
+    def load_state_dict(self, state: Mapping[str, Any]) -> None:
+        """Continue from a checkpoint."""
+        if state:
+            self.vector.copy_(state["change"])
+            self.trained = Trained(*state["trained"])
 
 
 def processor_clock(compute: str) -> Callable[[], float]:
@@ -105,6 +136,8 @@ class Trainer:
         num_steps = num_rounds * training.steps_per_round(len(share.train))
         self._schedule = Schedule(training, num_steps=num_steps, num_rounds=num_rounds, device=device)
         self._steps_done = 0
+        self.head_start: HeadStart | None = None
+        """With `aggregation.overlap_steps`, it links `local_sgd` and `train_ahead`."""
         self._generator = torch.Generator().manual_seed(sub_seed(seed, Purpose.BATCHES, a=device))
         self._order = np.empty(0, dtype=np.int64)
         """The rest of this pass over the samples; NumPy slices faster than torch."""
@@ -175,20 +208,54 @@ class Trainer:
         bias: a vector like the model's `parameters` that is added to every gradient.
         timer: may end the steps early; the schedule of the learning rate then advances by the missing ones.
         """
-        x, began_s = self._model.x, self._clock()
-        pending: list[torch.Tensor] = []
+        x = self._model.x
+        head_start = self.head_start
+        earlier = head_start.trained if head_start else None
         scale = self._weight
         if self._normalises and num_local_steps and mean_local_steps:
             scale *= step_weights(mean_local_steps, self._momentum)
             scale /= step_weights(num_local_steps, self._momentum)
             self._optimiser.forget()  # or momentum of an earlier round would count in this one
-        if self._training.reset_momentum:
+        if self._training.reset_momentum and not earlier:
             self._optimiser.forget()
         start = x.clone() if scale != 1 or self._statistics_weight != 1 or self._training.proximal else x
+        if head_start and earlier:
+            self._model.add_change_(head_start.vector)
+            head_start.trained = None
+            num_local_steps = max(0, num_local_steps - earlier.local_steps)
+        trained = self._take_steps(num_local_steps, start, bias, round_, timer)
+        self._model.gather_()
+        if head_start:
+            head_start.vector.copy_(x)
+        scale_update_(self._model, start, parameters=scale, statistics=self._statistics_weight)
+        return earlier.followed_by(trained) if earlier else trained
+
+    def train_ahead(self, num_steps: int, bias: torch.Tensor | None, round_: int) -> None:
+        """Take the first steps of a round from the vector of `head_start`, without reading or writing x."""
+        assert self.head_start is not None
+        guess = self.head_start.vector
+        if self._training.reset_momentum:
+            self._optimiser.forget()
+        own = guess.clone()
+        with self._model.training_in(own):
+            self.head_start.trained = self._take_steps(num_steps, guess, bias, round_, None)
+        self._model.change_since_(guess, own)
+
+    def _take_steps(
+        self,
+        max_steps: int,
+        start: torch.Tensor,
+        bias: torch.Tensor | None,
+        round_: int,
+        timer: StepTimer | None,
+    ) -> Trained:
+        """Take steps of the optimiser; start: the centre of the proximal term."""
+        began_s = self._clock()
+        pending: list[torch.Tensor] = []
         module, task, private, num_samples, num_steps = self._model.module, self._task, self._private, 0, 0
         if timer:
             timer.begin_round()
-        for batch in islice(self._batches(), num_local_steps):
+        for batch in islice(self._batches(), max_steps):
             size = 0  # of a private batch, which must not show
             if not isinstance(batch, PrivateBatch):
                 size = batch.x.shape[0] if isinstance(batch.x, torch.Tensor) else len(batch.y)
@@ -208,12 +275,10 @@ class Trainer:
                 was_last = timer.is_last_step_due
                 timer.end_step()
                 if was_last:
-                    self.sit_out(num_local_steps - num_steps)
+                    self.sit_out(max_steps - num_steps)
                     break
         if private:
             num_samples = int(round(num_steps * private.batch_size, 6))  # never more than is planned
-        self._model.gather_()
-        scale_update_(self._model, start, parameters=scale, statistics=self._statistics_weight)
         losses = torch.stack(pending).tolist() if len(pending) > 1 else [loss.item() for loss in pending]
         return Trained(
             loss=sum(losses) / len(losses) if losses else None,

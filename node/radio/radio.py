@@ -159,6 +159,8 @@ class RadioState:
         """On a changing graph, the round, links and decision from which the current slots follow."""
         self.air_s = 0.0
         """This device's simulated clock [s]."""
+        self.overlap = (0.0, 0)
+        """The simulated duration of the last exchange [s], and how many of the next steps ran during it."""
         self.until_air_s = inf
         """Simulated end of its time budget or of its energy for idling; it must not send later [s]."""
         self.is_out_of_time = False
@@ -191,6 +193,8 @@ class RadioState:
             "is_out_of_time": self.is_out_of_time,
             "mixing_has_effect": self.sources.has_effect,
         }
+        if self.overlap[1]:
+            state["overlap"] = list(self.overlap)
         if self.policy:
             state["policy"] = self.policy.state_dict()
         if self.transceiver_memory:
@@ -202,6 +206,7 @@ class RadioState:
         self.air_s, self.spent_before_j = state["air_s"], state["spent_j"]
         self.until_air_s, self.is_out_of_time = state["until_air_s"], state["is_out_of_time"]
         self.sources.has_effect = state.get("mixing_has_effect", False)
+        self.overlap = tuple(state.get("overlap", (0.0, 0)))
         self.transceiver_memory = deepcopy(state.get("transceiver", {}))
         if self.policy and "policy" in state:
             self.policy.load_state_dict(state["policy"])
@@ -317,7 +322,13 @@ class RadioState:
             self.choice = self.choice._replace(cpu_hz=cpu_hz)
         before_s = self.ledger.compute_air_s
         self.ledger.compute(cycles, cpu_hz)
-        self.advance_clock(self.air_s + self.ledger.compute_air_s - before_s)
+        end_air_s = self.air_s + self.ledger.compute_air_s - before_s
+        exchange_air_s, num_steps = self.overlap
+        if num_steps and trained.local_steps:
+            self.overlap = (0.0, 0)
+            share = min(1.0, num_steps / trained.local_steps)
+            end_air_s = max(self.air_s, end_air_s - min(exchange_air_s, share * (end_air_s - self.air_s)))
+        self.advance_clock(end_air_s)
 
     def charge_coding(self, cycles: float) -> None:
         """Charge the time and energy of compressing, at full speed; the clock stops at the time budget."""

@@ -19,6 +19,8 @@ from protocol.wire.messages.from_coordinator import Resume, Welcome
 
 MAX_SAVED_ALONE = 3
 """Checkpoints that a device keeps while there is no coordinator to remove old ones."""
+_OF_THE_MOMENT = ("aggregator", "corrector", "inbox", "head_start")
+"""The parts of a checkpoint that no longer fit once the other devices have gone on."""
 
 
 @dataclass
@@ -107,7 +109,7 @@ class Checkpoints:
             warn(f"{error}; the device continues without its earlier state")
             state = {}
         for name, part in self.parts.items():
-            if name in state and not (start.anew and name in ("aggregator", "corrector", "inbox")):
+            if name in state and not (start.anew and name in _OF_THE_MOMENT):
                 part.load_state_dict(state[name])
         # No site has the checkpoint of another, so a neighbour sends its parameters instead.
         if start.parameters and self.welcome.experiment.runtime.site_files != "local":

@@ -29,6 +29,7 @@ from node.script.local_steps import LocalSteps
 from node.script.model import FlattenedGpuModel, ScriptModel, adopt
 from node.script.optimiser_state import OptimiserState
 from node.script.optimisers import BiasHook, describe, has_bias, unwrap, with_wrappers
+from node.script.overlap import OverlappedRounds
 from node.script.plain_torch import plain_torch
 from node.script.rest import Rest
 from node.script.rounds import ScriptRounds
@@ -131,7 +132,8 @@ def _run_script(
             terms = start_terms(session, model)
             checks = Checks(experiment, model, with_wrappers(optimiser), welcome.device, group=all_ranks)
         stack.callback(checks.remove)
-        costs = StepCosts(welcome.experiment, model.joined, ranks.group.size if ranks else 1)
+        num_ranks = ranks.group.size if ranks else 1
+        costs = StepCosts(welcome.experiment, model.joined, num_ranks, is_site=place.is_site)
         stack.callback(costs.stop)
         hook = _create_hook(experiment, model, optimisers, ranks)
         learned = model.roles.shared + model.roles.local
@@ -146,7 +148,8 @@ def _run_script(
             costs=costs,
             weight=weight(participant.start),
         )
-        rounds = ScriptRounds(experiment, averager, model, steps, reporter, checks, group, terminated)
+        kind = OverlappedRounds if experiment.overlap_steps else ScriptRounds
+        rounds = kind(experiment, averager, model, steps, reporter, checks, group, terminated)
         if not place.is_site:  # a site stores its model once, with the final score
             rounds.save = partial(save_parameters, model, participant.welcome, participant.files)
         if not ranks:
@@ -185,11 +188,17 @@ def _adopt(
     given: object, experiment: Experiment, state: OptimiserState, group: Group, ranks: RankRounds | None
 ) -> ScriptModel:
     """Return the model that this process exchanges; raises BadInput."""
+    overlaps = experiment.overlap_steps > 0
+    if overlaps and torch.get_default_dtype() != torch.float32:  # unlike other modes, all threads share it
+        raise BadInput(
+            f"hearsay.join: aggregation.overlap_steps needs torch.float32 as the default type, and the "
+            f"script has set {torch.get_default_dtype()}; convert the model instead"
+        )
     if ranks:
-        return adopt(given, experiment.model, state, partial(HostModel, ranks.tensors))
+        return adopt(given, experiment.model, state, partial(HostModel, ranks.tensors, is_separate=overlaps))
     if not group.is_sharded:
         kind = FlattenedGpuModel if experiment.runtime.flatten_gpu_model else ScriptModel
-        return adopt(given, experiment.model, state, kind)
+        return adopt(given, experiment.model, state, partial(kind, is_separate=overlaps))
     from node.script.sharded_model import ShardedModel  # importing FSDP takes a second
 
     model = adopt(given, experiment.model, state, ShardedModel)

@@ -146,5 +146,5 @@ def exchanges_shards(group: Group, experiment: Experiment) -> bool:
         and experiment.runtime.round_deadline_wall_s == inf
         and not (experiment.policy.is_active or experiment.attack or experiment.fault)
         and not experiment.has_late_devices
-        and not experiment.training.is_timed
+        and not (experiment.training.is_timed or experiment.overlap_steps)
     )

@@ -36,6 +36,7 @@ class RunInfo(BaseModel, frozen=True):
     can_average_exactly: bool
     may_rest: bool
     is_timed: bool
+    overlaps: bool
     has_stale_clients: bool
     is_site: bool
     has_coordinator: bool
@@ -52,6 +53,7 @@ class RunInfo(BaseModel, frozen=True):
             can_average_exactly=is_possible(EXACT_AVERAGE, experiment),
             may_rest=may_rest(experiment),
             is_timed=experiment.training.is_timed,
+            overlaps=experiment.overlap_steps > 0,
             has_stale_clients=has_stale_clients(experiment),
             is_site=session.place.is_site,
             has_coordinator=session.coordinator is not None,

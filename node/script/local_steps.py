@@ -98,16 +98,34 @@ class LocalSteps:
 
     def begin_round(self, work: LocalWork) -> None:
         """Prepare the steps of a round that the averager has begun."""
-        self._work = work
-        self.number = 0
-        self.num_skipped = 0
-        self._num_samples = 0
-        self.losses = []
-        self.keep_start()
+        self._reset()
+        self.set_work(work)
         self.prepare_steps()
         if self._timer:
             self._timer.begin_round()
         self._began_s = self._clock()
+
+    def begin_early(self, bias: torch.Tensor | None) -> None:
+        """Prepare steps that precede the averager's beginning of their round, with the bias of the last."""
+        self._reset()
+        self.use_bias(bias)
+        self._costs.listen()
+        self._began_s = self._clock()
+
+    def set_work(self, work: LocalWork) -> None:
+        """Note that the averager has begun the round, from the model in x."""
+        self._work = work
+        self.keep_start()
+
+    def use_bias(self, bias: torch.Tensor | None) -> None:
+        """Add a vector to the gradients of the remaining steps of the round."""
+        self._hook.begin_round(bias, self.number)
+
+    def _reset(self) -> None:
+        self.number = 0
+        self.num_skipped = 0
+        self._num_samples = 0
+        self.losses = []
 
     def keep_start(self) -> None:
         """Take the present model for the start of the round."""
@@ -123,7 +141,7 @@ class LocalSteps:
             return
         if self._rest.is_on:
             self._rest.end()
-        self._hook.begin_round(self._averager.bias, self.number)
+        self.use_bias(self._averager.bias)
         self._costs.listen()
 
     @property
@@ -174,17 +192,24 @@ class LocalSteps:
         processor_s = max(0.0, ended_s - self._began_s)
         return Trained(self.mean_loss(self.losses), self._num_samples, processor_s, num_steps, cycles)
 
-    def finish_(self, round_: int, trained: Trained | None) -> LocalUpdate:
-        """Leave the weighted update in x, and charge the simulated time and energy of the steps."""
+    def finish_(
+        self, round_: int, trained: Trained | None, unscaled: torch.Tensor | None = None
+    ) -> LocalUpdate:
+        """Leave the weighted update in x, and charge the simulated time and energy of the steps.
+
+        unscaled: a vector that gets the trained model before it is weighted.
+        """
         averager = self._averager
         model = self._model
         model.gather_(trained=trained is not None)
         if (counted := self._counted_x) is not model.x:  # a script may also train without an optimiser
             model.revert_(counted, trained=trained is not None)
         self._checks.before_exchange(self.num_counted)
-        if self._weight != 1 and self._start is not None:
+        if unscaled is not None:
+            unscaled.copy_(model.x)
+        if self._weight != 1 and self.start is not None:
             statistics = self._weight if averages_exactly(self._experiment) else 1.0
-            scale_update_(model, self._start, parameters=self._weight, statistics=statistics)
+            scale_update_(model, self.start, parameters=self._weight, statistics=statistics)
         if averager.scaffold:
             averager.scaffold.share = self.num_counted / self.per_round
         # The zero updates of waiting scripts take no time, so they would fill every buffer of FedBuff.
@@ -212,7 +237,7 @@ class LocalSteps:
             "steps": [self.number, self._num_samples, [float(loss) for loss in self.losses]],
             "skipped": self.num_skipped,
             "x": self._counted_x,
-            "start": self._start,
+            "start": self.start,
             "costs": self._costs.state_dict(),
         }
 
@@ -239,12 +264,12 @@ class LocalSteps:
         """The gathered model, without the effect of any steps during a rest."""
         if self.number == self.num_counted:
             return self._model.x
-        before_rest = self._start if self._trained_x is None else self._trained_x
+        before_rest = self.start if self._trained_x is None else self._trained_x
         assert before_rest is not None
         return before_rest
 
     @property
-    def _start(self) -> torch.Tensor | None:
+    def start(self) -> torch.Tensor | None:
         """The model at the start of the round, if more than the exchange at its end depends on it."""
         return self._averager.start if self._own_start is None else self._own_start
 
@@ -252,7 +277,7 @@ class LocalSteps:
 def _depends_on_start(experiment: Experiment) -> bool:
     """Return whether a round that is resumed needs the model from before its local steps."""
     aggregation = experiment.aggregation
-    if aggregation.kind == "server" or experiment.policy.is_active:
+    if aggregation.kind == "server" or experiment.policy.is_active or experiment.overlap_steps:
         return True
     if experiment.correction not in ("none", "exact_diffusion"):
         return True

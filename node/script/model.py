@@ -42,7 +42,10 @@ class ScriptModel(FlatModel):
         *,
         joined: nn.Module | None = None,
         on_host: bool = False,
+        is_separate: bool = False,
     ) -> None:
+        self._is_separate = is_separate
+        """Whether the script's tensors stay outside x, so that it can train during an exchange."""
         self.joined = module if joined is None else joined
         """The module that the script calls."""
         self._saved_names = state_dict_names(self.joined)
@@ -98,7 +101,7 @@ class ScriptModel(FlatModel):
                     f"{name}: its shape has changed to {list(tensor.shape)}; resize it before hearsay.join"
                 )
             view.copy_(tensor.detach())
-            if self._may_move_to(view) and _is_alike(tensor, view):
+            if self._may_move_to(view) and _is_alike(tensor, view) and not self._stays_apart(name):
                 tensor.data = _with_own_storage(view)
                 if (freed_bytes := freed_bytes + view.nbytes) > BUCKET_BYTES:
                     freed_bytes = 0
@@ -126,6 +129,9 @@ class ScriptModel(FlatModel):
 
     def _may_move_to(self, view: torch.Tensor) -> bool:
         return view.is_cpu
+
+    def _stays_apart(self, name: str) -> bool:
+        return self._is_separate
 
     def scatter_(self) -> None:
         """End an exchange: the shared tensors get the values of x."""

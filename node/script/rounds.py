@@ -73,6 +73,7 @@ class ScriptRounds:
         self._has_rested = False
         """Whether the device has rested throughout the last round, which then has no training loss."""
         self.group = group
+        self._terminated = terminated
         self._ranks = RankChecks(group, model, averager.peers.device, terminated)
         self._waits = LongWaits(averager)
         self._heartbeat_thread = HeartbeatThread(
@@ -129,6 +130,7 @@ class ScriptRounds:
         if self._beginning and not (self.trains or self._steps.number) and self._checks.skips_steps:
             self.before_first_step()  # no optimiser will announce it in this round
         self._steps.add(loss, num_samples)
+        self._after_step()
         if self._steps.position < self._steps.per_round:
             try:
                 self._heartbeat_thread.check()
@@ -138,11 +140,20 @@ class ScriptRounds:
             return False
         self._ranks.compare_replicas()
         with self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
-            self._end_steps()
-            # Neighbours that have stopped waiting for this device are ahead; it follows without steps.
-            while self._averager.peers.can_catch_up(self.rounds_done):
-                self._end_round()
+            self._end_full_round()
         return True
+
+    def _after_step(self) -> None:
+        """Do nothing; overlapped rounds apply an exchange here."""
+
+    def apply_exchange(self) -> None:
+        """Do nothing, since the script's model has the result of each exchange at once."""
+
+    def _end_full_round(self) -> None:
+        self._end_steps()
+        # Neighbours that have stopped waiting for this device are ahead; it follows without steps.
+        while self._averager.peers.can_catch_up(self.rounds_done):
+            self._end_round()
 
     @property
     def is_last_step_due(self) -> bool:
@@ -320,8 +331,11 @@ class ScriptRounds:
             if self._beginning:
                 self._beginning.has_checkpoint = True
             self._begin_saved_round(state)
-            self._steps.load_state_dict(state)
+            self._load_steps(state)
         return True
+
+    def _load_steps(self, state: State) -> None:
+        self._steps.load_state_dict(state)
 
     def _begin_saved_round(self, state: State) -> None:
         """Begin the round of a checkpoint again, from the model before its local steps."""
@@ -341,6 +355,10 @@ class ScriptRounds:
             self._restart_round()
 
     def _begin_round(self) -> None:
+        self._steps.begin_round(self._open_round())
+
+    def _open_round(self) -> LocalWork:
+        """Let the averager begin the round, and return the device's work in it."""
         averager, experiment = self._averager, self._experiment
         if any(fault.holds(self.rounds_done) for fault in experiment.fault):
             self._reports.send()  # the fault may kill this process
@@ -351,7 +369,7 @@ class ScriptRounds:
             else self._opening.begin_round(self.rounds_done)
         )
         self._is_stale = self._is_client and work.rests and self.rounds_done > 0
-        self._steps.begin_round(work)
+        return work
 
     def _open_with_downlink(self) -> LocalWork:
         """Open a round in which the server's model arrives before the local steps."""

@@ -132,6 +132,11 @@ class UncheckedExperiment(Section):
         return self.aggregation.final_average or self.has_server_deadline
 
     @property
+    def overlap_steps(self) -> int:
+        """Number of local steps during an exchange; 0 if devices wait for it, or if there is none."""
+        return 0 if self.aggregation.kind == "none" else self.aggregation.overlap_steps
+
+    @property
     def has_verdict(self) -> bool:
         """Whether each device compares the common model with training alone."""
         has_others = self.aggregation.kind != "none" and self.devices > 1

@@ -37,6 +37,11 @@ def warn(line: str) -> None:
     _unreported.set((*_unreported.get(), line[:MAX_WARNING_CHARACTERS].encode(errors="replace").decode()))
 
 
+def keep_warnings(lines: tuple[str, ...]) -> None:
+    """Keep warnings for the next report that another thread of this device has written and taken."""
+    _unreported.set((*_unreported.get(), *lines))
+
+
 def take_warnings() -> tuple[str, ...]:
     """Return the warnings for the next message of this device."""
     if lines := _unreported.get():

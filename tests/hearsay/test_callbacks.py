@@ -149,3 +149,18 @@ def test_trainer_reports_the_loss_of_the_steps_that_count(tmp_path, monkeypatch)
     )
     first_steps = torch.tensor(losses).view(-1, 4)[:, :2].mean(1)
     assert [report.loss for report in run.reports[1]] == pytest.approx(first_steps.tolist(), abs=1e-6)
+
+
+@pytest.mark.parametrize("train", [train_by_transformers, train_by_lightning])
+def test_trainers_evaluate_and_end_with_the_result_of_an_overlapped_exchange(train, tmp_path):
+    aggregation = {"overlap_steps": 2, "correction": "none"}
+    experiment = scripted(devices=2, radio={"kind": "ideal"}, aggregation=aggregation)
+    run = rehearse(experiment, script=lambda device: train(device, tmp_path, 2, resumes=False))
+    zero, one = (
+        [one.metrics["test_loss"] for one in run.reports[k] if "test_loss" in one.metrics] for k in (0, 1)
+    )
+    assert len(zero) == 2
+    assert zero == pytest.approx(one, abs=1e-6)
+    [zero, one] = run.parameters.values()
+    assert zero == pytest.approx(one, abs=1e-6)
+    assert not all_warnings(run)

@@ -291,8 +291,9 @@ def rehearse(experiment, *, seed=0, lets_through=None, script=None, checkpoint_e
 
             return run
 
+        threads = bool(script or experiment.overlap_steps)
         try:
-            ether.run({device: program(device) for device in range(experiment.devices)}, threads=bool(script))
+            ether.run({device: program(device) for device in range(experiment.devices)}, threads=threads)
         finally:
             forget_data()
         if desk.roster.phase is not RunPhase.OVER:

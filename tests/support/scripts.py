@@ -100,7 +100,8 @@ def assert_equals_built_in_trainer(changes):
                 peer.step(loss, num_samples=len(y))
 
     sections = {name: one for name, one in changes.items() if name not in ("data", "model")}
-    sections |= {"devices": built_in.devices, "training": {"device_weights": training.device_weights}}
+    kept = {"device_weights": training.device_weights, "local_steps": training.local_steps}
+    sections |= {"devices": built_in.devices, "training": kept}
     found = rehearse(scripted(**sections), script=script)
     assert found.parameters.keys() == expected.parameters.keys()
     for name, x in expected.parameters.items():

@@ -242,6 +242,8 @@ def num_kept_vectors(experiment: Experiment, degree: int) -> int:
     state = 2 if training.optimiser == "adamw" else 1 if training.momentum else 0
     state += bool(training.proximal) + 2 * bool(training.sam_radius)  # copies of x, and the first gradient
     state += 2 * training.batch_size * experiment.privacy.is_on  # a gradient for each sample, and its copy
+    if experiment.overlap_steps:  # the guess, the model that trains from it, and any bias
+        state += 2 + (experiment.correction == "exact_diffusion")
     differs = radio.kind == "analog" and radio.analog.payload == "differences"
     reads_each = experiment.aggregation.rule != "weighted_mean" or any(one.lies for one in experiment.attack)
     rows = 3 * degree if reads_each else 0

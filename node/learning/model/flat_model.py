@@ -8,7 +8,7 @@ sync. Frozen and local tensors lie outside x.
 
 import hashlib
 from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from math import isfinite, sqrt
 from typing import Any
 
@@ -74,6 +74,8 @@ class FlatModel:
         self._shapes = self._shapes_in_x(tensors)
         self.parameters = x[: sum(tensors[name].numel() for name in self.roles.parameters)]
         """The part of x that has gradients."""
+        self.trained_parameters = self.parameters
+        """The vector in which the module's parameters lie; it differs only within `training_in`."""
         self._views = self.named_parts(x)
         places = [name.rpartition(".") for name in self.roles.shared]
         self._places = [(self.module.get_submodule(layer), attribute) for layer, _, attribute in places]
@@ -148,6 +150,43 @@ class FlatModel:
             if tensor.data_ptr() != view.data_ptr():
                 tensor.data = view.copy_(tensor.detach())
         self._note_variances(trained=trained)
+
+    @contextmanager
+    def training_in(self, vector: torch.Tensor) -> Iterator[None]:
+        """Make the shared tensors views of another vector for a while, so that steps leave x alone."""
+        views = list(self.named_parts(vector).values())
+        for place, view in zip(self._places, views, strict=True):
+            getattr(*place).data = view
+        self.trained_parameters = vector[: len(self.parameters)]
+        try:
+            yield
+        finally:
+            self.trained_parameters = self.parameters
+            for place, view, own in zip(self._places, views, self._views.values(), strict=True):
+                tensor = getattr(*place)
+                if tensor.data_ptr() != view.data_ptr():
+                    view.copy_(tensor.detach())
+                tensor.data = own
+
+    def change_since_(self, before: torch.Tensor, after: torch.Tensor) -> None:
+        """Overwrite `before` with its change to `after`: a factor for variances, else a difference."""
+        variances = self._variance_slices()
+        factors = [(after[part] / before[part]).nan_to_num(nan=1.0, posinf=1.0) for part in variances]
+        torch.sub(after, before, out=before)
+        for part, factor in zip(variances, factors, strict=True):
+            before[part] = factor
+
+    def add_change_(self, change: torch.Tensor) -> None:
+        """Apply a result of `change_since_` to x. Unlike a difference, a factor keeps a variance positive."""
+        variances = self._variance_slices()
+        scaled = [self.x[part] * change[part] for part in variances]
+        self.x.add_(change)
+        for part, values in zip(variances, scaled, strict=True):
+            self.x[part] = values
+
+    def _variance_slices(self) -> list[slice]:
+        starts = [view.storage_offset() - self.x.storage_offset() for view in self._variances]
+        return [slice(at, at + view.numel()) for at, view in zip(starts, self._variances, strict=True)]
 
     def _note_variances(self, *, trained: bool) -> None:
         self._own_variances = [variance.clone() for variance in self._variances]
@@ -299,7 +338,8 @@ def build(
     subject = f"model.kind = {model.kind}: {size:,} parameters"
     require_free_memory(size * torch.float32.itemsize, subject, "use a smaller model")
     x = torch.zeros(size)
-    _become_views_(module, x)
+    # With `data`, autograd does not take the writes of an overlapped exchange to x for changed parameters.
+    _become_views_(module, x.data)
     initialise_(module, torch.Generator().manual_seed(sub_seed(seed, Purpose.PARAMETERS)))
     if model.local:  # none is frozen: the biases of experts change without a gradient
         return flatten(module, model, changing=named_tensors(module))

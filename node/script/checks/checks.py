@@ -237,14 +237,14 @@ class Checks:
         if self._is_full:
             self._check_all(has_ended=False)
 
-    def after_exchange(self, build: Callable[[dict[str, float]], Report]) -> str:
-        """Note the average; return the `steps_hash` for the report, which `build` returns."""
+    def after_exchange(self, build: Callable[[dict[str, float]], Report] | None) -> str:
+        """Note the average; return the `steps_hash` for the report, which `build` returns if it is known."""
         self._note_average()
         if self._is_full and self._last:
             self._earlier = [*self._earlier[-1:], self._last]
         steps_hash, self._steps_hash, self._steps_in_round = self._steps_hash, "", 0
         if len(self._sketches) > 1:
-            if self._equals_neighbours(build({}), *self._sketches):
+            if build and self._equals_neighbours(build({}), *self._sketches):
                 warn(IDENTICAL_STEPS)
             self._sketches = []
         self._num_rounds += 1
@@ -259,6 +259,15 @@ class Checks:
             self.restart()
         else:
             self._note_average()
+
+    def after_late_result(self) -> None:
+        """Accept that an exchange has moved the model, possibly amid the steps of the next round."""
+        if not self._steps_in_round:
+            self.after_exact_average()
+            return
+        self._expected = None
+        self._stepped = None
+        self._mark = self._probe.read_row(self._marked)
 
     def _note_average(self) -> None:
         self._expected, self._stepped, self._usual = self._probe.read(is_gathered=True), None, None

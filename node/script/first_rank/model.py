@@ -18,14 +18,20 @@ class HostModel(ScriptModel):
     """
 
     def __init__(
-        self, tensors: RankTensors, module: nn.Module, roles: Roles, optimiser_state: OptimiserState
+        self,
+        tensors: RankTensors,
+        module: nn.Module,
+        roles: Roles,
+        optimiser_state: OptimiserState,
+        *,
+        is_separate: bool = False,
     ) -> None:
         self._tensors = tensors
         self._copies: dict[str, nn.Parameter] = {}
         self._found_entries: list[str] = []
         whole = self._mirror(module, roles) if tensors.sharded else module
         self._gather_copies(roles.frozen)  # their hash must be that of a device with one process
-        super().__init__(whole, roles, optimiser_state, joined=module, on_host=True)
+        super().__init__(whole, roles, optimiser_state, joined=module, on_host=True, is_separate=is_separate)
         self.local_module = tensors.module
 
     @property
@@ -61,6 +67,9 @@ class HostModel(ScriptModel):
         super().accept_whole_()
         for name, tensor in self._constants().items():
             self._tensors.scatter(name, "", tensor)
+
+    def _stays_apart(self, name: str) -> bool:
+        return super()._stays_apart(name) and name not in self._copies
 
     def _mirror(self, module: nn.Module, roles: Roles) -> nn.Module:
         from node.script.sharded_model import mirror_layers

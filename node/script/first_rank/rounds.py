@@ -161,6 +161,11 @@ class RankRounds:
             self._rounds.skip(num_steps)
         return num_steps
 
+    def apply_exchange(self) -> None:
+        """Give all ranks the result of any exchange that is under way."""
+        if self.info.overlaps:
+            self._call("an evaluation", lambda _: self._rounds.apply_exchange(), may_end_round=False)
+
     def average(self, *, exact: bool) -> None:
         """End the round, and wait for all devices."""
         self._call("peer.average()", lambda _: self._rounds.average(exact=exact))

@@ -23,6 +23,7 @@ class Trait(Enum):
     GOSSIP = "gossip", Reason.NOT_IMPLEMENTED
     ONE_HOP = "gossip or a server", Reason.NOT_IMPLEMENTED
     SAME_ROUND = "synchronous rounds", Reason.NOT_IMPLEMENTED
+    BACKGROUND = "an exchange that can run while training goes on", Reason.NOT_IMPLEMENTED
     PACKETS = "digital packets", Reason.PHYSICS
     KEEPS_MEAN = "symmetric mixing", Reason.MATHEMATICS
     PLAIN_MEAN = "a mean in which every device is trusted", Reason.DEFINITION

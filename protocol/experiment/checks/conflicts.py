@@ -44,6 +44,12 @@ def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
     yield from check_trace(experiment)
     yield from _check_adaptive_steps(experiment)
     yield from unmet
+    training = experiment.training
+    if not (unmet or training.local_epochs) and experiment.overlap_steps > training.nominal_local_steps:
+        yield (
+            f"aggregation.overlap_steps = {experiment.overlap_steps}: an exchange must end within the next "
+            f"round; use at most training.local_steps = {training.local_steps}, or raise that"
+        )
     yield from check_mixing_step(experiment)
     yield from _check_gpus(experiment)
     yield from _check_faults(experiment)

@@ -87,6 +87,19 @@ _ROUNDING_KINDS = "|".join(kind for kind in VALUE_KINDS if kind != "float32")
 _UPDATE_KINDS = codec_kinds(lambda spec: spec.sends == "updates")
 _GOSSIP = "aggregation.kind = gossip"
 _PROBLEMS = "solutions|grpo|distillation"
+_FOR_OVERLAP = (
+    T.BACKGROUND,
+    T.SAME_ROUND,
+    T.FRESH_UPDATES,
+    T.FIXED_STEPS,
+    T.UNTIMED_STEPS,
+    T.NO_POLICY,
+    T.CURRENT_MODEL,
+    T.ONE_SERVER,
+    T.FIXED_LINKS,
+    T.ALL_STAY,
+    T.STORED_SAMPLES,
+)
 _CORRECTIONS = _rows("aggregation.correction", CORRECTION_SPECS, "none")
 EXACT_DIFFUSION = _CORRECTIONS["exact_diffusion"]
 MEAN_MODEL = Part(
@@ -122,6 +135,18 @@ PARTS: tuple[Part, ...] = (
     # Without ACKs, only one end drops a late frame.
     Part(f"{_DEADLINE} and radio.kind = ideal", breaks=(T.KEEPS_MEAN,)),
     EXACT_AVERAGE,
+    # A device takes steps before their round has begun, so it must know that it will train in it.
+    Part(
+        "aggregation.overlap_steps and aggregation.kind != none",
+        "0",
+        needs=_FOR_OVERLAP,
+        breaks=(T.SHARED_PROCESS,),
+        because=dict.fromkeys(_FOR_OVERLAP, Reason.NOT_IMPLEMENTED),
+    ),
+    Part("aggregation.method = gradient_tracking|push_sum|custom", "mixing", breaks=(T.BACKGROUND,)),
+    Part("aggregation.correction = quasi_global|scaffold|custom", "none", breaks=(T.BACKGROUND,)),
+    Part("privacy.noise_multiplier", breaks=(T.BACKGROUND,), remedy="leave out [privacy]"),
+    Part("transport.kind = nccl", "zmq or gloo", breaks=(T.BACKGROUND,)),
     # Servers
     Part(
         "aggregation.kind = server",

@@ -119,6 +119,9 @@ class Aggregation(Section):
     """Staleness bound in rounds; 0 is synchronous. In asynchronous gossip, a device does not wait for a
     straggler whose latest parameters are at most this old. A server buffers asynchronous updates (FedBuff),
     and discards older ones."""
+    overlap_steps: Annotated[int, Field(ge=0, le=1_000_000)] = 0
+    """Number of local steps that a device takes while the exchange of the previous round is under way. Its
+    result is applied after them. Choose about as many as an exchange lasts; 0 waits for each exchange."""
     round_deadline_air_s: Annotated[float, Field(gt=0)] = inf
     """Simulated time for which a device accepts a round's frames, from the start of its own transmission. In
     a tree or ring, a partial mean that waited for a chain of n others gets 1 + n times as long. A server
