@@ -14,6 +14,7 @@ from coordinator.schedule.hearing import hearing_warnings
 from coordinator.schedule.overhead import overhead_warnings
 from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.server.replay import price_server
+from coordinator.schedule.staleness import staleness_warnings
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sized import with_method
 from protocol.link.channel import frame_layout
@@ -49,7 +50,11 @@ class AllReduceScheduler:
         self.experiment = with_method(self.experiment, ready.method)
         layout = frame_layout(self.experiment, ready.num_exchanged, ready.num_statistics)
         inputs = CostInputs(self.experiment, layout, self.network, self.packet_errors)
-        self.warnings = (*hearing_warnings(inputs.whole.grid), *overhead_warnings(inputs.whole.grid))
+        self.warnings = (
+            *hearing_warnings(inputs.whole.grid),
+            *overhead_warnings(inputs.whole.grid),
+            *staleness_warnings(self.experiment),
+        )
         if self.experiment.aggregation.kind == "server":
             self.cost_estimates.update(estimate_server_costs(inputs))
             if self.experiment.radio.contends:

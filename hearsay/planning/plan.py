@@ -28,6 +28,7 @@ from coordinator.schedule.pricing.cost_from_snr import CostInputs
 from coordinator.schedule.pricing.grid import SlotGrid
 from coordinator.schedule.pricing.server.replay import price_server
 from coordinator.schedule.routes.costs import Cost
+from coordinator.schedule.staleness import staleness_warnings
 from hearsay.planning.aggregation import plan_aggregation, plan_only_gossip, policy_warnings
 from hearsay.planning.convergence.setting import Setting
 from hearsay.planning.convergence.theory import plan_theory
@@ -208,6 +209,7 @@ def make_plan(
             *policy_warnings(inputs, access),
             *hearing_warnings(grid),
             *overhead_warnings(grid),
+            *staleness_warnings(experiment),
             *collision_warnings(experiment, collided),
             *_privacy_warnings(experiment, described),
             *network.warnings(experiment),
