@@ -13,6 +13,10 @@ MAX_DIVISOR = 16
 """With more neighbours, buckets shrink no further, since each has a fixed cost."""
 GPU_BUCKET_BYTES = 2**27
 """Each batch of nccl costs a round trip between the hosts, in which a GPU could send tens of megabytes."""
+ONE_CHUNK_BYTES = 2**20
+"""Up to this size, further frames cost a tree on one host more than their overlap saves."""
+ONE_CHUNK_BYTES_BETWEEN_HOSTS = 2**14
+"""The same between hosts, where the way down should use the links while the way up still does."""
 
 
 def bucket_bytes_of(experiment: Experiment) -> int:
@@ -82,3 +86,24 @@ def gossip_buckets(experiment: Experiment, layout: Layout, max_degree: int) -> t
     if len(buckets := layout.buckets(bucket_bytes)) == 1:
         return buckets if stays_on_gpu(experiment) else ()
     return layout.buckets(bucket_bytes // min(max(max_degree, 1), MAX_DIVISOR))
+
+
+def allreduce_streams(experiment: Experiment, layout: Layout, *, is_tree: bool) -> bool:
+    """Say whether a tree or a ring passes a model as a stream of buckets."""
+    is_exact_tree = is_tree and layout.kind == "float32"
+    return reduces_in_buckets(experiment) and (is_exact_tree or needs_buckets(experiment, layout))
+
+
+def is_small(experiment: Experiment, layout: Layout) -> bool:
+    """Say whether a model of float32 values is small enough to be under way as a whole."""
+    max_bytes = min(bucket_bytes_of(experiment), ONE_CHUNK_BYTES)
+    return layout.kind == "float32" and layout.payload_bytes <= max_bytes
+
+
+def is_one_chunk(experiment: Experiment, layout: Layout, *, spans_hosts: bool) -> bool:
+    """Say whether a model crosses a tree faster as a whole than in its chunks."""
+    # In lockstep, each further frame would cost a round trip.
+    gains_by_chunks = spans_hosts and not experiment.transport.in_step
+    if gains_by_chunks and layout.payload_bytes > ONE_CHUNK_BYTES_BETWEEN_HOSTS:
+        return False
+    return is_small(experiment, layout)

@@ -27,7 +27,7 @@ def exchanges(monkeypatch):
         return settle(allreduce)
 
     monkeypatch.setattr(Allreduce, "settle_", observe)
-    monkeypatch.setattr("node.aggregation.allreduce.create.ONE_CHUNK_BYTES_BETWEEN_HOSTS", 0)
+    monkeypatch.setattr("protocol.link.buckets.ONE_CHUNK_BYTES_BETWEEN_HOSTS", 0)
     return seen
 
 

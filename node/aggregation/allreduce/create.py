@@ -22,15 +22,10 @@ from node.radio.link import Link
 from node.radio.phy import FrameFormat
 from node.radio.radio import RadioState
 from protocol.experiment.experiment import Experiment
-from protocol.link.buckets import MAX_DIVISOR, bucket_bytes_of, needs_buckets, reduces_in_buckets
+from protocol.link.buckets import MAX_DIVISOR, allreduce_streams, bucket_bytes_of, is_one_chunk, is_small
 from protocol.link.channel import tree_chunks
 from protocol.wire.codecs.codec import Chunk, Layout
 from protocol.wire.messages.from_coordinator import RingPosition, TreePosition
-
-ONE_CHUNK_BYTES = 2**20
-"""Up to this size, further frames cost a tree on one host more than their overlap saves."""
-ONE_CHUNK_BYTES_BETWEEN_HOSTS = 2**14
-"""The same between hosts, where the way down should use the links while the way up still does."""
 
 
 def create_allreduce(
@@ -45,14 +40,13 @@ def create_allreduce(
     """Return the exchange that averages the parameters x, which have this layout, from a place."""
     if isinstance(codec, TreeCodec):
         codec.reset_subtree()
-    is_exact_tree = isinstance(place, TreePosition) and layout.kind == "float32"
-    streams = reduces_in_buckets(experiment) and (is_exact_tree or needs_buckets(experiment, layout))
+    streams = allreduce_streams(experiment, layout, is_tree=isinstance(place, TreePosition))
     link = create_link(peers, radio, experiment, codec, streams=streams)
     buckets = _cut_model(place, layout, experiment, streams=streams)
     chunks = _create_means(link, codec, buckets, place.members, x, adaptive=experiment.training.is_adaptive)
     if isinstance(place, TreePosition):
         # A window would save a small model no memory, and cost it further round trips.
-        has_window = not _is_small(layout, experiment)
+        has_window = not is_small(experiment, layout)
         route = tree_route(radio, place, chunks, experiment.aggregation, has_window=has_window)
         if not has_window:
             link.max_in_flight = max(link.max_in_flight, len(buckets))
@@ -73,29 +67,14 @@ def _cut_model(
     else:
         chunks = list(tree_chunks(experiment, layout))
         num_waiting = max(place.max_children, 1)
-        if streams and _is_one_chunk(place, layout, experiment):
+        if streams and is_one_chunk(experiment, layout, spans_hosts=place.spans_hosts):
             [whole] = cut_frame(FrameFormat(0, layout))
             num_packets = sum(chunk.layout.num_packets for chunk in chunks)
             return [[replace(whole, num_packets=num_packets, num_frames=len(chunks))]]
-        if _is_small(layout, experiment):
+        if is_small(experiment, layout):
             return [_cut_chunk(chunk, None) for chunk in chunks]
     share_bytes = bucket_bytes // min(num_waiting, MAX_DIVISOR) if streams else None
     return [_cut_chunk(chunk, share_bytes) for chunk in chunks]
-
-
-def _is_small(layout: Layout, experiment: Experiment) -> bool:
-    """Return whether a model of float32 values is small enough to be under way as a whole."""
-    max_bytes = min(bucket_bytes_of(experiment), ONE_CHUNK_BYTES)
-    return layout.kind == "float32" and layout.payload_bytes <= max_bytes
-
-
-def _is_one_chunk(place: TreePosition, layout: Layout, experiment: Experiment) -> bool:
-    """Return whether a model crosses a tree faster as a whole than in its chunks."""
-    # In lockstep, each further frame would cost a round trip.
-    gains_by_chunks = place.spans_hosts and not experiment.transport.in_step
-    if gains_by_chunks and layout.payload_bytes > ONE_CHUNK_BYTES_BETWEEN_HOSTS:
-        return False
-    return _is_small(layout, experiment)
 
 
 def _cut_chunk(chunk: Chunk, bucket_bytes: int | None) -> list[Bucket]:

@@ -219,7 +219,7 @@ def test_tree_keeps_its_buffers_while_it_is_the_same():
 
 @KINDS
 def test_part_numbers_follow_gossip_steps(kind, monkeypatch):
-    monkeypatch.setattr("node.aggregation.allreduce.create.ONE_CHUNK_BYTES", 0)
+    monkeypatch.setattr("protocol.link.buckets.ONE_CHUNK_BYTES", 0)
     experiment = experiment_of(IDEAL, devices=3, kind=kind, chunks=2, gossip_steps=4)
     ether = Ether(3)
     ports = [Port(ether, number) for number in range(3)]

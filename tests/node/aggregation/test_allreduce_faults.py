@@ -53,7 +53,7 @@ FRAMES = {
 @pytest.fixture(autouse=True)
 def in_chunks(monkeypatch):
     """Keep the chunks of a small model, so that faults can strike between them."""
-    monkeypatch.setattr("node.aggregation.allreduce.create.ONE_CHUNK_BYTES", 0)
+    monkeypatch.setattr("protocol.link.buckets.ONE_CHUNK_BYTES", 0)
 
 
 class FakeControl:
