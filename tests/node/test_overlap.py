@@ -157,7 +157,11 @@ def test_each_device_gets_a_process_by_default():
 
 @pytest.mark.parametrize("kind", ["gossip", "tree", "server"])
 def test_plan_predicts_the_hidden_time(kind):
-    changes = {"aggregation": {"kind": kind}, "device": {"cycles_per_sample": 1e4}, "radio": {"snr_db": 30.0}}
+    changes = {
+        "aggregation": {"kind": kind},
+        "device": {"cycles_per_sample": 1e4},
+        "radio": {"snr_db": 30.0, "access": "parallel"},
+    }
     saved_s = []
     for steps in (0, 2):
         experiment = experiment_of(**overlapped(changes, steps))

@@ -1,4 +1,4 @@
-"""Overlapped exchanges between real processes: faults, signals, jobs of several ranks, and plans."""
+"""Overlapped exchanges between real processes: faults, signals, and jobs of several ranks."""
 
 import os
 import signal
@@ -10,18 +10,25 @@ import torch
 from torch import nn
 
 import hearsay
-from tests.runs.test_preemption import call_of, peers, state_of  # noqa: F401  # a fixture
 from tests.runs.test_site_jobs import train
 from tests.support.jobs import job_of
+from tests.support.peers import Peers
 from tests.support.runs import RUN_WALL_S, wait_until
-from tests.support.site_jobs import IDEAL, compare_with_single_processes, finish, invite
+from tests.support.site_jobs import IDEAL, call_of, compare_with_single_processes, finish, invite, state_of
 
 pytestmark = [pytest.mark.long, pytest.mark.processes]
 OVERLAP = "\naggregation.overlap_steps = 2"
 
 
+@pytest.fixture
+def peers(commands, tmp_path):
+    with Peers.on_loopback(commands, tmp_path, 2) as peers:
+        peers.release()
+        yield peers
+
+
 @pytest.mark.parametrize("method", ["diloco", "exact_diffusion"])
-def test_jobs_equal_single_processes_and_resume_amid_an_exchange(peers, method):  # noqa: F811
+def test_jobs_equal_single_processes_and_resume_amid_an_exchange(peers, method):
     for resumes, jobs in enumerate([[("fsdp", 2), ("ddp", 2)], [("ddp", 1), ("fsdp", 2)]]):
         experiment = invite(peers, f'method = "{method}"' + IDEAL + OVERLAP)
         for device, (kind, num_ranks) in enumerate(jobs):
@@ -51,9 +58,13 @@ def loop(how):
 
 @pytest.mark.parametrize(
     ("number", "exit_code", "state"),
-    [(signal.SIGINT, 1, "stopped"), (signal.SIGTERM, -signal.SIGTERM, "stopped"), (None, 1, "failed")],
+    [
+        (signal.SIGINT, -signal.SIGINT, "stopped"),
+        (signal.SIGTERM, -signal.SIGTERM, "stopped"),
+        (None, 1, "failed"),
+    ],
 )
-def test_script_ends_while_its_exchange_waits(peers, number, exit_code, state):  # noqa: F811
+def test_script_ends_while_its_exchange_waits(peers, number, exit_code, state):
     invite(peers, 'method = "diloco"' + IDEAL + OVERLAP)
     site, other = peers.sites
     site.start_python(call_of(loop, "" if number else "fails"))
@@ -65,7 +76,7 @@ def test_script_ends_while_its_exchange_waits(peers, number, exit_code, state): 
     assert state_of(site) == state
 
 
-def test_killed_site_returns(peers):  # noqa: F811
+def test_killed_site_returns(peers):
     invite(peers, IDEAL + OVERLAP)
     steady, killed = peers.sites
     steady.start_python(call_of(loop, ""))
@@ -86,7 +97,7 @@ def test_built_in_trainer_survives_a_killed_device(tmp_path):
         "aggregation": {"overlap_steps": 3, "outer_momentum": 0.5},
         "radio": {"kind": "ideal"},
         "runtime": {"restarts": 0},
-        "fault": [{"kind": "kill", "device": 2, "round": 4}],
+        "fault": [{"kind": "kill", "devices": [2], "round": 4}],
     }
     summary = hearsay.run(settings, out=tmp_path / "run", progress=False).summary
     assert (summary.how, summary.devices_lost) == ("finished", (2,))

@@ -1,6 +1,5 @@
 """Scripts at invited sites that get SIGTERM, and whose command is then started again."""
 
-import json
 import os
 import signal
 import threading
@@ -16,7 +15,7 @@ import hearsay
 from tests.support.jobs import EXIT_CODES, job_of, parallel
 from tests.support.peers import Peers
 from tests.support.runs import RUN_WALL_S, wait_until
-from tests.support.site_jobs import IDEAL, finish, invite
+from tests.support.site_jobs import IDEAL, call_of, finish, invite, state_of
 
 pytestmark = [pytest.mark.long, pytest.mark.processes]
 ROUNDS = 12
@@ -28,14 +27,6 @@ def peers(commands, tmp_path):
     with Peers.on_loopback(commands, tmp_path, 2) as peers:
         peers.release()
         yield peers
-
-
-def call_of(function, *arguments):
-    return f"from {__name__} import {function.__name__} as main\nmain(*{arguments!r})"
-
-
-def state_of(site):
-    return json.loads((site.folder / "model/.status.json").read_text())["state"]
 
 
 def plain_loop(handler="", preempted_at=None, kind=""):

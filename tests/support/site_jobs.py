@@ -1,5 +1,6 @@
 """Two invited sites whose devices are jobs of several ranks, and their comparison with single processes."""
 
+import json
 import shutil
 from functools import partial
 
@@ -33,6 +34,15 @@ def invite(peers, settings, *, has_coordinator=False):
     else:
         peers.invite()
     return load_for_script(folder / "experiment.toml")
+
+
+def call_of(function, *arguments):
+    """Return the code of a site whose only process calls a function."""
+    return f"from {function.__module__} import {function.__name__} as main\nmain(*{arguments!r})"
+
+
+def state_of(site):
+    return json.loads((site.folder / "model/.status.json").read_text())["state"]
 
 
 def finish(*sites):

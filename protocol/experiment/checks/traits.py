@@ -147,6 +147,7 @@ PARTS: tuple[Part, ...] = (
     Part("aggregation.correction = quasi_global|scaffold|custom", "none", breaks=(T.BACKGROUND,)),
     Part("privacy.noise_multiplier", breaks=(T.BACKGROUND,), remedy="leave out [privacy]"),
     Part("transport.kind = nccl", "zmq or gloo", breaks=(T.BACKGROUND,)),
+    Part("radio.grid = fitted", "continuous", breaks=(T.BACKGROUND,)),
     # Servers
     Part(
         "aggregation.kind = server",
