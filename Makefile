@@ -14,7 +14,7 @@
 # make methods    the table of all methods, and five of them as docs/figures/methods.png: seven minutes
 # make picture    the dashboard of a run, as docs/figures/dashboard.png; needs Chromium and an idle machine
 # make docs       regenerate the reference pages, and build the site in site/; its search needs a server
-# make bench      wall-clock benchmarks, each against its goal; lists all misses at the end
+# make bench      all benchmarks; fails on a regression against the last release; PROGRAMS=calls for only that
 # make flower     the environment in which the benchmarks run Flower
 # make peers      the environment in which they run Decent-DP, hivemind and torchft
 
@@ -25,6 +25,9 @@ ENVS ?= $(VENV)
 LONG ?= long
 SINCE ?= HEAD
 FILES ?=
+# The commit of the last release, with which make bench compares.
+RELEASE ?= e3ebda33
+PROGRAMS ?=
 # A file to which the times of all tests are appended; see tests/tools/durations.py.
 TEST_DURATIONS ?=
 # Options of pytest that select files for test-long.
@@ -122,9 +125,17 @@ docs: $(VENV)/docs.installed
 	@echo 'To read the site: $(BIN)/python -m http.server --directory site'
 
 # Without these libraries the other benchmarks still run, and the list at the end names them.
-bench: $(VENV)/dev.installed
-	-$(MAKE) --keep-going flower peers
-	$(BIN)/python -m benchmarks
+bench: $(VENV)/dev.installed $(VENV)/release-$(RELEASE)
+	$(if $(PROGRAMS),,-$(MAKE) --keep-going flower peers)
+	$(BIN)/python -m benchmarks --beside $(VENV)/release-$(RELEASE) $(PROGRAMS)
+
+$(VENV)/release-$(RELEASE): | $(VENV)/bin/pip
+	rm -rf $@.partial
+	mkdir $@.partial
+	git archive --output $@.partial/sources.tar $(RELEASE)
+	tar --extract --directory $@.partial --file $@.partial/sources.tar
+	rm $@.partial/sources.tar
+	mv $@.partial $@
 
 flower: $(FLOWER)/installed
 

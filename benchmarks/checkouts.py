@@ -1,6 +1,7 @@
 """Runs an experiment with the sources of any checkout, so that two versions can be measured in turns."""
 
 import argparse
+import json
 import os
 import sys
 import tempfile
@@ -8,12 +9,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import tomli_w
 
 from benchmarks.runs import RUN_WALL_S
 from coordinator.control.interrupt import Interrupt
+from hearsay.cli.bench.cases import WARMUP_ROUNDS
 from hearsay.cli.bench.program import output_of
 from protocol.experiment.files.custom_options import Table
 
@@ -34,6 +36,14 @@ def add_beside(parser: argparse.ArgumentParser, what: str) -> None:
     parser.add_argument(
         "--beside", type=parse_checkout, metavar="DIR", help=f"measure {what} in turns with another checkout"
     )
+
+
+def check_repeats(parser: argparse.ArgumentParser, repeats: int, beside: Path | None) -> None:
+    """Refuse a number of repeats that measures nothing, or that shows no noise for a comparison of times."""
+    if repeats < 1:
+        parser.error("--repeats must be 1 or more")
+    if beside and repeats < 2:
+        parser.error("--repeats must be 2 or more with --beside, so that the noise can be estimated")
 
 
 def in_turns(items: Sequence[Measured], repeats: int) -> Iterator[Measured]:
@@ -79,3 +89,9 @@ def finished_run(
         arguments = ["run", str(file), "--no-figure", "--json", f"--out={folder / 'run'}"]
         run_command(checkout, arguments, interrupt, variables=variables)
         yield folder
+
+
+def reports_after_warm_up(folder: Path) -> list[dict[str, Any]]:
+    """Return the reports in the folder of `finished_run` as JSON, since any release may have written them."""
+    events = map(json.loads, (folder / "run" / "events.jsonl").read_bytes().splitlines())
+    return [event for event in events if event["kind"] == "report" and event["round"] >= WARMUP_ROUNDS]

@@ -131,7 +131,7 @@ def main() -> None:
         )
         print(f"{load.memory_mb:.0f} MB; {load.processor_s:.0f} s of processor time from start to end")
     goals = [
-        Goal("devices lost", len(load.summary.devices_lost), 0),
+        Goal("devices lost", len(load.summary.devices_lost), 0, is_required=True),
         Goal("cores of the coordinator", load.cores, MAX_CORES),
         Goal("memory of the coordinator in MB", load.memory_mb, MAX_MEMORY_MB),
     ]

@@ -49,7 +49,7 @@ def main() -> None:
             _print_times(params, {name: np.array(one["clocks"]) for name, one in found.items()})
             difference = np.max([one["differences"] for one in found.values()])
             name = f"relative distance from torchft's parameters after {rounds} rounds, {params}"
-            goals.append(Goal(name, float(difference), MAX_DIFFERENCE))
+            goals.append(Goal(name, float(difference), MAX_DIFFERENCE, is_required=True))
     judge(goals)
 
 

@@ -2,27 +2,24 @@
 
 That run has two bits per parameter, and fading. An exchange lasts from encoding to mixing. Times are those
 of a device's main thread, as means over the devices and the rounds after the warm-up. With `--beside`, both
-checkouts run the file that the other one writes; the goal is set for release 0.5 as that checkout.
+checkouts run the file that the other one writes.
 """
 
 import argparse
 import json
 import tomllib
 from pathlib import Path
-from statistics import fmean, median
+from statistics import fmean
 from typing import NamedTuple
 
 from benchmarks import exchange_timer
-from benchmarks.checkouts import THIS_CHECKOUT, add_beside, finished_run, in_turns, run_command
-from benchmarks.goals import Goal, judge
+from benchmarks.checkouts import THIS_CHECKOUT, add_beside, check_repeats, finished_run, in_turns, run_command
+from benchmarks.goals import TimeRatio, judge
 from benchmarks.measuring import measuring
 from coordinator.control.interrupt import Interrupt
 from hearsay.cli.bench.cases import WARMUP_ROUNDS
 from protocol.errors import RunError
 from protocol.experiment.files.custom_options import Table
-
-GOAL = 0.6
-"""Largest ratio of the CPU time of an exchange to that in release 0.5."""
 
 
 class Times(NamedTuple):
@@ -33,13 +30,12 @@ class Times(NamedTuple):
 
 
 def main() -> None:
-    """Measure each checkout and print its times; exit with 1 if their ratio misses the goal."""
+    """Measure each checkout and print its times; exit with 1 if this one is slower beyond the noise."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.exchange", description=__doc__)
     add_beside(parser, "the exchanges")
-    parser.add_argument("--repeats", type=int, default=3, help="interleaved repeats (default: %(default)s)")
+    parser.add_argument("--repeats", type=int, default=5, help="interleaved repeats (default: %(default)s)")
     args = parser.parse_args()
-    if args.repeats < 1:
-        parser.error("--repeats must be 1 or more")
+    check_repeats(parser, args.repeats, args.beside)
     checkouts = [THIS_CHECKOUT, args.beside] if args.beside else [THIS_CHECKOUT]
     exchanges_s: list[list[float]] = [[] for _ in checkouts]
     with measuring() as (folder, interrupt):
@@ -54,8 +50,8 @@ def main() -> None:
                 flush=True,
             )
     if args.beside:
-        ratio = median(this_s / other_s for this_s, other_s in zip(*exchanges_s, strict=True))
-        judge([Goal(f"CPU time of an exchange over that of {args.beside}", ratio, GOAL)])
+        ratios = [this_s / other_s for this_s, other_s in zip(*exchanges_s, strict=True)]
+        judge([TimeRatio("CPU time of an exchange", ratios)])
 
 
 def time_exchanges(checkout: Path, table: Table, interrupt: Interrupt) -> Times:

@@ -13,9 +13,12 @@ from math import nan
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.goals import Goal, judge
+from benchmarks.goals import Count, Goal, Result, judge
 
 ROOT = Path(__file__).parents[1]
+TOLERANCE = 1.03
+SLACK_BYTES = 16e6
+"""By how much the peak memory of a process differs between runs, at most."""
 
 
 class Row(NamedTuple):
@@ -28,7 +31,6 @@ class Row(NamedTuple):
     baseline: str = ""
 
 
-TWO_BITS = Row("CPU ns per parameter, two bits", "two_bits", "cpu_ns", 18)
 ROWS = (
     Row("peak memory, dpsgd, 2 devices", "dpsgd", "memory", 3),
     Row("peak memory, dpsgd, 4 devices", "complete", "memory", 3),
@@ -44,7 +46,7 @@ ROWS = (
     Row("copies to the GPU, DiLoCo", "diloco_nccl", "to_gpu", 0.01),
     Row("copies to the host, exact average", "exact_nccl", "to_host", 0.01),
     Row("copies to the GPU, exact average", "exact_nccl", "to_gpu", 0.01),
-    TWO_BITS,
+    Row("CPU ns per parameter, two bits", "two_bits", "cpu_ns", 18),
     Row("gloo over isend and irecv, wall clock", "gloo", "wall_ns", 1.1, "plain_gossip"),
     Row("gloo over isend and irecv, CPU", "gloo", "cpu_ns", None, "plain_gossip"),
     Row("DiLoCo over all_reduce, wall clock", "diloco", "wall_ns", 1.2, "plain_diloco"),
@@ -53,7 +55,7 @@ ROWS = (
 
 
 def main() -> None:
-    """Print the figures of each checkout; exit with 1 if this one misses a goal."""
+    """Print the figures of each checkout; exit with 1 if this one misses a goal, or has regressed."""
     cases = list(dict.fromkeys(row.case for row in ROWS))
     parser = argparse.ArgumentParser(prog="python -m benchmarks.large_models", description=__doc__)
     parser.add_argument("--millions", type=float, default=100, help="parameters (default: %(default)s)")
@@ -70,12 +72,23 @@ def main() -> None:
     print(f"{'':<42}{'here':>8}" + (f"{'beside':>8}" if other else ""))
     for row in rows:
         print(f"{row.name:<42}" + "".join(f"{one[row]:>8.2f}" for one in (own, other) if one))
-    goals = [Goal(row.name, own[row], row.limit) for row in rows if row.limit]
-    if TWO_BITS in other:
-        goals.append(
-            Goal("CPU time of two bits over the other checkout", own[TWO_BITS] / other[TWO_BITS], 0.5)
-        )
-    judge(goals)
+    results: list[Result] = [Goal(row.name, own[row], row.limit) for row in rows if row.limit]
+    if other:
+        results += compare(own, other, args.millions)
+    judge(results)
+
+
+def compare(own: dict[Row, float], other: dict[Row, float], millions: float) -> list[Count]:
+    """Return the comparisons of memory and copies. Times are left out, since they are not interleaved."""
+    slacks = {
+        "memory": SLACK_BYTES / (4e6 * millions),
+        "process_gb": SLACK_BYTES / 1e9,
+        "gpu_memory": 0.0,
+        "to_host": 0.001,
+        "to_gpu": 0.001,
+    }
+    rows = [row for row in own if row.figure in slacks]
+    return [Count(row.name, own[row], other[row], TOLERANCE, slacks[row.figure]) for row in rows]
 
 
 def measure(checkout: Path, rows: list[Row], millions: float) -> dict[Row, float]:

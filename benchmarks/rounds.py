@@ -1,17 +1,23 @@
 """Median round of gossip against the baseline program: `python -m benchmarks.rounds`.
 
-The cases are those of `hearsay bench latency` that have a goal. All use keys. With `--beside`, they are only
-those with shared memory and the digital radio, and both checkouts share each run of the baseline.
+The cases are those of `hearsay bench latency` that have a goal. All use keys. With `--beside`, both
+checkouts share each run of the baseline.
 """
 
 import argparse
-import json
 from dataclasses import replace
 from pathlib import Path
 from statistics import median
 
-from benchmarks.checkouts import THIS_CHECKOUT, add_beside, finished_run, in_turns
-from benchmarks.goals import Goal, judge
+from benchmarks.checkouts import (
+    THIS_CHECKOUT,
+    add_beside,
+    check_repeats,
+    finished_run,
+    in_turns,
+    reports_after_warm_up,
+)
+from benchmarks.goals import Goal, Result, TimeRatio, judge
 from benchmarks.measuring import latency, measuring
 from coordinator.control.interrupt import Interrupt
 from hearsay.cli.bench.cases import WARMUP_ROUNDS, Case, Options, Request, parse_request, settings
@@ -31,26 +37,29 @@ WAYS = {"zmq": "shared memory", "tcp": "TCP with keys"}
 
 
 def main() -> None:
-    """Measure every case and print its ratio; exit with 1 if one misses its goal."""
+    """Measure every case and print its ratio; exit with 1 if one misses its goal, or has regressed."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.rounds", description=__doc__)
     parser.add_argument("--devices", default="8,16", help="devices on the ring (default: %(default)s)")
     parser.add_argument("--params", default="100k,1.6M", choices=("100k", "1.6M", "100k,1.6M"), help="sizes")
     parser.add_argument("--rounds", default="50", help="rounds per run (default: %(default)s)")
     parser.add_argument("--repeats", default="5", help="interleaved repeats (default: %(default)s)")
-    add_beside(parser, "the digital radio over shared memory")
+    add_beside(parser, "each case")
     args = parser.parse_args()
     with measuring() as (folder, interrupt):
         options = Options(args.devices, args.params, "zmq,tcp", "ideal,digital", args.rounds, args.repeats)
+        request = with_goals(parse_request(options))
+        check_repeats(parser, request.repeats, args.beside)
+        results: list[Result] = []
         if args.beside:
-            request = parse_request(replace(options, transport="zmq", radio="digital"))
-            goals = [compare(case, request, args.beside, interrupt) for case in request.cases]
+            for case in request.cases:
+                results += compare(case, request, args.beside, interrupt)
         else:
-            goals = goals_of(latency(with_goals(parse_request(options)), folder, interrupt))
-    judge(goals)
+            results += goals_of(latency(request, folder, interrupt))
+    judge(results)
 
 
-def compare(case: Case, request: Request, other: Path, interrupt: Interrupt) -> Goal:
-    """Print the ratios of this checkout and of another one to the baseline; return the goal of this one."""
+def compare(case: Case, request: Request, other: Path, interrupt: Interrupt) -> tuple[Goal, TimeRatio]:
+    """Print the ratios of two checkouts to the baseline; return this one's goal, and their comparison."""
     checkouts = [THIS_CHECKOUT, other]
     baselines_s: list[float] = []
     rounds_s: list[list[float]] = [[], []]
@@ -66,15 +75,15 @@ def compare(case: Case, request: Request, other: Path, interrupt: Interrupt) -> 
         ratios = [round_s / baseline_s for round_s, baseline_s in zip(own_s, baselines_s, strict=True)]
         medians.append(median(ratios))
         print(f"  {median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f}): {checkout}", flush=True)
-    return _goal(case, medians[0])
+    over_other = [this_s / other_s for this_s, other_s in zip(*rounds_s, strict=True)]
+    name = f"median round, {WAYS[case.transport]}, {case.size}, {case.radio}"
+    return _goal(case, medians[0]), TimeRatio(name, over_other)
 
 
 def median_round_s(checkout: Path, case: Case, rounds: int, interrupt: Interrupt) -> float:
     """Run a case with the code of a checkout; return its median round after the warm-up."""
     with finished_run(checkout, settings(case, WARMUP_ROUNDS + rounds), interrupt) as folder:
-        lines = (folder / "run" / "events.jsonl").read_bytes().splitlines()
-    reports = [event for event in map(json.loads, lines) if event["kind"] == "report"]
-    return median(float(report["wall_s"]) for report in reports if report["round"] >= WARMUP_ROUNDS)
+        return median(float(report["wall_s"]) for report in reports_after_warm_up(folder))
 
 
 def with_goals(request: Request) -> Request:

@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -14,10 +15,12 @@ from typing import Any
 
 import psutil
 
-from benchmarks.goals import Goal, judge
+from benchmarks.checkouts import THIS_CHECKOUT, add_beside
+from benchmarks.goals import Count, Goal, Result, judge
 from benchmarks.runs import HIDDEN, Case, environment, hearsay
 
 LOOK_WALL_S = 0.02
+MEMORY_TOLERANCE = 1.05
 EXPERIMENT = """\
 devices = {devices}
 rounds = 1000000
@@ -43,6 +46,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.startup", description=__doc__)
     parser.add_argument("--repeats", type=int, default=5, help="interleaved repeats (default: %(default)s)")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
+    add_beside(parser, "the memory of a device")
     args = parser.parse_args()
     few, many = Case(8, "100k", 3), Case(32, "100k", 3)
     pairs = [(hearsay(few)["startup_wall_s"], hearsay(many)["startup_wall_s"]) for _ in range(args.repeats)]
@@ -51,7 +55,7 @@ def main() -> None:
         "startup_wall_s_32": median(b for _, b in pairs),
         "ratio": median(b / a for a, b in pairs),
         "resume_ratio_16": median(resume_ratio(16) for _ in range(args.repeats)),
-        "own_memory_mb": own_memory_mb(),
+        "own_memory_mb": own_memory_mb(THIS_CHECKOUT),
         "help_wall_s": median(help_wall_s() for _ in range(args.repeats)),
     }
     if args.json:
@@ -60,12 +64,17 @@ def main() -> None:
         print(environment())
         print(f"ready for round 1: 8 devices {result['startup_wall_s_8']:.2f} s, ", end="")
         print(f"32 devices {result['startup_wall_s_32']:.2f} s")
-    goals = [
+    goals: list[Result] = [
         Goal("start of 32 devices over that of 8", result["ratio"], 2),
         Goal("resume of 16 devices over their start, until round 1", result["resume_ratio_16"], 1.5),
         Goal("own (unshared) memory of a device in MB, 100k parameters", result["own_memory_mb"], 40),
         Goal("hearsay --help (wall s)", result["help_wall_s"], 0.5),
     ]
+    if args.beside:
+        beside_mb = own_memory_mb(args.beside)
+        goals.append(
+            Count("own memory of a device in MB", result["own_memory_mb"], beside_mb, MEMORY_TOLERANCE)
+        )
     judge(goals, as_json=args.json)
 
 
@@ -80,11 +89,11 @@ def resume_ratio(devices: int) -> float:
             return _time_until(out, "resumed", run) / start_s
 
 
-def own_memory_mb() -> float:
+def own_memory_mb(checkout: Path) -> float:
     """Return the largest unshared memory (USS) among 8 devices that train [MB]."""
     with tempfile.TemporaryDirectory() as folder:
         out = Path(folder) / "run"
-        with running("run", write_experiment(folder, 8), "--out", out) as run:
+        with running("run", write_experiment(folder, 8), "--out", out, checkout=checkout) as run:
             pids = pids_after_round(out, 50, run)
             return max(psutil.Process(pid).memory_full_info().uss for pid in pids) / 1e6
 
@@ -104,10 +113,11 @@ def write_experiment(folder: str, devices: int) -> Path:
 
 
 @contextmanager
-def running(*arguments: str | Path) -> "Iterator[subprocess.Popen[bytes]]":
+def running(*arguments: str | Path, checkout: Path = THIS_CHECKOUT) -> "Iterator[subprocess.Popen[bytes]]":
     """Run a command of hearsay, and kill it with all its devices at the end."""
-    command = [sys.executable, "-m", "coordinator", *map(str, arguments), "--json"]
-    run = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    command = [sys.executable, "-P", "-m", "coordinator", *map(str, arguments), "--json"]
+    variables = os.environ | {"PYTHONPATH": str(checkout)}
+    run = subprocess.Popen(command, env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     try:
         yield run
     finally:

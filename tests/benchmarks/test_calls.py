@@ -2,8 +2,9 @@
 
 import pytest
 
-from benchmarks.calls import case_settings, count_calls
+from benchmarks.calls import case_settings, count_round
 from coordinator.control.interrupt import Interrupt
+from protocol.wire.frame import HEADER_BYTES
 from tests.support import ROOT
 
 MODEL = """\
@@ -28,6 +29,7 @@ def model():
 def test_known_calls_are_counted(tmp_path):
     (tmp_path / "own.py").write_text(MODEL)
     table = case_settings("ideal", devices=3) | {"model": {"kind": f"{tmp_path / 'own.py'}:model"}}
-    calls = count_calls(ROOT, table, 4, Interrupt())
-    found = {(one.name, bool(one.file), one.in_round): one.count for one in calls}
+    counted = count_round(ROOT, table, 4, Interrupt())
+    found = {(one.name, bool(one.file), one.in_round): one.count for one in counted.calls}
     assert (found["leaf", True, True], found["phase", False, True]) == (7, 7)
+    assert counted.bytes_sent == 2 * (HEADER_BYTES + 4 * 7850)

@@ -1,18 +1,18 @@
-"""Every goal is measured, and every miss is named at the end of `make bench`."""
+"""`make bench` names every missed goal, and fails only on regressions and failed measurements."""
 
+import re
 from math import nan
 
+import numpy as np
 import pytest
 
 from benchmarks import rounds
-from benchmarks.__main__ import PROGRAMS, run_all
-from benchmarks.goals import Goal
+from benchmarks.__main__ import COMPARING, PROGRAMS, main, run_all
+from benchmarks.goals import TIME_TOLERANCE, Count, Goal, TimeRatio
 from hearsay.cli.bench.cases import Options, parse_request
 from hearsay.cli.bench.record import SizeRecord
 from tests.support import ROOT
 from tests.support.bench_records import make_case, make_limits, make_measurement, make_record
-
-JUDGE = "from benchmarks.goals import Goal, judge\n"
 
 
 def test_sides_of_a_goal():
@@ -21,40 +21,95 @@ def test_sides_of_a_goal():
     assert [Goal("", value, 1.5, at_least=True).is_met for value in values] == [False, True, True, False]
 
 
-@pytest.mark.processes
-def test_all_misses_are_listed(tmp_path, monkeypatch, capsys):
-    programs = {
-        "slow": f"{JUDGE}judge([Goal('a', 2, 1.5), Goal('b', 1, 1.5), Goal('c', 0.8, 0.9, at_least=True)])",
-        "broken": "raise SystemExit('no docker')",
-        "fast": f"{JUDGE}judge([Goal('d', 1, 1.5)])",
-    }
-    for name, text in programs.items():
-        (tmp_path / f"{name}.py").write_text(text)
+@pytest.mark.parametrize(
+    ("result", "verdict"),
+    [
+        (Goal("", 2, 1), "MISSED"),
+        (Goal("", nan, 1), "FAILED"),
+        (Goal("", 2, 1, is_required=True), "FAILED"),
+        (Count("", 102, 100, 1.03), "held"),
+        (Count("", 104, 100, 1.03), "REGRESSED"),
+        (Count("", 0.001, 0, 1.03, slack=0.002), "held"),
+        (Count("", 1, 0, 1.03, slack=0.002), "REGRESSED"),
+        (Count("", 100, nan, 1.03), "FAILED"),
+        (Count("", nan, 100, 1.03), "FAILED"),
+        (TimeRatio("", [1.04, 1.04]), "held"),
+        (TimeRatio("", [1.19, 1.2, 1.21, 1.18, 1.22]), "REGRESSED"),
+        (TimeRatio("", [0.9, 1.6, 1.2, 1.0, 1.4]), "held"),
+    ],
+)
+def test_verdicts(result, verdict):
+    assert (str(result).split()[0], result.is_met) == (verdict, verdict == "held")
+
+
+def test_noise_alone_is_seldom_a_regression():
+    """At the tolerance, 0.5 % of 4,000 comparisons are expected, with a standard deviation of 4.5."""
+    ratios = TIME_TOLERANCE * np.random.default_rng(0).lognormal(0, 0.2, (4000, 5))
+    assert 6 <= sum(not TimeRatio("", row).is_met for row in ratios.tolist()) <= 34
+
+
+@pytest.fixture
+def run(tmp_path, monkeypatch, capsys):
+    """Return a function that runs programs with some code, and returns the exit code and the summary."""
     monkeypatch.setenv("PYTHONPATH", f"{tmp_path}:{ROOT}")
-    assert run_all(list(programs)) == 1
-    during, _, end = capsys.readouterr().out.partition("== 3 misses\n")
-    assert "met    d: 1 (goal: at most 1.5)" in during
-    assert end.splitlines() == [
-        "MISSED slow: a: 2 (goal: at most 1.5)",
-        "MISSED slow: c: 0.8 (goal: at least 0.9)",
-        "FAILED broken: no docker",
-    ]
-    assert run_all(["fast"]) == 0
+
+    def run(**programs):
+        for name, text in programs.items():
+            (tmp_path / f"{name}.py").write_text(f"from benchmarks.goals import *\n{text}")
+        code = run_all([[name] for name in programs])
+        return code, [line for line in capsys.readouterr().out.partition("== missed")[2].splitlines() if line]
+
+    return run
 
 
-def test_no_program_is_left_out():
-    """The last four measure what is learned, not speed."""
-    files = (file for file in (ROOT / "benchmarks").glob("*.py") if "\nif __name__" in file.read_text())
-    helpers = {"__main__", "flower_peer", "hand_written", "large_ranks", "own_loop", "peer_ranks"}
-    helpers |= {"diloco_ranks", "flower_superlink"}
-    assert {file.stem for file in files} == {
-        *PROGRAMS,
-        *helpers,
-        "fine_tuning",
-        "quality",
-        "slow_links",
-        "sparse_updates",
-    }
+@pytest.mark.processes
+def test_missed_goals_are_listed_and_do_not_fail(run):
+    assert run(slow="judge([Goal('a', 2, 1.5), Goal('b', 1, 1.5), Count('c', 5, 5, 1.03)])") == (
+        0,
+        [" goals: 1", "MISSED slow: a: 2 (goal: at most 1.5)", "== regressions and failures: 0"],
+    )
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("text", "line"),
+    [
+        ("judge([Count('a', 6, 5, 1.1)])", "REGRESSED it: a: 6 beside 5, 1.200 times (at most 5.5)"),
+        ("raise SystemExit('no docker')", "FAILED it: no docker"),
+        ("print(Goal('a', 2, 1))\nraise OSError('full')", "FAILED it: OSError: full"),
+    ],
+)
+def test_regressions_and_failures_fail(run, text, line):
+    code, summary = run(it=text)
+    assert (code, summary[-2:]) == (1, ["== regressions and failures: 1", line])
+
+
+def test_the_other_checkout_goes_to_the_programs_that_compare(monkeypatch):
+    monkeypatch.setattr("benchmarks.__main__.run_all", lambda commands: commands)
+    monkeypatch.setattr("sys.argv", ["", "calls", "arq", "--beside", str(ROOT)])
+    with pytest.raises(SystemExit) as ended:
+        main()
+    assert ended.value.code == [["benchmarks.calls", f"--beside={ROOT.resolve()}"], ["benchmarks.arq"]]
+    texts = {name: (ROOT / "benchmarks" / f"{name}.py").read_text() for name in PROGRAMS}
+    assert {name for name, text in texts.items() if "args.beside" in text} == set(COMPARING)
+
+
+def test_make_bench_compares_with_the_last_release():
+    *_, last = re.findall(r"\d\.\d+ is\s(\w{8})\b", (ROOT / "docs" / "upgrading.md").read_text())
+    assert f"\nRELEASE ?= {last}\n" in (ROOT / "Makefile").read_text()
+
+
+def test_every_module_serves_the_manual():
+    """A page names it, or a module that does so uses it."""
+    unused = {file.stem: file.read_text() for file in (ROOT / "benchmarks").glob("[!_]*.py")}
+    pages = "".join(page.read_text() for page in (ROOT / "docs").rglob("*.md"))
+    used = [name for name in unused if re.search(rf"benchmarks[./]{name}\b", pages)]
+    while used:
+        text = unused.pop(used.pop())
+        used += [
+            name for name in unused.keys() - used if re.search(rf"(benchmarks\W|import |\"){name}\b", text)
+        ]
+    assert not list(unused)
 
 
 def test_goals_of_rounds():
