@@ -8,7 +8,9 @@ from dataclasses import replace
 import torch
 
 import hearsay
-import node.script.session  # noqa: F401  # it is imported late, and only loaded modules get substitutes
+import hearsay.peer
+import node.script.processes
+import node.script.session  # noqa: F401  # these are imported late, and only loaded modules get substitutes
 from hearsay.cli.fleet.issuing import invitation_file
 from hearsay.sigterm import SigtermWatch
 from node.__main__ import exit_code_of
