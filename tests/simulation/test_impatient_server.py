@@ -121,6 +121,13 @@ def test_straggler_scores_no_outdated_model():
         assert scored == [ROUNDS - 1]
 
 
+def test_sampled_client_that_is_always_late_is_named():
+    settings = merged(DEADLINE, {"aggregation": {"participation": 0.67}})
+    with simulate(Plan("sites", (), settings, STEP_S, slow_s={2: 1.2})) as fleet:
+        assert rounds_used(fleet, 2) == []
+        assert "1 of 2 clients are always late (device 2)" in str(fleet.summary.warnings)
+
+
 def test_deadline_that_all_clients_meet_changes_no_bit():
     models = []
     for settings in (SERVER, DEADLINE):

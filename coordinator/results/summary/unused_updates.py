@@ -33,6 +33,11 @@ def unused_updates_of_run(run: History, experiment: Experiment) -> Iterator[str]
         late = [client for client in used if uplinks[client].missing["air"] and not used[client]]
         if not aggregation.server_skips_stragglers:
             late = []
+        # The reach check misses them, since they answer in time in rounds in which they are not sampled.
+        if experiment.has_server_deadline and aggregation.participation < 1:
+            late = [
+                c for c in used if uplinks[c].missing["wall"] and not used[c] and run.devices[c].local_steps
+            ]
         # Clients that sent nothing were lost, which has a message of its own.
         uses_clients = any(used.values()) or not any(link.rounds_received for link in uplinks.values())
         is_under_way = not (run.has_ended or run.finished or run.left)
@@ -77,7 +82,11 @@ def _late_clients(experiment: Experiment, always_late: Sequence[int]) -> Iterato
     can_fit = key == "round_deadline_air_s" and experiment.radio.grid == "continuous"
     can_fit &= not experiment.policy.is_active  # which has no slots
     fit = ', or set radio.grid = "fitted"' * (can_fit and inactive(experiment, "radio.grid") is None)
+    setting = f"aggregation.{key} = {getattr(aggregation, key):g}"
+    if experiment.has_server_deadline:
+        setting = f"runtime.round_deadline_wall_s = {experiment.runtime.round_deadline_wall_s:g}"
+        fit = ""
     yield (
-        f"aggregation.{key} = {getattr(aggregation, key):g}: {len(always_late)} of {num_clients} clients are "
+        f"{setting}: {len(always_late)} of {num_clients} clients are "
         f"always late (device{'s' * (len(always_late) > 1)} {named}), so {effect}; raise it{fit}"
     )
