@@ -79,7 +79,12 @@ class Participant:
         """Return the reporter of this device's rounds."""
         parts = self.averager.model, self.averager.peers, self.averager.radio, self.averager.watch
         reporter = Reporter(
-            self.welcome, self.session.supervisor, *parts, latest=self.metrics, has_own_test=has_own_test
+            self.welcome,
+            self.session.supervisor,
+            *parts,
+            latest=self.metrics,
+            has_own_test=has_own_test,
+            has_coordinator=self.session.coordinator is not None,
         )
         if self.averager.outages:  # only a site has them
             follow_rounds(self.status, self.averager.outages, reporter)

@@ -12,7 +12,7 @@ _NAMES = {"loss": "test_loss", "acc": "accuracy"}
 _TRAINING = re.compile(r"^train(ing)?[_/]")
 _EVALUATION = re.compile(r"(eval|val|valid|validation|test)[_/]")
 _NO_METRIC = re.compile(
-    r"^(loss|loss_epoch|epoch|step|global_step|batch_idx|batch_size|grad_norm)$|^(num|total)_(?!.*(loss|reward))|"
+    r"^(loss|loss_epoch|epoch|step|global_step|batch_idx|batch_size|grad_norm)$|^grad_.*norm|^(num|total)_(?!.*(loss|reward))|"
     r"(^|[_/-])(lr|learning_rate|runtime|time|seconds|throughput|flos|flops|seen|per_sec(ond)?|memory)($|[_/-])"
 )
 """Counters, speeds, the optimiser's values, and the loss, which has a place of its own."""

@@ -1,5 +1,6 @@
 """What a device gives out: a report after each round, and files at the end of the run."""
 
+import json
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -28,6 +29,12 @@ from protocol.host.storage.run_files import SAMPLE, parameters_file
 from protocol.random_streams import Purpose, stream
 from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wire.messages.from_device import Calibration, Report, Stages, consensus_sample_size
+from protocol.wire.training_metrics import IN_TRAINING
+
+FEW_METRICS = 100
+"""So many always fit into a report."""
+MAX_METRICS_BYTES = 62 * 2**10
+"""The coordinator refuses a message of more than 64 KiB."""
 
 
 class LocalUpdate(NamedTuple):
@@ -67,7 +74,9 @@ class Reporter:
         *,
         latest: dict[str, float] | None = None,
         has_own_test: bool = False,
+        has_coordinator: bool = False,
     ) -> None:
+        self._has_coordinator = has_coordinator
         self._latest = {} if latest is None else latest
         self._welcome = welcome
         self._control = control
@@ -76,6 +85,7 @@ class Reporter:
         self._radio = radio
         self._watch = watch
         self._has_own_test = has_own_test
+        self._has_left_out_metrics = False
         self.on_report: Callable[[Report], None] | None = None
         self._read_sample = _reader(model.x, consensus_sample(welcome.experiment, model.x.numel()))
 
@@ -158,6 +168,8 @@ class Reporter:
 
     def send(self, pending: PendingReport, metrics: dict[str, float]) -> None:
         """Send the report of a round, with the metrics that were measured after it."""
+        if self._has_coordinator and len(metrics) > FEW_METRICS:
+            metrics = self._fitting(metrics)
         warnings = take_warnings()
         self._latest.update(metrics)
 
@@ -168,6 +180,26 @@ class Reporter:
             return report.model_copy(update={"warnings": warnings}) if warnings else report
 
         self._control.report(build, pending.sample, is_urgent=pending.has_checkpoint or bool(warnings))
+
+    def _fitting(self, metrics: dict[str, float]) -> dict[str, float]:
+        """Return the metrics that fit into a report; those of evaluations and short names come first."""
+        kept = {}
+        room_bytes = MAX_METRICS_BYTES
+        for name in sorted(metrics, key=lambda name: (name.startswith(IN_TRAINING), len(name))):
+            room_bytes -= (
+                len(json.dumps({name: metrics[name]}, ensure_ascii=False).encode(errors="replace")) - 2
+            )
+            if room_bytes < 0:
+                break
+            kept[name] = metrics[name]
+        if len(kept) == len(metrics):
+            return metrics
+        if not self._has_left_out_metrics:
+            self._has_left_out_metrics = True
+            warn(
+                f"a round has {len(metrics):,} metrics, and only {len(kept):,} fit into its report; log fewer"
+            )
+        return kept
 
 
 def consensus_sample(experiment: Experiment, num_values: int) -> torch.Tensor:

@@ -56,11 +56,21 @@ class Beginning:
             data=frozenset(shard_record().fingerprints if terms.compares_data else ()),
             planned_steps=terms.planned_steps,
         )
-        own = self._agreement.meanings = terms.meanings.read() if terms.meanings else Meanings()
-        # A buffer may hold statistics of any number of rows.
-        released = own if terms.gate.min_count == 1 else Meanings(own.configuration)
-        record = record.with_meanings(released)
-        if terms.gate.record:
-            names = [*released.configuration, *list(released.buffers)[: len(record.buffers)]]
-            terms.gate.record.add("compared", {**dict(record), "hashed_names": names})
-        self._agreement.announce(record)
+        _announce(self._agreement, terms, record)
+
+
+def announce_late(averager: Averager, terms: StartTerms, round_: int) -> None:
+    """Let the neighbours compare what gives the weights of a late or restarted device their meaning."""
+    record = StartRecord(round=round_, has_checkpoint=True, loaded=(), data=frozenset(), is_late=True)
+    _announce(Agreement(averager.peers, list(averager.peers.neighbours), 0), terms, record)
+
+
+def _announce(agreement: Agreement, terms: StartTerms, record: StartRecord) -> None:
+    own = agreement.meanings = terms.meanings.read() if terms.meanings else Meanings()
+    # A buffer may hold statistics of any number of rows.
+    released = own if terms.gate.min_count == 1 else Meanings(own.configuration)
+    record = record.with_meanings(released)
+    if terms.gate.record:
+        names = [*released.configuration, *list(released.buffers)[: len(record.buffers)]]
+        terms.gate.record.add("compared", {**dict(record), "hashed_names": names})
+    agreement.announce(record)

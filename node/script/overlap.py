@@ -28,7 +28,7 @@ class OverlappedRounds(ScriptRounds):
     """A copy of the bias for the steps until then, since the exchange changes it."""
 
     def _after_step(self) -> None:
-        if self._guess is not None and self._steps.number >= self._experiment.aggregation.overlap_steps:
+        if self._guess is not None and self._steps.position >= self._experiment.aggregation.overlap_steps:
             self.apply_exchange()
         elif self._exchange_under_way and self._exchange_under_way.has_failed:
             self._collect()

@@ -17,7 +17,7 @@ from node.host.checkpoint import Forms, State, forms_of, plain_state
 from node.learning.task import numbers_in
 from node.planner import LocalWork
 from node.records.outputs import LocalUpdate, Reporter
-from node.script.beginning import Beginning
+from node.script.beginning import Beginning, announce_late
 from node.script.calls import CALL_NAMES, ScriptCalls, require_exact_average
 from node.script.checks.checks import Checks
 from node.script.checks.ranks import RankChecks
@@ -96,6 +96,8 @@ class ScriptRounds:
         """That field of the last report, once the model is final."""
         self._beginning: Beginning | None = None
         """None after the first exchange, and on a device that joins a running run."""
+        self._late_terms: StartTerms | None = None
+        """What such a device tells its neighbours before its first exchange."""
         self._new_forms: Forms = {}
         """The tensors in the state of a new peer."""
         self.first_step: FirstStep | None = None
@@ -106,7 +108,9 @@ class ScriptRounds:
         """Begin the first round; raises Leave when the run is ended, as all methods do."""
         with self._heartbeat_thread, self._heartbeats, plain_torch():
             self.rounds_done = round_
-            if not has_returned:
+            if has_returned:
+                self._late_terms = terms
+            else:
                 local_steps = self._experiment.training.nominal_local_steps
                 self._beginning = Beginning(self._averager, self._model, terms, local_steps)
             self._begin_round()
@@ -455,6 +459,9 @@ class ScriptRounds:
                 self._accept_loaded_weights()
             self._beginning.end(self.rounds_done)
             self._beginning = None
+        if self._late_terms:
+            announce_late(self._averager, self._late_terms, self.rounds_done)
+            self._late_terms = None
         if self.first_step:
             self.first_step.remove()
             self.first_step = None

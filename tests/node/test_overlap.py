@@ -105,14 +105,14 @@ def test_variances_stay_positive_where_a_difference_would_not():
     guess = model.x.clone()
     own = model.x.clone()
     with model.training_in(own):
-        variance.fill_(0.25)
+        variance.copy_(torch.tensor([0.25, 0.25, 3, 3]))
         model.module[0].bias.detach().add_(2)
     assert torch.equal(model.x, guess)
     model.change_since_(guess, own)
     variance.fill_(0.5)  # the result of the exchange
     model.module[0].bias.detach().fill_(1)
     model.add_change_(guess)
-    assert variance.tolist() == [0.125] * 4
+    assert variance.tolist() == [0.125, 0.125, 2.5, 2.5]
     assert model.module[0].bias.tolist() == pytest.approx([3] * 4)
 
 
@@ -145,7 +145,7 @@ def test_warning_and_error_of_the_thread_reach_the_device(monkeypatch):
     ],
 )
 def test_other_combinations_are_refused_by_name(changes, named):
-    with pytest.raises(ValidationError, match="aggregation.overlap_steps = 2") as refusal:
+    with pytest.raises(ValidationError, match=r"aggregation\.overlap_steps = 2") as refusal:
         experiment_of(**overlapped(changes))
     assert named in str(refusal.value)
 

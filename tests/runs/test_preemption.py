@@ -227,3 +227,28 @@ def test_trainer_saves_ahead_of_the_run_and_returns_for_all_rounds(peers, train,
     assert (preempted.folder / "out" / saved).exists(), preempted.output()
     preempted.start_python(job())
     assert_all_end_together(peers, 1 + num_ranks)
+
+
+def with_projection(is_late):
+    model = nn.Linear(4, 1)
+    model.register_buffer("projection", torch.arange(16.0).view(4, 4) * (1 + is_late), persistent=False)
+    optimiser = torch.optim.SGD(model.parameters(), 0.01)
+    with hearsay.join(model, optimiser, "invitation", folder="model") as peer:
+        while peer.round < ROUNDS:
+            optimiser.zero_grad()
+            model(torch.randn(8, 4) + peer.device).square().mean().backward()
+            optimiser.step()
+            if peer.step() and peer.round == 2 and peer.device and not is_late:
+                signal.raise_signal(signal.SIGTERM)
+
+
+def test_site_that_returns_with_another_buffer_is_named(peers):
+    invite(peers, IDEAL)
+    for site in peers.sites:
+        site.start_python(call_of(with_projection, False))
+    steady, preempted = peers.sites
+    assert preempted.process.wait(RUN_WALL_S) == -signal.SIGTERM
+    assert "projection" not in steady.output()
+    preempted.start_python(call_of(with_projection, True))
+    finish(steady, preempted)
+    assert steady.output().count("projection") == 1

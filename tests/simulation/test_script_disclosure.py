@@ -24,7 +24,7 @@ IN_DRY_RUN = {
     "configuration": "hashes of the tokenizer's vocabulary and of entries",
     "buffers": "sums of constant buffers",
 }
-NOT_OF_DATA = {"round", "has_checkpoint"}
+NOT_OF_DATA = {"round", "has_checkpoint", "is_late"}
 NEVER_SENT = {"data"}
 
 

@@ -169,20 +169,20 @@ class FlatModel:
                 tensor.data = own
 
     def change_since_(self, before: torch.Tensor, after: torch.Tensor) -> None:
-        """Overwrite `before` with its change to `after`: a factor for variances, else a difference."""
+        """Overwrite `before` with its change to `after`. That of a variance that has shrunk is relative."""
         variances = self._variance_slices()
-        factors = [(after[part] / before[part]).nan_to_num(nan=1.0, posinf=1.0) for part in variances]
+        earlier = [before[part].clone() for part in variances]
         torch.sub(after, before, out=before)
-        for part, factor in zip(variances, factors, strict=True):
-            before[part] = factor
+        for part, old in zip(variances, earlier, strict=True):
+            before[part] = torch.where(before[part] < 0, before[part] / old, before[part])
 
     def add_change_(self, change: torch.Tensor) -> None:
-        """Apply a result of `change_since_` to x. Unlike a difference, a factor keeps a variance positive."""
+        """Apply a result of `change_since_` to x. A relative decrease cannot make a variance negative."""
         variances = self._variance_slices()
-        scaled = [self.x[part] * change[part] for part in variances]
+        scaled = [self.x[part] * (1 + change[part]) for part in variances]
         self.x.add_(change)
         for part, values in zip(variances, scaled, strict=True):
-            self.x[part] = values
+            self.x[part] = torch.where(change[part] < 0, values, self.x[part])
 
     def _variance_slices(self) -> list[slice]:
         starts = [view.storage_offset() - self.x.storage_offset() for view in self._variances]

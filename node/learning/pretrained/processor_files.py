@@ -16,8 +16,8 @@ from protocol.host.notes import warn
 
 PROCESSOR = "processor"
 """In the metadata of a file: a ZIP archive in Base64."""
-MAX_PACKED_BYTES = 2**25
-"""The whole header of a safetensors file is limited to 100 MB."""
+MAX_PACKED_BYTES = 11 * 2**20
+"""In Base64, it must fit into the 16 MiB that the coordinator accepts beside the tensors of a file."""
 MAX_BYTES = 2**28
 _DATA_FILE = re.compile(r"(\w+/)?\w[\w.-]*\.(json|jinja|txt|model|spm|codes|tiktoken|tokenizer)")
 """Code and weights are neither stored nor exported, since the file may come from another site."""

@@ -4,6 +4,7 @@ Before its first exchange, a device sends a record to its neighbours in a spanni
 as they arrive. Any difference lies on some edge of that tree, and no device has to wait.
 """
 
+from collections import deque
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 
@@ -40,6 +41,8 @@ class StartRecord(BaseModel, frozen=True):
     configuration: str = ""
     """As `Meanings` packs it; empty in release 0.6, like the buffers."""
     buffers: dict[str, tuple[float, ...]] = {}
+    is_late: bool = False
+    """Whether the device has joined a running run; only its configuration and buffers are compared."""
 
     def with_meanings(self, meanings: Meanings) -> "StartRecord":
         """Return the record with fingerprints, as far as it has room for them."""
@@ -103,6 +106,7 @@ class Agreement:
         """Those of this device, including any that it does not send."""
         self._own: StartRecord | None = None
         self._others: list[StartRecord] = []
+        self._late = deque[StartRecord](maxlen=len(peers.neighbours))
         self._warnings: set[str] = set()
         self._has_named_lengths = False
         peers.on_start = self._receive
@@ -117,15 +121,18 @@ class Agreement:
     def _receive(self, notice: Notice) -> None:
         with suppress(ValidationError):
             other = StartRecord.model_validate_json(notice.values.tobytes())
-            if len(self._others) < len(self._neighbours) and other not in self._others:
+            if other.is_late:
+                self._late.append(other)
+            elif len(self._others) < len(self._neighbours) and other not in self._others:
                 self._others.append(other)
         self._compare()
 
     def _compare(self) -> None:
         if self._own is None:
             return
-        lines = {line for other in self._others for line in differences(self._own, other)}
-        for other in self._others:
+        together = [] if self._own.is_late else self._others
+        lines = {line for other in together for line in differences(self._own, other)}
+        for other in (*self._others, *self._late):
             lines.update(self.meanings.differences(other.configuration, other.buffers))
         # The neighbours are also compared with each other, since a base station has no length of its own.
         lengths = unequal_lengths([self._own, *self._others], self._local_steps)

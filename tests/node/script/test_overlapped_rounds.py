@@ -174,3 +174,37 @@ def test_best_model_that_is_loaded_at_the_end_stays():
     run = rehearse(experiment(DILOCO), script=script)
     assert all(torch.equal(flat(models[device]), flat(best[device])) for device in range(3))
     assert not all_warnings(run)
+
+
+def test_averaged_moments_of_a_row_that_is_first_seen_during_an_exchange_stay_together():
+    torch.manual_seed(0)
+    first = nn.Sequential(nn.Embedding(200, 8), nn.Linear(8, 3))
+    models = [copy.deepcopy(first) for _ in range(3)]
+
+    def script(device):
+        optimiser = torch.optim.Adam(models[device].parameters(), 1e-3)
+        generator = torch.Generator().manual_seed(device)
+        with join(models[device], optimiser, optimiser_state=["exp_avg", "exp_avg_sq"]) as peer:
+            for _ in range(24):
+                tokens = torch.randint(200, (4,), generator=generator)
+                optimiser.zero_grad()
+                cross_entropy(models[device](tokens), tokens % 3).backward()
+                optimiser.step()
+                peer.step()
+
+    rehearse(experiment({}), script=script)
+    assert (flat(models[0]) - flat(first)).abs().max() < 24 * 1e-3
+
+
+def test_trainer_that_returns_ahead_of_the_run_skips_overlapped_steps():
+    def script(device):
+        model = linear()
+        optimiser = torch.optim.SGD(model.parameters(), RATE)
+        with join(model, optimiser) as peer:
+            ahead = 0 if device else 5
+            while peer.round < 3:
+                ahead -= peer._skip(ahead)
+                train(peer, model, optimiser, device, [0])
+
+    run = rehearse(experiment(DILOCO, 3), script=script)
+    assert [report.local_steps for report in run.reports[0]] == [1, 2, 4]

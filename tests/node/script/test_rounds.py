@@ -10,6 +10,7 @@ import torch
 from torch import nn
 from torch.nn.functional import cross_entropy
 
+from coordinator.control.server import MAX_MESSAGE_BYTES
 from hearsay import join
 from node.script.model import adopt
 from node.script.optimisers import BiasHook
@@ -310,3 +311,18 @@ def test_modes_of_the_script_are_suspended_during_an_exchange(mode):
         with plain_torch():
             assert observe() == usual
         assert observe() != usual
+
+
+def test_metrics_beyond_the_size_of_a_message_are_left_out_with_one_warning():
+    def script(device):
+        model = nn.Linear(4, 3)
+        optimiser = torch.optim.SGD(model.parameters(), 0.1)
+        with join(model, optimiser) as peer:
+            for step in range(4):
+                train(peer, model, optimiser, device, [step])
+                peer.log({f"in_training/{number:0100}": 1 / 3 for number in range(900)}, accuracy=0.5)
+
+    reports = rehearse(scripted(devices=1), script=script).reports[0]
+    assert [len(report.model_dump_json()) < MAX_MESSAGE_BYTES for report in reports] == [True, True]
+    assert {report.metrics["accuracy"] for report in reports} == {0.5}
+    assert sum("fit into its report" in line for report in reports for line in report.warnings) == 1

@@ -476,6 +476,7 @@ def test_needs_are_covered():
         r"|data.(separator|decoding_version|standardise_integers)$"  # in tests/node/learning
         r"|model.(scale_labels|damp_gradients)$"  # in tests/node/validation/test_recipe.py
         r"|radio.analog.power_limit$"  # in tests/node/radio/test_paper_profile.py
+        r"|training.local_wall_s$"  # in tests/node/learning/test_step_timer.py
         r"|aggregation.resync"  # it needs a fault, as in test_sparse_loco.py
         r"|trace"  # tests/coordinator/network/traces has their files
         r"|data.(text|quoting|classes|schema_from)$|model.(name|revision|train|image_size|max_tokens|lora_.*)$"
