@@ -2,6 +2,7 @@
 
 import numpy as np
 
+from coordinator.results.log.events import Started
 from hearsay.cli.bench.cases import Case
 from hearsay.cli.bench.record import (
     BenchRecord,
@@ -14,6 +15,8 @@ from hearsay.cli.bench.record import (
     Times,
 )
 from hearsay.cli.bench.rounds import STAGES
+from protocol.experiment.files.toml_file import load
+from protocol.experiment.files.toml_text import TomlText
 
 MACHINE = "a processor, 2 cores; Linux"
 CASES = tuple(
@@ -122,3 +125,23 @@ def drawn_record(seed, *, repeats=3, std=0.05, slower=None, drift=1.0):
         for case in CASES
     ]
     return make_record(cases, sizes, repeats=repeats)
+
+
+def make_started(num_devices, **changes):
+    """Return the first event of a run."""
+    usual = {
+        "run_id": "run-1",
+        "num_parameters": 10,
+        "payload_bytes": 40,
+        "pids": tuple(range(1, num_devices + 1)),
+        "num_samples": (5,) * num_devices,
+        "positions_m": ((0.0, 0.0),) * num_devices,
+        "edges": (),
+        "startup_wall_s": 1.0,
+    }
+    return Started(**(usual | changes))
+
+
+def experiment_with(*settings):
+    """Return the default experiment with some settings, each as `KEY=VALUE`."""
+    return load(TomlText(""), settings, notes=False)

@@ -1,9 +1,11 @@
-"""The warning of a plan and of a run that evaluating every device takes most of the host's time."""
+"""The warning of a plan and of a run that evaluation takes most of the time."""
 
 from collections.abc import Sequence
 
+from coordinator.results.history.history import History
 from protocol.experiment.checks.traits import MEAN_MODEL, is_possible
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.workers import worker_size
 
 FORWARDS_PER_STEP = 3
 """Forward passes that a sample of a local step costs."""
@@ -11,6 +13,9 @@ MIN_OPERATIONS = 2e11
 """Evaluations below this take a processor less than about ten seconds in all."""
 SAMPLE = 4
 """The number of devices that the warning suggests."""
+MIN_WALL_S = 10.0
+"""Measured evaluations below this, in all, get no warning."""
+_PREDICTED = "evaluation is about"
 
 
 def evaluation_warnings(
@@ -46,7 +51,39 @@ def evaluation_warnings(
             f"set training.evaluate = {SAMPLE} to sample devices, or raise" if devices > SAMPLE else "raise"
         )
     return [
-        f"evaluation is about {evaluated / (evaluated + trained):.0%} of the computing, since each of "
+        f"{_PREDICTED} {evaluated / (evaluated + trained):.0%} of the computing, since each of "
         f"{devices:,} devices evaluates {num_test:,} test samples every "
         f"{'round' if every == 1 else f'{every} rounds'}; {remedy} training.evaluate_every"
     ]
+
+
+def slow_evaluation_warnings(run: History, experiment: Experiment) -> list[str]:
+    """Return a warning if evaluations have taken most of a run, unless its start has already said so."""
+    every = experiment.training.evaluate_every
+    if not every or any(line.startswith(_PREDICTED) for line in run.started.warnings):
+        return []
+    devices = run.devices
+    evaluation_s = longest_process_wall_s([one.evaluation_wall_s for one in devices], experiment)
+    if evaluation_s < MIN_WALL_S:
+        return []
+    wall_s = max(evaluation_s, *(one.wall_s + one.evaluation_wall_s for one in devices))
+    num_avoidable = (max(one.num_rounds for one in devices) - 1) // every  # the last evaluation stays
+    avoidable_s = evaluation_s * num_avoidable / (num_avoidable + 1)
+    # A server that does not train evaluates while its clients do.
+    train_s = longest_process_wall_s([one.stages_wall_s[0] for one in devices], experiment)
+    if avoidable_s <= max(wall_s / 2, train_s):
+        return []
+    return [f"evaluation took {evaluation_s / wall_s:.0%} of the time; {evaluate_less(experiment)}"]
+
+
+def longest_process_wall_s(wall_s: Sequence[float], experiment: Experiment) -> float:
+    """Return how long some work of each device takes at least; the devices of a worker take turns."""
+    num_processes = -(-experiment.devices // worker_size(experiment))
+    return max(*wall_s, sum(wall_s) / num_processes)
+
+
+def evaluate_less(experiment: Experiment) -> str:
+    """Return the advice for a run that mostly evaluates."""
+    return "raise training.evaluate_every" + (
+        " or validation.every_rounds" if experiment.validation.is_on else ""
+    )

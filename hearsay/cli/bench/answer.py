@@ -1,17 +1,25 @@
-"""What `hearsay bench latency` prints: one table, and one sentence on the bottleneck."""
+"""What `hearsay bench latency` prints: the measured times, the bottleneck, and any prediction."""
 
-from rich import box
+from functools import partial
+
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
 from hearsay.cli.bench.bottleneck import PARTS, bottleneck, share, slowest
+from hearsay.cli.bench.duration_tables import period_table, plain_table, prediction_table
 from hearsay.cli.bench.latency import PICTURE, Bench
+from hearsay.cli.bench.period import misses_checkpoints
 from hearsay.cli.bench.record import BenchRecord, CaseRecord, middle, over_limit
 from hearsay.cli.bench.table import LOCK_MARK, LOCK_NOTE, milliseconds, or_dash, print_details
 
 MIN_CHECKPOINTS_SHARE = 0.005
 """Checkpoints get a column from this share of a round on, which is shown as 1 %."""
+PERIOD_TITLE = "From round to round, with evaluations and checkpoints"
+PREDICTION_NOTE = (
+    "The link is lossless, and computing takes as long as on this host. Another codec also computes longer, "
+    "and each change may affect the loss."
+)
 
 
 def print_bench(record: BenchRecord, made: Bench, console: Console, *, details: bool = False) -> None:
@@ -29,7 +37,19 @@ def print_bench(record: BenchRecord, made: Bench, console: Console, *, details: 
     if any(case.bound_by_interpreter_lock for case in record.cases) and not details:
         console.print(Text(LOCK_NOTE))
     console.print()
+    varying = _varying(record)
+    label = partial(_label, varying=varying)
+    if not record.is_built_in:  # built-in cases have one step in a round, and nothing between rounds
+        console.print(Text(PERIOD_TITLE), period_table(record, ", ".join(varying), label))
+        for note in _period_notes(record, made):
+            console.print(Text(note))
+        console.print()
     console.print(Text(sentence(record, made)))
+    if record.link:
+        heading = f"Predicted, not measured, for {record.link}"
+        console.print()
+        console.print(Text(heading), prediction_table(record, ", ".join(varying), label))
+        console.print(Text(PREDICTION_NOTE))
     lines = [f"figure: {made.folder / PICTURE}", f"data: {made.record_file}"]
     if made.interrupt.count:
         num_done = sum(len(case.measurements) for case in record.cases)
@@ -57,15 +77,11 @@ def answer_table(record: BenchRecord) -> Table:
     parts = dict(PARTS)
     if all(share(case, PARTS["checkpoints"]) < MIN_CHECKPOINTS_SHARE for case in record.cases):
         del parts["checkpoints"]
-    table = Table(box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, collapse_padding=True)
-    if varying:
-        table.add_column(", ".join(varying), overflow="fold")
     headers = ["median\n(ms)", "p95\n(ms)", *parts]
     if record.is_built_in:
         is_on_gpus = any(case.case.needs_gpus for case in record.cases)
         headers.append("vs CPU\nbaseline" if is_on_gpus else "vs\nbaseline")
-    for header in headers:
-        table.add_column(header, justify="right", no_wrap=True)
+    table = plain_table([", ".join(varying)] if varying else [], headers)
     for case in record.cases:
         cells = [_label(case, varying)] if varying else []
         cells.append(milliseconds(middle(case, lambda m: m.all_devices.round.p50)))
@@ -82,9 +98,23 @@ def sentence(record: BenchRecord, made: Bench) -> str:
     case = slowest(record)
     num_cores = record.environment.num_cores if made.launcher.starts_devices else None
     found = bottleneck(case, made.request.experiments[case.case], num_cores, is_built_in=record.is_built_in)
+    where = " on this host" if record.link else ""
     if varying := _varying(record):
-        return f"Bottleneck of the slowest case ({_label(case, varying)}): {found}."
-    return f"Bottleneck: {found}."
+        where = f" {'in' if found.is_healthy else 'of'} the slowest case ({_label(case, varying)}){where}"
+    return f"{'Healthy' if found.is_healthy else 'Bottleneck'}{where}: {found.text}."
+
+
+def _period_notes(record: BenchRecord, made: Bench) -> list[str]:
+    """Return what the period and the projected time cannot include."""
+    experiments = made.request.experiments.values()
+    notes = []
+    if any(misses_checkpoints(one, record.rounds) for one in experiments):
+        notes.append("No checkpoint was due in the measured rounds; raise --rounds to include one.")
+    if record.planned_rounds and any(
+        one.training.is_fitted or one.validation.is_on or one.budget.limited for one in experiments
+    ):
+        notes.append("Validation, budgets or a fitted number of rounds may end the run earlier.")
+    return notes
 
 
 def _traits(record: CaseRecord) -> dict[str, str]:

@@ -1,16 +1,16 @@
-"""Divides a round into training, exchange and waiting, and names its bottleneck with a remedy."""
+"""Divides a round into training, exchange and waiting, and names its bottleneck with a remedy.
+
+A remedy must shorten the time per local step. Fewer steps or smaller batches would shorten only the round.
+"""
 
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from statistics import median
-from typing import NamedTuple, TypeAlias
+from typing import NamedTuple
 
+from coordinator.results.summary.evaluation_cost import evaluate_less, longest_process_wall_s
+from hearsay.cli.bench.changes import changed
 from hearsay.cli.bench.record import BenchRecord, CaseRecord, Measurement, Times, middle
-from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.overrides import with_overrides
-from protocol.experiment.files.toml_file import dump
-from protocol.experiment.files.toml_text import parse_toml
 from protocol.experiment.workers import worker_size
 
 PARTS = {
@@ -22,6 +22,8 @@ PARTS = {
 """The parts of a round, each with its stages."""
 STRAGGLER_SHARE = 1 / 3
 """Share of a round by which a straggler works longer than the median of the other devices, and they wait."""
+HEALTHY_SHARE = 1 / 2
+"""A run that trains for more than this share of its time is healthy."""
 BUSY_SHARE = 2 / 3
 """Share of all cores' time that the devices must use for the cores to be their bottleneck."""
 
@@ -34,8 +36,20 @@ class _Remedy(NamedTuple):
     """An example of it as `KEY=VALUE`, which the experiment must accept; empty if it needs no check."""
 
 
-_Diagnosis: TypeAlias = tuple[str, list[_Remedy]]
-"""The bottleneck, and its remedies with the best one first."""
+class _Diagnosis(NamedTuple):
+    """The bottleneck, and its remedies with the best one first."""
+
+    finding: str
+    remedies: list[_Remedy]
+    is_healthy: bool = False
+
+
+class Verdict(NamedTuple):
+    """What takes most of the time, with any advice."""
+
+    text: str
+    is_healthy: bool
+    """Whether the devices mostly train."""
 
 
 def share(case: CaseRecord, stages: Sequence[str]) -> float:
@@ -44,61 +58,90 @@ def share(case: CaseRecord, stages: Sequence[str]) -> float:
     return sum(_mean_s(one, stages) for one in times) / sum(one.round.mean for one in times)
 
 
+def evaluation_share(case: CaseRecord) -> float:
+    """Return the share of evaluations in the period of a case."""
+    return min(1.0, middle(case, lambda m: (m.evaluation_wall_s or 0.0) / m.usual_period_wall_s))
+
+
 def slowest(record: BenchRecord) -> CaseRecord:
-    """Return the case with the longest median round."""
-    return max(record.cases, key=lambda case: middle(case, lambda m: m.all_devices.round.p50))
+    """Return the case with the longest time per step."""
+    return max(record.cases, key=lambda case: middle(case, _step_wall_s))
+
+
+def _step_wall_s(measurement: Measurement) -> float:
+    return measurement.usual_period_wall_s / (measurement.local_steps or 1)
 
 
 def bottleneck(
     case: CaseRecord, experiment: Experiment, num_cores: int | None, *, is_built_in: bool = False
-) -> str:
+) -> Verdict:
     """Return a clause that names the bottleneck of a case, and one with the setting that addresses it.
 
     num_cores: the cores that the devices share; None if they run on other hosts.
     """
-    finding, remedies = _diagnose(case, experiment, num_cores)
+    finding, remedies, is_healthy = _diagnose(case, experiment, num_cores)
     for remedy in remedies:
         if not remedy.override:
-            return f"{finding}; {remedy.text}"
-        if _accepts(experiment, remedy.override):
+            return Verdict(f"{finding}; {remedy.text}", is_healthy)
+        if changed(experiment, remedy.override):
             where = "in your own experiment, " if is_built_in else ""  # built-in cases take no --set
-            return f"{finding}; {where}{remedy.text}"
-    return finding
-
-
-def _accepts(experiment: Experiment, override: str) -> bool:
-    """Say whether the experiment still loads with a setting."""
-    table = parse_toml(dump(experiment))
-    try:
-        with_overrides(table, [override], source="bench", folder=Path(experiment.folder), tell=lambda _: None)
-    except BadInput:
-        return False
-    return True
+            return Verdict(f"{finding}; {where}{remedy.text}", is_healthy)
+    return Verdict(finding, is_healthy)
 
 
 def _diagnose(case: CaseRecord, experiment: Experiment, num_cores: int | None) -> _Diagnosis:
-    largest = max(PARTS, key=lambda part: share(case, PARTS[part]))
+    if _mostly_evaluates(case, experiment):
+        finding = f"evaluation takes {evaluation_share(case):.0%} of the time"
+        return _Diagnosis(finding, [_Remedy(evaluate_less(experiment))])
+    training = middle(case, lambda m: m.all_devices.stages["train"].mean / m.usual_period_wall_s)
+    straggler = _straggler(case)
+    shares_cores = num_cores is not None and _lacks_cores(case, experiment, num_cores)
+    if training > HEALTHY_SHARE and straggler is None:
+        finding = f"training takes {min(training, 1):.0%} of the time"
+        if num_cores and shares_cores:
+            return _diagnose_sharing(f"{finding}, but", experiment, num_cores)._replace(is_healthy=True)
+        return _Diagnosis(finding, list(_faster_training(case, experiment, num_cores)), is_healthy=True)
+
+    largest = max(("exchange", "waiting", "checkpoints"), key=lambda part: share(case, PARTS[part]))
     takes = f"{share(case, PARTS[largest]):.0%} of a round"
     if largest == "checkpoints":
-        return f"checkpoints take {takes}", [_Remedy("raise runtime.checkpoint_every")]
+        return _Diagnosis(f"checkpoints take {takes}", [_Remedy("raise runtime.checkpoint_every")])
     if largest == "waiting" and share(case, ("pace",)) > share(case, ("wait",)):
-        return f"waiting takes {takes}, mostly for the paced clock", [_Remedy("lower runtime.time_scale")]
+        finding = f"waiting takes {takes}, mostly for the paced clock"
+        return _Diagnosis(finding, [_Remedy("lower runtime.time_scale")])
     if largest == "waiting" and worker_size(experiment) > 1:
         setting = (
             "transport.kind = zmq" if case.bound_by_interpreter_lock else "resources.devices_per_process = 1"
         )
         remedy = _Remedy(f"{setting} gives each its own", setting.replace(" ", ""))
-        return f"waiting takes {takes}, since devices take turns in a process", [remedy]
-    if (device := _straggler(case)) is not None:
-        return _diagnose_straggler(case, device, experiment)
+        return _Diagnosis(f"waiting takes {takes}, since devices take turns in a process", [remedy])
+    if straggler is not None:
+        return _diagnose_straggler(case, straggler, experiment)
     if largest == "exchange":
         return _diagnose_exchange(f"the exchange takes {takes}", case, experiment)
-    if num_cores is not None and _lacks_cores(case, experiment, num_cores):
-        link = "and" if largest == "training" else "mostly for the CPU, since"
-        return _diagnose_sharing(f"{largest} takes {takes}, {link}", experiment, num_cores)
-    if largest == "training":
-        return f"training takes {takes}", list(_faster_training(case, experiment, num_cores))
-    return f"waiting takes {takes}, for other devices and their messages", [_less_often(experiment)]
+    if num_cores and shares_cores:
+        return _diagnose_sharing(f"waiting takes {takes}, mostly for the CPU, since", experiment, num_cores)
+    remedies = [_less_often(experiment)]
+    if num_cores is None and not experiment.overlap_steps:  # only a real link leaves the processor idle
+        override = f"aggregation.overlap_steps={experiment.training.nominal_local_steps}"
+        remedies.insert(0, _Remedy("set aggregation.overlap_steps to train meanwhile", override))
+    return _Diagnosis(f"waiting takes {takes}, for other devices and their messages", remedies)
+
+
+def _mostly_evaluates(case: CaseRecord, experiment: Experiment) -> bool:
+    """Say whether evaluations take longer than any other part of the period, on any device."""
+    return middle(case, lambda m: _evaluation_lead_s(m, experiment)) > 0
+
+
+def _evaluation_lead_s(measurement: Measurement, experiment: Experiment) -> float:
+    evaluation_s = measurement.evaluation_wall_s or 0.0
+    parts_s = [
+        longest_process_wall_s([_mean_s(one, PARTS[part]) for one in measurement.each_device], experiment)
+        for part in ("training", "exchange", "checkpoints")
+    ]
+    # The stage `wait` includes the evaluations of other devices, so only the rest of the period counts.
+    waiting_s = measurement.usual_period_wall_s - evaluation_s - sum(parts_s)
+    return evaluation_s - max(*parts_s, waiting_s)
 
 
 def _faster_training(case: CaseRecord, experiment: Experiment, num_cores: int | None) -> Iterator[_Remedy]:
@@ -111,46 +154,38 @@ def _faster_training(case: CaseRecord, experiment: Experiment, num_cores: int | 
     if has_idle_cores and not _has_gpus(case):
         override = f"runtime.torch_threads={experiment.runtime.torch_threads + 1}"
         yield _Remedy("raise runtime.torch_threads to use the idle cores", override)
-    key, number = _local_work(experiment)
-    if number > 1:
-        yield _Remedy(f"lower {key} for shorter rounds", f"{key}={number - 1}")
-    if experiment.has_script:
-        yield _Remedy("use smaller batches in the script")
-    elif not experiment.training.local_epochs:  # smaller batches do not shorten an epoch
-        override = f"training.batch_size={experiment.training.batch_size // 2}"
-        yield _Remedy("lower training.batch_size", override)
 
 
 def _diagnose_exchange(finding: str, case: CaseRecord, experiment: Experiment) -> _Diagnosis:
     half = share(case, PARTS["exchange"]) / 2
     if share(case, ("air",)) > half:
         remedy = _Remedy("radio.kind = ideal skips that", "radio.kind=ideal")
-        return f"{finding}, mostly to simulate the radio", [remedy, _less_often(experiment)]
+        return _Diagnosis(f"{finding}, mostly to simulate the radio", [remedy, _less_often(experiment)])
     if experiment.codec.kind != "float32" and share(case, ("encode", "decode")) > half:
         remedy = _Remedy("codec.kind = float32 computes less, but sends more bytes", "codec.kind=float32")
-        return f"{finding}, mostly in the codec", [remedy, _less_often(experiment)]
-    return finding, [_less_often(experiment)]
+        return _Diagnosis(f"{finding}, mostly in the codec", [remedy, _less_often(experiment)])
+    return _Diagnosis(finding, [_less_often(experiment)])
 
 
 def _diagnose_straggler(case: CaseRecord, device: int, experiment: Experiment) -> _Diagnosis:
     finding = f"the other devices wait for device {device}, which"
     times = [measurement.each_device[device] for measurement in case.measurements]
     if sum(_mean_s(one, PARTS["exchange"]) - _mean_s(one, PARTS["training"]) for one in times) > 0:
-        return f"{finding} takes longest for its exchanges", [_less_often(experiment)]
+        return _Diagnosis(f"{finding} takes longest for its exchanges", [_less_often(experiment)])
     remedies = [_Remedy("give it a faster processor")]
     if experiment.aggregation.kind == "gossip" and not experiment.transport.in_step:
         key = "runtime.round_deadline_wall_s"
         remedies.insert(0, _Remedy(f"{key} limits that wait", f"{key}=1"))
-    return f"{finding} trains longest", remedies
+    return _Diagnosis(f"{finding} trains longest", remedies)
 
 
 def _diagnose_sharing(finding: str, experiment: Experiment, num_cores: int) -> _Diagnosis:
     cores = f"{num_cores} cores" if num_cores > 1 else "one core"
     if experiment.runtime.torch_threads > 1:
         remedy = _Remedy("lower runtime.torch_threads", "runtime.torch_threads=1")
-        return f"{finding} {_num_threads(experiment)} threads share {cores}", [remedy]
-    remedy = _Remedy("put fewer devices on a host (--devices)")
-    return f"{finding} {experiment.devices} devices share {cores}", [remedy]
+        return _Diagnosis(f"{finding} {_num_threads(experiment)} threads share {cores}", [remedy])
+    remedy = _Remedy("more cores or hosts would shorten the steps")
+    return _Diagnosis(f"{finding} {experiment.devices} devices share {cores}", [remedy])
 
 
 def _less_often(experiment: Experiment) -> _Remedy:

@@ -9,6 +9,7 @@ from typing import Literal, TypeAlias, get_args
 from pydantic import BaseModel, ConfigDict
 
 from coordinator.launch.scripts.user_script import UserScript
+from hearsay.cli.bench.link import Link
 from hearsay.cli.bench.models import NUM_FEATURES, QUICKSTART, hidden_layers, parse_params
 from hearsay.deploy.compose_input import ComposeInput
 from protocol.errors import BadInput, nearest
@@ -155,6 +156,10 @@ class Request:
     """Settings that the user and the measurement have changed in all cases."""
     sources: Mapping[Case, ComposeInput] = field(default_factory=dict)
     """That file with all overrides of each case, from which containers read the experiment."""
+    planned_rounds: int | None = None
+    """The rounds of that file, unless a script's loop decides them."""
+    link: Link | None = None
+    """The link for which the cases are predicted."""
 
     @property
     def is_built_in(self) -> bool:

@@ -1,6 +1,7 @@
 """`hearsay bench`: measures how long a round takes on this host, and compares measurements."""
 
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Annotated
 
@@ -53,7 +54,7 @@ def latency(
         typer.Option(
             metavar="KINDS",
             help="Values of transport.kind, or `tcp` for zmq without shared memory (default: all but nccl; "
-            "zmq with --compose or --listen).",
+            "zmq with --compose or --listen; tcp with --link).",
             rich_help_panel=_CASES,
             show_default=False,
         ),
@@ -102,6 +103,16 @@ def latency(
             show_default=False,
         ),
     ] = None,
+    link: Annotated[
+        str | None,
+        typer.Option(
+            metavar="RATE,DELAY",
+            help="Also predict the times on a network with this rate for each device and this one-way delay, "
+            "such as 100mbit,40ms, and what overlap and compression would give there.",
+            rich_help_panel="Containers and other hosts",
+            show_default=False,
+        ),
+    ] = None,
     compose: Annotated[
         bool,
         typer.Option(
@@ -128,7 +139,7 @@ def latency(
     ] = None,
     as_json: AsJson = False,
 ) -> None:
-    """Measure the wall-clock time of a round, and name its bottleneck.
+    """Measure the wall-clock time of a round and of a whole run, and name the bottleneck.
 
     Measures built-in cases against a minimal baseline, an experiment FILE, or a training script whose command
     follows two dashes. Runs every combination of the cases; with a file or a script, options that you leave
@@ -148,6 +159,8 @@ def latency(
         from hearsay.cli.bench.containers import require_containers
         from hearsay.cli.bench.custom_file import file_request
         from hearsay.cli.bench.latency import Bench, bench_folder, measure_all
+        from hearsay.cli.bench.link import parse_link
+        from hearsay.cli.bench.prediction import require_predictable
         from hearsay.terminal.console import open_console
         from hearsay.terminal.delayed_progress import DelayedProgress
         from protocol.errors import BadInput, Interrupted
@@ -163,13 +176,22 @@ def latency(
         if script and (listen or compose):
             flag = "--listen" if listen else "--compose"
             raise BadInput(f"{flag}: a script is measured in processes of this host; leave the option out")
+        given_link = None if link is None else parse_link(link)
+        if given_link and (listen or compose):
+            flag = "--listen" if listen else "--compose"
+            raise BadInput(f"--link, {flag}: a link is predicted from processes of this host; choose one")
+        if given_link and transport not in ("", "tcp"):
+            raise BadInput(f"--transport {transport}: --link predicts only tcp; leave the option out")
         is_built_in = file is None and script is None
         if is_built_in and overrides:
             raise BadInput(f"--set {overrides[0]}: changes an experiment file; name one, or a script")
         defaults = {"devices": "", "params": "", "radio": ""}
+        if given_link:
+            transport = "tcp"
         if is_built_in:
             transport = transport or ("zmq" if listen or compose or quick else "zmq,memory,gloo,tcp")
             defaults = _QUICK_CASES if quick else {}
+            defaults = defaults | ({"radio": "ideal"} if given_link else {})
         if quick:
             defaults = defaults | _QUICK_COUNTS
         options = Options(devices, params, transport, radio, rounds, repeats, compose, method, processor)
@@ -180,6 +202,10 @@ def latency(
         request = (
             parse_request(options) if is_built_in else file_request(file, overrides or (), options, script)
         )
+        if given_link:
+            for wanted in request.experiments.values():
+                require_predictable(wanted)
+            request = replace(request, link=given_link)
         launcher = ExternalLauncher(listen, secret=secret) if listen else LocalLauncher()
         num_steps = len(order(request))
         num_runs = request.repeats * len(request.cases)

@@ -35,7 +35,7 @@ def file_request(
     """
     num_rounds, num_repeats = parse_counts(options.rounds, options.repeats)
     source = file or _NETWORK
-    _check(source, overrides, script)
+    written = _as_written(source, overrides, script)
     if options.params:
         own = "a script has its own model" if script else "with a file use --set model.kind=VALUE"
         raise BadInput(f"--params: selects built-in cases; {own}")
@@ -67,11 +67,12 @@ def file_request(
         script=script,
         overrides=common,
         sources={case: ComposeInput(file, (*common, *own)) for case, own in own_overrides.items() if file},
+        planned_rounds=written.planned_rounds or None,
     )
 
 
-def _check(source: TomlSource, overrides: Sequence[str], script: UserScript | None) -> None:
-    """Raise BadInput if the experiment, as the user has written it, cannot be measured."""
+def _as_written(source: TomlSource, overrides: Sequence[str], script: UserScript | None) -> Experiment:
+    """Return the experiment as the user has written it; raises BadInput if it cannot be measured."""
     for override in overrides:
         if override.partition("=")[0].strip() == "rounds":
             raise BadInput(f"--set {override}: a measurement has its own number of rounds; use --rounds")
@@ -80,6 +81,7 @@ def _check(source: TomlSource, overrides: Sequence[str], script: UserScript | No
         raise BadInput(f"{source}: its devices are scripts; add the script's command, as in {EXAMPLE}")
     if written.fault:
         raise BadInput(f"{source}: has planned faults, which make times invalid; add --set 'fault=[]'")
+    return written
 
 
 def _load(source: TomlSource, common: Sequence[str], choice: Choice, script: UserScript | None) -> Experiment:

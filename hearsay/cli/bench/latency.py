@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -20,6 +20,7 @@ from hearsay.cli.bench.measure import (
     measure_run,
     measure_script,
 )
+from hearsay.cli.bench.prediction import predict
 from hearsay.cli.bench.record import RECORD, BenchRecord, CaseRecord, Limits, SizeRecord, write
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
@@ -84,6 +85,8 @@ def measure_all(bench: Bench, note: Callable[[Step], None]) -> BenchRecord:
         warmup_rounds=WARMUP_ROUNDS,
         repeats=request.repeats,
         cold_startup_wall_s=None,
+        planned_rounds=request.planned_rounds,
+        link=request.link,
     )
     step = Step(0, request.cases[0])
     try:
@@ -116,6 +119,7 @@ def _measured(bench: Bench, record: BenchRecord, step: Step) -> BenchRecord:
     if isinstance(step.what, Case):
         measured = _measure_case(bench, step.what, step.repeat)
         wanted = bench.request.experiments[step.what]
+        measured = _projected(measured, wanted, record)
         return record.model_copy(update={"cases": _with_case(record.cases, step.what, wanted, measured)})
     limits = measure_limits(step.what, rounds=rounds, repeat=step.repeat, interrupt=interrupt)
     return record.model_copy(update={"sizes": _with_limits(record.sizes, step.what, limits)})
@@ -130,6 +134,21 @@ def _measure_case(bench: Bench, case: Case, repeat: int) -> RunMeasurement:
         rounds = bench.request.rounds
         return measure_script(wanted, script, folder, rounds=rounds, repeat=repeat, interrupt=interrupt)
     return measure_run(wanted, folder, repeat=repeat, interrupt=interrupt, launcher=bench.launcher)
+
+
+def _projected(measured: RunMeasurement, wanted: Experiment, record: BenchRecord) -> RunMeasurement:
+    """Add the time of the whole run, and the predictions for a link."""
+    one = measured.measurement
+    if rounds := record.planned_rounds:
+        # Only once: connecting, new buffers, the last evaluation and the end.
+        once_s = wanted.rounds * max(0.0, one.period_wall_s - one.usual_period_wall_s)
+        startup_s = max(one.startup_wall_s, record.cold_startup_wall_s or 0.0)
+        total_s = startup_s + once_s + rounds * one.usual_period_wall_s
+        one = one.model_copy(update={"projected_wall_s": total_s})
+    if record.link and measured.traffic:
+        predictions = predict(one, measured.traffic, wanted, record.link, rounds)
+        one = one.model_copy(update={"predictions": predictions})
+    return replace(measured, measurement=one)
 
 
 def _with_case(

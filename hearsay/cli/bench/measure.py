@@ -5,7 +5,6 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass, replace
-from math import inf
 from pathlib import Path
 from statistics import median
 
@@ -18,9 +17,11 @@ from coordinator.results.outcome import Outcome
 from coordinator.run import HERE, run
 from hearsay.cli.bench.cases import MIN_ROUNDS, WARMUP_ROUNDS
 from hearsay.cli.bench.containers import run_in_containers
+from hearsay.cli.bench.period import period_of
 from hearsay.cli.bench.probe import Probe
 from hearsay.cli.bench.record import Measurement
 from hearsay.cli.bench.rounds import after_warmup, times
+from hearsay.cli.bench.traffic import Traffic, traffic_of
 from hearsay.deploy.compose_input import ComposeInput
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
@@ -37,6 +38,7 @@ class RunMeasurement:
     measurement: Measurement
     num_parameters: int
     frame_bytes: int
+    traffic: Traffic | None = None
 
 
 def measure_run(
@@ -51,7 +53,7 @@ def measure_run(
         outcome = run(wanted, place, lambda: nullcontext(probe), interrupt, launcher)
         _require_valid(outcome)
         _require_no_loss(outcome, probe)
-        return _read(outcome, probe, repeat)
+        return _read(outcome, wanted, probe, repeat, wanted.rounds - WARMUP_ROUNDS)
 
 
 def measure_script(
@@ -68,7 +70,7 @@ def measure_script(
         if interrupt.count and not probe.has_all_rounds:
             raise Interrupted
         _require_all_rounds(outcome, probe, rounds)
-        measured = _read(outcome, probe, repeat, rounds)
+        measured = _read(outcome, wanted, probe, repeat, rounds)
     return replace(
         measured, measurement=measured.measurement.model_copy(update={"uses_gpus": launcher.gives_gpus})
     )
@@ -135,7 +137,7 @@ def measure_containers(
     with run_folder(folder) as place:
         outcome = run_in_containers(wanted, source, place, interrupt)
         _require_valid(outcome)
-        return _read(outcome, None, repeat)
+        return _read(outcome, wanted, None, repeat, wanted.rounds - WARMUP_ROUNDS)
 
 
 def cold_startup_wall_s(wanted: Experiment, folder: Path, interrupt: Interrupt) -> float:
@@ -179,7 +181,9 @@ def _require_valid(outcome: Outcome) -> None:
         )
 
 
-def _read(outcome: Outcome, probe: Probe | None, repeat: int, rounds: float = inf) -> RunMeasurement:
+def _read(
+    outcome: Outcome, wanted: Experiment, probe: Probe | None, repeat: int, rounds: int
+) -> RunMeasurement:
     """Return what so many rounds of a run have measured; probe: None if its processes were not watched."""
     summary = outcome.summary
     devices = after_warmup(outcome.history, WARMUP_ROUNDS, rounds)
@@ -190,6 +194,7 @@ def _read(outcome: Outcome, probe: Probe | None, repeat: int, rounds: float = in
     round_trips = [link.round_trip_wall_s for link in links if link.round_trip_wall_s]
     usage = probe.usage(WARMUP_ROUNDS) if probe else None
     sees_devices = probe is not None and probe.sees_devices
+    period = period_of(outcome.history, wanted, rounds)
     measurement = Measurement(
         repeat=repeat,
         all_devices=times(reports),
@@ -205,7 +210,13 @@ def _read(outcome: Outcome, probe: Probe | None, repeat: int, rounds: float = in
         device_cpu_s=usage.devices_cpu_s / summary.devices if usage and sees_devices else None,
         coordinator_cpu_s=usage.coordinator_cpu_s if usage else None,
         uses_gpus=outcome.history.started.uses_gpus,
+        round_period_wall_s=period.wall_s,
+        evaluation_wall_s=period.evaluation_wall_s,
+        local_steps=period.num_steps,
     )
     return RunMeasurement(
-        measurement, summary.num_parameters, frame_bytes=outcome.history.started.payload_bytes
+        measurement,
+        summary.num_parameters,
+        frame_bytes=outcome.history.started.payload_bytes,
+        traffic=traffic_of(outcome.history, rounds),
     )

@@ -10,6 +10,7 @@ from coordinator.results.folder.run_folder import write_whole
 from coordinator.results.history.real_traffic import RealTraffic
 from coordinator.results.models import Strict
 from hearsay.cli.bench.cases import Case, Size
+from hearsay.cli.bench.link import Link
 from protocol.errors import BadInput
 from protocol.former_fields import WithFormerNames, former_name
 from protocol.stored.reading import stored_bench
@@ -59,6 +60,17 @@ class Times(Strict):
     stages: dict[str, Quantiles]
 
 
+class Prediction(Strict):
+    """A run on the link of `--link`; it is computed, not measured."""
+
+    override: str
+    """A changed setting as `KEY=VALUE`; empty for the unchanged experiment."""
+    link_wall_s: float
+    """What the link adds to a round, as far as training does not hide it."""
+    period_wall_s: float
+    projected_wall_s: float | None
+
+
 class Measurement(Strict):
     """One run of a case."""
 
@@ -87,6 +99,21 @@ class Measurement(Strict):
     coordinator_cpu_s: float | None
     uses_gpus: bool | None = None
     """Whether the devices were given GPUs; None if they chose themselves, as on other hosts."""
+    round_period_wall_s: float | None = None
+    """From the end of one round to the end of the next, with evaluations and checkpoints, after the warm-up.
+    This and the next fields are missing in records of release 0.6 and earlier."""
+    evaluation_wall_s: float | None = None
+    """The evaluations in that period, in the process that has the longest."""
+    local_steps: float | None = None
+    """Steps in a round, mean over the devices that train."""
+    projected_wall_s: float | None = None
+    """The whole run with its start-up; None unless its rounds are known."""
+    predictions: tuple[Prediction, ...] = ()
+
+    @property
+    def usual_period_wall_s(self) -> float:
+        """The period of a round; in a record that lacks it, the mean round."""
+        return self.round_period_wall_s or self.all_devices.round.mean
 
 
 class Limits(Strict, WithFormerNames):
@@ -160,6 +187,10 @@ class BenchRecord(Strict):
     """Requested repeats; an interrupted measurement has fewer."""
     cold_startup_wall_s: float | None
     """Start-up of a run that had to load torch first; None if that run was interrupted."""
+    planned_rounds: int | None = None
+    """Rounds of the user's experiment; None for scripts and built-in cases."""
+    link: Link | None = None
+    """The link of the predictions."""
     sizes: tuple[SizeRecord, ...] = ()
     cases: tuple[CaseRecord, ...] = ()
 

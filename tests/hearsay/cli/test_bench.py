@@ -32,6 +32,7 @@ from hearsay.cli.bench.cases import (
     parse_request,
 )
 from hearsay.cli.bench.figure import draw
+from hearsay.cli.bench.link import Link
 from hearsay.cli.bench.measure import RunMeasurement
 from hearsay.cli.bench.models import PARAMS, num_parameters, parse_params
 from hearsay.cli.bench.probe import Probe, Reading, pss_bytes
@@ -41,6 +42,7 @@ from hearsay.cli.bench.record import (
     Environment,
     Limits,
     Measurement,
+    Prediction,
     Quantiles,
     SizeRecord,
     Times,
@@ -495,4 +497,5 @@ def test_record_keys_are_documented():
     table = page.partition("## bench.json")[2].partition("\n\n| field")[2]
     named = {name.lstrip("….") for name in re.findall(r"`(.+?)`", table)}
     models = (BenchRecord, Environment, SizeRecord, Limits, CaseRecord, Measurement, Times, Quantiles, Case)
+    models += (Prediction, Link)
     assert {name for model in models for name in model.model_fields} <= named

@@ -11,7 +11,8 @@ from hearsay.cli.bench.answer import print_bench
 from hearsay.cli.bench.bottleneck import PARTS, bottleneck
 from hearsay.cli.bench.cases import Case, Request, experiment
 from hearsay.cli.bench.latency import Bench
-from hearsay.cli.bench.record import SizeRecord, Times
+from hearsay.cli.bench.link import parse_link
+from hearsay.cli.bench.record import Prediction, SizeRecord, Times
 from hearsay.cli.bench.rounds import STAGES
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat
@@ -79,7 +80,7 @@ def test_default_cases_have_a_line_each(printed):
     assert len(
         re.findall(r"^\d+, \S+, \S+, \w+ +\d+ +\d+ +100% +0% +0% +[\d.]+$", text, re.MULTILINE)
     ) == len(CASES)
-    assert "Bottleneck of the slowest case (16, 1.6M, memory*, digital): training" in text
+    assert "Healthy in the slowest case (16, 1.6M, memory*, digital): training" in text
     assert "p99" not in text
     assert "p99" in printed(record, details=True)
 
@@ -98,7 +99,13 @@ ADVICE = {
     "more devices than cores": ([WAITS] * 4, "", 2, "mostly for the CPU, since 4 devices share 2 cores"),
     "more threads than cores": ([WAITS] * 4, "runtime.torch_threads=2", 2, "lower runtime.torch_threads"),
     "enough cores": ([WAITS] * 4, "", 4, "waiting takes 57% of a round, for other devices and their"),
-    "other hosts": ([WAITS] * 4, "", None, "their messages; raise training.local_steps"),
+    "other hosts": ([WAITS] * 4, "", None, "their messages; set aggregation.overlap_steps"),
+    "other hosts with overlap": (
+        [WAITS] * 4,
+        "aggregation.overlap_steps=1",
+        None,
+        "raise training.local_steps",
+    ),
     "workers": ([WAITS] * 4, "resources.devices_per_process=2", 2, "resources.devices_per_process = 1"),
     "paced": ([{"train": 1, "pace": 9}] * 4, "runtime.clock=paced", 2, "lower runtime.time_scale"),
     "straggler": (
@@ -109,9 +116,13 @@ ADVICE = {
     ),
     "straggler among ranks": ([WAITS, {"train": 7}], "transport.kind=gloo", 8, "a faster processor"),
     "server": ([{"mix": 7}, WAITS, WAITS], "method=fedavg", 8, "device 0, which takes longest for its exch"),
-    "idle cores": ([TRAINS] * 4, "", 8, "training takes 71% of a round; raise runtime.torch_threads"),
-    "no core for more threads": ([TRAINS] * 4, "", 7, "lower training.local_steps"),
-    "a single step": ([TRAINS] * 4, "training.local_steps=1", 4, "lower training.batch_size"),
+    "idle cores": ([TRAINS] * 4, "", 8, "training takes 71% of the time; raise runtime.torch_threads"),
+    "training is largest, but not most": (
+        [{"train": 4, "send": 3, "wait": 2}] * 4,
+        "",
+        4,
+        "exchange takes 33%",
+    ),
     "training on shared cores": ([TRAINS] * 4, "", 2, "4 devices share 2 cores"),
     "radio": ([{"train": 2, "air": 3, "send": 1}] * 4, "", 4, "simulate the radio; radio.kind = ideal"),
     "codec": ([{"train": 2, "encode": 3}] * 4, "codec.kind=int8", 4, "codec.kind = float32"),
@@ -121,7 +132,6 @@ ADVICE = {
     "no deadline with lead": ([WAITS, {"train": 7}], "method=lead", 8, "a faster processor"),
     "codec of the method": ([{"encode": 3}] * 4, "method=sparseloco", 4, "codec; raise training.local_steps"),
     "more epochs": ([WAITS] * 4, "training.local_epochs=1", 4, "raise training.local_epochs"),
-    "fewer epochs": ([TRAINS] * 4, "training.local_epochs=2", 4, "lower training.local_epochs"),
     "checkpoints": ([{"train": 2, "checkpoint": 3}] * 4, "", 4, "raise runtime.checkpoint_every"),
 }
 
@@ -130,7 +140,7 @@ ADVICE = {
 def test_bottleneck(name):
     devices, setting, num_cores, expected = ADVICE[name]
     wanted = load(TomlText("devices = 4"), setting.split(), notes=False)
-    said = bottleneck(make_case(CASES[0], [run_of(*devices)]), wanted, num_cores)
+    said = bottleneck(make_case(CASES[0], [run_of(*devices)]), wanted, num_cores).text
     assert expected in said
     assert set(re.findall(r"[a-z]+\.[a-z_]+", said)) <= flat(Experiment()).keys()
 
@@ -138,28 +148,28 @@ def test_bottleneck(name):
 def test_gpus_are_not_mistaken_for_cores():
     wanted = Experiment(devices=4)
     waiting, training = (make_case(CASES[0], [run_of(one, uses_gpus=True)]) for one in (WAITS, TRAINS))
-    assert "CPU" not in bottleneck(waiting, wanted, 2)
-    assert "training.precision" in bottleneck(training, wanted, 2)
+    assert "CPU" not in bottleneck(waiting, wanted, 2).text
+    assert "training.precision" in bottleneck(training, wanted, 2).text
 
 
 def test_straggler_of_one_repeat_is_noise():
     runs = [run_of(WAITS, WAITS, {"train": 7}), run_of(WAITS, WAITS, WAITS, repeat=1)]
-    assert "device 2" not in bottleneck(make_case(CASES[0], runs), Experiment(devices=3), 2)
+    assert "device 2" not in bottleneck(make_case(CASES[0], runs), Experiment(devices=3), 2).text
 
 
 @pytest.mark.parametrize("stages", [WAITS, TRAINS])
 def test_idle_cores_are_no_bottleneck(stages):
     case = make_case(CASES[0], [run_of(*[stages] * 4, device_cpu_s=0.001)])
-    assert "share 2 cores" not in bottleneck(case, Experiment(devices=4), 2)
+    assert "share 2 cores" not in bottleneck(case, Experiment(devices=4), 2).text
 
 
 def test_script_need_not_use_the_gpu_that_it_sees():
     wanted = load(TomlText("devices = 4"), notes=False, for_script=True)
     runs = [run_of(*[TRAINS] * 4, uses_gpus=True)]
-    assert "4 devices share 2 cores" in bottleneck(make_case(CASES[0], runs), wanted, 2)
-    assert "lower training.local_steps" in bottleneck(make_case(CASES[0], runs), wanted, 8)
+    assert "4 devices share 2 cores" in bottleneck(make_case(CASES[0], runs), wanted, 2).text
+    assert "autocast" not in bottleneck(make_case(CASES[0], runs), wanted, 8).text
     on_gpus = CASES[0].model_copy(update={"processor": "gpu"})
-    assert "torch.autocast" in bottleneck(make_case(on_gpus, runs), wanted, 2)
+    assert "torch.autocast" in bottleneck(make_case(on_gpus, runs), wanted, 2).text
 
 
 def test_settings_belong_in_an_own_experiment(printed):
@@ -167,3 +177,50 @@ def test_settings_belong_in_an_own_experiment(printed):
     built_in = " ".join(printed(make_record(cases)).split())
     assert "; in your own experiment, raise training.local_steps" in built_in
     assert "your own" not in " ".join(printed(make_record(cases, file="mine.toml")).split())
+
+
+@pytest.mark.parametrize("setting", ["training.local_steps=8", "training.local_epochs=2"])
+@pytest.mark.parametrize("for_script", [False, True])
+def test_a_run_that_mostly_trains_is_healthy_and_keeps_its_steps(setting, for_script):
+    wanted = load(
+        TomlText("devices = 4"), [] if for_script else [setting], notes=False, for_script=for_script
+    )
+    found = bottleneck(make_case(CASES[0], [run_of(*[TRAINS] * 4)]), wanted, 4)
+    assert found == ("training takes 71% of the time", True)
+
+
+@pytest.mark.parametrize(
+    ("devices", "period_s", "evaluation_s", "expected"),
+    [
+        ([TRAINS] * 2, 40, 32, "evaluation takes 80% of the time; raise training.evaluate_every"),
+        ([{"train": 1}, {"train": 1, "wait": 9}], 11, 9.9, "evaluation takes 90% of the time"),
+        ([TRAINS] * 2, 8.7, 1, "training takes 63% of the time"),
+        (
+            [{"wait": 1}, {"train": 9}, {"train": 9}],
+            10,
+            8,
+            "training takes 66% of the time",
+        ),  # a base station
+    ],
+)
+def test_evaluation_is_named_if_it_takes_longest(devices, period_s, evaluation_s, expected):
+    run = run_of(*devices, round_period_wall_s=period_s, evaluation_wall_s=evaluation_s)
+    found = bottleneck(make_case(CASES[0], [run]), Experiment(devices=len(devices)), None)
+    assert found.text.startswith(expected)
+    assert found.is_healthy == expected.startswith("training")
+
+
+def test_period_and_predictions_are_printed_and_told_apart(printed):
+    predictions = (
+        Prediction(override="", link_wall_s=6, period_wall_s=8, projected_wall_s=8000),
+        Prediction(override="codec.kind=int8", link_wall_s=2, period_wall_s=4, projected_wall_s=4000),
+    )
+    more = {"round_period_wall_s": 2, "evaluation_wall_s": 0.5, "local_steps": 4, "projected_wall_s": 2010}
+    case = make_case(CASES[0], [run_of({"train": 1.2}, predictions=predictions, **more)])
+    text = printed(make_record([case], file="mine.toml", planned_rounds=1000, link=parse_link("1gbit,500us")))
+    assert max(map(len, text.splitlines())) <= 80
+    heading = "Predicted, not measured, for 1,000 Mbit/s and 0.5 ms one way"
+    measured, _, predicted = " ".join(text.split()).partition(heading)
+    assert "1,000 rounds" in measured
+    assert " 2000 500 25% 33.5 min Healthy on this host: training takes 66%" in measured
+    assert "unchanged 8000 2000 75% 2.2 h codec.kind=int8 4000 1000 50% 66.7 min" in predicted

@@ -1,0 +1,79 @@
+"""The tables that say how long a run takes: on this host, and on the link of `--link`."""
+
+from collections.abc import Callable, Iterable, Sequence
+from math import isnan
+from statistics import median
+
+from rich import box
+from rich.table import Table
+from rich.text import Text
+
+from hearsay.cli.bench.bottleneck import evaluation_share
+from hearsay.cli.bench.record import BenchRecord, CaseRecord, Prediction, middle
+from hearsay.cli.bench.table import milliseconds
+
+
+def period_table(record: BenchRecord, key: str, label: Callable[[CaseRecord], str]) -> Table:
+    """Return the measured period of each case; key is the header of the labels, and empty for one case."""
+    has_evaluations = any(evaluation_share(case) for case in record.cases)
+    headers = ["period\n(ms)", "per step\n(ms)", *["evaluation"] * has_evaluations, *_total_header(record)]
+    table = plain_table([key] if key else [], headers)
+    for case in record.cases:
+        period_s = middle(case, lambda m: m.usual_period_wall_s)
+        cells = [label(case)] if key else []
+        cells += [milliseconds(period_s), _per_step(case, period_s)]
+        if has_evaluations:
+            cells.append(f"{evaluation_share(case):.0%}")
+        if record.planned_rounds:
+            cells.append(duration(middle(case, lambda m: m.projected_wall_s)))
+        table.add_row(*map(Text, cells))
+    return table
+
+
+def prediction_table(record: BenchRecord, key: str, label: Callable[[CaseRecord], str]) -> Table:
+    """Return the predicted period of each case, and below it those with other settings."""
+    headers = ["period\n(ms)", "per step\n(ms)", "link", *_total_header(record)]
+    table = plain_table([key], headers)
+    for case in record.cases:
+        repeats: dict[str, list[Prediction]] = {}
+        for measurement in case.measurements:
+            for prediction in measurement.predictions:
+                repeats.setdefault(prediction.override, []).append(prediction)
+        for override, found in repeats.items():
+            period_s = median(one.period_wall_s for one in found)
+            cells = [f"  {override}" if override else label(case) or "unchanged"]
+            cells += [milliseconds(period_s), _per_step(case, period_s)]
+            cells.append(f"{median(one.link_wall_s / one.period_wall_s for one in found):.0%}")
+            if record.planned_rounds:
+                cells.append(duration(median(one.projected_wall_s or 0.0 for one in found)))
+            table.add_row(*map(Text, cells))
+    return table
+
+
+def plain_table(keys: Iterable[str], headers: Sequence[str]) -> Table:
+    """Return an empty table with columns of text, and then columns of numbers."""
+    table = Table(box=box.SIMPLE_HEAD, show_edge=False, pad_edge=False, collapse_padding=True)
+    for key in keys:
+        table.add_column(key, overflow="fold")
+    for header in headers:
+        table.add_column(header, justify="right", no_wrap=True)
+    return table
+
+
+def duration(wall_s: float) -> str:
+    """Format a projected time in the unit that suits it; NaN is a dash."""
+    if isnan(wall_s):
+        return "-"
+    for unit, unit_s in (("days", 86_400), ("h", 3600), ("min", 60)):
+        if wall_s >= 2 * unit_s:
+            return f"{wall_s / unit_s:,.1f} {unit}"
+    return f"{wall_s:.0f} s"
+
+
+def _total_header(record: BenchRecord) -> list[str]:
+    rounds = record.planned_rounds
+    return [f"{rounds:,} round{'s' * (rounds > 1)}\n(projected)"] if rounds else []
+
+
+def _per_step(case: CaseRecord, period_s: float) -> str:
+    return milliseconds(period_s / middle(case, lambda m: m.local_steps or None))
