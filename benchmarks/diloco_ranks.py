@@ -61,7 +61,7 @@ class Result(NamedTuple):
 
 
 @contextmanager
-def lighthouse() -> Iterator[str]:
+def lighthouse(host: str) -> Iterator[str]:
     """Run torchft's coordinator in threads of device 0, and yield its address on all devices."""
     from torchft.coordination import LighthouseServer  # type: ignore[import-not-found]
 
@@ -70,23 +70,21 @@ def lighthouse() -> Iterator[str]:
         dist.broadcast_object_list(received)
         yield received[0]
         return
-    server = LighthouseServer(f"{LOOPBACK}:0", min_replicas=dist.get_world_size())
-    address = f"http://{LOOPBACK}:{server.address().rpartition(':')[2]}"
+    server = LighthouseServer(f"{host}:0", min_replicas=dist.get_world_size())
+    address = f"http://{host}:{server.address().rpartition(':')[2]}"
     dist.broadcast_object_list([address])
     yield address
     server.shutdown()
 
 
 @contextmanager
-def with_torchft(training: Training, *, use_buckets: bool) -> Iterator[Callable[[], object]]:
-    """Yield what follows an inner step: nothing, since torchft averages in a hook of the optimiser."""
+def torchft_manager(model: torch.nn.Module, host: str) -> Iterator[object]:
+    """Yield torchft's manager of this device; host: the address at which the others reach it."""
     from torchft import Manager, ProcessGroupGloo  # type: ignore[import-not-found]
-    from torchft.local_sgd import DiLoCo  # type: ignore[import-not-found]
 
-    model = training.model
-    store = dist.TCPStore(LOOPBACK, 0, is_master=True, wait_for_workers=False)  # type: ignore[attr-defined]
+    store = dist.TCPStore(host, 0, is_master=True, wait_for_workers=False)  # type: ignore[attr-defined]
     group = ProcessGroupGloo()
-    with lighthouse() as address:
+    with lighthouse(host) as address:
         manager = Manager(
             group,
             model.load_state_dict,
@@ -95,20 +93,33 @@ def with_torchft(training: Training, *, use_buckets: bool) -> Iterator[Callable[
             use_async_quorum=False,
             rank=0,
             world_size=1,
-            store_addr=LOOPBACK,
+            store_addr=host,
             store_port=store.port,
             lighthouse_addr=address,
             replica_id=f"device{dist.get_rank()}",
-            hostname=LOOPBACK,
+            hostname=host,
             init_sync=False,
         )
-        outer = torch.optim.SGD(model.parameters(), OUTER_RATE, momentum=OUTER_MOMENTUM, nesterov=True)
-        inner = training.optimiser
-        with DiLoCo(manager, [model], inner, outer, training.local_steps, use_bucketization=use_buckets):
-            yield lambda: None
+        yield manager
         dist.barrier()
         manager.shutdown()
         group.shutdown()
+
+
+@contextmanager
+def with_torchft(training: Training, *, use_buckets: bool) -> Iterator[Callable[[], object]]:
+    """Yield what follows an inner step: nothing, since torchft averages in a hook of the optimiser."""
+    from torchft.local_sgd import DiLoCo  # type: ignore[import-not-found]
+
+    model = training.model
+    outer = torch.optim.SGD(model.parameters(), OUTER_RATE, momentum=OUTER_MOMENTUM, nesterov=True)
+    with (
+        torchft_manager(model, LOOPBACK) as manager,
+        DiLoCo(
+            manager, [model], training.optimiser, outer, training.local_steps, use_bucketization=use_buckets
+        ),
+    ):
+        yield lambda: None
 
 
 @contextmanager

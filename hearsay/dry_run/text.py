@@ -146,6 +146,7 @@ def _exchange(preview: Preview) -> Iterator[str]:
     experiment = preview.experiment
     privacy = experiment.privacy
     yield "this site's address and number of samples"
+    yield "an identifier of its host, which shows whether sites share one"
     if preview.summary and preview.summary.is_local:
         yield "the categories and classes above, and the statistics pooled over all sites"
     if experiment.aggregation.kind == "none":

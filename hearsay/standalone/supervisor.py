@@ -4,6 +4,7 @@ import sys
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from hashlib import blake2b
 from importlib.metadata import version
 from math import ceil, inf
 from time import monotonic, time_ns
@@ -146,7 +147,7 @@ class Standalone:
                 optimiser=ready.optimiser,
                 frozen_hash=ready.frozen_hash,
                 saved_rounds=self.past.saved_rounds,
-                network=ready.network,
+                network=blake2b(f"{welcome.run_id} {ready.network}".encode(), digest_size=8).hexdigest(),
             ),
             introduction=Introduction(
                 incarnation=welcome.incarnation,

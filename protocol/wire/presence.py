@@ -41,7 +41,7 @@ class Starter(Message):
     saved_rounds: Counter = 0
     """Rounds of its newest checkpoint."""
     network: Annotated[str, Field(max_length=256)] = ""
-    """That of its Ready."""
+    """A hash of that of its Ready, since it spreads beyond the neighbours; equal on one host within a run."""
     revision: Counter = 0
     """A neighbour that loses the process makes this odd, and the process, if it lives, even again."""
 
