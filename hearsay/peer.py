@@ -73,7 +73,6 @@ class Peer:
         self._has_stale_clients = False
         self._stack = ExitStack()
         self._sigterm = SigtermWatch(before_death=self.close)
-        self._is_alone = True
         self._is_preempted = False
         self._exit_code, self._pid = 0, os.getpid()
         self._is_closed = self._is_site = self._has_coordinator = self._only_logs = False
@@ -125,6 +124,10 @@ class Peer:
                     self._end_with(error)
         self._steps_alone += 1
         return self._steps_alone % self._local_steps == 0
+
+    @property
+    def _is_alone(self) -> bool:
+        return self._rounds is None or self._is_preempted
 
     @property
     def _is_last_step_due(self) -> bool:
@@ -268,7 +271,6 @@ class Peer:
                 self._continue_alone(self._rounds.rounds_done)
 
     def _continue_alone(self, rounds_done: int) -> None:
-        self._is_alone = True
         self._is_preempted = True
         self._steps_alone = rounds_done * self._local_steps
         if self.rank == 0:
@@ -414,7 +416,6 @@ def join(
         arguments = JoinArguments(model, optimiser, shown, optimiser_state, num_samples)
         peer._rounds, info = stack.enter_context(join_run(*run, arguments, terminated))
         peer._stack = stack.pop_all()
-    peer._is_alone = False
     peer.device = info.device
     peer.num_devices = info.sharding.devices
     peer.rank = peer._rounds.group.rank

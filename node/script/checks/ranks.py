@@ -43,7 +43,7 @@ class RankChecks:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         """Compare the results. A rank that was terminated takes part, since its script may go on to save."""
-        if error is None and self.group.size > 1:
+        if error is None:
             self._compare_exchanges()
         elif isinstance(error, HearsayError) and self._terminated.is_set():
             with suppress(RuntimeError):  # the signal has ended another rank

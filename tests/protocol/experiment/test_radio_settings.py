@@ -154,6 +154,7 @@ BAD_VALUES = {
         "chunks": ("0", "must be >= 1 and <= 4096"),
         "gossip_steps": ("1001", "must be >= 1 and <= 1000"),
         "staleness_rounds": ("-1", "must be >= 0 and <= 1000"),
+        "overlap_steps": ("-1", "must be >= 0 and <= 1000000"),
         "round_deadline_air_s": ("0", "must be > 0 seconds"),
         "step": ("1.5", "must be > 0 and <= 1"),
         "rule": (
@@ -746,7 +747,8 @@ def section_of(experiment, name):
 
 def test_round_trip_covers_all_keys():
     every = {f"{name}.{key}" for name, model in SECTIONS.items() for key in model.model_fields.keys() - OWN}
-    experiments = (SETTINGS, OTHERS, TRACKING, SLEEPING, REAL, FEDADAM, STATION, FLEET, *GIVEN)
+    overlapped = Experiment.model_validate({"aggregation": {"overlap_steps": 2}})
+    experiments = (SETTINGS, OTHERS, TRACKING, SLEEPING, REAL, FEDADAM, STATION, FLEET, overlapped, *GIVEN)
     assert set().union(*map(changed, experiments)) == every
 
 
