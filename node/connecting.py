@@ -13,7 +13,6 @@ from node.control.supervisor import NewsFeed, Supervisor
 from node.host.process_info import ProcessInfo
 from node.site.gate import Gate
 from node.transport.in_worker import WorkerTransport
-from node.transport.payloads import MAX_BUCKETS_IN_FLIGHT
 from node.transport.shared_folder import BufferFolder
 from node.transport.torchdist import TorchTransport
 from node.transport.transport import Transport
@@ -25,7 +24,7 @@ from protocol.host.network.connections import Keys
 from protocol.host.progress import report_progress
 from protocol.host.status import own_status
 from protocol.host.system import network_namespace
-from protocol.link.buckets import uses_buckets
+from protocol.link.buckets import MAX_BUCKETS_IN_FLIGHT, uses_buckets
 from protocol.wire.frame import PARAMETER_BYTES
 from protocol.wire.messages.from_coordinator import Start, Welcome
 from protocol.wire.messages.from_device import Ready

@@ -22,9 +22,10 @@ from node.radio.codecs.codec import Codec
 from node.radio.link import Link
 from node.radio.packets import finite, is_finite
 from node.radio.radio import RadioState, SlotTiming
-from node.transport.payloads import MAX_BUCKETS_IN_FLIGHT, SendBuffer
+from node.transport.payloads import SendBuffer
 from protocol.experiment.participation import SERVER
 from protocol.link.arq import Sending
+from protocol.link.buckets import MAX_BUCKETS_IN_FLIGHT
 from protocol.wire.frame import FLAG_VOID, Kind
 
 WINDOW = 2

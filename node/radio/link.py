@@ -27,8 +27,9 @@ from node.peers.neighbours import Peers, Stamp
 from node.radio.buckets import Bucket, Encoded, Inbound, Outbound
 from node.radio.codecs.codec import Codec
 from node.radio.radio import RadioState, SlotTiming
-from node.transport.payloads import MAX_BUCKETS_IN_FLIGHT, BufferPool, SendBuffer
+from node.transport.payloads import BufferPool, SendBuffer
 from protocol.link.bit_errors import Mask
+from protocol.link.buckets import MAX_BUCKETS_IN_FLIGHT
 from protocol.wire.frame import Kind
 
 

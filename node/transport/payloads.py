@@ -10,12 +10,11 @@ import torch
 
 from protocol.arrays import Bytes
 from protocol.host.threads import start_thread
+from protocol.link.buckets import MAX_BUCKETS_IN_FLIGHT
 
 if TYPE_CHECKING:
     from node.transport.shared_memory import SharedBuffer
 
-MAX_BUCKETS_IN_FLIGHT = 4
-"""Buckets that may be under way on a link without faults, except in a ring."""
 _FOR_ALL_GPUS = 1
 """cudaHostRegisterPortable."""
 

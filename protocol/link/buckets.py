@@ -9,6 +9,8 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.runtime import BUCKET_BYTES
 from protocol.wire.codecs.codec import Chunk, Layout
 
+MAX_BUCKETS_IN_FLIGHT = 4
+"""Buckets that may be under way on a link without faults, except in a ring."""
 MAX_DIVISOR = 16
 """With more neighbours, buckets shrink no further, since each has a fixed cost."""
 GPU_BUCKET_BYTES = 2**27

@@ -3,7 +3,7 @@
 import pytest
 
 from node.aggregation.gossip.digital import DigitalExchange
-from node.transport.payloads import MAX_BUCKETS_IN_FLIGHT
+from protocol.link.buckets import MAX_BUCKETS_IN_FLIGHT
 from tests.simulation.drawing import with_buckets
 from tests.simulation.invariants import finishers
 from tests.simulation.kernel import running

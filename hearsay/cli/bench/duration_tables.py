@@ -9,6 +9,7 @@ from rich.table import Table
 from rich.text import Text
 
 from hearsay.cli.bench.bottleneck import evaluation_share
+from hearsay.cli.bench.prediction import OVERLAP
 from hearsay.cli.bench.record import BenchRecord, CaseRecord, Prediction, middle
 from hearsay.cli.bench.table import milliseconds
 
@@ -38,8 +39,11 @@ def prediction_table(record: BenchRecord, key: str, label: Callable[[CaseRecord]
         repeats: dict[str, list[Prediction]] = {}
         for measurement in case.measurements:
             for prediction in measurement.predictions:
-                repeats.setdefault(prediction.override, []).append(prediction)
-        for override, found in repeats.items():
+                # Repeats may suggest other numbers of overlapped steps, which share a row.
+                change = OVERLAP if prediction.override.startswith(OVERLAP) else prediction.override
+                repeats.setdefault(change, []).append(prediction)
+        for found in repeats.values():
+            override = found[-1].override
             period_s = median(one.period_wall_s for one in found)
             cells = [f"  {override}" if override else label(case) or "unchanged"]
             cells += [milliseconds(period_s), _per_step(case, period_s)]

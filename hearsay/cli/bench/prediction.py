@@ -1,7 +1,7 @@
 """Predicts a measured run on the link of `--link`: as it is, with overlap, and with compression."""
 
 from collections.abc import Iterator
-from math import isfinite
+from math import ceil, isfinite
 
 from hearsay.cli.bench.changes import changed
 from hearsay.cli.bench.link import Link
@@ -10,6 +10,7 @@ from hearsay.cli.bench.traffic import Traffic
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 
+OVERLAP = "aggregation.overlap_steps"
 CODECS = ("int8", "rotated")
 """The codecs that are tried, if the experiment accepts them and they shorten its frames."""
 
@@ -42,7 +43,7 @@ def predict(
     local_s = measured.usual_period_wall_s
     step_s = _step_wall_s(measured)
     predictions: list[Prediction] = []
-    for override, variant in _variants(experiment):
+    for override, variant in _variants(experiment, step_s, traffic.wall_s(experiment, link)):
         try:
             exchange_s = traffic.recoded(experiment, variant).wall_s(variant, link)
         except BadInput:  # a codec that does not fit the packets or the model
@@ -68,10 +69,12 @@ def _step_wall_s(measured: Measurement) -> float:
     return train_s / measured.local_steps if measured.local_steps else 0.0
 
 
-def _variants(experiment: Experiment) -> Iterator[tuple[str, Experiment]]:
+def _variants(experiment: Experiment, step_s: float, exchange_s: float) -> Iterator[tuple[str, Experiment]]:
     """Yield the experiment itself, and then each change that it accepts, with its setting."""
     yield "", experiment
-    overlap = f"aggregation.overlap_steps={experiment.training.nominal_local_steps}"
+    # Each overlapped step costs some progress, so no more are suggested than the exchange lasts.
+    num_steps = ceil(exchange_s / step_s) if step_s else 0
+    overlap = f"{OVERLAP}={min(num_steps, experiment.training.nominal_local_steps)}"
     for override in (overlap, *(f"codec.kind={kind}" for kind in CODECS)):
         if variant := changed(experiment, override):
             yield override, variant

@@ -12,12 +12,9 @@ from hearsay.cli.bench.cases import WARMUP_ROUNDS
 from hearsay.cli.bench.link import Link
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import SERVER
-from protocol.link.buckets import allreduce_streams, is_one_chunk, is_small
+from protocol.link.buckets import MAX_BUCKETS_IN_FLIGHT, allreduce_streams, is_one_chunk, is_small
 from protocol.link.channel import frame_layout, tree_chunks
 from protocol.wire.messages.from_device import Report
-
-TREE_WINDOW = 4
-"""The buckets of a large model that are under way along a tree at a time."""
 
 
 @dataclass(frozen=True)
@@ -111,7 +108,7 @@ class Traffic:
         most_links = max(len(children[device]) + (parents[device] >= 0) for device in members)
         wall_s = lap_s + (num_chunks - 1) * most_links * chunk_s
         if streams and not is_small(experiment, layout):  # a chunk then waits until an earlier one is back
-            wall_s = max(wall_s, ceil(num_chunks / TREE_WINDOW) * lap_s)
+            wall_s = max(wall_s, ceil(num_chunks / MAX_BUCKETS_IN_FLIGHT) * lap_s)
         return wall_s
 
 

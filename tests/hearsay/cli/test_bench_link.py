@@ -83,13 +83,13 @@ def test_chunks_of_a_large_model_wait_for_earlier_ones(model_bytes, num_laps):
     assert wall_s == pytest.approx(4 * num_laps, rel=1e-3)
 
 
-def predicted(*settings):
+def predicted(*settings, link=LINK):
     """Return the predictions for gossip whose rounds take 2 s, of which 1.5 s are five steps."""
     times = Times(round=make_quantiles(2), stages={"train": make_quantiles(1.5 / 1.1)})
     one = make_measurement(
         0, each_device=(times,), round_period_wall_s=2, local_steps=5, projected_wall_s=210
     )
-    return {p.override: p for p in predict(one, traffic(RING), ideal(*settings), LINK, 100)}
+    return {p.override: p for p in predict(one, traffic(RING), ideal(*settings), link, 100)}
 
 
 def test_overlap_hides_the_training_time_and_codecs_shorten_the_transfer():
@@ -104,6 +104,11 @@ def test_overlap_hides_the_training_time_and_codecs_shorten_the_transfer():
     assert periods_s == pytest.approx(expected_s, rel=0.01)  # packets also have scales
     assert found[""].projected_wall_s == pytest.approx(210 + 100 * (2 + DELAY_S))
     assert predicted("aggregation.overlap_steps=2")[""].period_wall_s == pytest.approx(4 + DELAY_S - 0.6)
+
+
+def test_overlap_is_suggested_for_only_as_many_steps_as_the_exchange_lasts():
+    found = predicted(link=parse_link("1000gbit,500ms"))  # a step takes 0.3 s
+    assert found["aggregation.overlap_steps=2"].link_wall_s == 0
 
 
 def test_only_changes_that_are_possible_and_faster_are_shown():
