@@ -30,6 +30,8 @@ MAX_COLUMNS = 2_000_000
 MAX_CATEGORIES = 10_000
 DAYS_PER_YEAR = 365.2425
 FEW_CELLS = 20
+MIN_CYCLES = 1.5
+"""The periods of a cycle that a log must span. With fewer, the cycle only tells a model when a row was."""
 LARGE_NUMBER = 10
 FIXED_DATES = {"fill": 18262.0, "mean": 18262.0, "deviation": 10 * DAYS_PER_YEAR}
 """Scaling of dates that needs no statistics: decades since 1 January 2020."""
@@ -103,6 +105,8 @@ class Column(Record):
     """Whether x keeps all its digits until then; otherwise it is rounded to float32 first."""
     periods_days: Annotated[tuple[float, ...], FailFast()] = ()
     """A date also gives a sine and a cosine of each period."""
+    has_trend: bool = True
+    """Whether x itself is a feature. The time of a log is not, since later rows lie beyond all known ones."""
     date_format: str = ""
     """How the training rows wrote dates: it decides on 01/02/2024 in a prediction."""
     unit: str = ""
@@ -113,7 +117,9 @@ class Column(Record):
     @property
     def num_features(self) -> int:
         """Number of features that the column gives."""
-        return 1 + 2 * len(self.periods_days) if self.kind in ("numbers", "dates") else len(self.categories)
+        if self.kind in ("numbers", "dates"):
+            return self.has_trend + 2 * len(self.periods_days)
+        return len(self.categories)
 
 
 def agree_on_columns(
@@ -139,7 +145,9 @@ def agree_on_columns(
     if units := [fault for counts in aligned if (fault := _unlike_units(counts, devices))]:
         raise BadInput(f"{data.file}: {'; '.join(units[:20])}; use one unit in a column, or data.ignore")
     columns = _with_steady_tails([_column(counts, data) for counts in aligned], aligned)
-    if is_fixed := is_private and not data.standardise:
+    is_fixed = is_private and not data.standardise
+    columns = _without_trend(columns, aligned, data.time, is_fixed=is_fixed)
+    if is_fixed:
         columns = tuple(map(_without_statistics, columns))
     if large := [column.name for column in columns if column.num_features > MAX_CATEGORIES]:
         raise BadInput(
@@ -195,6 +203,24 @@ def _with_steady_tails(columns: list[Column], aligned: list[list[ColumnCounts]])
                 columns[k] = column.model_copy(update={"deviation": max(widest, column.deviation)})
             earlier[pattern] = max(most, number), max(widest, column.deviation)
     return tuple(columns)
+
+
+def _without_trend(
+    columns: Sequence[Column], aligned: Sequence[Sequence[ColumnCounts]], time: str, *, is_fixed: bool
+) -> tuple[Column, ...]:
+    """Keep only the covered cycles of a log's time, and of the dates that advance with it."""
+    changed = list(columns)
+    for place in match_names([time], [column.name for column in columns]).values():
+        clock = columns[place]
+        for k, (column, counts) in enumerate(zip(columns, aligned, strict=True)):
+            distance = hypot(column.mean - clock.mean, column.deviation - clock.deviation)
+            advances = column.kind == clock.kind == "dates" and distance < clock.deviation / 2
+            if k == place or (advances and not is_fixed):
+                # Evenly spaced times span sqrt(12) standard deviations.
+                spans = [sqrt(12 * one.squares / one.num_filled) for one in counts if one.num_filled]
+                periods = tuple(one for one in column.periods_days if MIN_CYCLES * one <= max(spans))
+                changed[k] = column.model_copy(update={"has_trend": False, "periods_days": periods})
+    return tuple(changed)
 
 
 def is_tail(counts: ColumnCounts) -> bool:
@@ -299,7 +325,8 @@ def _unrounded(filled: Sequence[ColumnCounts]) -> tuple[float, float] | None:
 def _without_statistics(column: Column) -> Column:
     """Return a column of numbers or dates in which the features of a row depend on no other row."""
     if column.kind == "dates":
-        return column.model_copy(update=FIXED_DATES | {"periods_days": (DAYS_PER_YEAR, 7, 1)})
+        periods = (DAYS_PER_YEAR, 7, 1) if column.has_trend else (7, 1)
+        return column.model_copy(update=FIXED_DATES | {"periods_days": periods})
     return column.model_copy(update={"fill": 0.0, "mean": 0.0, "deviation": 1.0, "is_float64": False})
 
 
@@ -324,9 +351,13 @@ def _notes(
         "dates": "dates, as time and cycles of the calendar",
     }
     for kind, title in titles.items():
-        of_kind = [column for column, _ in pairs if column.kind == kind]
+        of_kind = [column for column, _ in pairs if column.kind == kind and column.has_trend]
         if names := [one.name + (f" ({one.num_features})" if one.categories else "") for one in of_kind]:
             yield f"{title}: {listed(names)}"
+    for column in (column for column, _ in pairs if not column.has_trend):
+        cycles = [{1: "day", 7: "week"}.get(round(period), "year") for period in column.periods_days]
+        use = f"only as cycles ({listed(cycles)})" if cycles else "not as a feature"
+        yield f"time of a log, {use}: {shown(column.name)}"
     gaps = [(column, sum(one.num_missing for one in counts)) for column, counts in pairs]
     filled = "with the feature 0" if is_fixed else "filled with the mean"
     for kinds, title in (("numbers", "dates"), filled), (("categories",), "in no category"):

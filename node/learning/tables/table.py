@@ -37,7 +37,7 @@ PARSED_COPIES = 2
 """Parsing holds at least the content of a file, and its columns."""
 FAR_DEVIATIONS = 10
 """Distance from the mean, in standard deviations, that suggests another unit."""
-_SETTINGS = {"label", "group", "test", "ignore", "categories", "missing", "match_case"}
+_SETTINGS = {"label", "group", "time", "test", "ignore", "categories", "missing", "match_case"}
 _SETTINGS |= {"header", "columns", "sheet", "decimal", "date_format", "quoting", "text", "standardise"}
 _SETTINGS |= {"separator", "decoding_version", "allowed_columns"}
 _COUNTS = TypeAdapter(tuple[ColumnCounts, ...])

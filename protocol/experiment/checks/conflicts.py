@@ -204,6 +204,8 @@ def _check_table(experiment: UncheckedExperiment) -> Iterator[str]:
         yield f"data.image_range = {list(data.image_range)}: expected two increasing values, as in [0, 4095]"
     if "{device}" in data.test_file and "{device}" not in data.file:
         yield "data.test_file: names {device}, and data.file does not; name it in both, or in data.file only"
+    if data.test_by == "time" and not data.time:
+        yield "data.test_by = time: needs data.time, the column of a table with the time of each row"
     if data.kind != "table":
         return
     if not data.file:

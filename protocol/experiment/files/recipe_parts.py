@@ -107,6 +107,22 @@ def unsuitable_parts(settings: Settings, listed: Collection[str]) -> Iterator[st
         yield "training.weight_decay"
     if "radio.kind" in listed and settings["radio.kind"] != "ideal":
         yield "radio.kind"
+    yield from _unsuitable_split(settings, listed)
     # A long training raises epsilon, and the decision rule reveals the sizes of the classes.
     if settings["privacy.noise_multiplier"]:
         yield from ("rounds", "training.local_steps", "training.batch_size", "task.decision_rule")
+
+
+def _unsuitable_split(settings: Settings, listed: Collection[str]) -> Iterator[str]:
+    """Yield the settings of a split by groups or by time that the user's settings rule out."""
+    is_by_samples = "data.test_by" in listed and settings["data.test_by"] == "samples"
+    has_test_set = settings["data.test"] or settings["data.test_file"]
+    uses = (settings["data.label"], settings["data.categories"])
+    used = [name for one in uses for name in (one if isinstance(one, list | tuple) else [one])]
+    for test_by, keys in {"groups": ("data.group", "data.min_groups"), "time": ("data.time",)}.items():
+        column = str(settings[keys[0]])
+        is_unusable = not column or column.casefold() in (str(name).casefold() for name in used)
+        if is_by_samples or is_unusable:
+            yield from keys
+        if settings["data.test_by"] == test_by and (has_test_set or is_unusable):
+            yield "data.test_by"

@@ -82,7 +82,13 @@ class Data(Section):
     text: Annotated[Names, When("kind = table", "model.kind = pretrained")] = "text"
     """Column of the texts for a text classifier, or a list of two columns."""
     group: Annotated[str, When("kind = table|problems")] = ""
-    """Column, array or field with the group of each sample, such as a person, for `partition = "groups"`."""
+    """Column, array or field with each sample's group, such as a person. It is no feature. Validation holds
+    out whole groups, and `test_by` and `partition` can use them."""
+    min_groups: Annotated[int, Field(ge=1), When('group != ""')] = 1
+    """A table with fewer groups is split by rows, with a warning."""
+    time: Annotated[str, When("kind = table")] = ""
+    """Column or array with the time of each row of a log. It may hold dates or numbers. Its only features are
+    the cycles of the calendar that the rows cover. Without groups, validation holds out the latest rows."""
     test: Annotated[str, When("kind = table")] = ""
     """Column or array that marks the test set, with `test` and `train`, or 1 and 0."""
     ignore: Annotated[tuple[str, ...], When("kind = table")] = ()
@@ -142,8 +148,11 @@ class Data(Section):
         ),
     ] = 0.2
     """Fraction of the samples held out as the common test set."""
-    test_by: Annotated[Literal["samples", "groups"], When("kind = table|leaf|problems|custom")] = "samples"
-    """Whether single `samples` or whole `groups` are held out from data without a test set."""
+    test_by: Annotated[Literal["samples", "groups", "time"], When("kind = table|leaf|problems|custom")] = (
+        "samples"
+    )
+    """What is held out: random `samples`, whole `groups`, or the latest by `time`. It applies to data without
+    a test set."""
     max_samples: Annotated[int, Field(ge=0)] = 0
     """Maximum number of training samples of all devices together, drawn at random. 0 means no limit."""
     max_test_samples: Annotated[int, Field(ge=0)] = 0
