@@ -466,11 +466,10 @@ def _find_run(
     site_policy: Path | None,
 ) -> FoundRun | None:
     """Return the run that this process is started for; None if it runs alone."""
-    policy = None
-    if site_policy:
+    if site_policy:  # now, since the wait for a coordinator may be long
         from protocol.experiment.site_policy.policy import read_site_policy
 
-        policy = read_site_policy(site_policy)
+        read_site_policy(site_policy)
     if arguments := os.environ.get(NODE_VARIABLE):
         from node.script.session import with_coordinator
 
@@ -495,7 +494,9 @@ def _find_run(
         if has_no_coordinator(file):
             from hearsay.standalone.invited import read_setup
             from hearsay.standalone.session import open_session
+            from protocol.stored.remembered_policy import open_site_policy
 
+            policy = open_site_policy(site_policy, place)
             opened = _as_site(lambda: open_session(read_setup(file, terminated, place, policy=policy)), place)
             return FoundRun(opened, link)
         from hearsay.waiting import wait_for_coordinator

@@ -31,7 +31,6 @@ from protocol.errors import (
 )
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load
-from protocol.experiment.site_policy.policy import read_site_policy
 from protocol.host.extras import explain_missing
 from protocol.host.notes import name_program, say
 from protocol.host.out_of_memory import explain_out_of_memory
@@ -40,6 +39,7 @@ from protocol.host.status import keeping_status
 from protocol.host.storage.user_folders import stand_in_for_account
 from protocol.metrics import serving_metrics
 from protocol.radio.packet_errors import PacketErrorTable
+from protocol.stored.remembered_policy import open_site_policy
 from protocol.stored.site import status_folder
 from protocol.wire.node_calls import ExportRequest, GenerationRequest, PredictionRequest
 
@@ -171,7 +171,7 @@ def _run(args: argparse.Namespace) -> int:
         raise BadInput(f"--worker {args.worker}: use a number from 0 on, and leave out --device")
     if args.site_policy and not args.invitation:
         raise BadInput(f"--site-policy {args.site_policy}: only an invited site has one; add --invitation")
-    policy = read_site_policy(args.site_policy) if args.site_policy else None
+    policy = open_site_policy(args.site_policy, args.folder)
     terminated = Termination()
     loads_first = args.key is not None  # torch can load while the key file does not exist yet
     key = None if loads_first else find_key(args, terminated)

@@ -11,13 +11,13 @@ from pathlib import Path
 from hearsay.shards.request import ask_coordinator
 from node.__main__ import EXIT_SIGNAL, exit_code_of
 from protocol.errors import BadInput, CannotJoin, FrameError
-from protocol.experiment.site_policy.policy import read_site_policy
 from protocol.host.network.invitations import ASK_EXPERIMENT, Invitation, parse_address
 from protocol.host.network.peer_invitations import PeerInvitation, read_invitation
 from protocol.host.notes import say
 from protocol.host.output import require_output, tolerate_lost_output
 from protocol.host.storage.files import atomic_file
 from protocol.host.storage.user_folders import stand_in_for_account
+from protocol.stored.remembered_policy import open_site_policy
 from protocol.wire.messages.base import PROTOCOL_VERSION
 from protocol.wire.messages.from_coordinator import Refuse, Welcome, from_coordinator
 
@@ -34,13 +34,15 @@ def dry_run(arguments: list[str] | None = None) -> int:
     args = parser.parse_args(arguments)
     if args.write_policy and os.path.lexists(args.write_policy):
         raise BadInput(f"--write-policy {args.write_policy}: exists already; name a new file")
-    policy = read_site_policy(args.site_policy) if args.site_policy else None
+    policy = None
+    if args.site_policy or not args.write_policy:  # a remembered policy must not prevent its own successor
+        policy = open_site_policy(args.site_policy, args.folder, remembers=False)
     invitation = read_invitation(args.invitation)
     if isinstance(invitation, PeerInvitation):
         welcome = _read_run(invitation, args.invitation)
     else:
         welcome = _ask_for_run(invitation, args.coordinator, args.wait_wall_s)
-    from hearsay.dry_run.policy_draft import draft_policy  # these load torch
+    from hearsay.dry_run.policy_draft import draft_policy, why_refused  # these load torch
     from hearsay.dry_run.preview import Preview
     from hearsay.dry_run.text import describe
 
@@ -62,6 +64,8 @@ def dry_run(arguments: list[str] | None = None) -> int:
         except OSError as error:
             raise BadInput(f"--write-policy {file}: cannot be written ({error.strerror})") from error
         say(f"wrote {file}; review it, and join with --site-policy {file}")
+        if reason := why_refused(preview):
+            say(f"warning: {file}: {reason}")
     return 0
 
 

@@ -1,5 +1,6 @@
 """Writes a site policy that accepts one experiment, for the site's owner to review."""
 
+from decimal import ROUND_CEILING, Context
 from math import isfinite
 from pathlib import Path
 
@@ -7,12 +8,13 @@ import tomli_w
 
 from hearsay.dry_run.preview import Preview
 from node.site.statistics import has_own_table, with_min_count
-from protocol.data.spelling import list_name
+from protocol.data.spelling import list_name, listed, shown
 from protocol.errors import PolicyRefusal
-from protocol.experiment.experiment import Experiment
 from protocol.experiment.site_policy.checks import file_hash, restricted_features
 
 MIN_COUNT = 5
+LEAST_EPSILON = 0.01
+"""A required range of `privacy.epsilon` must exclude 0, which turns privacy off."""
 
 
 def draft_policy(preview: Preview, folder: Path) -> str:
@@ -23,15 +25,17 @@ def draft_policy(preview: Preview, folder: Path) -> str:
 
     experiment = preview.experiment
     code = {relative(file): file_hash(file) for file in preview.code}
+    note = f"\n# Note: {reason}." if (reason := why_refused(preview)) else ""
     rules = [
         ("files", list(map(relative, preview.files.values())), "The files and folders that may be read."),
         ("columns", _columns(preview), "The columns that may be used. Remove any that identify a person."),
-        ("min_count", _min_count(preview), "The fewest rows behind a category, class, mean or score."),
+        ("min_count", _min_count(preview), f"The fewest rows behind a category, class, mean or score.{note}"),
         ("messages", "local", 'With "coordinator", the texts of errors and warnings leave the site.'),
         ("adopt", "auto", 'With "manual", each new model waits for hearsay approve.'),
+        ("max_epsilon", _max_epsilon(preview), "Of one run. max_total_epsilon limits the sum over all runs."),
         ("allow", restricted_features(experiment) or None, "Forbidden unless listed here. Is it intended?"),
         ("components", code or None, "Custom code can read and send anything, so review these files."),
-        ("require", _requirements(experiment), "The values that settings must have."),
+        ("require", _requirements(preview), "The values that settings must have."),
     ]
     parts = ["# A site policy to start from; see `hearsay docs site-policy`.\n"]
     for name, value, comment in rules:
@@ -52,22 +56,43 @@ def _columns(preview: Preview) -> list[str] | None:
 
 
 def _min_count(preview: Preview) -> int | None:
-    """Return the usual limit, or less if that could refuse this experiment; None if it cannot be enforced."""
-    if preview.experiment.has_script:
-        return None
-    if preview.data is None:
-        return MIN_COUNT
+    """Return the usual limit; None if it cannot be enforced."""
+    has_common_data = preview.data is not None and not preview.data.summary.is_local
+    return None if preview.experiment.has_script or has_common_data else MIN_COUNT
+
+
+def why_refused(preview: Preview) -> str:
+    """Return why the drafted `min_count` may refuse this very experiment; empty if it does not."""
+    if preview.data is None or _min_count(preview) is None:
+        return ""
+    summary = preview.data.summary
+    rare = listed(str(label) for label, size in summary.labels.values if size < MIN_COUNT)
     try:
-        with_min_count(preview.data.summary, preview.experiment, MIN_COUNT)
-    except PolicyRefusal:
-        return 1
-    if preview.summary is None or preview.welcome.start_schema or preview.experiment.data.classes:
-        return MIN_COUNT
-    # The run is refused if all sites withhold the same class.
-    return min([MIN_COUNT, *(size for _, size in preview.data.summary.labels.values)])
+        with_min_count(summary, preview.experiment, MIN_COUNT)
+    except PolicyRefusal as error:
+        classes = f" (the rare classes: {rare})" if rare else ""
+        return f"with min_count = {MIN_COUNT} this experiment is {shown(str(error), 500)}{classes}"
+    if not rare or preview.summary is None or preview.welcome.start_schema or preview.experiment.data.classes:
+        return ""
+    return (
+        f"fewer than {MIN_COUNT} rows have the label {rare}, so this site refuses the run unless another "
+        "site or data.classes names it; correct or remove these rows"
+    )
 
 
-def _requirements(experiment: Experiment) -> dict[str, object]:
+def _max_epsilon(preview: Preview) -> float | None:
+    """Return the experiment's budget, or else its epsilon rounded up; None if neither is a known bound."""
+    privacy = preview.experiment.privacy
+    if not (privacy.is_on and privacy.secret):
+        return None
+    if preview.allowance and not privacy.epsilon:
+        epsilon = Context(prec=2, rounding=ROUND_CEILING).create_decimal(preview.allowance.planned.epsilon)
+        return min(float(epsilon), privacy.budget) or None
+    return privacy.budget if isfinite(privacy.budget) else None
+
+
+def _requirements(preview: Preview) -> dict[str, object]:
+    experiment = preview.experiment
     required: dict[str, object] = {}
     if experiment.data.label:
         required["data.label"] = experiment.data.label
@@ -81,10 +106,15 @@ def _requirements(experiment: Experiment) -> dict[str, object]:
         required["runtime.site_files"] = "local"
     privacy = experiment.privacy
     if privacy.is_on:
-        required["privacy.noise_multiplier"] = {"min": privacy.noise_multiplier}
+        if not _max_epsilon(preview):  # which holds for any way of choosing the noise
+            noise = {"min": privacy.noise_multiplier}
+            limit = {"min": min(LEAST_EPSILON, privacy.epsilon), "max": privacy.epsilon}
+            required |= {"privacy.epsilon": limit} if privacy.epsilon else {"privacy.noise_multiplier": noise}
+            if isfinite(privacy.max_epsilon):
+                required["privacy.max_epsilon"] = {"max": privacy.max_epsilon}
         required["privacy.delta"] = {"max": privacy.delta}
         if privacy.secret:
             required["privacy.secret"] = True
-        if isfinite(privacy.max_epsilon):
-            required["privacy.max_epsilon"] = {"max": privacy.max_epsilon}
+        if privacy.test_scores == "local":
+            required["privacy.test_scores"] = "local"
     return required

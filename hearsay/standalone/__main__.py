@@ -11,11 +11,11 @@ from node.__main__ import Termination, exit_code_of
 from node.control.control import Leave
 from node.host.site_progress import SiteProgress
 from protocol.errors import BadInput
-from protocol.experiment.site_policy.policy import read_site_policy
 from protocol.host.output import tolerate_lost_output
 from protocol.host.status import keeping_status, own_status
 from protocol.host.storage.user_folders import stand_in_for_account
 from protocol.metrics import serving_metrics
+from protocol.stored.remembered_policy import open_site_policy
 from protocol.stored.site import status_folder
 
 
@@ -41,7 +41,7 @@ def _run(args: argparse.Namespace, terminated: Termination) -> int:
 
     gc.freeze()
     gc.enable()
-    policy = read_site_policy(args.site_policy) if args.site_policy else None
+    policy = open_site_policy(args.site_policy, args.folder)
     setup = read_setup(args.invitation, terminated, args.folder, args.port, policy)
     if setup.experiment.has_script:
         raise BadInput(

@@ -7,7 +7,7 @@ from node.learning.global_state.seeded import seeded
 from node.learning.model.flops import count_flops
 from node.learning.model.modes import lone_sample
 from node.learning.model.passes import advance_with
-from node.learning.privacy.accountant import Accountant, sampling_rate
+from node.learning.privacy.accountant import plan_privacy
 from node.learning.privacy.trial import try_privacy
 from node.learning.task import Samples, Task, overrides
 from node.learning.tasks import create_task, introduce
@@ -55,7 +55,7 @@ def _try_private_step(experiment: Experiment, samples: SampleSource, schema: Sch
     advance_with(module)
     with seeded(experiment.seed):
         try_privacy(experiment, task, module, samples, schema)
-    Accountant(experiment.privacy, sampling_rate(experiment.training, len(samples))).require_a_step(device)
+    plan_privacy(experiment, device, len(samples))
 
 
 def _flops_per_sample(experiment: Experiment, task: Task, module: torch.nn.Module, batch: Samples) -> float:

@@ -16,10 +16,18 @@ from protocol.stored.privacy_spent import PrivacySpent, read_privacy_spent
 class PrivacyLedger:
     """Grants the private steps of one device within its budget."""
 
-    def __init__(self, privacy: Privacy, steps: PrivateSteps, files: RunFiles, device: int) -> None:
+    def __init__(
+        self,
+        privacy: Privacy,
+        steps: PrivateSteps,
+        files: RunFiles,
+        device: int,
+        known: PrivacySpent | None = None,
+    ) -> None:
+        """known: what a site's own records say of this run, whose files may have been moved aside since."""
         self._privacy = privacy
         self._steps, self._files, self._name = steps, files, privacy_file(device)
-        self._spent = PrivacySpent(steps=0, epsilon=0)
+        self._spent = known or PrivacySpent(steps=0, epsilon=0)
 
     def spend(self, round_: int, wanted: int) -> int:
         """Return how many local steps of a round the budget allows, once they are on the disk.

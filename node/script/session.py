@@ -17,8 +17,8 @@ from node.host.site_folder import SiteFolder
 from node.host.site_progress import SiteProgress
 from node.transport.zmq import create_context
 from protocol.errors import BadInput
-from protocol.experiment.site_policy.policy import read_site_policy
 from protocol.host.notes import say
+from protocol.stored.remembered_policy import open_site_policy
 
 
 class _Parser(argparse.ArgumentParser):
@@ -40,7 +40,7 @@ def with_coordinator(
     add_device_options(parser)
     args = parser.parse_args(arguments)
     check_device_options(args)
-    policy = read_site_policy(args.site_policy) if args.site_policy else None
+    policy = open_site_policy(args.site_policy, args.folder)
     key, context, among = find_key(args, terminated), create_context(), torchrun(os.environ)
     if has_ranks or (among and among.world_size == 1):
         among = None

@@ -1,5 +1,6 @@
 """Runs a site's new model and the one that it has in use on the same test rows."""
 
+from collections.abc import Sequence
 from pathlib import Path
 
 import torch
@@ -17,7 +18,7 @@ from node.site.verdict import Predictions, Verdict
 from protocol.components.loader import locate_error
 from protocol.data.class_weights import decision_offsets
 from protocol.data.schema import Schema
-from protocol.data.spelling import value_key
+from protocol.data.spelling import listed, match_names, value_key
 from protocol.data.stored import as_decoded
 from protocol.errors import BadInput, PolicyRefusal
 from protocol.experiment.experiment import Experiment
@@ -38,10 +39,14 @@ def judge_model(
     """Return the verdict on the model that a site has just trained. None of its scores leaves the site."""
     assert place.folder is not None
     experiment = welcome.experiment
-    has_score = experiment.task.kind in ("classification", "regression")
-    if not has_score or schema.labels.kind not in ("classes", "numbers") or experiment.is_evaluation:
+    if experiment.is_evaluation:
         return Verdict()
     in_use, site = next(iter(site_models(place.folder).items()), (None, None))
+    is_finished = in_use is not None and in_use in snapshots(place.folder).values()
+    other_target = _other_target(in_use, experiment, schema) if in_use and is_finished else ""
+    has_score = experiment.task.kind in ("classification", "regression")
+    if not has_score or schema.labels.kind not in ("classes", "numbers"):
+        return Verdict(why_held=other_target)
     if in_use is None and not held_models(place.folder):
         return Verdict()
     is_poor = False
@@ -49,8 +54,8 @@ def judge_model(
     try:
         new = _predict(model.module, test, schema, schema, experiment)
         is_poor = new.is_poor(has_class_weights=experiment.task.favours_rare_classes)
-        if not is_poor or site is None or in_use is None or in_use not in snapshots(place.folder).values():
-            return Verdict(is_poor)
+        if other_target or not is_poor or site is None or in_use is None or not is_finished:
+            return Verdict(is_poor, other_target)
         new, old = _predict_with_both(in_use, site.device, welcome, schema, model, place.policy)
         if new.is_clearly_worse_than(old):
             scores = f"{new} on {len(new.errors):,} test rows, against {old}"
@@ -60,11 +65,47 @@ def judge_model(
         return Verdict(is_poor, "it is no better than a constant, and the site policy forbids a comparison")
     except Exception as error:  # noqa: BLE001  # of a user's code; the new model must be stored in any case
         if not is_poor:
-            return Verdict()
+            return Verdict(why_held=other_target)
         line += f", and replaces the old one without a comparison ({locate_error(error)})"
     say(f"warning: {line}")
     own_status().note("last_warning", line)
     return Verdict(is_poor)
+
+
+def _other_target(folder: Path, experiment: Experiment, schema: Schema) -> str:
+    """Return how a new model predicts something else than that in a folder; empty if it does not.
+
+    A model with further classes still answers the old question.
+    """
+    try:
+        old_experiment = stored_experiment(folder)
+        if old_experiment.has_script:
+            return "the model in use is that of a script, and may predict something else"
+        old_schema = schema_of_run(old_experiment, folder)
+    except BadInput as error:
+        return f"the model in use may predict something else ({error})"
+    new = experiment.data.label_columns or schema.output_names * (schema.labels.kind != "classes")
+    old = old_experiment.data.label_columns or old_schema.output_names * (old_schema.labels.kind != "classes")
+    if not _are_same_columns(new, old):
+        unnamed = "the default label"
+        return f"it predicts {listed(new) or unnamed}, and the model in use {listed(old) or unnamed}"
+    code = schema.labels
+    old_code = old_schema.labels
+    if code.kind != old_code.kind or (code.kind != "classes" and code.num_outputs != old_code.num_outputs):
+        return f"it predicts {code.meaning}, and the model in use {old_code.meaning}"
+    if code.kind == "classes":
+        known = {name.casefold() for name in _class_names(schema)}
+        if lacking := [name for name in _class_names(old_schema) if name.casefold() not in known]:
+            return f"it never predicts {listed(lacking)}, unlike the model in use"
+    return ""
+
+
+def _are_same_columns(new: Sequence[str], old: Sequence[str]) -> bool:
+    """Return whether two models have the same label columns in the same order; none: the default one."""
+    if not (new and old):
+        named = new or old
+        return not named or (len(named) == 1 and bool(match_names(named, ("label", "y"))))
+    return len(new) == len(old) and match_names(new, old) == {name: k for k, name in enumerate(new)}
 
 
 def _predict_with_both(
@@ -82,8 +123,6 @@ def _predict_with_both(
     experiment = as_decoded(welcome.experiment, welcome.data_before)
     old_experiment = stored_experiment(folder)
     old_schema = schema_of_run(old_experiment, folder)
-    if old_schema.labels.kind != schema.labels.kind:
-        raise BadInput("it has another task")
     data = open_data(experiment, create_task(experiment.task).label_kind, welcome.device)
     forget_data()
     # The test rows may have classes that the old model lacks.

@@ -86,6 +86,7 @@ class Gate:
         self._batch_size: int | None = None
         """None for a script, whose rows Hearsay does not know."""
         self._num_test = 0
+        self._keeps_scores = False
         self._has_explained = False
         self._saved_s = -inf
 
@@ -107,6 +108,7 @@ class Gate:
             say(f"warning: {line}")
             own_status().note("last_warning", line)
         self._batch_size = None if here.has_script else here.training.batch_size
+        self._keeps_scores = here.privacy.is_on and here.privacy.test_scores == "local"
         return with_allowed_columns(self.policy, here) if self.policy else here
 
     def release(self, message: _Sent) -> _Sent:
@@ -127,7 +129,7 @@ class Gate:
         """Return a report as the coordinator may get it, and record it with the size of its sample."""
         if self.record is None:
             return report
-        report = self._without_few_rows(self.without_texts(report))
+        report = self._without_few_rows(self._without_kept_scores(self.without_texts(report)))
         of_evaluation, of_training = split_metrics(report.metrics)
         if of_evaluation:
             scores = {"round": report.round, "metrics": of_evaluation, "classes": report.classes}
@@ -179,6 +181,14 @@ class Gate:
             texts = {"notes": (), "warnings": notice if message.summary.warnings else ()}
             changes["summary"] = message.summary.model_copy(update=texts)
         return message.model_copy(update=changes)
+
+    def _without_kept_scores(self, report: Report) -> Report:
+        if not (self._keeps_scores and (report.metrics or report.classes)):
+            return report
+        return self._explained(
+            report.model_copy(update={"metrics": {}, "classes": None}),
+            'test scores stay at the sites (privacy.test_scores = "local"), where hearsay status shows them',
+        )
 
     def _without_few_rows(self, report: Report) -> Report:
         """Remove the loss, scores and class counts of too few rows."""

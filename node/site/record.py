@@ -11,10 +11,8 @@ from pydantic_core import to_json
 
 from protocol.host.notes import say
 from protocol.host.storage.files import flush
-
-SETTINGS = "settings.toml"
-EVENTS = "events.jsonl"
-TOTALS = "totals.json"
+from protocol.stored.site import RECORD_EVENTS, RECORD_SETTINGS, RECORD_TOTALS
+from protocol.stored.site_privacy import SPENT
 
 
 class _Total(BaseModel):
@@ -47,12 +45,12 @@ class DisclosureRecord:
         """Return the record in a folder, after storing the text of the experiment there."""
         record = cls(folder)
         with suppress(OSError):
-            for line in (folder / EVENTS).read_bytes().splitlines():
+            for line in (folder / RECORD_EVENTS).read_bytes().splitlines():
                 _, _, content = line.partition(b",")
                 record._events[content or line] = line.decode(errors="replace")
         with suppress(OSError, ValueError):
-            record._totals = _TOTALS.validate_json((folder / TOTALS).read_bytes())
-        record._write(SETTINGS, settings.encode(errors="replace"))
+            record._totals = _TOTALS.validate_json((folder / RECORD_TOTALS).read_bytes())
+        record._write(RECORD_SETTINGS, settings.encode(errors="replace"))
         record.save()
         return record
 
@@ -61,7 +59,7 @@ class DisclosureRecord:
         entry = to_json({"event": event, "content": content}, inf_nan_mode="strings").removeprefix(b"{")
         if entry not in self._events:
             self._events[entry] = f'{{"time":"{_now()}",{entry.decode()}'
-            self._write(EVENTS, "".join(f"{line}\n" for line in self._events.values()).encode())
+            self._write(RECORD_EVENTS, "".join(f"{line}\n" for line in self._events.values()).encode())
 
     def count(self, event: str, content: object, *, writes: bool = True) -> None:
         """Record something that recurs. Unless `writes` is set, the next entry or `save` writes it."""
@@ -73,7 +71,7 @@ class DisclosureRecord:
 
     def save(self) -> None:
         """Write the totals."""
-        self._write(TOTALS, _TOTALS.dump_json(self._totals, indent=2) + b"\n")
+        self._write(RECORD_TOTALS, _TOTALS.dump_json(self._totals, indent=2) + b"\n")
 
     def _write(self, name: str, content: bytes) -> None:
         self._unwritten[name] = content
@@ -82,7 +80,7 @@ class DisclosureRecord:
             for file in list(self._unwritten):
                 draft = self.folder / f".{file}.new"  # one name, so that kills leave no more drafts
                 draft.write_bytes(self._unwritten[file])
-                if file != TOTALS:
+                if file != RECORD_TOTALS or SPENT in self._totals:  # the total epsilon of a site needs it
                     flush(draft)
                 draft.replace(self.folder / file)
                 del self._unwritten[file]

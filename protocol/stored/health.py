@@ -9,6 +9,7 @@ from protocol.errors import BadInput
 from protocol.host.status import Status
 from protocol.host.storage.run_files import parameters_file
 from protocol.stored.site_models import awaiting_approval, read_finished, read_held, site_models
+from protocol.stored.site_privacy import PrivacyStatus
 
 HEALTHY = ("waiting", "starting", "training", "finishing", "finished")
 
@@ -37,6 +38,9 @@ class Health(Status):
     healthy: bool
     model: ModelInUse | None
     held_model: HeldModel | None = None
+    privacy: PrivacyStatus | None = None
+    site_policy: str | None = None
+    """The file that the site folder remembers."""
 
 
 def health_of(status: Status, folder: Path | None, now_s: float) -> Health:

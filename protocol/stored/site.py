@@ -17,6 +17,9 @@ SITE_LOG = "site-log"
 """Subfolder with the log of a device that has no coordinator."""
 DISCLOSURES = "disclosures"
 """Subfolder with a record of what has left the site in each run. Hearsay never moves or deletes it."""
+RECORD_SETTINGS = "settings.toml"
+RECORD_EVENTS = "events.jsonl"
+RECORD_TOTALS = "totals.json"
 
 
 class Site(BaseModel, frozen=True):

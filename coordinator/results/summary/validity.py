@@ -178,9 +178,12 @@ def spent_budgets(spent: Sequence[PrivacySpent], experiment: Experiment) -> tupl
     rounds = [one.ended_in_round + 1 for one in spent if one.ended_in_round is not None]
     if not rounds:
         return ()
+    privacy = experiment.privacy
+    limit = privacy.budget_setting if isfinite(privacy.budget) else "the epsilon of a site policy"
+    why = ", since steps that were repeated after an interruption count again" * bool(privacy.epsilon)
     return (
-        f"privacy.max_epsilon = {experiment.privacy.max_epsilon:g} ended the training of {len(rounds)} of "
-        f"{len(spent)} devices, the first in round {min(rounds)} of {experiment.rounds}",
+        f"{limit} ended the training of {len(rounds)} of {len(spent)} devices, the first in round "
+        f"{min(rounds)} of {experiment.rounds}{why}",
     )
 
 

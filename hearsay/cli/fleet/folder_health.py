@@ -14,14 +14,37 @@ from protocol.host.status import REFRESH_WALL_S, STATUS, Active, Note, Status, t
 from protocol.host.storage.run_files import find_checkpoints
 from protocol.stored.health import Health, ModelInUse, health_of
 from protocol.stored.reading import read_object, stored_settings
+from protocol.stored.remembered_policy import remembered_policy
 from protocol.stored.site import SITE_LOG, Site, read_site
+from protocol.stored.site_privacy import PrivacyStatus, privacy_status
 
 STALE_WALL_S = 6 * REFRESH_WALL_S
 
 
 def read_health(folder: Path) -> Health:
     """Return the health of the process that owns a folder; raises BadInput or OSError."""
-    folder, status = last_stage(folder), None
+    folder = last_stage(folder)
+    health = _read_health(folder)
+    try:
+        policy = remembered_policy(folder)
+        health.site_policy = str(policy) if policy else None
+        health.privacy = privacy_status(folder) if health.role == "site" else _privacy_of_run(folder)
+    except BadInput as error:
+        health.last_warning = Note(message=str(error), time_s=time())
+    return health
+
+
+def _privacy_of_run(folder: Path) -> PrivacyStatus | None:
+    """Return the largest epsilon of a device, once the run has a summary."""
+    with suppress(OSError, ValueError):
+        summary = read_object(folder / "summary.json")
+        if summary.get("epsilon") is not None and "epsilon_caveats" in summary:
+            return PrivacyStatus(epsilon=summary["epsilon"], caveats=summary["epsilon_caveats"])
+    return None
+
+
+def _read_health(folder: Path) -> Health:
+    status = None
     try:
         status = Status.model_validate_json((folder / STATUS).read_bytes())
     except (FileNotFoundError, NotADirectoryError):

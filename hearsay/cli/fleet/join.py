@@ -57,7 +57,8 @@ SitePolicyFile: TypeAlias = Annotated[
     Path | None,
     typer.Option(
         metavar="FILE",
-        help="Refuse experiments that break the rules in this file. See `hearsay docs site-policy`.",
+        help="Refuse experiments that break the rules in this file. The site folder remembers it. See "
+        "`hearsay docs site-policy`.",
     ),
 ]
 
@@ -99,11 +100,14 @@ def join(
         from protocol.host.extras import require_torch
         from protocol.host.network.invitations import parse_address
         from protocol.host.network.peer_invitations import PeerInvitation, read_invitation
+        from protocol.host.notes import name_program
         from protocol.host.status import keeping_status
         from protocol.metrics import serving_metrics
+        from protocol.stored.remembered_policy import open_site_policy, remembered_policy
         from protocol.stored.site import status_folder
         from protocol.stored.site_models import adopt_model
 
+        name_program("hearsay")
         found, options = read_invitation(invitation), device_options(port, advertise, folder, site_policy)
         if write_policy and not dry_run:
             raise BadInput(f"--write-policy {write_policy}: needs --dry-run; add it")
@@ -119,6 +123,8 @@ def join(
             options = device_options(0, "", folder, site_policy)
             options += [f"{option}={value}" for option, value in given.items() if value is not None]
             _become("hearsay.dry_run", [*options, "--", str(invitation)])
+        if open_site_policy(site_policy, folder) and folder and not site_policy:
+            options.append(f"--site-policy={remembered_policy(folder)}")  # so that it is announced only once
         options += [f"--metrics={metrics}"] * bool(metrics)
         if folder:  # early, so that no prediction still reads the files that a run moves aside
             with suppress(OSError):

@@ -3,19 +3,22 @@
 from datetime import timedelta
 from pathlib import Path
 from time import time
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from hearsay.cli.exits import report_errors
 from protocol.errors import EXIT_FAILED
 
+if TYPE_CHECKING:
+    from protocol.stored.site_privacy import PrivacyStatus
+
 
 def status(
     folder: Annotated[Path, typer.Argument(metavar="FOLDER", help="A site folder or a run folder.")],
     as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object instead.")] = False,
 ) -> None:
-    """Show the state of a site or coordinator, its neighbours, its model and its last error.
+    """Show the state of a site or coordinator, its neighbours, its model, its epsilon and its last error.
 
     The exit code is 0 if it is healthy, 1 if it is not, and 2 for any other folder. See
     `hearsay docs monitoring`.
@@ -38,6 +41,8 @@ def status(
             },
             "model": "none" if one.role == "site" else "none in this folder",
             "held model": "",
+            **_privacy_rows(one.privacy),
+            "site policy": one.site_policy,
             "last run": "",
             "last error": "none",
         }
@@ -60,6 +65,21 @@ def status(
         typer.echo(one.model_dump_json() if as_json else "\n".join(lines))
     if not one.healthy:
         raise typer.Exit(EXIT_FAILED)
+
+
+def _privacy_rows(privacy: "PrivacyStatus | None") -> dict[str, str]:
+    from protocol.data.epsilon_caveats import MARK
+
+    rows = {}
+    mark = f" ({MARK})"
+    if privacy and privacy.epsilon is not None:
+        rows["epsilon"] = f"{privacy.epsilon:.4g}{mark * bool(privacy.caveats)}"
+    if privacy and privacy.num_runs:
+        rows["total epsilon"] = (
+            f"{privacy.total_epsilon:.4g}{mark * (not privacy.is_total_guaranteed)} at delta "
+            f"{privacy.total_delta:g}, in {privacy.num_runs} private run{'s' * (privacy.num_runs > 1)}"
+        )
+    return rows
 
 
 def _ago(age_s: float) -> str:

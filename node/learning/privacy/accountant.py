@@ -1,4 +1,4 @@
-"""Epsilon of a number of private steps, by Rényi accounting.
+"""Epsilon of a number of private steps, and the noise for a given epsilon, by Rényi accounting.
 
 Source: Mironov, Talwar and Zhang, "Rényi differential privacy of the sampled Gaussian mechanism", 2019.
 """
@@ -13,12 +13,18 @@ import numpy.typing as npt
 
 from node.learning.privacy.library import opacus
 from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Training
-from protocol.experiment.sections.privacy import Privacy
+from protocol.experiment.sections.privacy import LEAST_NOISE, Privacy
 from protocol.stored.privacy_spent import PrivacyPhase, PrivacySpent
 
 ORDERS = (*(1 + tenths / 10 for tenths in range(1, 100)), *range(12, 64), 128, 256, 512)
 """Those of Opacus, and three more, without which epsilon never is below 0.1."""
+WHOLE_ORDERS = tuple(order for order in ORDERS if order == int(order))
+"""The search for the noise is up to 30 times faster with these, and finds about 1 % more at most, unless
+epsilon exceeds 20."""
+EPSILON_TOLERANCE = 1e-3
+"""The share of `privacy.epsilon` that the search may leave unspent."""
 LOG_RANGE, LOG_TOLERANCE = 20.0, 1e-4
 """Of the search for the logarithm of a sampling rate that was not recorded."""
 
@@ -28,6 +34,57 @@ def sampling_rate(training: Training, num_samples: int) -> float:
     if training.local_epochs:
         return training.local_epochs / training.steps_per_round(num_samples)
     return min(1.0, training.batch_size / num_samples)
+
+
+def with_noise(experiment: Experiment, num_samples: int) -> Privacy:
+    """Return the privacy settings of a device, with the noise and budget that `privacy.epsilon` implies.
+
+    The noise depends only on the settings and the number of samples, so a device that resumes finds the same.
+    Raises BadInput if no noise is enough.
+    """
+    privacy = experiment.privacy
+    if not privacy.epsilon:
+        return privacy
+    rate = sampling_rate(experiment.training, num_samples)
+    num_steps = max(1, _planned_steps(experiment, num_samples))
+    try:
+        noise = _noise_multiplier(privacy.budget, privacy.delta, rate, num_steps)
+    except ValueError as error:
+        raise BadInput(
+            f"{privacy.budget_setting}: no noise reaches it at privacy.delta = {privacy.delta:g}; raise one "
+            "of them"
+        ) from error
+    return privacy.model_copy(
+        update={"epsilon": 0.0, "noise_multiplier": noise, "max_epsilon": privacy.budget}
+    )
+
+
+def plan_privacy(experiment: Experiment, device: int, num_samples: int) -> PrivacySpent:
+    """Return what a device spends in a run without interruptions; raises BadInput if it gets no step."""
+    if not num_samples:
+        return PrivacySpent(steps=0, epsilon=0.0)
+    rate = sampling_rate(experiment.training, num_samples)
+    accountant = Accountant(with_noise(experiment, num_samples), rate)
+    accountant.require_a_step(device)
+    steps = accountant.allowed_steps(_planned_steps(experiment, num_samples))
+    return PrivacySpent(steps=steps, epsilon=accountant.epsilon(steps), phases=accountant.phases(steps))
+
+
+def _planned_steps(experiment: Experiment, num_samples: int) -> int:
+    return experiment.rounds * experiment.training.steps_per_round(num_samples)
+
+
+@lru_cache(maxsize=256)
+def _noise_multiplier(epsilon: float, delta: float, rate: float, num_steps: int) -> float:
+    found = opacus("accountants.utils").get_noise_multiplier(
+        target_epsilon=epsilon,
+        target_delta=delta,
+        sample_rate=rate,
+        steps=num_steps,
+        epsilon_tolerance=EPSILON_TOLERANCE * epsilon,
+        alphas=WHOLE_ORDERS,
+    )
+    return max(LEAST_NOISE, float(found))
 
 
 class Accountant:

@@ -19,7 +19,7 @@ def opacus(module: str) -> ModuleType:
     try:
         found = importlib.import_module(f"opacus.{module}")
     except ModuleNotFoundError as error:
-        raise BadInput(f"privacy.noise_multiplier: {needs('opacus', 'privacy')}") from error
+        raise BadInput(f"[privacy]: {needs('opacus', 'privacy')}") from error
     for message in HARMLESS:  # for good: `catch_warnings` fails if devices are threads
         warnings.filterwarnings("ignore", message, UserWarning)
     return found

@@ -20,7 +20,7 @@ from torch import nn
 from node.learning.data.source import SampleSource
 from node.learning.global_state.seeded import seed_generators, seeded
 from node.learning.inputs import map_tensors
-from node.learning.privacy.accountant import sampling_rate
+from node.learning.privacy.accountant import sampling_rate, with_noise
 from node.learning.privacy.library import opacus
 from node.learning.supervised import Classification, label_weights
 from node.learning.task import Samples, Task
@@ -121,16 +121,18 @@ class PrivateSteps:
     def __init__(
         self, module: nn.Module, privacy: Privacy, rate: float, num_samples: int, *, seed: int, device: int
     ) -> None:
-        """rate: probability with which a sample is in a batch."""
+        """privacy: with its noise multiplier. rate: probability with which a sample is in a batch."""
+        assert privacy.noise_multiplier > 0
         self._gradients = SampleGradients(module, privacy.clip_norm)
-        self._privacy, self.rate, self._seed, self._device = privacy, rate, seed, device
+        self.privacy = privacy
+        self.rate, self._seed, self._device = rate, seed, device
         self.batch_size = rate * num_samples
         """Mean size of a batch. The sum is divided by it, and it is charged: the true size must not show."""
         self._random_bytes: Callable[[int], bytes] = os.urandom
 
     def begin_round(self, round_: int) -> None:
         """Choose the random numbers by the round: a device that returns must not use earlier ones again."""
-        if self._privacy.secret:
+        if self.privacy.secret:
             # Known masks of dropout would tell the place of each sample in its batch.
             seed_generators(seed := self._draw_seed())
             torch.cuda.manual_seed_all(seed)
@@ -141,7 +143,7 @@ class PrivateSteps:
         """Return a batch by Poisson sampling."""
         chosen = np.flatnonzero(self._uniform(len(samples)) < self.rate)
         parts = read_parts(task, samples, torch.from_numpy(chosen), seed=self._draw_seed())
-        return PrivateBatch(parts, shows_loss=bool(parts) and not self._privacy.secret)
+        return PrivateBatch(parts, shows_loss=bool(parts) and not self.privacy.secret)
 
     def set_gradients(self, task: Task, batch: PrivateBatch) -> torch.Tensor:
         """Set the noisy gradients, and return the loss; an empty batch has only noise, and the loss 0."""
@@ -155,7 +157,7 @@ class PrivateSteps:
                 mean, clipped_sums = self._gradients.clipped_sums(task, part)
             loss += mean * (len(part.y) / num_samples)
             sums = list(map(torch.Tensor.add_, sums, clipped_sums)) if sums else clipped_sums
-        std = self._privacy.noise_multiplier * self._privacy.clip_norm
+        std = self.privacy.noise_multiplier * self.privacy.clip_norm
         for p, clipped in zip(parameters, sums or map(torch.zeros_like, parameters), strict=True):
             # Added in float64 and then rounded, so that the last bits do not show what was added.
             noisy = torch.from_numpy(std * scipy.special.ndtri(self._uniform(p.numel()))).view(p.shape)
@@ -178,4 +180,5 @@ def private_steps(
     if not experiment.privacy.is_on:
         return None
     rate = sampling_rate(experiment.training, num_samples)
-    return PrivateSteps(module, experiment.privacy, rate, num_samples, seed=experiment.seed, device=device)
+    privacy = with_noise(experiment, num_samples)
+    return PrivateSteps(module, privacy, rate, num_samples, seed=experiment.seed, device=device)

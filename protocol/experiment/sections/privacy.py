@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from math import inf
-from typing import Annotated
+from typing import Annotated, Literal
 
 from pydantic import Field
 
@@ -15,9 +15,12 @@ LEAST_NOISE = 0.1
 class Privacy(Section):
     """Differential privacy of each device's training samples, by DP-SGD; see `hearsay docs privacy`."""
 
+    epsilon: Annotated[float, Field(ge=0, le=1000)] = 0.0
+    """The epsilon of the whole run. Each device derives its noise from it, and never exceeds it. 0 leaves
+    the noise to `noise_multiplier`."""
     noise_multiplier: Annotated[float, Field(ge=0, le=10_000)] = 0.0
     """Standard deviation of the noise on a batch's sum of gradients, divided by `clip_norm`. It is at least
-    0.1, or 0 to disable privacy."""
+    0.1. If both this and `epsilon` are 0, there is no privacy."""
     clip_norm: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 1.0
     """L2 norm C to which the gradient of each sample is clipped."""
     delta: Annotated[float, Field(gt=0, lt=1)] = 1e-5
@@ -27,13 +30,31 @@ class Privacy(Section):
     secret: bool = False
     """Whether batches, noise and dropout use the operating system's randomness instead of the seed, and
     training losses stay on the device. The guarantee requires this; runs are then not reproducible."""
+    test_scores: Literal["coordinator", "local"] = "coordinator"
+    """Who gets the scores on a site's test rows, which have no noise. With `local`, an invited site keeps
+    them; simulated devices report them in any case."""
 
     @property
     def is_on(self) -> bool:
         """Whether local steps are private."""
-        return self.noise_multiplier > 0
+        return self.noise_multiplier > 0 or self.epsilon > 0
+
+    @property
+    def budget(self) -> float:
+        """The epsilon that no device exceeds in the run."""
+        return min(self.epsilon or inf, self.max_epsilon)
+
+    @property
+    def budget_setting(self) -> str:
+        """The setting that gives the budget, with its value."""
+        return f"privacy.{'epsilon' if self.budget == self.epsilon else 'max_epsilon'} = {self.budget:g}"
 
     def _conflicts(self) -> Iterator[str]:
+        if self.epsilon and self.noise_multiplier:
+            yield (
+                f"privacy.epsilon = {self.epsilon:g}: determines the noise, and so does "
+                f"privacy.noise_multiplier = {self.noise_multiplier:g}; set one of them to 0"
+            )
         if 0 < self.noise_multiplier < LEAST_NOISE:
             yield (
                 f"privacy.noise_multiplier = {self.noise_multiplier:g}: is too small to protect the samples; "

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping
 from hashlib import sha256
+from math import inf
 from os.path import lexists, realpath
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from protocol.experiment.files.custom_options import custom_components, device_p
 from protocol.experiment.files.inactive import value_of
 from protocol.experiment.files.site_paths import EARLIER_MODELS
 from protocol.experiment.files.toml_file import files_of_devices, files_read
+from protocol.experiment.sections.privacy import Privacy
 from protocol.experiment.site_policy.policy import RestrictedData, SitePolicy, refusal
 from protocol.experiment.site_policy.requirements import as_text, read_requirements
 from protocol.host.progress import report_progress
@@ -79,6 +81,7 @@ def check_settings(policy: SitePolicy, experiment: Experiment) -> None:
         if feature not in policy.allow:
             remedy = f"to accept that, set allow = {as_text([*policy.allow, feature])}"
             raise refusal("allow", f"the experiment uses {feature}", remedy)
+    _check_privacy(policy, experiment, {one.setting for one in requirements})
     data = experiment.data
     if policy.columns is not None and (data.is_users or data.file):
         if data.kind != "table" or not is_per_device(data.file):
@@ -89,6 +92,21 @@ def check_settings(policy: SitePolicy, experiment: Experiment) -> None:
     training = experiment.training
     if training.calibration_rounds and training.batch_size < policy.min_count:
         raise refusal("min_count", f"calibration needs a training.batch_size of at least {policy.min_count}")
+
+
+def _check_privacy(policy: SitePolicy, experiment: Experiment, required: set[str]) -> None:
+    """Raise PolicyRefusal if the policy limits epsilon, and that of the experiment would mean nothing."""
+    if min(policy.max_epsilon, policy.max_total_epsilon) == inf or experiment.is_evaluation:
+        return
+    rule = "max_epsilon" if policy.max_epsilon < inf else "max_total_epsilon"
+    privacy = experiment.privacy
+    if not privacy.is_on:
+        raise refusal(rule, "the experiment has no differential privacy; set privacy.epsilon")
+    if not privacy.secret:
+        raise refusal(rule, "the noise follows from the seed; set privacy.secret = true")
+    if privacy.delta > Privacy().delta and "privacy.delta" not in required:
+        remedy = 'to accept a larger one, add "privacy.delta" to [require]'
+        raise refusal(rule, f"privacy.delta must be at most {Privacy().delta:g}", remedy)
 
 
 def check_files(policy: SitePolicy, files: Mapping[str, Path], device: int) -> None:

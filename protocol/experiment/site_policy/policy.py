@@ -1,6 +1,7 @@
 """The file in which a site states its terms."""
 # See docs/decisions/0160-a-site-enforces-its-own-policy.md
 
+from math import inf
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -37,6 +38,10 @@ class SitePolicy(BaseModel):
     """Who gets the texts of errors, warnings and notes."""
     adopt: Literal["auto", "manual"] = Field(default="auto", description='"auto" or "manual"')
     """Whether a new model waits for `hearsay approve`."""
+    max_epsilon: float = Field(default=inf, gt=0, description="a number above 0")
+    """The largest epsilon of one run."""
+    max_total_epsilon: float = Field(default=inf, gt=0, description="a number above 0")
+    """The largest sum of the epsilons of all runs in the site folder."""
     allow: list[Literal["attack", "fault", "downloads", "log.max_site_bytes"]] = Field(
         default=[], description='a list of "attack", "fault", "downloads" or "log.max_site_bytes"'
     )
