@@ -10,6 +10,7 @@ from node.learning.data.leakage import warn_of_leakage
 from node.learning.data.source import Share
 from node.learning.global_state.device_globals import separate_variables
 from node.learning.task import Task
+from node.site.privacy_limits import check_epsilon
 from node.site.statistics import (
     check_schema,
     describe_statistics,
@@ -49,6 +50,8 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
     summary = data.summary
     if has_own_test(summary) and evaluates_mean(experiment):  # only a device knows this of a user's function
         raise BadInput(OWN_TEST_SETS)
+    if session.place.policy and summary.is_local:  # a site that refuses sends no statistics
+        check_epsilon(session.place.policy, welcome, session.place.folder, summary.num_train)
     schema = agree_on_data(session.supervisor, welcome, _summary_to_send(session, data))
     own_status().update(state="starting", detail="")
     if session.place.policy:

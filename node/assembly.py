@@ -44,6 +44,7 @@ from node.records.mean_model import MeanModelClient
 from node.records.outputs import save_sample
 from node.records.privacy_ledger import PrivacyLedger
 from node.site.comparison import judge_model
+from node.site.privacy_limits import Allowance, check_epsilon
 from node.site.verdict import Verdict
 from node.validation.best_round import BestRound
 from node.validation.personal import PersonalModels, remove_verdict
@@ -76,6 +77,8 @@ class _Learner:
     model: FlatModel
     trainer: Trainer
     private: PrivateSteps | None
+    allowance: Allowance | None
+    """Only a site has one, in a private run."""
     personal: PersonalModels | None
     flops_per_sample: float
     warnings: tuple[str, ...]
@@ -127,6 +130,11 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
     task = create_task(experiment.task, partial(fetch_teacher, session.coordinator, welcome, session.place))
 
     data = load_agreed_data(session, welcome, task)
+    allowance = None
+    if record := session.gate.record:
+        allowance = check_epsilon(session.place.policy, welcome, session.place.folder, len(data.share.train))
+        if allowance:
+            allowance.announce(experiment, data.schema, len(data.share.train), record)
     is_untried = data.summary.is_local or (experiment.data.is_users and not device_parts(experiment))
     flops_per_sample = try_step(experiment, data.share.train, data.schema, device, checks=is_untried)
     warnings = unused_results(experiment, task, data.share.train, data.schema) if device == 0 else ()
@@ -146,6 +154,7 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
         data=data,
         model=model,
         private=private,
+        allowance=allowance,
         trainer=_create_trainer(welcome, model, data.share, task, private),
         personal=PersonalModels(welcome, model, data.share, task) if has_verdict else None,
         flops_per_sample=flops_per_sample,
@@ -251,8 +260,11 @@ def _create_agent(participant: Participant, learner: _Learner) -> Agent:
         agent.mean_model = MeanModelClient(
             experiment, device, session.coordinator, learner.model, trainer, averager.membership.wait
         )
-    if learner.private:
-        agent.privacy = PrivacyLedger(experiment.privacy, learner.private, participant.files, device)
+    if private := learner.private:
+        allowance = learner.allowance
+        privacy = allowance.restrict(private.privacy) if allowance else private.privacy
+        known = allowance.known if allowance else None
+        agent.privacy = PrivacyLedger(privacy, private, participant.files, device, known)
     if session.place.worker and not has_custom_exchange(experiment):
         agent.exchanging = without_globals
     return agent

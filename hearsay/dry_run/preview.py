@@ -6,6 +6,7 @@ from pathlib import Path
 from node.learning.data.datasets import DeviceData, open_data
 from node.learning.tasks import create_task
 from node.site.gate import check_experiment
+from node.site.privacy_limits import Allowance, check_epsilon
 from node.site.statistics import (
     check_schema,
     released_summary,
@@ -45,6 +46,8 @@ class Preview:
     """Why the data were not opened."""
     summary: DataSummary | None = None
     """The statistics for the coordinator; None if it gets none, or if the data were not opened."""
+    allowance: Allowance | None = None
+    """The epsilon of a private run; None unless the site's own samples are known."""
 
     @classmethod
     def of(
@@ -73,6 +76,8 @@ class Preview:
             )
         else:
             preview._read_data()
+        if preview.data and preview.data.summary.is_local:
+            preview.allowance = check_epsilon(policy, welcome, folder, preview.data.summary.num_train)
         return preview
 
     def _read_data(self) -> None:

@@ -1,10 +1,11 @@
 """The output of a dry run."""
 
 from collections.abc import Iterator, Sequence
-from math import isfinite, sqrt
+from math import sqrt
 
 from hearsay.dry_run.policy_draft import MIN_COUNT
 from hearsay.dry_run.preview import Preview
+from hearsay.dry_run.privacy import describe_privacy, privacy_warnings
 from node.site.gate import MIN_TEST_ROWS, cautions
 from protocol.data.columns import ColumnCounts
 from protocol.data.spelling import listed, shown
@@ -107,6 +108,8 @@ def _reports(preview: Preview) -> Iterator[str]:
             yield "with a callback, the metrics that the trainer logs during training, such as a reward"
         else:
             yield "no training metrics of a callback (min_count)"
+    elif experiment.privacy.is_on and experiment.privacy.test_scores == "local":
+        yield 'no test scores (privacy.test_scores = "local")'
     elif num_test < min_count:
         yield f"no test scores, since there are fewer than {min_count} test rows"
     elif experiment.classifies and num_test >= MIN_TEST_ROWS:
@@ -144,7 +147,6 @@ def _reports(preview: Preview) -> Iterator[str]:
 
 def _exchange(preview: Preview) -> Iterator[str]:
     experiment = preview.experiment
-    privacy = experiment.privacy
     yield "this site's address and number of samples"
     yield "an identifier of its host, which shows whether sites share one"
     if preview.summary and preview.summary.is_local:
@@ -156,13 +158,7 @@ def _exchange(preview: Preview) -> Iterator[str]:
         yield from _comparisons(preview)
     if experiment.validation.is_on:
         yield f"the change of the validation loss{_validation_limit(preview)}"
-    if not privacy.is_on:
-        yield "there is no differential privacy, so parameters can reveal training rows"
-    elif not privacy.secret:
-        yield "their noise follows from the seed, and so protects nothing (privacy.secret = false)"
-    else:
-        limit = f"epsilon at most {privacy.max_epsilon:g}" if isfinite(privacy.max_epsilon) else "no budget"
-        yield f"they are trained with DP-SGD: noise multiplier {privacy.noise_multiplier:g}, {limit}"
+    yield describe_privacy(preview)
 
 
 def _comparisons(preview: Preview) -> Iterator[str]:
@@ -188,6 +184,7 @@ def _warnings(preview: Preview) -> Iterator[str]:
     if preview.data:
         yield from (preview.summary or preview.data.summary).warnings
     yield from _rare_values(preview)
+    yield from privacy_warnings(preview)
 
 
 def _rare_values(preview: Preview) -> Iterator[str]:

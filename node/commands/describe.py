@@ -11,7 +11,7 @@ from node.aggregation.methods.custom import with_declared_method
 from node.assembly import prepare_custom_components
 from node.commands.survey import samples_of, samples_of_one_site
 from node.learning.data.datasets import DeviceData, forget_data, is_local, open_all, open_data
-from node.learning.privacy.accountant import Accountant, sampling_rate
+from node.learning.privacy.accountant import plan_privacy
 from node.learning.tasks import create_task, introduce, score_of
 from node.learning.trained import build_model
 from node.learning.trial import try_step
@@ -30,7 +30,6 @@ from protocol.experiment.sized import method_of
 from protocol.host.notes import say
 from protocol.link.channel import frame_layout
 from protocol.stored.fixed_schema import fixed_schema
-from protocol.stored.privacy_spent import PrivacySpent
 from protocol.wire.node_calls import Description, Sizes
 
 
@@ -55,7 +54,7 @@ def describe(experiment: Experiment, *, with_sizes: bool = True) -> Description:
     )  # raises BadInput where a run would
     samples_per_class = tuple(row for one in opened for row in _count(one, schema))
     private = [
-        _plan_privacy(experiment, device, sum(row))
+        plan_privacy(experiment, device, sum(row))
         for device, row in enumerate(samples_per_class)
         if experiment.privacy.is_on
     ]
@@ -160,16 +159,6 @@ def schema_of_sites(experiment: Experiment) -> Schema | None:
             "others have further classes, list all in data.classes"
         )
     return schema.model_copy(update={"num_train": schema.num_train * experiment.devices // len(summaries)})
-
-
-def _plan_privacy(experiment: Experiment, device: int, num_samples: int) -> PrivacySpent:
-    """Return what a device spends in a run without interruptions; raises BadInput if it gets no step."""
-    if not num_samples:
-        return PrivacySpent(steps=0, epsilon=0.0)
-    accountant = Accountant(experiment.privacy, sampling_rate(experiment.training, num_samples))
-    accountant.require_a_step(device)
-    steps = accountant.allowed_steps(experiment.rounds * experiment.training.steps_per_round(num_samples))
-    return PrivacySpent(steps=steps, epsilon=accountant.epsilon(steps))
 
 
 def _count(opened: DeviceData, schema: Schema) -> list[tuple[int, ...]]:

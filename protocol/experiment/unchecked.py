@@ -65,7 +65,7 @@ class UncheckedExperiment(Section):
     task: TaskSection = TaskSection()
     training: Training = Training()
     validation: Annotated[Validation, When("validation.fraction != 0")] = Validation()
-    privacy: Annotated[Privacy, When("privacy.noise_multiplier != 0")] = Privacy()
+    privacy: Annotated[Privacy, When("privacy.epsilon != 0 or privacy.noise_multiplier != 0")] = Privacy()
     codec: Annotated[Codec, When("aggregation.kind != none")] = Codec()
     aggregation: Annotated[Aggregation, When("aggregation.kind != none")] = Aggregation()
     graph: Annotated[Graph, When("aggregation.kind != none")] = Graph()

@@ -145,7 +145,6 @@ PARTS: tuple[Part, ...] = (
     ),
     Part("aggregation.method = gradient_tracking|push_sum|custom", "mixing", breaks=(T.BACKGROUND,)),
     Part("aggregation.correction = quasi_global|scaffold|custom", "none", breaks=(T.BACKGROUND,)),
-    Part("privacy.noise_multiplier", breaks=(T.BACKGROUND,), remedy="leave out [privacy]"),
     Part("transport.kind = nccl", "zmq or gloo", breaks=(T.BACKGROUND,)),
     Part("radio.grid = fitted", "continuous", breaks=(T.BACKGROUND,)),
     # Servers
@@ -476,12 +475,20 @@ PARTS: tuple[Part, ...] = (
     Part("validation.verdict and validation.fraction", "false", needs=(T.PREDICTIONS, T.FIXED_STEPS)),
     Part("task.kind != classification|multilabel|regression", "classification", breaks=(T.PREDICTIONS,)),
     # Privacy
+    *(
+        Part(
+            key,
+            # The duration of a step depends on the size of its batch, which must stay secret.
+            needs=(T.PRIVATE_STEPS, T.ALL_NOISY, T.SAMPLE_LOSS, T.FIXED_DATA, T.UNTIMED_STEPS),
+            breaks=(T.BACKGROUND,),
+            because=dict.fromkeys((T.FIXED_DATA, T.UNTIMED_STEPS), Reason.PRIVACY),
+            remedy="leave out [privacy]",
+        )
+        for key in ("privacy.noise_multiplier", "privacy.epsilon")
+    ),
+    # A device that has spent its budget stops training; with privacy.epsilon, only after repeated steps.
     Part(
-        "privacy.noise_multiplier",
-        # The duration of a step depends on the size of its batch, which must stay secret.
-        needs=(T.PRIVATE_STEPS, T.ALL_NOISY, T.SAMPLE_LOSS, T.FIXED_DATA, T.UNTIMED_STEPS),
-        because=dict.fromkeys((T.FIXED_DATA, T.UNTIMED_STEPS), Reason.PRIVACY),
-        remedy="leave out [privacy]",
+        "privacy.epsilon", breaks=(T.STEADY_SGD, T.PLAIN_SGD), remedy="use privacy.noise_multiplier instead"
     ),
     Part("privacy.max_epsilon and privacy.noise_multiplier", breaks=(T.STEADY_SGD, T.PLAIN_SGD)),
     Part("training.sam_radius", "0", breaks=(T.ALL_NOISY,)),

@@ -111,6 +111,8 @@ def unsuitable_parts(settings: Settings, listed: Collection[str]) -> Iterator[st
     # A long training raises epsilon, and the decision rule reveals the sizes of the classes.
     if settings["privacy.noise_multiplier"]:
         yield from ("rounds", "training.local_steps", "training.batch_size", "task.decision_rule")
+    if settings["privacy.epsilon"]:  # the noise adapts to the length of the training
+        yield "task.decision_rule"
 
 
 def _unsuitable_split(settings: Settings, listed: Collection[str]) -> Iterator[str]:
