@@ -119,7 +119,9 @@ def build_tabular(experiment: Experiment, schema: Schema) -> FlatModel:
     """Build the model for the columns and labels of a table; raises BadInput."""
     starts = accumulate((column.num_features for column in schema.columns), initial=0)
     numbers = [
-        start for start, one in zip(starts, schema.columns, strict=False) if one.kind in ("numbers", "dates")
+        start
+        for start, one in zip(starts, schema.columns, strict=False)
+        if one.kind in ("numbers", "dates") and one.has_trend
     ]
     if len(numbers) > MAX_EMBEDDED:
         numbers = []

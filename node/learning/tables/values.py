@@ -129,10 +129,13 @@ def encode(
 def _scale(column: Column, x: npt.NDArray[np.float64], out: npt.NDArray[np.float32]) -> None:
     if column.kind == "numbers" and not column.is_float64:
         x = _rounded(x)
-    out[:, 0] = (np.where(np.isnan(x), column.fill, x) - column.mean) / column.deviation
+    if column.has_trend:
+        out[:, 0] = (np.where(np.isnan(x), column.fill, x) - column.mean) / column.deviation
+    cycles = out[:, int(column.has_trend) :]
     for k, period in enumerate(column.periods_days):
         angle = 2 * np.pi * (x % period) / period
-        out[:, 1 + 2 * k], out[:, 2 + 2 * k] = np.nan_to_num(np.sin(angle)), np.nan_to_num(np.cos(angle))
+        cycles[:, 2 * k] = np.nan_to_num(np.sin(angle))
+        cycles[:, 2 * k + 1] = np.nan_to_num(np.cos(angle))
 
 
 def _one_hot(column: Column, values: Values, out: npt.NDArray[np.float32], *, match_case: bool) -> list[str]:
