@@ -24,12 +24,14 @@ from node.aggregation.create import OnConnected, create_aggregator
 from node.aggregation.exchanged_part import ExchangedPart
 from node.aggregation.gossip.gossip import Gossip
 from node.aggregation.methods.custom import CustomMethod
+from node.aggregation.secure.aggregator import ROUND_CALL, SecureAggregator, SumTerms
 from node.aggregation.server.scaffold import Scaffold, create_scaffold
 from node.control.heartbeats import Heartbeats
 from node.control.supervisor import NewsFeed, Supervisor
 from node.host.checkpoint import Stateful
 from node.host.faults import PlannedFaults
 from node.host.stopwatch import Stopwatch
+from node.host.tensor_bytes import TensorBytes
 from node.host.turns import current_turn, pass_turn
 from node.learning.model.flat_model import FlatModel
 from node.learning.step_timer import StepTimer, create_timer
@@ -128,8 +130,10 @@ class Averager:
         trained = self.corrector.copy(self.model.parameters)
         outcome = self._exchange_and_mix_(round_, learned)
         self._repair_model_(round_)
-        if self.radio.row.is_awake:
+        if self.radio.row.is_awake and not outcome.is_discarded:
             self.corrector.correct_(self.model.parameters, self._before, trained)
+        if self.secure:
+            self.secure.finish_round()
         self._finish_round(round_, outcome)
         return outcome
 
@@ -138,6 +142,8 @@ class Averager:
         stats = self.planner.plan_next_round(round_, learned.trained, self.aggregator.max_energy_j)
         is_last = not self.planner.can_continue_after(round_, self.aggregator.max_energy_j)
         contributes = learned.finite and not learned.is_withheld and not self.planner.relays
+        if self.secure:  # values that are not finite are an error there
+            contributes = bool(learned.trained and learned.trained.local_steps)
         values = self.part.read_(self.model.x, round_)
         outcome = self.aggregator.average(values, round_, stats, contributes=contributes, is_last=is_last)
         self.part.write_(self.model.x)
@@ -169,6 +175,15 @@ class Averager:
         return self.corrector.start
 
     @property
+    def secure(self) -> SecureAggregator | None:
+        """The aggregator, if it takes secure sums."""
+        return self.aggregator if isinstance(self.aggregator, SecureAggregator) else None
+
+    def _donated_model(self) -> TensorBytes:
+        """Return what a neighbour gets that has restarted."""
+        return self.secure.common_model() if self.secure else self.model.whole()
+
+    @property
     def sits_out(self) -> bool:
         """Whether this device takes no local steps in this round, by its policy or its server."""
         return self.aggregator.sits_out or (self.radio.choice is not None and not self.radio.choice.trains)
@@ -185,20 +200,21 @@ class Averager:
         if round_ != self.collective.reducer.position.round:
             self.collective.reducer.move_to(Position(round_))
         if self.outages:
-            donate = partial(self.membership.send_parameters, self.model.whole, round_, self.radio.air_s)
+            donate = partial(self.membership.send_parameters, self._donated_model, round_, self.radio.air_s)
             self.outages.begin_round(round_, self.radio.air_s, donate)
         self.watch.restart()
         self.control.check()
         if current_turn():  # or each device of a worker would train before it notices a stop
             self.membership.handle_news()
         self.faults_met = self.faults.meet(round_)
-        self.membership.send_parameters(self.model.whole, round_, self.radio.air_s)
+        self.membership.send_parameters(self._donated_model, round_, self.radio.air_s)
 
     def _finish_training(self, round_: int, learned: LocalUpdate) -> None:
         """Tell the other components of the local steps, and let the next device of this worker train."""
         self._tell_policy(learned)
         self._tell_method(learned)
-        self.collective.reducer.move_to(Position(round_ + 1, RESYNC_CALL if self.resync else 0))
+        call = RESYNC_CALL if self.resync else ROUND_CALL if self.secure else 0
+        self.collective.reducer.move_to(Position(round_ + 1, call))
         self.watch.set_aside("wait", pass_turn())
         sources = self.radio.sources
         if not sources.has_server:
@@ -267,7 +283,9 @@ class Averager:
 
     def end(self, num_rounds: int, *, leaves: bool) -> None:
         """Serve the neighbours that still wait for this device. If it `leaves`, they continue without it."""
-        self.membership.send_parameters(self.model.whole, num_rounds, self.radio.air_s)
+        if self.secure and not self.collective.experiment.has_script:
+            self.secure.accept_model()  # it may be that of the best round
+        self.membership.send_parameters(self._donated_model, num_rounds, self.radio.air_s)
         self.aggregator.end(num_rounds, leaves=leaves)
 
     def resume(self, start: Resume) -> int:
@@ -284,7 +302,10 @@ class Averager:
             self.radio.catch_up(header.air_s, start.spent_j)
             round_ = max(round_, header.round)
             self.faults.first_round = min(start.faults_from, round_ + 1)
-            self.collective.reducer.joined_round = round_
+            if not self.secure:  # whose calls wait for all, until this device has passed them
+                self.collective.reducer.joined_round = round_
+        if self.secure:  # x is the donor's model, or that of a checkpoint between two rounds
+            self.secure.accept_model()
         if start.anew or start.joins:
             self.membership.join(round_)
         self.membership.donate_to(start.donates_to)
@@ -314,6 +335,7 @@ def create_averager(
     weight: float,
     is_site: bool,
     on_connected: OnConnected,
+    sum_terms: SumTerms,
 ) -> Averager:
     """Return the averager of a device with so many samples and this weight, connected to its neighbours.
 
@@ -336,6 +358,7 @@ def create_averager(
         control,
         watch,
         can_gossip=planner.can_gossip,
+        secure=(model, sum_terms) if experiment.aggregation.is_secure else None,
         num_statistics=part.num_statistics,
         num_parameters=len(model.parameters),
         scaffold=scaffold,
@@ -347,12 +370,16 @@ def create_averager(
         corrector = Corrector(lambda: scaffold, 1.0)
     else:
         corrector = create_corrector(experiment, start.correction_step, part.interval_rounds, num_samples)
-    reducer = Reducer(experiment, start.ranked_edges, peers, membership, control)
     share = 1
     if num_servers := experiment.aggregation.num_servers:  # other weights have scaled the updates already
         share = weight_in_mean(experiment, device, start.num_samples) if device < num_servers else 0
     outage = Outage(experiment, device) if is_site else None
-    collective = Collective(experiment, device, reducer, radio, model.x, share, outage)
+    collective: Collective
+    if isinstance(aggregator, SecureAggregator):
+        collective = aggregator.sums
+    else:
+        reducer = Reducer(experiment, start.ranked_edges, peers, membership, control)
+        collective = Collective(experiment, device, reducer, radio, model.x, share, outage)
     return Averager(
         control=control,
         model=model,

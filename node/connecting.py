@@ -29,6 +29,7 @@ from protocol.wire.frame import PARAMETER_BYTES
 from protocol.wire.messages.from_coordinator import Start, Welcome
 from protocol.wire.messages.from_device import Ready
 from protocol.wire.notice import MAX_NOTICE_BYTES
+from protocol.wire.secure_sum import max_values_bytes
 
 SupervisorT_co = TypeVar("SupervisorT_co", bound=Supervisor, covariant=True)
 ZmqT = TypeVar("ZmqT", bound=ZmqTransport)
@@ -93,6 +94,8 @@ def open_transport(session: Session[Supervisor], ready: Ready) -> Iterator[Trans
     model_bytes = PARAMETER_BYTES * ready.num_parameters
     if experiment.aggregation.has_ideal_downlink:  # it has float32, whatever the codec
         frame_bytes = max(frame_bytes, model_bytes)
+    if experiment.aggregation.is_secure:
+        model_bytes = max_values_bytes(ready.num_parameters, experiment.devices)
     if has_calls := experiment.has_collective_calls:
         model_bytes += MAX_NOTICE_BYTES
     if experiment.transport.in_step:

@@ -22,6 +22,7 @@ from safetensors import SafetensorError
 
 from node.aggregation.exchanged_part import exchanged_part, needs_statistics_apart
 from node.aggregation.methods.custom import with_declared_method
+from node.aggregation.secure.aggregator import SumTerms
 from node.averager import Averager, create_averager
 from node.connecting import Session, get_ready
 from node.control.control import FLUSH_WALL_S, SLICE_WALL_S, Terminated
@@ -36,6 +37,7 @@ from node.learning.model.flat_model import FlatModel
 from node.peers.membership import Membership
 from node.records.outputs import Reporter, save_parameters, write_parameters
 from node.records.site_status import follow_rounds
+from node.site.gate import Gate
 from node.site.verdict import Verdict
 from node.transport.transport import Transport
 from protocol.components.loader import code_hash
@@ -242,6 +244,8 @@ def take_part(
                 "neighbours": [one.device for one in start.neighbours],
                 "parameters": len(part.values),
             }
+            if experiment.aggregation.is_secure:
+                exchange["only_as_secure_sums"] = True
             if experiment.validation.is_on:
                 exchange["validation_losses"] = True
             session.gate.record.add("started", exchange | {"aggregation": experiment.aggregation.kind})
@@ -275,10 +279,15 @@ def take_part(
             weight=weight(start),
             is_site=session.place.is_site,
             on_connected=take_first_model,
+            sum_terms=_sum_terms(session.gate),
         )
         if is_benchmarked():
             averager.watch.include_pending_work([model.x, *model.module.parameters()])
         yield Participant(session, welcome, start, transport, files, averager, ready.score.name)
+
+
+def _sum_terms(gate: Gate) -> SumTerms:
+    return SumTerms(getattr(gate.policy, "min_sites", None), gate.record.folder if gate.record else None)
 
 
 def has_returned(start: Start) -> bool:

@@ -30,6 +30,8 @@ class Outcome(NamedTuple):
     """With a paced clock: deadlines of this round that the host missed."""
     server_has_left: bool = False
     """For a client: whether this round is known to be the server's last one, or a later one."""
+    is_discarded: bool = False
+    """Whether a secure sum has failed, so that x is the model from before the local steps again."""
 
 
 class Aggregator(Stateful, Protocol):

@@ -10,6 +10,7 @@ import torch
 
 from node.aggregation.aggregator import Aggregator
 from node.aggregation.allreduce.scheduled import Scheduled
+from node.aggregation.collective.reduction import Reducer
 from node.aggregation.exchange_loop import ExchangeLoop
 from node.aggregation.gossip.analog import AnalogExchange
 from node.aggregation.gossip.announcements import AnnouncingGossip
@@ -24,6 +25,8 @@ from node.aggregation.methods.sparse_loco import SparseLoCo
 from node.aggregation.methods.weighted_mean import WeightedMean
 from node.aggregation.mixing import WeightedSum
 from node.aggregation.piecewise import PiecewiseSum, mixes_in_pieces
+from node.aggregation.secure.aggregator import SecureAggregator, SumTerms
+from node.aggregation.secure.ledger import SumLedger
 from node.aggregation.server.links import ServerLinks
 from node.aggregation.server.role import Role
 from node.aggregation.server.roles import Learner, create_phases
@@ -33,6 +36,7 @@ from node.aggregation.server.stragglers import StragglerRole
 from node.aggregation.server.wall_deadline import DeadlineRole
 from node.control.supervisor import Supervisor
 from node.host.stopwatch import Stopwatch
+from node.learning.model.flat_model import FlatModel
 from node.peers.changing_inbox import ChangingInbox
 from node.peers.changing_peers import ChangingPeers
 from node.peers.frame_filter import FrameSpec, PartFormat
@@ -87,6 +91,7 @@ def create_aggregator(
     watch: Stopwatch,
     *,
     can_gossip: Callable[[float], bool],
+    secure: tuple[FlatModel, SumTerms] | None = None,
     num_statistics: int = 0,
     num_parameters: int = 0,
     scaffold: Scaffold | None = None,
@@ -105,6 +110,7 @@ def create_aggregator(
         control: Its supervisor.
         watch: Times the phases of its rounds.
         can_gossip: Returns whether the budget allows gossip of so many joules after a tree or ring breaks.
+        secure: With `aggregation.secure`, the model of x and the terms of the site.
         num_statistics: The number of running statistics at the end of x.
         num_parameters: With a server, as in `Learner`.
         scaffold: With a server, as in `Learner`.
@@ -115,6 +121,8 @@ def create_aggregator(
         welcome, start, transport, radio, layout, x, control, watch, num_statistics, on_connected
     )
     experiment = welcome.experiment
+    if secure:
+        return builder.secure(*secure)
     if experiment.aggregation.kind == "server":
         return builder.server(num_parameters, scaffold, weight)
     if experiment.aggregation.staleness_rounds:
@@ -149,6 +157,26 @@ class _Builder:
     def __post_init__(self) -> None:
         self.experiment = self.welcome.experiment
         self.aggregation = self.experiment.aggregation
+
+    def secure(self, model: FlatModel, terms: SumTerms) -> Connected:
+        """Return secure sums. Their common model outlasts a new start, so there is only one aggregator."""
+        experiment = self.experiment
+        peers = self._meet(PartFormat({}, self.layout))
+        membership, loop = self._connect(peers)
+        aggregator = SecureAggregator(
+            experiment,
+            model,
+            peers,
+            membership,
+            loop,
+            reducer=Reducer(experiment, self.start.ranked_edges, peers, membership, self.control),
+            control=self.control,
+            radio=self.radio,
+            min_sites=min(terms.min_sites or experiment.devices, experiment.devices),
+            is_site=terms.record_folder is not None,
+            ledger=SumLedger.open(terms.record_folder),
+        )
+        return Connected.of(lambda: aggregator, peers, membership)
 
     def server(self, num_parameters: int, scaffold: Scaffold | None, weight: float) -> Connected:
         """Return the role of a server or a client."""

@@ -18,6 +18,13 @@ class TensorBytes:
         self.num_bytes = sum(one.nbytes for one in tensors)
         self.num_buckets = -(-self.num_bytes // BUCKET_BYTES)
 
+    def replacing(self, old: torch.Tensor, new: torch.Tensor) -> "TensorBytes":
+        """Return the sequence with another tensor in place of the first, which must be `old`."""
+        first, *others = self._tensors
+        assert first.data_ptr() == old.data_ptr()
+        assert first.nbytes == new.nbytes
+        return TensorBytes([new, *others])
+
     def size_of(self, bucket: int) -> int:
         """Return the bytes of a bucket; the last one may have fewer."""
         return min(BUCKET_BYTES, self.num_bytes - bucket * BUCKET_BYTES)

@@ -19,5 +19,5 @@ def averages_exactly(experiment: Experiment) -> bool:
     aggregation = experiment.aggregation
     at_once = experiment.graph.kind == "complete" and aggregation.step == 1 and not experiment.links_change
     return experiment.codec.parameters == "all" and (
-        aggregation.kind in ("tree", "ring", "server") or at_once
+        aggregation.kind in ("tree", "ring", "server") or aggregation.is_secure or at_once
     )

@@ -18,7 +18,7 @@ from node.peers.inbox import Inbox
 from node.transport.payloads import BufferPool, SendBuffer
 from node.transport.transport import Delivery, Outlook, Transport
 from protocol.arrays import Bytes
-from protocol.errors import FrameError
+from protocol.errors import FrameError, RunError
 from protocol.experiment.sections.radio import Modulation
 from protocol.link.buckets import stays_on_gpu
 from protocol.wire.codecs.codec import Layout
@@ -52,6 +52,8 @@ MAX_BATCH_FRAMES = 256
 MAX_SIDE_BYTES = 512
 """The most bytes that can precede values on the GPU."""
 _ACCEPTED = (FrameStatus.TAKEN, FrameStatus.EARLY)
+_WITH_SECURE_SUMS = (Kind.NOTICE, Kind.MODEL, Kind.ROUND_PASSED)
+"""The only frames of a secure run. Its notices have masked shares, and its models are common ones."""
 _GENUINE = (*_ACCEPTED, FrameStatus.STALE, FrameStatus.TOO_EARLY)
 NOTHING = SendBuffer(np.empty(0, dtype=np.uint8))
 
@@ -99,6 +101,7 @@ class Peers(Generic[InboxT_co]):
         self._outlet = FrameFaults(self._bundles, welcome.experiment.fault, welcome.device)
         self._run = run_number(welcome.run_id)
         self._codec_fields = codec_fields(layout)
+        self._is_secure = welcome.experiment.aggregation.is_secure
         self._misnamed: Counter[str] = Counter()
         self._bytes_before = 0
         self.sends_from_gpu = stays_on_gpu(welcome.experiment)
@@ -198,6 +201,7 @@ class Peers(Generic[InboxT_co]):
         if devices:
             outgoing, before, model = SendBuffer(notice.pack()), self._bundles.bytes_sent, notice.model
             if model is not None:
+                self._refuse_if_secure("an unmasked average")
                 if self.sends_from_gpu and not model.is_cpu and len(outgoing.payload) <= MAX_SIDE_BYTES:
                     outgoing = SendBuffer(outgoing.payload, values=model)
                 else:
@@ -240,6 +244,8 @@ class Peers(Generic[InboxT_co]):
         )
 
     def _send(self, devices: Iterable[int], header: Header, outgoing: SendBuffer) -> list[int]:
+        if header.kind not in _WITH_SECURE_SUMS:
+            self._refuse_if_secure(f"a frame of kind {header.kind.name}")
         packed = header.pack()
         reached = [
             device
@@ -249,6 +255,11 @@ class Peers(Generic[InboxT_co]):
         if self.num_kept and header.kind is Kind.PARAMETERS:
             self._keep(KeptFrame(header, reached, outgoing.payload))
         return reached
+
+    def _refuse_if_secure(self, what: str) -> None:
+        """Stop plain values of a secure run, whatever setting or code path has led to them."""
+        if self._is_secure:
+            raise RunError(f"aggregation.secure: {what} was about to leave this device, and was stopped")
 
     def _keep(self, frame: KeptFrame) -> None:
         """Keep a copy of a frame, and forget those of old rounds; frames to several neighbours share it."""

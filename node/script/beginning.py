@@ -37,7 +37,8 @@ class Beginning:
         model.gather_(trained=False)
         model.gather_frozen_()
         frozen = [one for one in model.frozen.tensors().values() if isinstance(one, nn.Parameter)]
-        self._loaded = sketch_of([model.parameters, *(one for one in frozen if one.is_floating_point())])
+        if not self._averager.secure:  # the weights may be the site's own
+            self._loaded = sketch_of([model.parameters, *(one for one in frozen if one.is_floating_point())])
         # The first batch has changed the running statistics already, and the start must be a common one.
         statistics = model.x[len(model.parameters) :]
         [own] = snapshot([statistics])

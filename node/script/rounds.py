@@ -245,6 +245,7 @@ class ScriptRounds:
             has_chosen = any(self.group.gather(any(self._checks.find_other_weights())))
         with self._ranks, self._heartbeat_thread, self._heartbeats, plain_torch():
             stays = self._steps.number or aggregation.final_average or server_assigns_work(self._experiment)
+            stays = stays or aggregation.is_secure  # sums wait for all devices
             self._calls.announce(Activity.COLLECTIVE if stays else Activity.FINISHED)
             if reducer.activity is Activity.FINISHED and aggregation.staleness_rounds:
                 return  # the neighbours' rounds depend on the simulated time at which it leaves

@@ -18,6 +18,11 @@ def _is_weighted(experiment: Experiment) -> bool:
 
 def checked_size(experiment: Experiment, num_samples: object, *, has_state: bool) -> int:
     """Return the training samples that the script has announced, or else 1; raises BadInput."""
+    if has_state and experiment.aggregation.is_secure:
+        raise BadInput(
+            "hearsay.join: optimiser_state cannot be combined with aggregation.secure, whose fixed-point "
+            "numbers would round small moments to zero; leave it out"
+        )
     if has_state and _is_weighted(experiment) and not averages_exactly(experiment):
         raise BadInput(
             "hearsay.join: with training.device_weights = samples, optimiser_state needs an exact mean in "

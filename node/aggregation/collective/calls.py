@@ -59,6 +59,9 @@ class Collective:
 
     def call(self, call: Call, value: float = 0.0, num_steps: int = 0) -> Meeting | dict[int, Notice]:
         """Meet all devices and serve one call, unless neighbours have passed, as in `Reducer.reduce`."""
+        return self._serve(call, value, num_steps)
+
+    def _serve(self, call: Call, value: float, num_steps: int) -> Meeting | dict[int, Notice]:
         reducer, radio, num_devices = self.reducer, self.radio, self.experiment.devices
         marks = [num_steps * num_devices + self.device if one is call else -1 for one in Call]
         result = reducer.reduce(_pack(value, call is Call.MEAN, radio.air_s, *marks), _add_numbers)

@@ -31,6 +31,8 @@ PATIENCE = 1.5
 
 Combine: TypeAlias = Callable[[Notice, Notice], Notice]
 """Joins the values and models of two notices."""
+Finish: TypeAlias = Callable[[Notice], Notice]
+"""Turns what the root has joined into the result."""
 
 
 class Reducer:
@@ -85,13 +87,25 @@ class Reducer:
         arrived = {device for device, one in self._waiting.items() if one.position == self.position}
         return [device for device, bit in self._bits.items() if not (cut & bit or device in arrived)]
 
+    @property
+    def furthest_position(self) -> Position:
+        """The latest reduction in which this device or a neighbour waits."""
+        return max([self.position, *(one.position for one in self._waiting.values())])
+
+    def announce(self) -> None:
+        """Between two reductions, tell all neighbours which one is next, also those that were left out."""
+        self._send(self._bits, Status.WAITING)
+        self._peers.settle()
+
     def move_to(self, position: Position) -> None:
         """Go to the next reduction, and answer the neighbours that wait in earlier ones."""
         self.position = position
         for device in [device for device, one in self._waiting.items() if one.position < position]:
             self._answer(device, self._waiting.pop(device))
 
-    def reduce(self, own: Notice, combine: Combine, cut: int = 0) -> Notice | dict[int, Notice]:
+    def reduce(
+        self, own: Notice, combine: Combine, cut: int = 0, *, finish: Finish = lambda joined: joined
+    ) -> Notice | dict[int, Notice]:
         """Return the result, or else the neighbours' notices once one has passed; raises Leave."""
         if (
             self._peers.inbox.round < self.position.round - 1
@@ -99,7 +113,7 @@ class Reducer:
             self._membership.join(self.position.round)
         self._cut, self._answers, self._announced, self._has_sent = cut, {}, -1, False
         try:
-            return self._wait(partial(self._advance, own, combine))
+            return self._wait(partial(self._advance, own, combine, finish))
         finally:
             self._cut, self._answers = None, {}
             self._values = {n: one for n, one in self._values.items() if one.position > self.position}
@@ -138,7 +152,7 @@ class Reducer:
         peers.settle()
         return outcome
 
-    def _advance(self, own: Notice, combine: Combine) -> Notice | dict[int, Notice] | None:
+    def _advance(self, own: Notice, combine: Combine, finish: Finish) -> Notice | dict[int, Notice] | None:
         """Send what is due; return None while the reduction goes on."""
         peers, position, cut = self._peers, self.position, self._cut or 0
         notices = {n: one for n, one in self._waiting.items() if one.position == position} | self._answers
@@ -164,7 +178,7 @@ class Reducer:
         joined = reduce(combine, (self._values[child] for child in place.children), own)
         result = Notice(position, Status.RESULT, cut=cut, values=joined.values, model=joined.model)
         if place.parent is None:
-            return self._conclude(result, None)
+            return self._conclude(finish(result), None)
         self._has_sent = True
         peers.send_notice([place.parent], result._replace(status=Status.WAITING, activity=self.activity))
         return None

@@ -112,6 +112,9 @@ class Trait(Enum):
     OWN_PROCESS = "a process for each device, since it affects the whole process", Reason.DEFINITION
     LOSSY = "a transport that can lose frames", Reason.DEFINITION
     LATE_START = "devices that can join after the start", Reason.NOT_IMPLEMENTED
+    ONLY_SUMS = "rounds that need nothing but the exact sum over all devices", Reason.PRIVACY
+    LOCAL_FILES = "models and checkpoints that stay at the sites", Reason.PRIVACY
+    IDEAL_RADIO = "links without a simulated radio", Reason.NOT_IMPLEMENTED
     UPLOADS = "uploads of parameters or gradient sketches to the coordinator", Reason.PRIVACY
     GATHERING = "a process that gathers the models and metrics of all devices", Reason.NOT_IMPLEMENTED
     SUPERVISION = "a process that restarts the run if the server fails", Reason.NOT_IMPLEMENTED

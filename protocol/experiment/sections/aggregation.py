@@ -94,6 +94,10 @@ class Aggregation(Section):
     """Aggregation scheme. `gossip`: each device mixes with its neighbours. `tree`, `ring`: all-reduce of the
     exact mean. `auto`: whichever of these three needs the least energy and ends in time. `server`: FedAvg,
     with the server on device 0. `none`: no exchange, as a baseline."""
+    secure: bool = False
+    """Whether devices learn the parameters of others only as sums over at least three devices (secure
+    aggregation). Each round then ends with the exact mean, which passes along a spanning tree of the graph,
+    and waits for all devices; see `hearsay docs secure-aggregation`."""
     participation: Annotated[float, Field(gt=0, le=1), When("kind = server or policy.kind != none")] = 1.0
     """Fraction of the devices chosen per round, at least one. With `staleness_rounds` all train, and it sizes
     the server's buffer."""
@@ -195,6 +199,11 @@ class Aggregation(Section):
     def is_peer_to_peer(self) -> bool:
         """Whether devices average their own models with each other, over the links of the graph."""
         return self.kind not in ("server", "none")
+
+    @property
+    def is_secure(self) -> bool:
+        """Whether devices exchange their parameters, and only as masked sums."""
+        return self.secure and self.kind != "none"
 
     @property
     def has_buffer(self) -> bool:

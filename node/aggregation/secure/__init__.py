@@ -1,0 +1,1 @@
+"""Secure aggregation: devices learn the values of others only as sums."""
