@@ -104,6 +104,8 @@ def _requirements(preview: Preview) -> dict[str, object]:
         required["model.local"] = experiment.model.local
     if experiment.runtime.site_files == "local":
         required["runtime.site_files"] = "local"
+    if experiment.aggregation.is_secure:
+        required["aggregation.secure"] = True
     privacy = experiment.privacy
     if privacy.is_on:
         if not _max_epsilon(preview):  # which holds for any way of choosing the noise

@@ -101,10 +101,17 @@ def _reports(preview: Preview) -> Iterator[str]:
     experiment = preview.experiment
     min_count = preview.policy.min_count if preview.policy else 1
     num_test = preview.data.summary.num_test if preview.data else max(min_count, MIN_TEST_ROWS)
-    yield "times and traffic" if experiment.privacy.secret else "training losses, times and traffic"
+    is_secure = experiment.aggregation.is_secure
+    yield (
+        "times and traffic"
+        if experiment.privacy.secret or is_secure
+        else "training losses, times and traffic"
+    )
     if experiment.has_script:
         yield "all metrics that the script logs"
-        if min_count == 1:
+        if is_secure:
+            yield "no training metrics of a callback (aggregation.secure)"
+        elif min_count == 1:
             yield "with a callback, the metrics that the trainer logs during training, such as a reward"
         else:
             yield "no training metrics of a callback (min_count)"
@@ -117,7 +124,7 @@ def _reports(preview: Preview) -> Iterator[str]:
         yield f"test scores; labels, predictions and correct predictions counted per class{limit}"
     else:
         yield "test scores"
-    if experiment.validation.is_on:
+    if experiment.validation.is_on and not is_secure:
         yield f"validation losses{_validation_limit(preview)}"
     if experiment.has_verdict and num_test >= max(min_count, MIN_TEST_ROWS):
         limit = (
@@ -153,11 +160,19 @@ def _exchange(preview: Preview) -> Iterator[str]:
         yield "the categories and classes above, and the statistics pooled over all sites"
     if experiment.aggregation.kind == "none":
         return
-    yield "the parameters in each round" + (", without model.local" if experiment.model.local else "")
+    summed = ""
+    if experiment.aggregation.is_secure:
+        min_sites = preview.policy and preview.policy.min_sites
+        sites = f"at least {min_sites}" if min_sites else f"all {experiment.devices}"
+        summed = f", only as a sum over {sites} sites"
+        yield "the first model, and the common model of a round if they restart"
+    yield f"the parameters in each round{summed}" + (
+        ", without model.local" if experiment.model.local else ""
+    )
     if experiment.has_script:
         yield from _comparisons(preview)
     if experiment.validation.is_on:
-        yield f"the change of the validation loss{_validation_limit(preview)}"
+        yield f"the change of the validation loss{summed}{_validation_limit(preview)}"
     yield describe_privacy(preview)
 
 
@@ -165,7 +180,8 @@ def _comparisons(preview: Preview) -> Iterator[str]:
     """Yield what a script tells its neighbours before the first exchange."""
     yield "with a callback, the planned number of steps, from which the size of the data may follow"
     yield "hashes of the tokenizer's vocabulary and of entries of the model's configuration, such as labels"
-    yield "a few sums of any weights that the script loads after hearsay.join"
+    if not preview.experiment.aggregation.is_secure:
+        yield "a few sums of any weights that the script loads after hearsay.join"
     if preview.policy and preview.policy.min_count > 1:
         yield "nothing of buffers outside the state_dict (min_count)"
     else:

@@ -10,6 +10,7 @@ from typing import TypeVar
 
 from node.host.run_folder import sees_run_folder
 from node.site.record import DisclosureRecord
+from node.site.secure import without_own_losses
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import loaded_components
@@ -87,6 +88,7 @@ class Gate:
         """None for a script, whose rows Hearsay does not know."""
         self._num_test = 0
         self._keeps_scores = False
+        self._is_secure = False
         self._has_explained = False
         self._saved_s = -inf
 
@@ -107,6 +109,7 @@ class Gate:
         for line in cautions(here, site.device, self.policy):
             say(f"warning: {line}")
             own_status().note("last_warning", line)
+        self._is_secure = here.aggregation.is_secure
         self._batch_size = None if here.has_script else here.training.batch_size
         self._keeps_scores = here.privacy.is_on and here.privacy.test_scores == "local"
         return with_allowed_columns(self.policy, here) if self.policy else here
@@ -129,6 +132,8 @@ class Gate:
         """Return a report as the coordinator may get it, and record it with the size of its sample."""
         if self.record is None:
             return report
+        if self._is_secure:
+            report = without_own_losses(report)
         report = self._without_few_rows(self._without_kept_scores(self.without_texts(report)))
         of_evaluation, of_training = split_metrics(report.metrics)
         if of_evaluation:

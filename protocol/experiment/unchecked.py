@@ -119,7 +119,9 @@ class UncheckedExperiment(Section):
     @property
     def has_collective_calls(self) -> bool:
         """Whether devices may compute a mean over all of them between two rounds."""
-        return self.has_script or self.has_final_average or self.validation.is_on
+        return (
+            self.has_script or self.has_final_average or self.validation.is_on or self.aggregation.is_secure
+        )
 
     @property
     def has_server_deadline(self) -> bool:

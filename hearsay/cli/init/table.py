@@ -13,6 +13,7 @@ import tomli_w
 from coordinator.launch.describe import describe
 from hearsay.cli.init import recipes
 from hearsay.cli.init.new_defaults import gains_by_mean_model, with_recipe_list
+from hearsay.cli.init.secure import prepare_secure_sums_
 from protocol.data.labels import FEW_NUMBERS, MEASUREMENTS
 from protocol.data.schema import LARGE_INTEGERS
 from protocol.data.spelling import match_names
@@ -43,6 +44,7 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
             f"--data {str(file)!r}: its path, --label and --set must be UTF-8; rename it"
         ) from None
     table = _first_table(path, label)
+    prepare_secure_sums_(table, overrides, has_sites=is_per_device(path))
     if _sets(overrides, "validation"):  # its other settings are refused without this one
         table["validation"] = {"fraction": recipes.VALIDATION_FRACTION}
     if _sets(overrides, "training.adamw_betas"):

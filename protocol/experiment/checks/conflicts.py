@@ -9,6 +9,7 @@ from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.checks.attacks import check_attacks
 from protocol.experiment.checks.changing import check_changing_graph
 from protocol.experiment.checks.compression import check_mixing_step
+from protocol.experiment.checks.secure import check_secure
 from protocol.experiment.checks.trace import check_trace
 from protocol.experiment.checks.traits import find_unmet_needs
 from protocol.experiment.unchecked import UncheckedExperiment
@@ -43,6 +44,7 @@ def find_conflicts(experiment: UncheckedExperiment) -> Iterator[Refusal | str]:
     yield from _check_mobility(experiment)
     yield from check_trace(experiment)
     yield from _check_adaptive_steps(experiment)
+    yield from check_secure(experiment)
     yield from unmet
     training = experiment.training
     if not (unmet or training.local_epochs) and experiment.overlap_steps > training.nominal_local_steps:

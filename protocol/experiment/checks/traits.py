@@ -15,6 +15,7 @@ from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.base.trait import Reason, Trait
 from protocol.experiment.checks.changing import has_link_memories
 from protocol.experiment.checks.part import Case, Part
+from protocol.experiment.checks.secure import SECURE_PARTS
 from protocol.experiment.sections.aggregation import IS_ROBUST
 from protocol.experiment.sections.attacks import STRENGTHS
 from protocol.experiment.sections.budget import Budget
@@ -147,6 +148,7 @@ PARTS: tuple[Part, ...] = (
     Part("aggregation.correction = quasi_global|scaffold|custom", "none", breaks=(T.BACKGROUND,)),
     Part("transport.kind = nccl", "zmq or gloo", breaks=(T.BACKGROUND,)),
     Part("radio.grid = fitted", "continuous", breaks=(T.BACKGROUND,)),
+    *SECURE_PARTS,
     # Servers
     Part(
         "aggregation.kind = server",

@@ -73,10 +73,17 @@ def check_settings(policy: SitePolicy, experiment: Experiment) -> None:
     unmet = []
     for requirement in requirements:
         value = value_of(experiment, requirement.setting)
-        if not requirement.is_met_by(value):
+        # An evaluation exchanges nothing, and ignores the settings of aggregation.
+        is_moot = experiment.is_evaluation and requirement.setting == "aggregation.secure"
+        if not (is_moot or requirement.is_met_by(value)):
             unmet.append(f"{requirement.setting} must be {requirement}")
     if unmet:
         raise refusal("require", "; ".join(unmet))
+    if policy.min_sites and not experiment.is_evaluation:
+        if not experiment.aggregation.is_secure or experiment.devices < policy.min_sites:
+            raise refusal(
+                "min_sites", f"it needs aggregation.secure = true, and {policy.min_sites} or more devices"
+            )
     for feature in restricted_features(experiment):
         if feature not in policy.allow:
             remedy = f"to accept that, set allow = {as_text([*policy.allow, feature])}"

@@ -32,6 +32,8 @@ class SitePolicy(BaseModel):
     """The custom code that may be imported."""
     min_count: int = Field(default=1, ge=1, description="a whole number of at least 1")
     """The fewest rows behind a statistic that leaves the site."""
+    min_sites: int | None = Field(default=None, ge=3, description="a whole number of at least 3")
+    """The fewest sites over which a secure sum may go on when others are lost; None waits for all."""
     messages: Literal["coordinator", "local"] = Field(
         default="coordinator", description='"coordinator" or "local"'
     )
