@@ -25,13 +25,13 @@ class Scorer:
 
     def __init__(self, labels: torch.Tensor, kind: str) -> None:
         self.kind = kind
-        self._is_scored = (labels[:, 0] != IGNORED) | (kind != "classification")
-        self.labels = labels[self._is_scored]
+        self.is_scored = (labels[:, 0] != IGNORED) | (kind != "classification")
+        self.labels = labels[self.is_scored]
         self.num_rows = len(self.labels)
 
     def errors(self, predicted: torch.Tensor) -> torch.Tensor:
         """Return each sample's share of wrong labels, or its mean squared error. One row is a constant."""
-        predicted = predicted.expand(len(self._is_scored), -1)[self._is_scored]
+        predicted = predicted.expand(len(self.is_scored), -1)[self.is_scored]
         if self.kind == "regression":
             return (predicted - self.labels).square().mean(1)
         return (predicted != self.labels).double().mean(1)

@@ -11,7 +11,7 @@ from coordinator.results.summary.reach import Reach
 from coordinator.results.summary.waiting import Waiting
 from protocol.wire.link_counts import LinkCounts
 from protocol.wire.messages.from_device import Score, Way
-from protocol.wire.messages.validation import SiteVerdict
+from protocol.wire.messages.validation import Candidate, SiteVerdict
 
 
 class SimulatedCosts(BaseModel):
@@ -121,6 +121,11 @@ class SummaryFields(LinkCounts, SimulatedCosts):
     """With validation: the round of the final models, counted from 1; of isolated devices, the latest."""
     verdicts: dict[int, SiteVerdict] = {}
     """With `validation.verdict`: whether joining has helped, for each device that has reported it."""
+    models_in_use: dict[int, Candidate] = {}
+    """The model that `hearsay predict` uses at each device of `verdicts`."""
+    metrics_in_use: dict[str, float] = {}
+    """The test scores of these models, as means weighted by test rows. `score_mean` and `metrics_mean` are
+    those of the common model."""
     mean_model_score: float | None = None
     """With `training.evaluate = "mean"`: score of the averaged model at the last evaluation."""
     mean_model_metrics: dict[str, float] = {}

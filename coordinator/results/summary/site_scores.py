@@ -9,7 +9,7 @@ from rich.text import Text
 from coordinator.results.summary.fields import SummaryFields
 from coordinator.results.summary.table_parts import HEADING, left_table, or_dash
 from protocol.wire.class_counts import ROC_AUC
-from protocol.wire.messages.validation import CONTINUED, POOR, Candidate, metric_title, score_text
+from protocol.wire.messages.validation import CONTINUED, OUTDONE, POOR, Candidate, metric_title, score_text
 
 
 def site_table(summary: SummaryFields) -> Table:
@@ -36,6 +36,8 @@ def verdict_tables(summary: SummaryFields) -> list[Table]:
         caption += f"\n{CONTINUED}"
     if poor := [device for device, verdict in summary.verdicts.items() if verdict.is_poor]:
         caption += f"\ndevices {poor}: {POOR}"
+    if outdone := [device for device, verdict in summary.verdicts.items() if verdict.is_outdone]:
+        caption += f"\ndevices {outdone}: {OUTDONE}"
     if lacking := sorted(set(range(summary.devices)) - summary.verdicts.keys()):
         caption += f"\ndevices {lacking}: have withheld their verdict, or have none"
     for metric in dict.fromkeys(name for verdict in summary.verdicts.values() for name in verdict.scores):

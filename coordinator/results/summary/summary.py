@@ -1,9 +1,10 @@
 """The summary of a run: numbers from its event log and its parameter files."""
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from math import fsum, isfinite, sqrt
 from pathlib import Path
+from statistics import fmean
 
 import numpy as np
 
@@ -34,6 +35,7 @@ from protocol.radio.analog_values import ACTIVE_NMSE, MSE, NMSE
 from protocol.radio.simulated_costs import shows_simulated_costs
 from protocol.wire.class_counts import ROC_AUC
 from protocol.wire.link_counts import LINK_COUNTS
+from protocol.wire.messages.validation import SiteVerdict
 
 
 class Summary(SummaryFields):
@@ -80,6 +82,7 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
     spent = privacy_spent(run_dir, experiment)
     rounds = min((run.ended.rounds[device] for device in run.stayed), default=0)
     of_mean = _mean_model_metrics(run, rounds)
+    verdicts = {device: one.verdict for device, one in sorted(run.validated.items()) if one.verdict}
     return Summary(
         run_id=run.started.run_id,
         run_dir=str(run_dir),
@@ -120,7 +123,9 @@ def summarise(run: History, experiment: Experiment, parameters: list[Path], run_
         num_test_per_device=run.started.num_test if experiment.is_evaluation else (),
         has_local_tests=is_per_device(experiment.data.test_file or experiment.data.file),
         best_round=max((one.best_round for one in run.validated.values()), default=None),
-        verdicts={device: one.verdict for device, one in sorted(run.validated.items()) if one.verdict},
+        verdicts=verdicts,
+        models_in_use={device: one.in_use for device, one in verdicts.items()},
+        metrics_in_use=_metrics_in_use(verdicts.values()),
         mean_model_score=of_mean.get(score.name),
         mean_model_metrics=of_mean,
         accuracy_mean=mean if score.name == "accuracy" else None,
@@ -164,6 +169,16 @@ def _scored_model(run: History) -> str:
     if not (found := {step for step in steps if step is not None}):
         return ""
     return f"that of step {min(found)}{f' to {max(found)}' * (len(found) > 1)}, not the saved one"
+
+
+def _metrics_in_use(verdicts: Iterable[SiteVerdict]) -> dict[str, float]:
+    scores = defaultdict[str, list[float]](list)
+    weights = defaultdict[str, list[int]](list)
+    for verdict in verdicts:
+        for name, score in verdict.scores_in_use.items():
+            scores[name].append(score)
+            weights[name].append(max(verdict.num_test, 1))
+    return {name: fmean(scores[name], weights[name]) for name in scores}
 
 
 def _mean_model_metrics(run: History, rounds: int) -> dict[str, float]:

@@ -1,6 +1,7 @@
 """The table of a run's results."""
 
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import TypeAlias
 
@@ -20,7 +21,7 @@ from protocol.data.epsilon_caveats import MARK
 from protocol.host.storage.run_files import SAMPLE
 from protocol.wire.class_counts import CLASS_METRICS
 from protocol.wire.messages.from_device import Way
-from protocol.wire.messages.validation import R2, VALIDATION_LOSS
+from protocol.wire.messages.validation import R2, VALIDATION_LOSS, metric_title
 from protocol.wire.training_metrics import IN_TRAINING
 
 MAX_METRICS = 8
@@ -282,10 +283,20 @@ def _validation_rows(summary: SummaryFields) -> Rows:
     rows: Rows = {}
     if R2 in summary.metrics_mean:
         rows["test R², mean"] = lambda s: or_dash(s.metrics_mean.get(R2), ".4f")
+    if set(summary.models_in_use.values()) - {"common"}:
+        for name in summary.metrics_in_use:
+            rows[f"test {metric_title(name)}, models in use"] = partial(_in_use, name)
     if summary.best_round is not None:
         rows["best round, by validation"] = lambda s: or_dash(s.best_round, ",")
         rows["validation loss, mean"] = lambda s: or_dash(s.metrics_mean.get(VALIDATION_LOSS), ".4f")
     return rows
+
+
+def _in_use(metric: str, summary: SummaryFields) -> str:
+    text = or_dash(summary.metrics_in_use.get(metric), ".4f")
+    num_judged = len(summary.models_in_use)
+    is_partial = 0 < num_judged < summary.devices - summary.base_stations
+    return f"{text} ({num_judged} of {summary.devices} devices)" if is_partial else text
 
 
 def _class_rows(summary: SummaryFields) -> Rows:

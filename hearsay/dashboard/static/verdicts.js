@@ -3,7 +3,7 @@
 import { byId, fill, html } from "./dom.js";
 import { count, number } from "./format.js";
 
-const MODELS = ["constant", "alone", "common", "fine-tuned"];
+const MODELS = ["constant", "ridge", "alone", "common", "fine-tuned"];
 const TITLES = { r2: "R²", rmse: "RMSE", balanced_accuracy: "balanced accuracy" };
 
 export function drawVerdicts(run) {

@@ -124,6 +124,10 @@ class Share:
     """The unit of each output's error in the loss of a regression; empty if labels are not scaled."""
     validation: SampleSource | None = None
     """None if the device holds out no validation samples."""
+    validation_groups: Indices | None = None
+    """The group of each validation sample, counted from 0; None unless the data have several groups."""
+    test_groups: Indices | None = None
+    """The same for the test samples."""
 
     def on(self, processor: torch.device) -> "Share":
         """Return the share with its batches on a processor."""

@@ -15,6 +15,7 @@ from node.learning.language.transformers_format import EMBEDDING, load_checkpoin
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.label_scaling import SCALES
 from node.learning.model.names import state_dict_names
+from node.learning.model.own_scaling import add_own_scaling_, own_scaling_in
 from node.learning.model.roles import named_tensors
 from protocol.errors import BadInput
 from protocol.host.storage.run_files import NOT_SHARED
@@ -28,13 +29,14 @@ def save_model(
     model: FlatModel, file: Path, metadata: Mapping[str, str], *, is_personal: bool = False
 ) -> None:
     """Write a model, marked for this device alone if it is personal; raises OSError or SafetensorError."""
-    tensors = model.state()
+    scaling = own_scaling_in(named_tensors(model.module))
+    tensors = model.state() | {name: tensor.cpu() for name, tensor in scaling.items()}
     state = {saved: tensor for name, tensor in tensors.items() for saved in model.saved_names(name)}
     metadata = {**metadata, **model.describe()}
     # A tied tensor counts once in the distance between devices.
     if others := sorted(state.keys() - {model.saved_names(name)[0] for name in model.roles.shared}):
         metadata[NOT_SHARED] = json.dumps(others)
-    own = tensors.keys() & (model.personalised() | set(model.roles.shared if is_personal else ()))
+    own = tensors.keys() & {*model.personalised(), *scaling, *(model.roles.shared if is_personal else ())}
     personalised = sorted(saved for name in own for saved in model.saved_names(name))
     if others or personalised:
         metadata[PERSONALISED] = json.dumps(personalised)
@@ -49,7 +51,8 @@ def save_model(
 def load_model_(model: FlatModel, file: Path, *, without: Collection[str] = ()) -> None:
     """Overwrite the tensors of a model by those in a file; raises BadInput if it does not fit.
 
-    The tensors in `without` keep their values, and the file need not have them.
+    The tensors in `without` keep their values, and the file need not have them. If the file has a site's own
+    scaling, the model applies it from now on.
     """
     saved, metadata = _read(file)
     saved = {name: tensor for name, tensor in saved.items() if name not in without}
@@ -60,6 +63,7 @@ def load_model_(model: FlatModel, file: Path, *, without: Collection[str] = ()) 
         for found_there in [saved.pop(key) for key in keys if key in saved and key != name]:
             if name not in without:
                 saved.setdefault(name, found_there)
+    add_own_scaling_(model.module, own_scaling_in(saved))
     frozen_hash = metadata.get(FROZEN_HASH)
     tensors, frozen = named_tensors(model.module), set(model.roles.frozen)
     for name, tensor in tensors.items():

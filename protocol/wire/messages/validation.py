@@ -12,7 +12,8 @@ STALLED = "the validation loss has not improved since round"
 """The start of the reason with which all devices stop early."""
 CONTINUED = "alone also starts from model.start_from, so only this run's gain counts"
 POOR = "worse than a constant; look for outliers, or for rows unlike the training rows"
-Candidate: TypeAlias = Literal["constant", "alone", "common", "fine-tuned"]
+OUTDONE = "a model of the device's own rows scores better on the test rows than the one in use"
+Candidate: TypeAlias = Literal["constant", "ridge", "alone", "common", "fine-tuned"]
 Finding: TypeAlias = Literal["helped", "hurt", "no clear difference", "too few rows to tell"]
 
 
@@ -24,11 +25,23 @@ class SiteVerdict(Message):
     scores: Annotated[dict[str, dict[Candidate, float | None]], Field(max_length=8)]
     """For each metric, the score of each model, or None if it is not finite. `joining` uses the first."""
     joining: Finding
-    """How the common model, or the fine-tuned one if validation prefers it, compares with training alone."""
+    """How the common or fine-tuned model compares with the baselines `alone` and `ridge`. It is `helped` only
+    if that model is in use and beats both. Release 0.6 compared with `alone`, whichever model was in use."""
     in_use: Candidate
     """The model that validation prefers, and `hearsay predict` uses."""
     is_continued: bool = False
     """Whether all models, also the one trained alone, have started from `model.start_from`."""
+
+    @property
+    def scores_in_use(self) -> dict[str, float]:
+        """The finite scores of the model in use, by metric."""
+        found = {metric: scores.get(self.in_use) for metric, scores in self.scores.items()}
+        return {metric: score for metric, score in found.items() if score is not None}
+
+    @property
+    def is_outdone(self) -> bool:
+        """Whether the test rows clearly prefer a baseline that validation has not put into use."""
+        return self.joining == "hurt" and self.in_use != "alone"
 
     @property
     def is_poor(self) -> bool:
@@ -48,9 +61,28 @@ class SiteVerdict(Message):
             lines.append(f"{metric_title(metric)} on {self.num_test:,} test rows: {listed}")
         if self.is_poor:
             lines.append(POOR)
+        if self.is_outdone:
+            lines.append(OUTDONE)
         if self.is_continued:
             lines.append(CONTINUED)
         return [*lines, f"joining: {self.joining}; preferred model: {self.in_use}"]
+
+
+class Choice(Message):
+    """The model that a verdict has put into use, with its test scores by metric."""
+
+    model: Candidate
+    metrics: dict[str, float]
+    joining: Finding
+
+    @classmethod
+    def of(cls, verdict: SiteVerdict) -> "Choice":
+        """Return the choice of a verdict."""
+        return cls(model=verdict.in_use, metrics=verdict.scores_in_use, joining=verdict.joining)
+
+    def __str__(self) -> str:
+        scores = (f"{metric_title(name)} {score_text(name, score)}" for name, score in self.metrics.items())
+        return f"{', '.join([self.model, *scores])}; joining: {self.joining}"
 
 
 def metric_title(metric: str) -> str:

@@ -1,0 +1,44 @@
+"""Loads the model that a device has fine-tuned or trained alone, if its verdict has put that into use."""
+
+import json
+from pathlib import Path
+from typing import NamedTuple
+
+from torch import nn
+
+from node.learning.trained import load_trained
+from protocol.data.schema import Schema
+from protocol.experiment.experiment import Experiment
+from protocol.host.storage.run_files import DECISION_OFFSETS
+from protocol.stored.tensor_file import TensorFile
+from protocol.stored.verdicts import personal_model, read_verdict
+
+
+class Personal(NamedTuple):
+    """A personal model, and what `task.decision_rule` adds to its logits."""
+
+    module: nn.Module
+    decision_offsets: tuple[float, ...]
+
+
+def load_personal(
+    experiment: Experiment, folder: Path, device: int, schema: Schema | None = None
+) -> Personal | None:
+    """Return a device's personal model, or None if it uses the common one; raises BadInput."""
+    file = personal_model(folder, device)
+    if file is None:
+        return None
+    module = load_trained(experiment, file, schema)
+    return Personal(module, tuple(json.loads(TensorFile.read(file).metadata.get(DECISION_OFFSETS, "[]"))))
+
+
+def note_on_choice(experiment: Experiment, folder: Path, device: int) -> str:
+    """Return a line that says which model a device uses; empty if the run had no choice."""
+    verdict = read_verdict(folder, device)
+    if verdict is None:
+        elsewhere = f"using the common model, since this folder has no verdict of device {device}"
+        return elsewhere if experiment.has_verdict else ""
+    if verdict.in_use == "common":
+        return "using the common model"
+    how = "trained alone" if verdict.in_use == "alone" else "fine-tuned"
+    return f"using the model that device {device} has {how} for its own rows; for other rows, add --common"
