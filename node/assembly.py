@@ -156,7 +156,7 @@ def _load_learner(session: Session[Supervisor], welcome: Welcome) -> _Learner:
         private=private,
         allowance=allowance,
         trainer=_create_trainer(welcome, model, data.share, task, private),
-        personal=PersonalModels(welcome, model, data.share, task) if has_verdict else None,
+        personal=PersonalModels(welcome, model, data.share, task, data.schema) if has_verdict else None,
         flops_per_sample=flops_per_sample,
         warnings=warnings,
         needs_parameters=needs_parameters,

@@ -14,8 +14,8 @@ from protocol.stored.tensor_file import TensorFile
 from protocol.stored.verdicts import personal_model, read_verdict
 
 
-class Personal(NamedTuple):
-    """A personal model, and what `task.decision_rule` adds to its logits."""
+class Predictor(NamedTuple):
+    """A model, and what `task.decision_rule` adds to its logits."""
 
     module: nn.Module
     decision_offsets: tuple[float, ...]
@@ -23,13 +23,13 @@ class Personal(NamedTuple):
 
 def load_personal(
     experiment: Experiment, folder: Path, device: int, schema: Schema | None = None
-) -> Personal | None:
+) -> Predictor | None:
     """Return a device's personal model, or None if it uses the common one; raises BadInput."""
     file = personal_model(folder, device)
     if file is None:
         return None
     module = load_trained(experiment, file, schema)
-    return Personal(module, tuple(json.loads(TensorFile.read(file).metadata.get(DECISION_OFFSETS, "[]"))))
+    return Predictor(module, tuple(json.loads(TensorFile.read(file).metadata.get(DECISION_OFFSETS, "[]"))))
 
 
 def note_on_choice(experiment: Experiment, folder: Path, device: int) -> str:

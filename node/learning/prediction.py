@@ -1,6 +1,5 @@
 """Predictions of a trained model: from raw rows to the user's labels."""
 
-import json
 from collections.abc import Mapping
 from contextlib import chdir
 from dataclasses import dataclass
@@ -14,19 +13,18 @@ from node.learning.data.integers import for_model
 from node.learning.data.kinds.custom import call_custom, takes_device
 from node.learning.data.raw_rows import read_for_pretrained, read_rows
 from node.learning.data.reader import Array
+from node.learning.far_rows import FarRows
 from node.learning.inputs import Inputs, forward
+from node.learning.model.own_scaling import own_scaling_in
+from node.learning.personal_model import load_personal, note_on_choice
 from node.learning.pretrained.build import pinned
 from node.learning.supervised import with_offsets
-from node.learning.trained import Which, find_custom_components, load_of_run, load_trained, schema_of_run
+from node.learning.trained import Which, find_custom_components, load_of_run, schema_of_run
 from protocol.data.class_weights import decision_offsets
 from protocol.data.schema import Schema
 from protocol.data.stored import with_decoding
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.host.storage.files import read_stored
-from protocol.host.storage.run_files import DECISION_OFFSETS, personal_file, verdict_file
-from protocol.stored.tensor_file import TensorFile
-from protocol.wire.messages.validation import SiteVerdict
 
 
 @dataclass(frozen=True)
@@ -58,12 +56,15 @@ def predict(
     """Apply the model that a device of the run in a folder prefers, or its common one; raises BadInput."""
     if experiment.has_language_model:
         raise BadInput(f"{folder}: has a language model; use hearsay generate")
-    personal, note = (None, "") if common else _personal_model(experiment, folder, device)
-    model = load_trained(experiment, personal) if personal else load_of_run(experiment, folder, device)
+    personal = None
+    note = ""
+    if not common and not isinstance(device, Mapping):
+        personal = load_personal(experiment, folder, device)
+        note = note_on_choice(experiment, folder, device)
+    model = personal.module if personal else load_of_run(experiment, folder, device)
     schema = schema_of_run(experiment, folder)
-    offsets = decision_offsets(experiment, schema)
-    if personal:
-        offsets = tuple(json.loads(TensorFile.read(personal).metadata.get(DECISION_OFFSETS, "[]")))
+    offsets = personal.decision_offsets if personal else decision_offsets(experiment, schema)
+    far = FarRows(schema, own_scaling_in(dict(model.named_buffers())))
     data = with_decoding(experiment.data, schema)
     first = min(device) if isinstance(device, Mapping) else device
     own = _custom_collate(experiment, first) if schema.form.is_collated else None
@@ -74,6 +75,7 @@ def predict(
     whose = "the mean" if isinstance(device, Mapping) else f"device {device}"
 
     def outputs_of(x: Inputs) -> torch.Tensor:
+        far.add(x)
         outputs = forward(model, for_model(x, experiment.model, schema))
         if outputs.isnan().any():
             raise BadInput(f"{folder}: outputs of {whose} are NaN; its training diverged")
@@ -93,23 +95,9 @@ def predict(
             warnings += (
                 f"only the first {len(names)} of the model's {number} outputs are classes, and used",
             )
-    return Prediction(labels, probabilities, tuple(map(str, names)), raw.files, warnings, note)
-
-
-def _personal_model(experiment: Experiment, folder: Path, device: Which) -> tuple[Path | None, str]:
-    """Return the file of a personal model that is in use, and a line on the choice if there is one."""
-    if isinstance(device, Mapping):
-        return None, ""
-    verdict = read_stored(folder / verdict_file(device), SiteVerdict.model_validate_json, "delete it")
-    if verdict is None or verdict.in_use == "common":
-        note = "using the common model" if verdict or experiment.has_verdict else ""
-        return None, note
-    file = folder / personal_file(device)
-    if not file.is_file():
-        raise BadInput(f"{file}: is missing; restore it, or use the common model with --common")
-    how = "trained alone" if verdict.in_use == "alone" else "fine-tuned"
-    note = f"using the model that device {device} has {how} for its own rows; for other rows, add --common"
-    return file, note
+    return Prediction(
+        labels, probabilities, tuple(map(str, names)), raw.files, warnings + far.warnings(), note
+    )
 
 
 def _custom_collate(experiment: Experiment, device: int) -> Collate | None:

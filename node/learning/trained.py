@@ -14,6 +14,7 @@ from node.learning.inputs import Inputs, map_tensors
 from node.learning.model.flat_model import FlatModel, build
 from node.learning.model.label_scaling import with_label_scaling
 from node.learning.model.model_file import average_, load_model_
+from node.learning.model.own_scaling import NAMES as OWN_SCALING
 from node.learning.model.tabular import build_tabular
 from node.learning.pretrained.build import build_pretrained
 from node.learning.tasks import create_task
@@ -92,6 +93,11 @@ def _start_from_(
         tell(
             f"model.start_from: this run averages tensors that were personalised ({_some(averaged)}), so "
             f"{effect}; to keep them, list them in model.local again"
+        )
+    if averaged and own & OWN_SCALING:  # averaged tensors must mean the same on all devices
+        untrained |= OWN_SCALING
+        tell(
+            "model.start_from: the model was trained alone with its site's scaling, which this run leaves out"
         )
     load_model_(model, file.path, without=untrained)
     model.personalised_earlier = own - averaged

@@ -4,12 +4,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import torch
-from torch import nn
 
 from node.host.process_info import ProcessInfo
 from node.learning.data.datasets import forget_data, open_data
 from node.learning.data.source import SampleSource
 from node.learning.model.flat_model import FlatModel
+from node.learning.personal_model import Predictor, load_personal
 from node.learning.scoring import Scorer, predict_labels, read_labels
 from node.learning.tasks import create_task
 from node.learning.trained import load_of_run, schema_of_run
@@ -52,11 +52,14 @@ def judge_model(
     is_poor = False
     line = f"the model of run {welcome.run_id} is no better than a constant"
     try:
-        new = _predict(model.module, test, schema, schema, experiment)
+        chosen = load_personal(experiment, place.folder, welcome.device, schema)
+        chosen = chosen or Predictor(model.module, decision_offsets(experiment, schema))
+        chosen.module.to(model.x.device)
+        new = _predict(chosen, test, schema, schema)
         is_poor = new.is_poor(has_class_weights=experiment.task.favours_rare_classes)
         if other_target or not is_poor or site is None or in_use is None or not is_finished:
             return Verdict(is_poor, other_target)
-        new, old = _predict_with_both(in_use, site.device, welcome, schema, model, place.policy)
+        new, old = _predict_with_both(in_use, site.device, welcome, schema, chosen, place.policy)
         if new.is_clearly_worse_than(old):
             scores = f"{new} on {len(new.errors):,} test rows, against {old}"
             return Verdict(is_poor, f"it is no better than a constant, and worse than the old one ({scores})")
@@ -113,7 +116,7 @@ def _predict_with_both(
     old_device: int,
     welcome: Welcome,
     schema: Schema,
-    model: FlatModel,
+    model: Predictor,
     policy: SitePolicy | None,
 ) -> tuple[Predictions, Predictions]:
     """Return the predictions of the new model and of that in a folder, each with its own encoding.
@@ -132,22 +135,23 @@ def _predict_with_both(
     if policy:
         check_model(policy, old_experiment)
         check_schema(policy, data, old_inputs)
-    old_module = load_of_run(old_experiment, folder, old_device)
-    new = _predict(model.module, data.share(schema).test.on(model.x.device), schema, schema, experiment)
-    return new, _predict(old_module, data.share(old_inputs).test, schema, old_schema, old_experiment)
+    old = load_personal(old_experiment, folder, old_device) or Predictor(
+        load_of_run(old_experiment, folder, old_device), decision_offsets(old_experiment, old_schema)
+    )
+    processor = next(model.module.parameters()).device
+    new = _predict(model, data.share(schema).test.on(processor), schema, schema)
+    return new, _predict(old, data.share(old_inputs).test, schema, old_schema)
 
 
-def _predict(
-    module: nn.Module, test: SampleSource, of_labels: Schema, of_outputs: Schema, experiment: Experiment
-) -> Predictions:
+def _predict(model: Predictor, test: SampleSource, of_labels: Schema, of_outputs: Schema) -> Predictions:
     """Score a model whose outputs may have another encoding than the labels of the test rows."""
     if of_labels.labels.kind == "numbers":
         labels = read_labels(test, "regression") + _label_offsets(of_labels)
-        predicted = predict_labels(module, test, "regression") + _label_offsets(of_outputs)
+        predicted = predict_labels(model.module, test, "regression") + _label_offsets(of_outputs)
         return Predictions(Scorer(labels, "regression"), predicted)
     # Zeros leave out any outputs that a model has beyond its classes.
-    offsets = decision_offsets(experiment, of_outputs) or (0.0,) * of_outputs.labels.num_outputs
-    predicted = predict_labels(module, test, "classification", offsets)
+    offsets = model.decision_offsets or (0.0,) * of_outputs.labels.num_outputs
+    predicted = predict_labels(model.module, test, "classification", offsets)
     indices = {name: index for index, name in enumerate(_class_names(of_labels))}
     as_label = torch.tensor([indices.get(name, _UNKNOWN_CLASS) for name in _class_names(of_outputs)])
     scorer = Scorer(read_labels(test, "classification"), "classification")

@@ -5,6 +5,7 @@ This work is outside the simulated time and energy, like an evaluation.
 
 import json
 from collections.abc import Callable
+from copy import copy
 from dataclasses import replace
 from math import ceil
 from pathlib import Path
@@ -17,10 +18,16 @@ from node.host.checkpoint import State
 from node.learning.data.source import Share
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import FlatModel
+from node.learning.model.label_scaling import label_scaling
 from node.learning.model.model_file import save_model
+from node.learning.model.own_scaling import OUTPUTS, OwnScaling, with_own_scaling
+from node.learning.supervised import Regression
 from node.learning.task import Task
 from node.learning.training import Trainer
+from node.validation.ridge import ridge_predictions
 from node.validation.scores import VerdictScores
+from node.validation.site_scaling import input_scaling, output_scaling
+from protocol.data.schema import Schema
 from protocol.experiment.sections.learning import Training
 from protocol.host.notes import warn
 from protocol.host.storage.files import atomic_file
@@ -29,30 +36,33 @@ from protocol.random_streams import Purpose, sub_seed
 from protocol.wire.messages.from_coordinator import Welcome
 from protocol.wire.messages.validation import Candidate, SiteVerdict
 
-MIN_VALIDATION_ROWS = 50
-MIN_GAIN = 0.05
-"""A personal model must lower the validation loss by this share, since these rows also chose its round."""
 FINE_TUNING_SHARE = 0.3
 """The length of fine-tuning relative to the run."""
 
 
 class _Trained(NamedTuple):
     state: State
+    scaling: OwnScaling
     decision_offsets: tuple[float, ...]
-    validation_loss: float
+    validation_errors: torch.Tensor
     test_errors: torch.Tensor
 
 
 class PersonalModels:
     """The models that one device can train without the others. Create it before the model is trained."""
 
-    def __init__(self, welcome: Welcome, model: FlatModel, share: Share, task: Task) -> None:
+    def __init__(self, welcome: Welcome, model: FlatModel, share: Share, task: Task, schema: Schema) -> None:
         self._welcome = welcome
         self._model = model
         self._share = replace(share, weight=1.0)
         self._task = task
+        self._schema = schema
         self._initial = model.copy_state()
-        self.scorer = VerdictScores(share, welcome.experiment.task)
+        section = welcome.experiment.task
+        self.scorer = VerdictScores(share, section, share.test, share.test_groups)
+        self._chooser = None
+        if share.validation:
+            self._chooser = VerdictScores(share, section, share.validation, share.validation_groups)
 
     def judge(self, folder: Path | None, attend: Callable[[], object]) -> SiteVerdict:
         """Return the verdict, and leave the common model in place. Raises Leave.
@@ -65,35 +75,85 @@ class PersonalModels:
         alone = experiment.training.model_copy(update={"proximal": 0.0})
         slower = {"learning_rate": alone.learning_rate / 2, "schedule": "cosine", "warmup_steps": 0}
         tuning_rounds = ceil(FINE_TUNING_SHARE * experiment.rounds)
+        inputs = input_scaling(self._share.train, self._schema.columns)
         common = self._model.copy_state()
         try:
             models: dict[Candidate, _Trained] = {
-                "alone": self._train(self._initial, alone, experiment.rounds, attend),
-                "common": self._train(common, alone, 0, attend),
-                "fine-tuned": self._train(common, alone.model_copy(update=slower), tuning_rounds, attend),
+                "alone": self._train(self._initial, self._scaling(inputs), alone, experiment.rounds, attend),
+                "common": self._train(common, {}, alone, 0, attend),
+                "fine-tuned": self._train(common, {}, alone.model_copy(update=slower), tuning_rounds, attend),
             }
             errors: dict[Candidate, torch.Tensor] = {"constant": self.scorer.errors_of_constant()}
+            if (
+                ridge := ridge_predictions(self._share, self._schema.form, experiment.task, inputs)
+            ) is not None:
+                errors["ridge"] = self.scorer.errors_of_labels(ridge)
             errors |= {name: one.test_errors for name, one in models.items()}
-            verdict = SiteVerdict(
-                num_test=self.scorer.num_rows,
-                scores=self.scorer.scores(errors),
-                joining=self.scorer.compare(errors[self._preferred(models, "fine-tuned")], errors["alone"]),
-                in_use=self._preferred(models, "fine-tuned", "alone"),
-                is_continued=bool(experiment.model.start_from),
-            )
-            is_stored = folder is not None and self._store(folder, verdict, models[verdict.in_use])
-            return verdict if is_stored else verdict.model_copy(update={"in_use": "common"})
+            joined = self._choose(models, "fine-tuned")
+            verdict = self._verdict(errors, joined, in_use=self._choose(models, "fine-tuned", "alone"))
+            if folder is not None and self._store(folder, verdict, models[verdict.in_use]):
+                return verdict
+            return self._verdict(errors, "common", in_use="common")
         finally:
             self._model.load_state_dict(common)
 
+    def _scaling(self, inputs: OwnScaling) -> OwnScaling:
+        """Return the site's own scaling of whatever the run scales. An earlier model keeps its scaling."""
+        experiment = self._welcome.experiment
+        if experiment.model.start_from:
+            return {}
+        scaling = dict(inputs) if experiment.data.standardise else {}
+        if experiment.scales_labels:
+            scaling |= output_scaling(self._share.train, label_scaling(experiment, self._schema))
+        return scaling
+
+    def _verdict(
+        self, errors: dict[Candidate, torch.Tensor], joined: Candidate, *, in_use: Candidate
+    ) -> SiteVerdict:
+        """Return the verdict on `joined`, which is the model in use unless that was trained alone."""
+        baselines = [one for name, one in errors.items() if name in ("alone", "ridge")]
+        joining = self.scorer.compare(errors[joined], baselines)
+        if joining == "helped" and in_use == "alone":  # the validation rows have found the opposite
+            joining = self.scorer.undecided
+        return SiteVerdict(
+            num_test=self.scorer.num_rows,
+            scores=self.scorer.scores(errors),
+            joining=joining,
+            in_use=in_use,
+            is_continued=bool(self._welcome.experiment.model.start_from),
+        )
+
     def _train(
-        self, start: State, training: Training, num_rounds: int, attend: Callable[[], object]
+        self,
+        start: State,
+        scaling: OwnScaling,
+        training: Training,
+        num_rounds: int,
+        attend: Callable[[], object],
     ) -> _Trained:
         """Train without exchanges, and return the model with the lowest validation loss."""
+        task = self._task
+        if OUTPUTS in scaling and isinstance(task, Regression) and task.deviations is not None:
+            task = copy(task)
+            task.deviations = task.deviations * scaling[OUTPUTS][1].to(task.deviations)
+        module = self._model.module
+        self._model.load_state_dict(start)
+        with with_own_scaling(module, scaling):
+            best_round = self._fit_(task, training, num_rounds, attend)
+            offsets = self.scorer.own_offsets() if best_round else self._share.decision_offsets
+            return _Trained(
+                self._model.copy_state(),
+                scaling,
+                offsets,
+                self._chooser.errors_of(module, offsets) if self._chooser else torch.empty(0),
+                self.scorer.errors_of(module, offsets),
+            )
+
+    def _fit_(self, task: Task, training: Training, num_rounds: int, attend: Callable[[], object]) -> int:
+        """Train the model, leave it at its best round, and return that round."""
         experiment = self._welcome.experiment
         device = self._welcome.device
         model = self._model
-        model.load_state_dict(start)
         seed = sub_seed(experiment.seed, Purpose.VALIDATION, a=1 + device)
         seed_generators(seed)  # so that a resumed run has the same dropout
         torch.cuda.manual_seed_all(seed)
@@ -101,12 +161,12 @@ class PersonalModels:
             model,
             self._share,
             training,
-            self._task,
+            task,
             seed=experiment.seed,
             device=device,
             num_rounds=num_rounds,
         )
-        best = start
+        best = model.copy_state()
         best_round = 0
         best_loss = trainer.validate()[0]
         for rounds_done in range(1, num_rounds + 1):
@@ -121,17 +181,14 @@ class PersonalModels:
             if experiment.validation.has_stalled(rounds_done, best_round):
                 break
         model.load_state_dict(best)
-        offsets = self.scorer.own_offsets() if best_round else self._share.decision_offsets
-        return _Trained(best, offsets, best_loss, self.scorer.errors_of(model.module, offsets))
+        return best_round
 
-    def _preferred(self, models: dict[Candidate, _Trained], *personal: Candidate) -> Candidate:
-        """Return the common model, or the last of the personal ones that clearly beats those before it."""
-        preferred: Candidate = "common"
-        if len(self._share.validation or ()) >= MIN_VALIDATION_ROWS:
-            for name in personal:
-                if models[name].validation_loss < (1 - MIN_GAIN) * models[preferred].validation_loss:
-                    preferred = name
-        return preferred
+    def _choose(self, models: dict[Candidate, _Trained], *personal: Candidate) -> Candidate:
+        """Return the common model, unless the validation rows clearly prefer one of some others."""
+        if self._chooser is None:
+            return "common"
+        names: tuple[Candidate, ...] = ("common", *personal)
+        return self._chooser.choose({name: models[name].validation_errors for name in names})
 
     def _store(self, folder: Path, verdict: SiteVerdict, chosen: _Trained) -> bool:
         """Write the personal model and then the verdict, which puts it into use; return False on failure."""
@@ -144,7 +201,10 @@ class PersonalModels:
                     "device": str(device),
                     DECISION_OFFSETS: json.dumps(chosen.decision_offsets),
                 }
-                with atomic_file(folder / personal_file(device), flushed=True) as draft:
+                with (
+                    with_own_scaling(self._model.module, chosen.scaling),
+                    atomic_file(folder / personal_file(device), flushed=True) as draft,
+                ):
                     save_model(self._model, draft, metadata, is_personal=True)
             with atomic_file(folder / verdict_file(device), flushed=True) as draft:
                 draft.write_text(verdict.model_dump_json(indent=2) + "\n", encoding="utf-8")

@@ -1,38 +1,52 @@
-"""What a verdict reports of the models of a device: their scores, and whether joining has helped."""
+"""What a verdict reports of the models of a device: their scores, and which of two is clearly better."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import cached_property
 from math import isfinite, sqrt
 
 import torch
 from torch import nn
 
-from node.learning.data.source import Share
-from node.learning.scoring import Scorer, is_clearly_positive, predict_labels, read_labels
+from node.learning.data.source import SampleSource, Share
+from node.learning.scoring import Scorer, predict_labels, read_labels
+from node.validation.paired_test import is_clearly_better
 from protocol.data.class_weights import balancing_offsets
 from protocol.data.labels import IGNORED
 from protocol.experiment.sections.learning import TaskSection
+from protocol.partition import Indices
 from protocol.wire.class_counts import BALANCED_ACCURACY
 from protocol.wire.messages.validation import R2, Candidate, Finding
 
 MIN_ROWS = 100
 """With fewer test rows, the standard error of an accuracy can exceed 0.05, which hides useful gains."""
+MIN_GROUPS = 10
+MIN_GAIN = 0.05
+"""A personal model must lower the validation error by this share, since these rows also chose its round."""
 
 
 class VerdictScores:
-    """The scores and the finding of a verdict, on the test samples of one device."""
+    """Compares models on some held-out samples of one device."""
 
-    def __init__(self, share: Share, task: TaskSection) -> None:
+    def __init__(
+        self, share: Share, task: TaskSection, samples: SampleSource, groups: Indices | None = None
+    ) -> None:
         self._share = share
         self._task = task
-        self._scorer = Scorer(read_labels(share.test, task.kind), task.kind)
+        self._samples = samples
+        self._scorer = Scorer(read_labels(samples, task.kind), task.kind)
+        self._groups = None if groups is None else torch.from_numpy(groups)[self._scorer.is_scored]
+        weights = self._scorer.weights(balanced=task.favours_rare_classes)
+        self._weights = weights / weights.sum()
         self.num_rows = self._scorer.num_rows
         self.smallest_class = min(self._scorer.class_sizes, default=0)
-        """The fewest test samples of a class that has any."""
+        """The fewest samples of a class that has any."""
 
     def errors_of(self, module: nn.Module, decision_offsets: Sequence[float] = ()) -> torch.Tensor:
         """Return the errors of a model."""
-        predicted = predict_labels(module, self._share.test, self._task.kind, decision_offsets)
+        return self.errors_of_labels(predict_labels(module, self._samples, self._task.kind, decision_offsets))
+
+    def errors_of_labels(self, predicted: torch.Tensor) -> torch.Tensor:
+        """Return the errors of some predictions."""
         return self._scorer.errors(predicted)
 
     @cached_property
@@ -67,14 +81,34 @@ class VerdictScores:
             for metric, scores in found.items()
         }
 
-    def compare(self, joined: torch.Tensor, alone: torch.Tensor) -> Finding:
-        """Return whether a paired test finds a gain or a loss against training alone."""
-        weights = self._scorer.weights(balanced=self._task.favours_rare_classes)
-        weights /= weights.sum()
-        gains = (alone - joined) * weights
-        if is_clearly_positive(gains):
+    def choose(self, errors: Mapping[Candidate, torch.Tensor]) -> Candidate:
+        """Return the best of the models that clearly beat the common one, or else the common model."""
+        common = errors["common"]
+        means = {name: float(one @ self._weights) for name, one in errors.items()}
+        better = [
+            name
+            for name, one in errors.items()
+            if self._beats(one, common) and not means[name] > (1 - MIN_GAIN) * means["common"]
+        ]
+        return min(better, key=means.__getitem__, default="common")
+
+    def compare(self, joined: torch.Tensor, baselines: Iterable[torch.Tensor]) -> Finding:
+        """Return whether a model clearly beats all baselines, or clearly loses to one of them."""
+        baselines = list(baselines)
+        if all(self._beats(joined, one) for one in baselines):
             return "helped"
-        if is_clearly_positive(-gains):
+        if any(self._beats(one, joined) for one in baselines):
             return "hurt"
-        effective_rows = (1 / weights.square().sum()).round()
-        return "too few rows to tell" if effective_rows < MIN_ROWS else "no clear difference"
+        return self.undecided
+
+    @property
+    def undecided(self) -> Finding:
+        """The finding if no difference is clear."""
+        effective_rows = (1 / self._weights.square().sum()).round()
+        has_few_groups = self._groups is not None and len(self._groups.unique()) < MIN_GROUPS
+        return (
+            "too few rows to tell" if effective_rows < MIN_ROWS or has_few_groups else "no clear difference"
+        )
+
+    def _beats(self, errors: torch.Tensor, others: torch.Tensor) -> bool:
+        return is_clearly_better(errors * self._weights, others * self._weights, self._groups)

@@ -33,6 +33,7 @@ FEW_CELLS = 20
 MIN_CYCLES = 1.5
 """The periods of a cycle that a log must span. With fewer, the cycle only tells a model when a row was."""
 LARGE_NUMBER = 10
+UNIT_FACTOR = 5
 FIXED_DATES = {"fill": 18262.0, "mean": 18262.0, "deviation": 10 * DAYS_PER_YEAR}
 """Scaling of dates that needs no statistics: decades since 1 January 2020."""
 
@@ -74,11 +75,14 @@ class ColumnCounts(Record):
     @property
     def _smallest_group(self) -> float:
         """The fewest rows that the mean describes. That of zeros and ones is a count of each."""
+        return min(self.total, self.num_filled - self.total) if self.is_binary else self.num_filled
+
+    @property
+    def is_binary(self) -> bool:
+        """Whether the sums are those of some zeros and some ones."""
         ones = self.total
         zeros = self.num_filled - ones
-        if min(ones, zeros) > 0 and isclose(self.squares, ones * zeros / self.num_filled, rel_tol=1e-6):
-            return min(ones, zeros)
-        return self.num_filled
+        return min(ones, zeros) > 0 and isclose(self.squares, ones * zeros / self.num_filled, rel_tol=1e-6)
 
     @property
     def is_empty(self) -> bool:
@@ -383,6 +387,25 @@ def are_unlike(counts: Sequence[ColumnCounts]) -> bool:
     return any(one.isdisjoint(texts[0]) for one in texts)
 
 
+def _unlike_scales(counts: Sequence[ColumnCounts], devices: Sequence[int]) -> str:
+    """Name two devices at which both the deviation and the size of numbers differ as by another unit.
+
+    The values of a skewed column may still seem to overlap. Zeros and ones have no unit.
+    """
+    scales = sorted(
+        (_size(one), sqrt(one.moments.squares / one.num_filled), device)
+        for one, device in zip(counts, devices, strict=True)
+        if one.kind == "numbers" and one.num_filled >= FEW_CELLS and one.moments.squares and not one.is_binary
+    )
+    if not scales:
+        return ""
+    small, narrow, low = scales[0]
+    large, wide, high = scales[-1]
+    if large < UNIT_FACTOR * small or wide < UNIT_FACTOR * narrow:
+        return ""
+    return f"{counts[0].name} ({large / small:,.0f} times as large at device {high} as at device {low})"
+
+
 def _unscaled(pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]]) -> list[str]:
     """Return a warning of columns whose raw numbers would use up the clip norm of a private step."""
     large = [
@@ -421,6 +444,9 @@ def _warnings(
                 merged.append(column.name)
     if unlike := [column.name for column, counts in pairs if are_unlike(counts)]:
         yield f"the devices' values do not overlap in: {listed(unlike)}; check their units and spellings"
+    overlapping = [counts for column, counts in pairs if column.name not in unlike]
+    if scales := [found for counts in overlapping if (found := _unlike_scales(counts, devices))]:
+        yield f"the devices' numbers differ in scale: {listed(scales)}; check their units and missing values"
     if unused:
         yield (
             f"left out as identifiers or free text: {listed(unused)}; list a column in data.categories to "

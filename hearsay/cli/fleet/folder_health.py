@@ -12,7 +12,7 @@ from protocol.errors import BadInput
 from protocol.experiment.files.stages import last_stage
 from protocol.host.status import REFRESH_WALL_S, STATUS, Active, Note, Status, this_host
 from protocol.host.storage.run_files import find_checkpoints
-from protocol.stored.health import Health, ModelInUse, health_of
+from protocol.stored.health import Health, ModelInUse, choices_in, health_of
 from protocol.stored.reading import read_object, stored_settings
 from protocol.stored.remembered_policy import remembered_policy
 from protocol.stored.site import SITE_LOG, Site, read_site
@@ -130,4 +130,5 @@ def _of_run(folder: Path) -> Health:
         health.model = ModelInUse(
             run_id=run_id, age_s=age_s, score_name=name, score=summary.get("score_mean")
         )
+        health.model.choices = choices_in(folder, range(summary.get("devices", 0)))
     return health

@@ -40,6 +40,7 @@ def status(
                 for d, s in one.heard_time_s.items()
             },
             "model": "none" if one.role == "site" else "none in this folder",
+            "in use": "",
             "held model": "",
             **_privacy_rows(one.privacy),
             "site policy": one.site_policy,
@@ -50,6 +51,8 @@ def status(
             rows["coordinator"] = "down or unreachable"
         if held := one.held_model:
             score = "" if held.score is None else f", {held.score_name} {held.score:.4g}"
+            for choice in held.choices.values():
+                score = f" ({choice})"
             rows["held model"] = f"of run {held.run_id}{score}, awaits hearsay approve: {held.reason}"
         if last := one.last_run:
             rows["last run"] = f"{last.run_id or 'joining'} {last.state}"
@@ -57,7 +60,11 @@ def status(
                 rows["last run"] = f"{rows['last run']} after round {last.round}"
         if model := one.model:
             score = "" if model.score is None else f", {model.score_name} {model.score:.4g}"
+            if score and any(choice.model != "common" for choice in model.choices.values()):
+                score += " of the common model"
             rows["model"] = f"of run {model.run_id}, stored {_ago(model.age_s)}{score}"
+            choices = (f"device {device}: {choice}" for device, choice in model.choices.items())
+            rows["in use"] = f"\n{'':14}".join(choices)
         for name, note in {"last error": one.last_error, "last warning": one.last_warning}.items():
             if note:
                 rows[name] = f"{_ago(now_s - note.time_s)}: {note.message}"

@@ -13,6 +13,7 @@ import numpy as np
 import torch
 
 from node.host.turns import current_turn, once
+from node.learning.data.held_out_groups import held_out_groups
 from node.learning.data.image_reader import ImageUse, decoded, with_pixel_encoding
 from node.learning.data.integers import for_model, inspect_integers
 from node.learning.data.kinds.built_in import find_built_in
@@ -90,6 +91,11 @@ class DeviceData:
         weighted = experiment.training.device_weights == "samples" and experiment.aggregation.kind != "none"
         is_held_out = self._held_out_for_validation(mine)
         scaling = schema.label_scaling if experiment.scales_labels else ()
+        validation_groups = test_groups = None
+        if experiment.has_verdict:
+            validation_groups, test_groups = held_out_groups(
+                self.found, mine, mine[is_held_out], self.rows.test
+            )
         return Share(
             self._source(samples, mine[~is_held_out], schema),
             test(),
@@ -100,6 +106,8 @@ class DeviceData:
             decision_offsets=decision_offsets(experiment, schema),
             label_deviations=tuple(deviation for _, deviation in scaling),
             validation=self._source(samples, mine[is_held_out], schema) if is_held_out.any() else None,
+            validation_groups=validation_groups,
+            test_groups=test_groups,
         )
 
     def _held_out_for_validation(self, mine: Indices) -> Array:

@@ -35,8 +35,6 @@ if TYPE_CHECKING:
 
 PARSED_COPIES = 2
 """Parsing holds at least the content of a file, and its columns."""
-FAR_DEVIATIONS = 10
-"""Distance from the mean, in standard deviations, that suggests another unit."""
 _SETTINGS = {"label", "group", "time", "test", "ignore", "categories", "missing", "match_case"}
 _SETTINGS |= {"header", "columns", "sheet", "decimal", "date_format", "quoting", "text", "standardise"}
 _SETTINGS |= {"separator", "decoding_version", "allowed_columns"}
@@ -170,14 +168,7 @@ def encode_rows(
     features, warnings = encode(pairs, cells.source, match_case=data.match_case)
     if gaps := [f"{one.name} ({n:,})" for _, one in pairs if (n := np.isnan(one.array).sum())]:
         warnings.append(f"missing cells, filled as in training: {listed(gaps)}")
-    if far := [column.name for column, one in pairs if data.standardise and _is_far(column, one)]:
-        warnings.append(f"most values are far from those of training: {listed(far)}; check their units")
     return features, [f"{cells.source}: {line}" for line in (*cells.warnings, *warnings)]
-
-
-def _is_far(column: Column, values: Values) -> bool:
-    distances = np.abs(values.array[~np.isnan(values.array)] - column.mean) / column.deviation
-    return column.kind == "numbers" and 2 * int((distances > FAR_DEVIATIONS).sum()) > len(distances)
 
 
 def texts_of_rows(rows: object, data: Data) -> list[tuple[str, ...]]:
