@@ -287,7 +287,9 @@ def take_part(
 
 
 def _sum_terms(gate: Gate) -> SumTerms:
-    return SumTerms(getattr(gate.policy, "min_sites", None), gate.record.folder if gate.record else None)
+    return SumTerms(
+        gate.policy.min_sites if gate.policy else None, gate.record.folder if gate.record else None
+    )
 
 
 def has_returned(start: Start) -> bool:
