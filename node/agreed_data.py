@@ -14,6 +14,7 @@ from node.site.privacy_limits import check_epsilon
 from node.site.statistics import (
     check_schema,
     describe_statistics,
+    has_own_dictionary_table,
     header_of,
     released_summary,
     require_enough_rows,
@@ -22,7 +23,7 @@ from node.site.statistics import (
 )
 from node.validation.checks import check_validation
 from protocol.data.schema import DataSummary, Schema, agree
-from protocol.data.stored import as_decoded
+from protocol.data.stored import as_decoded, with_dictionary
 from protocol.errors import BadInput
 from protocol.experiment.evaluation import OWN_TEST_SETS, evaluates_mean
 from protocol.experiment.experiment import Experiment
@@ -46,7 +47,8 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
     device = welcome.device
     before = welcome.data_before
     encodes_pixels = before is None or before.encoding.pixels is not None
-    data = open_data(as_decoded(experiment, before), task.label_kind, device, encodes_pixels=encodes_pixels)
+    decoded = with_dictionary(as_decoded(experiment, before), welcome.start_schema)
+    data = open_data(decoded, task.label_kind, device, encodes_pixels=encodes_pixels)
     summary = data.summary
     if has_own_test(summary) and evaluates_mean(experiment):  # only a device knows this of a user's function
         raise BadInput(OWN_TEST_SETS)
@@ -79,6 +81,8 @@ def _warn_of_unknown_class_sizes(experiment: Experiment, schema: Schema) -> None
         warn(
             "task.decision_rule = balanced has no effect, since a site policy or an earlier schema withholds "
             "the sizes of the classes; list task.class_weights instead"
+            + ', or give the label "shares" in the dictionary'
+            * bool(schema.dictionary)
         )
 
 
@@ -97,6 +101,12 @@ def _summary_to_send(session: Session[Supervisor], data: DeviceData) -> DataSumm
         check_schema(session.place.policy, data, fixed)
     summary = with_min_count(released_summary(data, fixed), experiment, min_count)
     is_remote = session.place.is_site or session.place.parts is not None
+    if has_own_dictionary_table(data):
+        if is_remote:
+            for line in data.summary.warnings:
+                say(f"warning: {line}")
+        else:  # whoever has started the run has all its tables
+            summary = summary.model_copy(update={"warnings": data.summary.warnings})
     if is_remote and experiment.data.is_users and sends_summary(experiment, data.device, summary):
         for line in summary.warnings:
             say(f"warning: {line}")

@@ -15,7 +15,7 @@ from node.site.statistics import (
     with_min_count,
 )
 from protocol.data.schema import DataSummary
-from protocol.data.stored import as_decoded
+from protocol.data.stored import as_decoded, with_dictionary
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import loaded_components
@@ -82,7 +82,7 @@ class Preview:
 
     def _read_data(self) -> None:
         welcome = self.welcome
-        experiment = as_decoded(self.experiment, welcome.data_before)
+        experiment = with_dictionary(as_decoded(self.experiment, welcome.data_before), welcome.start_schema)
         min_count = self.policy.min_count if self.policy else 1
         self.data = open_data(experiment, create_task(experiment.task).label_kind, welcome.device)
         if self.policy and welcome.start_schema:

@@ -7,6 +7,7 @@ from hearsay.dry_run.policy_draft import MIN_COUNT
 from hearsay.dry_run.preview import Preview
 from hearsay.dry_run.privacy import describe_privacy, privacy_warnings
 from node.site.gate import MIN_TEST_ROWS, cautions
+from node.site.statistics import has_own_dictionary_table
 from protocol.data.columns import ColumnCounts
 from protocol.data.spelling import listed, shown
 from protocol.experiment.base.custom_component import is_custom
@@ -57,7 +58,9 @@ def _statistics(preview: Preview) -> Iterator[str]:
     if preview.data:
         counts = preview.data.summary
         yield f"{counts.num_train:,} training rows, {counts.num_test:,} test rows, and a hash of the data"
-    if summary := preview.summary:
+    if preview.summary and _has_dictionary(preview):
+        yield "the names of the declared columns, and none of their values or statistics (data dictionary)"
+    elif summary := preview.summary:
         if summary.labels.values:
             is_exact = sum(size for _, size in summary.labels.values) == summary.labels.num_samples
             yield f"classes: {_counted(summary.labels.values, '' if is_exact else 'at least ')}"
@@ -156,7 +159,7 @@ def _exchange(preview: Preview) -> Iterator[str]:
     experiment = preview.experiment
     yield "this site's address and number of samples"
     yield "an identifier of its host, which shows whether sites share one"
-    if preview.summary and preview.summary.is_local:
+    if preview.summary and preview.summary.is_local and not _has_dictionary(preview):
         yield "the categories and classes above, and the statistics pooled over all sites"
     if experiment.aggregation.kind == "none":
         return
@@ -198,7 +201,8 @@ def _warnings(preview: Preview) -> Iterator[str]:
     if max_bytes := preview.experiment.log.max_site_bytes:
         yield f"log.max_site_bytes deletes this site's earlier models and logs beyond {max_bytes:,} bytes"
     if preview.data:
-        yield from (preview.summary or preview.data.summary).warnings
+        sent = None if _has_dictionary(preview) else preview.summary
+        yield from (sent or preview.data.summary).warnings
     yield from _rare_values(preview)
     yield from privacy_warnings(preview)
 
@@ -217,6 +221,11 @@ def _rare_values(preview: Preview) -> Iterator[str]:
             f"min_count withholds the classes {listed(withheld)}; this site refuses the run unless another "
             "site or data.classes names them, or their rows are removed"
         )
+
+
+def _has_dictionary(preview: Preview) -> bool:
+    """Return whether the site reads a table of its own by a data dictionary."""
+    return preview.data is not None and has_own_dictionary_table(preview.data)
 
 
 def _keeps_texts(preview: Preview) -> bool:

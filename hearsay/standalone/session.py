@@ -88,7 +88,8 @@ def open_session(setup: Setup) -> Iterator[Session[Standalone]]:
     if schema and schema.decoding_version < DECODING_VERSION and experiment.data.kind == "table":
         before = StoredData(is_local=bool(setup.schema), fingerprints=(), encoding=schema)
         welcome = welcome.model_copy(update={"data_before": before})
-    if experiment.model.start_from and experiment.data.kind == "table":
+    is_fixed = experiment.model.start_from or experiment.data.schema_from or setup.schema
+    if is_fixed and experiment.data.kind == "table":
         welcome = welcome.model_copy(update={"start_schema": schema or fixed_schema(experiment)})
     with ExitStack() as stack:
         log = stack.enter_context(SiteLog.open(folder, welcome, is_site=place.is_site))

@@ -11,6 +11,7 @@ from node.aggregation.methods.custom import with_declared_method
 from node.assembly import prepare_custom_components
 from node.commands.survey import samples_of, samples_of_one_site
 from node.learning.data.datasets import DeviceData, forget_data, is_local, open_all, open_data
+from node.learning.data.split_advice import advise_split
 from node.learning.privacy.accountant import plan_privacy
 from node.learning.tasks import create_task, introduce, score_of
 from node.learning.trained import build_model
@@ -29,7 +30,7 @@ from protocol.experiment.files.custom_options import device_parts
 from protocol.experiment.sized import method_of
 from protocol.host.notes import say
 from protocol.link.channel import frame_layout
-from protocol.stored.fixed_schema import fixed_schema
+from protocol.stored.fixed_schema import as_declared, fixed_schema
 from protocol.wire.node_calls import Description, Sizes
 
 
@@ -74,6 +75,7 @@ def describe(experiment: Experiment, *, with_sizes: bool = True) -> Description:
         data_found=opened[0].found.files,
         data_notes=schema.notes,
         data_warnings=schema.warnings,
+        split_advice=tuple(advise_split(one.found, task.label_kind) for one in opened if one.found.raw),
         flops_per_sample=flops_per_sample,
         score=score_of(task),
         private_steps=tuple(one.steps for one in private),
@@ -116,6 +118,7 @@ def fingerprints(experiment: Experiment) -> list[str]:
     """Return the hash of the common data, or those of the data of each device; raises BadInput."""
     prepare_custom_components(experiment)
     label_kind = create_task(experiment.task).label_kind
+    experiment = as_declared(experiment)
     found = []
     for device in range(experiment.devices if is_local(experiment) else 1):
         found.append(open_data(experiment, label_kind, device).summary.fingerprint)
@@ -133,6 +136,7 @@ def schema_of_sites(experiment: Experiment) -> Schema | None:
         return None
     data, label_kind, summaries = experiment.data, create_task(experiment.task).label_kind, []
     given = fixed_schema(experiment)
+    experiment = as_declared(experiment)
     headers = []
     for device in range(experiment.devices):
         if not is_per_device(data.file) or Path(of_device(data.file, device)).exists():

@@ -30,7 +30,7 @@ from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.participation import learners
 from protocol.experiment.sized import method_of
-from protocol.stored.fixed_schema import fixed_schema
+from protocol.stored.fixed_schema import as_declared, fixed_schema
 from protocol.wire.node_calls import Sizes, Survey
 
 FLOAT32_BYTES = 4
@@ -173,7 +173,7 @@ def samples_of_one_site(experiment: Experiment) -> _Samples:
     The other sites may be small, and a refusal must be certain, so they count with at most one batch.
     """
     site = learners(experiment)[0]
-    data = open_data(experiment, create_task(experiment.task).label_kind, site)
+    data = open_data(as_declared(experiment), create_task(experiment.task).label_kind, site)
     schema = fixed_schema(experiment)
     if schema is None:
         schema = agree([data.summary], experiment.data, is_private=experiment.privacy.is_on)

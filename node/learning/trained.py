@@ -20,7 +20,7 @@ from node.learning.pretrained.build import build_pretrained
 from node.learning.tasks import create_task
 from protocol.components.loader import change_folder, check_options
 from protocol.data.schema import Schema
-from protocol.data.stored import read_schema
+from protocol.data.stored import read_schema, with_dictionary
 from protocol.errors import BadInput
 from protocol.experiment.checks.script import require_known_model
 from protocol.experiment.experiment import Experiment
@@ -119,7 +119,8 @@ def build_untrained(experiment: Experiment, schema: Schema, device: int = 0) -> 
     """Build a model with the parameters of the seed; data are opened only to try several inputs on it."""
 
     def example() -> Inputs:
-        x = open_data(experiment, create_task(experiment.task).label_kind, device).example(schema)
+        declared = with_dictionary(experiment, schema)
+        x = open_data(declared, create_task(experiment.task).label_kind, device).example(schema)
         # A layer may initialise itself from its first inputs, without noise.
         return map_tensors(blank, x) if experiment.privacy.is_on else x
 

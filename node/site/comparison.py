@@ -19,7 +19,7 @@ from protocol.components.loader import locate_error
 from protocol.data.class_weights import decision_offsets
 from protocol.data.schema import Schema
 from protocol.data.spelling import listed, match_names, value_key
-from protocol.data.stored import as_decoded
+from protocol.data.stored import as_decoded, with_dictionary
 from protocol.errors import BadInput, PolicyRefusal
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.site_policy.checks import check_model
@@ -123,7 +123,7 @@ def _predict_with_both(
 
     The rows are read again for both, since the file may have changed during the run.
     """
-    experiment = as_decoded(welcome.experiment, welcome.data_before)
+    experiment = with_dictionary(as_decoded(welcome.experiment, welcome.data_before), welcome.start_schema)
     old_experiment = stored_experiment(folder)
     old_schema = schema_of_run(old_experiment, folder)
     data = open_data(experiment, create_task(experiment.task).label_kind, welcome.device)

@@ -3,9 +3,10 @@
 from collections.abc import Sequence
 
 from node.learning.data.datasets import DeviceData
+from protocol.data.dictionary import DeclaredData
 from protocol.data.header import Header
 from protocol.data.identifiers import with_released_labels
-from protocol.data.labels import IGNORED
+from protocol.data.labels import IGNORED, LabelCounts
 from protocol.data.schema import DataSummary, Schema
 from protocol.data.spelling import list_name, listed, match_names, value_key
 from protocol.experiment.base.site_files import of_device
@@ -20,6 +21,11 @@ MAX_NAMED_COLUMNS = 300
 def has_own_table(data: DeviceData) -> bool:
     """Return whether the data are a table that only this device has."""
     return data.summary.is_local and data.experiment.data.kind == "table"
+
+
+def has_own_dictionary_table(data: DeviceData) -> bool:
+    """Return whether the data are a table that only this device has, and that it reads by a dictionary."""
+    return has_own_table(data) and isinstance(data.experiment.data, DeclaredData)
 
 
 def sends_summary(experiment: Experiment, device: int, summary: DataSummary) -> bool:
@@ -50,6 +56,8 @@ def released_summary(data: DeviceData, fixed: Schema | None) -> DataSummary:
     """
     if not has_own_table(data):
         return data.summary
+    if has_own_dictionary_table(data):
+        return _sizes_only(data.summary)
     settings = data.experiment.data
     settings = settings.model_copy(update={"file": of_device(settings.file, data.device)})
     known = fixed.labels.classes if fixed else ()
@@ -67,6 +75,20 @@ def released_summary(data: DeviceData, fixed: Schema | None) -> DataSummary:
             "identifiers, start a new run without model.start_from and data.schema_from",
         )
     return summary.model_copy(update={"columns": columns, "warnings": warnings})
+
+
+def _sizes_only(summary: DataSummary) -> DataSummary:
+    """Return the numbers of rows and the hashes. It names what leaves, so a new statistic stays by default."""
+    return DataSummary(
+        is_local=summary.is_local,
+        fingerprint=summary.fingerprint,
+        common_test=summary.common_test,
+        num_train=summary.num_train,
+        num_test=summary.num_test,
+        form=summary.form,
+        label_kind=summary.label_kind,
+        labels=LabelCounts(num_samples=summary.labels.num_samples, shape=summary.labels.shape),
+    )
 
 
 def with_min_count(summary: DataSummary, experiment: Experiment, min_count: int) -> DataSummary:

@@ -33,6 +33,8 @@ def balanced_weights(
 
 def with_balanced_weights(schema: Schema, summaries: Sequence[DataSummary], experiment: Experiment) -> Schema:
     """Return the schema with the weights for the local data of these devices, if they have sent counts."""
+    if schema.dictionary:  # which has the weights already
+        return schema
     sizes = [one.train_classes for one in summaries]
     weights = balanced_weights(sizes, schema.labels, experiment) if any(sizes) else ()
     return schema.model_copy(update={"class_weights": weights})

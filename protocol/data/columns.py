@@ -107,6 +107,10 @@ class Column(Record):
     """A number x becomes (x - mean) / deviation."""
     is_float64: bool = False
     """Whether x keeps all its digits until then; otherwise it is rounded to float32 first."""
+    limits: tuple[float, float] | None = None
+    """The range of a data dictionary. An x outside it becomes the nearer end."""
+    log_unit: float = 0.0
+    """If positive, x then becomes log(1 + (x - limits[0]) / log_unit), to which the entries above refer."""
     periods_days: Annotated[tuple[float, ...], FailFast()] = ()
     """A date also gives a sine and a cosine of each period."""
     has_trend: bool = True

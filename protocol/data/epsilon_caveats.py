@@ -4,6 +4,7 @@ from collections.abc import Iterator, Sequence
 from math import ceil, log10
 
 from protocol.data.columns import has_statistics
+from protocol.data.dictionary import Dictionary
 from protocol.data.schema import Schema
 from protocol.data.spelling import as_setting, listed
 from protocol.experiment.experiment import Experiment
@@ -11,6 +12,7 @@ from protocol.experiment.sections.learning import Data
 
 MARK = "no guarantee"
 """What stands beside an epsilon that has caveats."""
+_EXACT_WEIGHTS = "exact counts of the classes determine their weights; list public ones in task.class_weights"
 
 
 def epsilon_caveats(
@@ -36,8 +38,11 @@ def _reasons(experiment: Experiment, schema: Schema | None, num_samples: int) ->
             "the guarantee allows leaking some samples; set privacy.delta = "
             f"1e-{ceil(log10(num_samples)) + 1} or less"
         )
+    if schema is not None and schema.dictionary:
+        yield from _of_dictionary(schema.dictionary, experiment)
+        return
     if experiment.task.balances_classes:
-        yield "exact counts of the classes determine their weights; list public ones in task.class_weights"
+        yield _EXACT_WEIGHTS
     if experiment.task.balances_decisions:
         yield "exact counts of the classes determine the predictions; leave out task.decision_rule"
     if experiment.scales_labels:
@@ -51,6 +56,16 @@ def _reasons(experiment: Experiment, schema: Schema | None, num_samples: int) ->
             yield "a class has one sample, which the model's outputs reveal; merge or remove that class"
     elif data.kind == "table":
         yield "the encoding of the table is unknown and may depend on its exact statistics; restore data.json"
+
+
+def _of_dictionary(dictionary: Dictionary, experiment: Experiment) -> Iterator[str]:
+    if not dictionary.is_public:
+        yield (
+            "the data dictionary may have been drafted from private rows; check that it has only public "
+            'knowledge, then write "public": true in it'
+        )
+    if experiment.task.balances_classes and not experiment.has_site_data:
+        yield _EXACT_WEIGHTS
 
 
 def _of_columns(schema: Schema, data: Data) -> Iterator[str]:

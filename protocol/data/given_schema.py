@@ -1,19 +1,22 @@
-"""Reads the schema that `data.schema_from` names; a user may have edited that file."""
+"""Reads what `data.schema_from` names: a data dictionary, or a run's schema that a user may have edited."""
 
 import json
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from math import isfinite
+from math import inf, isfinite
 from pathlib import Path
 
 from pydantic import BaseModel, ValidationError
 
 from protocol.data.columns import Column
+from protocol.data.declared_schema import declared_schema
 from protocol.data.labels import LabelCode
 from protocol.data.schema import Schema
 from protocol.data.spelling import shown, value_key
 from protocol.data.stored import DATA
+from protocol.data.table_schema import is_table_schema, read_table_schema
 from protocol.errors import BadInput, nearest
+from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import DECODING_VERSION
 
 
@@ -21,20 +24,28 @@ class _File(BaseModel):
     encoding: Schema
 
 
-def read_given_schema(file: str) -> Schema:
+def read_given_schema(experiment: Experiment) -> Schema:
     """Return the schema of a table; raises BadInput that names the first fault."""
-    where, remedy = f"data.schema_from = {file}", f"name the {DATA} in the folder of a run with such tables"
+    file = experiment.data.schema_from
+    where = f"data.schema_from = {file}"
+    remedy = f"name the {DATA} in the folder of a run with such tables, or a data dictionary in JSON"
     try:
         content = json.loads(Path(file).read_bytes(), object_pairs_hook=_without_repeats)
-        schema = _File.model_validate(content).encoding
     except OSError as error:
         raise BadInput(f"{where}: cannot be read ({error.strerror}); {remedy}") from error
+    except (ValueError, RecursionError) as error:
+        raise BadInput(f"{where}: is not valid JSON ({error}); correct that, or {remedy}") from error
+    if is_table_schema(content):
+        try:
+            return declared_schema(read_table_schema(content), experiment)
+        except BadInput as error:
+            raise BadInput(f"{where}: {error}") from error
+    try:
+        schema = _File.model_validate(content).encoding
     except ValidationError as error:
         first = error.errors(include_url=False, include_input=False)[0]
         fault = f"{'.'.join(map(str, first['loc']))}: {first['msg']}" if first["loc"] else "not an object"
         raise BadInput(f"{where}: has no valid schema ({fault}); correct that, or {remedy}") from error
-    except (ValueError, RecursionError) as error:
-        raise BadInput(f"{where}: is not valid JSON ({error}); correct that, or {remedy}") from error
     if not schema.columns:
         raise BadInput(f"{where}: does not define the columns of its features; {remedy}")
     for fault in (*_unknown_fields(content["encoding"], schema), *_faults(schema)):
@@ -86,6 +97,10 @@ def _column_faults(column: Column) -> Iterator[str]:
         for value in values:
             if not (isfinite(value) and value > 0):
                 yield f"{name} = {value}: must be finite and > 0"
+    if column.limits and not -inf < column.limits[0] <= column.limits[1] < inf:
+        yield f"limits = {list(column.limits)}: must be two finite numbers, the smaller first"
+    if column.log_unit and not (column.limits and 0 < column.log_unit < inf):
+        yield f"log_unit = {column.log_unit}: must be 0, or finite and > 0 with limits"
     if column.categories and column.kind != "categories":
         yield f'has categories, and the kind "{column.kind}"; remove them, or write "categories"'
     for text in _repeated([text.strip() for text in column.categories]):

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 from pydantic import FailFast, Field, FiniteFloat
 
 from protocol.data.columns import Column, ColumnCounts, agree_on_columns, unequal_lists
+from protocol.data.dictionary import Dictionary
 from protocol.data.head import PretrainedUse, SavedHead, match_head
 from protocol.data.labels import (
     ClassSizes,
@@ -119,6 +120,8 @@ class Schema(Record):
     """Mean and deviation, if an integer x of a sample becomes the float (x - mean) / deviation."""
     has_single_sample_class: bool = False
     """In a private run: whether the model has an output that it would lack without one sample."""
+    dictionary: Dictionary | None = None
+    """The data dictionary from which all this follows, and by which tables are read."""
 
 
 def agree(

@@ -34,6 +34,8 @@ def check_fit(summary: DataSummary, schema: Schema, data: Data) -> list[str]:
     if summary.model_revision != schema.model_revision:
         raise BadInput(f"has a different revision of the pretrained model; use {schema.model_revision}")
     _check_labels(summary, schema, data)
+    if schema.dictionary:  # the site has checked its rows while it read them
+        return []
     if schema.columns:
         return _check_columns(summary.columns, schema.columns, data)
     if common_form({"the run": schema.form, "this device": summary.form}).varies and not schema.form.varies:
@@ -48,6 +50,8 @@ def _check_labels(summary: DataSummary, schema: Schema, data: Data) -> None:
             f"its task needs labels of the kind {summary.label_kind}, and the schema has {code.meaning}; "
             f"name the schema of a run with this task.kind in data.schema_from"
         )
+    if schema.dictionary:
+        return
     if unknown := _unknown_classes(counts, code):
         classes = as_setting(map(str, (*code.classes, *unknown)))
         remedy = f"data.classes = {classes}" if data.kind == "table" else "a device that has them"

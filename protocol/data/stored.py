@@ -3,6 +3,7 @@
 from math import inf
 from pathlib import Path
 
+from protocol.data.dictionary import declared_data
 from protocol.data.record import Record
 from protocol.data.schema import Schema
 from protocol.experiment.experiment import Experiment
@@ -41,7 +42,15 @@ def as_decoded(experiment: Experiment, stored: StoredData | None) -> Experiment:
 
 def with_decoding(data: Data, schema: Schema) -> Data:
     """Return the settings that make the same columns of a table as when the schema was made."""
-    return data.model_copy(update={"decoding_version": min(data.decoding_version, schema.decoding_version)})
+    data = data.model_copy(update={"decoding_version": min(data.decoding_version, schema.decoding_version)})
+    return declared_data(data, schema.dictionary)
+
+
+def with_dictionary(experiment: Experiment, schema: Schema | None) -> Experiment:
+    """Return the experiment that reads its tables by the dictionary of a schema, if that has one."""
+    if schema is None or schema.dictionary is None:
+        return experiment
+    return experiment.model_copy(update={"data": declared_data(experiment.data, schema.dictionary)})
 
 
 def read_data(run_dir: Path) -> StoredData | None:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 from protocol.data.given_schema import read_given_schema
 from protocol.data.schema import Schema
-from protocol.data.stored import DATA, read_schema
+from protocol.data.stored import DATA, read_schema, with_dictionary
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import warn
@@ -23,7 +23,7 @@ def fixed_schema(experiment: Experiment) -> Schema | None:
     """
     data = experiment.data
     if data.schema_from:
-        return read_given_schema(data.schema_from)
+        return read_given_schema(experiment)
     if data.kind != "table" or not exists(experiment.model.start_from):  # noqa: PTH110  # it never raises
         return None
     schema = read_schema(start_folder(experiment))
@@ -39,12 +39,18 @@ def fixed_schema(experiment: Experiment) -> Schema | None:
     return schema.model_copy(update=changes)
 
 
+def as_declared(experiment: Experiment) -> Experiment:
+    """Return the experiment that reads its tables by its dictionary, on a host that has all its files."""
+    return with_dictionary(experiment, fixed_schema(experiment))
+
+
 def require_same_encoding(experiment: Experiment, schema: Schema, folder: Path) -> None:
     """Raise BadInput if the model in a folder was trained with other columns or classes than a new run has.
 
     That can happen if only the sites have `model.start_from`, so that the coordinator lacks its schema.
     """
-    earlier = read_schema(folder) if schema.columns and not experiment.data.schema_from else None
+    is_compared = schema.columns and (schema.dictionary or not experiment.data.schema_from)
+    earlier = read_schema(folder) if is_compared else None
     if earlier is None or not earlier.columns:
         return
     where = f"model.start_from = {experiment.model.start_from}"
@@ -70,4 +76,5 @@ def _scaling(schema: Schema) -> list[tuple[float, float]]:
 
 def _layout(schema: Schema) -> object:
     """Return what gives the inputs and outputs of a model their meaning."""
-    return [(one.name, one.categories) for one in schema.columns if one.num_features], schema.labels.classes
+    used = [one for one in schema.columns if one.num_features]
+    return [(one.name, one.categories, bool(one.log_unit)) for one in used], schema.labels.classes

@@ -10,6 +10,7 @@ from protocol.data.schema_fit import check_fit
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
+from tests.support.dictionaries import naming
 
 SCHEMA = Schema(
     form=SampleForm(shape=(3,)),
@@ -46,13 +47,13 @@ TEXT = StoredData(is_local=True, fingerprints=(), encoding=SCHEMA).model_dump_js
 def test_fault_is_named(tmp_path, old, new, fault):
     (tmp_path / "data.json").write_text(TEXT.replace(old, new, 1))
     with pytest.raises(BadInput, match=fault):
-        read_given_schema(str(tmp_path / "data.json"))
+        read_given_schema(naming(tmp_path / "data.json"))
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 def test_file_of_any_editor(tmp_path, encoding):
     (tmp_path / "data.json").write_text(TEXT, encoding=encoding)
-    assert read_given_schema(str(tmp_path / "data.json")).columns == SCHEMA.columns
+    assert read_given_schema(naming(tmp_path / "data.json")).columns == SCHEMA.columns
 
 
 def test_schema_of_another_task_is_refused():

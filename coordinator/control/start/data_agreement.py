@@ -79,8 +79,11 @@ class DataAgreement:
 
     @property
     def start_schema(self) -> Schema | None:
-        """The schema that devices with a common table take from `model.start_from`."""
-        if self.experiment.model.start_from and not self.experiment.has_site_data:
+        """The schema that devices need before they read a table: one of a dictionary, or for common data."""
+        experiment = self.experiment
+        if self.schema and self.schema.dictionary:
+            return self.schema
+        if (experiment.model.start_from or experiment.data.schema_from) and not experiment.has_site_data:
             return self.schema if self.has_begun else self._given
         return None
 

@@ -102,7 +102,7 @@ class RunFolder:
         Interrupted before its first round, all its files are removed, and a new folder, too.
         """
         if experiment.data.schema_from:  # or a failure to copy it would be blamed on the folder
-            read_given_schema(experiment.data.schema_from)
+            read_given_schema(experiment)
         run_id = new_run_id(experiment)
         path = out or Path("runs") / run_id
         try:

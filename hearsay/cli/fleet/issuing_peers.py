@@ -186,8 +186,18 @@ def _find_schema(experiment: Experiment) -> Schema | None:
     may_be_local = not experiment.has_script and (is_per_device(data.file) or is_custom(data.kind))
     if not (data.schema_from or may_be_local):
         return None
-    if schema := read_given_schema(data.schema_from) if data.schema_from else schema_of_sites(experiment):
-        class_weights(experiment, schema)  # refuses here what each site would refuse
-        if schema.columns:
+    schema = read_given_schema(experiment) if data.schema_from else None
+    if may_be_local and (schema is None or schema.dictionary):
+        schema = schema_of_sites(experiment)
+        needs_sizes = experiment.training.device_weights == "samples" or experiment.task.balances_decisions
+        if schema and not schema.num_train and needs_sizes:
+            raise BadInput(
+                f"data.file = {data.file}: weights by samples and balanced decisions need an estimate of the "
+                "rows; put one site's table here, or a sample of about its size"
+            )
+    if schema:
+        if may_be_local:
+            class_weights(experiment, schema)  # refuses here what each site would refuse
+        if schema.columns and not schema.dictionary:
             say("each invitation has the categories, classes and means of these tables, even of single rows")
     return schema

@@ -54,7 +54,7 @@ from protocol.experiment.participation import learners
 from protocol.experiment.sections.learning import Data, Model
 from protocol.partition import Indices, Labels, partition
 from protocol.stored.evaluated_run import evaluated_data
-from protocol.stored.fixed_schema import fixed_schema
+from protocol.stored.fixed_schema import as_declared, fixed_schema
 
 _opening = Lock()
 """Threads of one process open the same data once."""
@@ -252,6 +252,7 @@ def open_data(
 
 def open_all(experiment: Experiment, label_kind: LabelKind) -> tuple[list[DeviceData], Schema]:
     """Open the common data, or those of each device if all are on this host; return them and their schema."""
+    experiment = as_declared(experiment)
     devices = range(experiment.devices if is_local(experiment) else 1)
     opened = [open_data(experiment, label_kind, device) for device in devices]
     summaries = [one.summary for one in opened]
@@ -262,18 +263,22 @@ def open_all(experiment: Experiment, label_kind: LabelKind) -> tuple[list[Device
         if not experiment.data.schema_from:
             require_fit(summaries[0], given, experiment)
         num_train = sum(one.num_train for one in summaries)
-        schema = given.model_copy(update={"num_train": num_train})
+        found = dict.fromkeys(line for one in summaries for line in one.warnings if given.dictionary)
+        schema = given.model_copy(update={"num_train": num_train, "warnings": tuple(found)})
     else:
         schema = agree(summaries, experiment.data, is_private=experiment.privacy.is_on)
     return opened, with_balanced_weights(schema, summaries, experiment)
 
 
 def require_fit(summary: DataSummary, schema: Schema, experiment: Experiment) -> None:
-    """Raise BadInput if the model of `model.start_from` cannot use the data."""
+    """Raise BadInput if the data do not fit the schema of `data.schema_from` or `model.start_from`."""
     try:
         check_fit(summary, schema, experiment.data)
     except BadInput as error:
-        raise BadInput(f"model.start_from = {experiment.model.start_from}: the data set {error}") from error
+        source = f"model.start_from = {experiment.model.start_from}"
+        if experiment.data.schema_from:
+            source = f"data.schema_from = {experiment.data.schema_from}"
+        raise BadInput(f"{source}: the data set {error}") from error
 
 
 def forget_data() -> None:

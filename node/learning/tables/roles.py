@@ -7,6 +7,7 @@ from typing import TypeVar
 import numpy as np
 import pyarrow as pa
 
+from node.learning.tables import declared_cells
 from node.learning.tables.cells import USUAL_LABELS, CellFault, Cells, numbered_names
 from node.learning.tables.collapse import is_squeezed, merged_by_float32
 from node.learning.tables.frames import from_arrow
@@ -18,6 +19,7 @@ from node.learning.tables.store import Array
 from node.learning.tables.text_lists import parse_lists
 from node.learning.tables.values import MAX_GUESSED_CATEGORIES, Values
 from protocol.data.columns import Column
+from protocol.data.dictionary import DeclaredData
 from protocol.data.identifiers import IDENTIFIER
 from protocol.data.labels import FEW_NUMBERS
 from protocol.data.spelling import as_setting, list_name, list_pattern, listed, match_names, name_key, shown
@@ -60,6 +62,11 @@ class Reader:
         self._name_columns()
         if isinstance(data, RestrictedData):
             self._drop_unlisted(data.allowed_columns, as_texts=as_texts)
+        if isinstance(data, DeclaredData):
+            self.cells, self.data = declared_cells.for_training(
+                self.cells, data, numeric_labels=numeric_labels
+            )
+            data = self.data
         labels = [] if "labels" in self.cells.arrays else self._label_names(numeric=numeric_labels)
         group, test = self._find("data.group", [data.group]), self._find("data.test", [data.test])
         self._declared = set(self._find("data.categories", self._not_dropped(data.categories)))
@@ -112,6 +119,8 @@ class Reader:
                     for one in (wanted, list(used))
                 )
             )
+        if isinstance(self.data, DeclaredData):
+            self.cells, self.data = declared_cells.for_prediction(self.cells, self.data, list(used.values()))
         self._fit_lists(wanted)
         names = list(self.cells.columns)
         places = match_names(wanted, names)

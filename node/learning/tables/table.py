@@ -37,7 +37,7 @@ PARSED_COPIES = 2
 """Parsing holds at least the content of a file, and its columns."""
 _SETTINGS = {"label", "group", "time", "test", "ignore", "categories", "missing", "match_case"}
 _SETTINGS |= {"header", "columns", "sheet", "decimal", "date_format", "quoting", "text", "standardise"}
-_SETTINGS |= {"separator", "decoding_version", "allowed_columns"}
+_SETTINGS |= {"separator", "decoding_version", "allowed_columns", "dictionary"}
 _COUNTS = TypeAdapter(tuple[ColumnCounts, ...])
 _COLUMNS = TypeAdapter(tuple[Column, ...])
 

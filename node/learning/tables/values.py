@@ -1,13 +1,16 @@
 """The values of a column: what is counted of them, and how they become features."""
 
 import json
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import cast
+from zlib import crc32
 
 import numpy as np
 import numpy.typing as npt
 
-from node.learning.tables.store import Array, as_array
+from node.learning.tables.store import Array, Arrays, as_array
 from protocol.data.columns import Column, ColumnCounts, ColumnKind
 from protocol.data.identifiers import IDENTIFIER
 from protocol.data.precision import Moments, needs_float64, pooled
@@ -21,7 +24,11 @@ FEW_CATEGORIES = 100
 """Above this number, categories need ten cells on average to be told from identifiers."""
 FEW_SINGLE_TEXTS = 20
 FEW_WORDS = 3
+GROUP_ARRAYS = ("group", "groups")
+"""In an npz file these names mean what `data.group` does. In a table they often mean a category."""
 _BLOCK_ROWS = 8192
+_UNUSED = "unused"
+_COMPACT_DATE = re.compile(r"(19|20)\d\d[01]\d[0-3]\dT\d{4}(\d\d([.,]\d+)?)?(Z|[-+]\d\d(\d\d)?)?")
 
 
 @dataclass(frozen=True, eq=False)
@@ -42,6 +49,17 @@ class Values:
     def texts(self) -> list[str]:
         """Return the different texts of a column of categories."""
         return list(json.loads(self.packed_texts.tobytes()))
+
+    def comparable(self) -> npt.NDArray[np.float64]:
+        """Return numbers that are equal for equal cells, also across files: a hash stands for each text."""
+        if self.kind != "categories" or not (texts := self.texts()):
+            return self.array.astype(np.float64)
+        hashes = np.array([*(crc32(name_key(text).encode(errors="replace")) for text in texts), np.nan])
+        return np.asarray(hashes[np.nan_to_num(self.array, nan=-1).astype(np.int64)])
+
+    def as_unused(self) -> Arrays:
+        """Return the form in which the cache keeps a column that gives no features; its key names a file."""
+        return {f"{_UNUSED}-{self.kind}-{self.name.encode().hex()}": self.comparable()}
 
     def count(self, rows: npt.NDArray[np.int64]) -> ColumnCounts:
         """Return the counts and sums of some rows."""
@@ -74,6 +92,22 @@ class Values:
         least = 2 if np.count_nonzero(cells == 1) > min(FEW_SINGLE_TEXTS, cells.sum() / 2) else 1
         short = ((text, n) for text, n in found if n >= least and len(text) <= MAX_CATEGORY_CHARACTERS)
         return tuple((text, n) for text, n in short if n > 1 or len(text.split()) <= FEW_WORDS)
+
+
+def unused_values(arrays: Arrays) -> tuple[Values, ...]:
+    """Return the columns that `Values.as_unused` has put among some arrays."""
+    found = [(key.split("-"), array) for key, array in arrays.items() if key.startswith(_UNUSED)]
+    return tuple(
+        Values(bytes.fromhex(name).decode(), cast(ColumnKind, kind), np.asarray(array, np.float64))
+        for (_, kind, name), array in found
+    )
+
+
+def has_compact_dates(values: Values) -> bool:
+    """Return whether a column was read as texts, although they are times such as 20240131T120000."""
+    if values.kind != "categories" or values.is_declared or b"T" not in values.packed_texts[:12].tobytes():
+        return False
+    return all(map(_COMPACT_DATE.fullmatch, values.texts()))
 
 
 def moments_of(x: npt.NDArray[np.float64]) -> Moments:
@@ -130,7 +164,10 @@ def _scale(column: Column, x: npt.NDArray[np.float64], out: npt.NDArray[np.float
     if column.kind == "numbers" and not column.is_float64:
         x = _rounded(x)
     if column.has_trend:
-        out[:, 0] = (np.where(np.isnan(x), column.fill, x) - column.mean) / column.deviation
+        trend = x.clip(*column.limits) if column.limits else x
+        if column.limits and column.log_unit:
+            trend = np.log1p((trend - column.limits[0]) / column.log_unit)
+        out[:, 0] = (np.where(np.isnan(x), column.fill, trend) - column.mean) / column.deviation
     cycles = out[:, int(column.has_trend) :]
     for k, period in enumerate(column.periods_days):
         angle = 2 * np.pi * (x % period) / period

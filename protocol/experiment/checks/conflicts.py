@@ -131,8 +131,8 @@ def _check_fleet_changes(experiment: UncheckedExperiment) -> Iterator[str]:
     remedy = "write {device} in data.file, or leave it out"
     if data.allow_new_rows and not (is_per_device(data.file) or is_custom(data.kind)):
         yield f"data.allow_new_rows = true: needs data on each device; {remedy}"
-    if data.schema_from and not (data.kind == "table" and is_per_device(data.file)):
-        yield f"data.schema_from: needs a table on each device; {remedy}"
+    if data.schema_from and data.kind != "table":
+        yield "data.schema_from: needs a table; leave it out"
 
 
 def _check_adaptive_steps(experiment: UncheckedExperiment) -> Iterator[str]:

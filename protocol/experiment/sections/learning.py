@@ -101,9 +101,9 @@ class Data(Section):
     """All classes, including those that only later sites or rows have. If empty, the classes are those
     present at the start."""
     schema_from: Annotated[str, When("kind = table")] = ""
-    """For a table on each device, `data.json` of an earlier run, whose columns, categories, classes and
-    scaling are reused. If empty, those of `model.start_from` are kept, or the first devices agree on
-    them."""
+    """A data dictionary (see `hearsay docs dictionary`), or `data.json` of an earlier run. It fixes the
+    columns, categories, classes and scaling. If empty, those of `model.start_from` are kept, or the first
+    devices agree on them."""
     allow_new_rows: bool = False
     """With data on each device: whether a restarted or resumed device may continue with changed data, which
     it encodes with the schema of the run."""

@@ -369,7 +369,6 @@ def test_restart_with_new_rows(tmp_path, is_allowed):
         ({"transport": {"kind": "gloo"}}, "cannot be combined with transport.kind = gloo"),
         ({"aggregation": {"kind": "server", "clusters": 2}, "devices": 4}, "needs a single server"),
         ({"data": {"file": "all.csv", "allow_new_rows": True}}, "needs data on each device"),
-        ({"data": {"file": "all.csv", "schema_from": "data.json"}}, "needs a table on each device"),
     ],
 )
 def test_refused_settings(settings, message):
