@@ -69,4 +69,11 @@ def _lineage(experiment: Experiment) -> Iterator[tuple[Path, Experiment]]:
 def _split(experiment: Experiment) -> object:
     """Return the settings that choose the test rows."""
     data = experiment.data
-    return data.test or (experiment.seed, data.test_fraction, data.test_by, data.group)
+    return data.test or (
+        experiment.seed,
+        data.test_fraction,
+        data.test_by,
+        data.group,
+        data.min_groups,
+        data.time,
+    )

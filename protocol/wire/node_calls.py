@@ -23,6 +23,18 @@ class Sizes(Message):
     num_test: int
 
 
+class SplitAdvice(Message):
+    """The columns of one file by which its rows should be held out; empty if there is none."""
+
+    group: str = ""
+    time: str = ""
+    concurrent: str = ""
+    """Identifies machines that are logged side by side."""
+    has_test_set: bool = False
+    has_compact_dates: bool = False
+    """Whether times such as 20240131T120000 were read as texts."""
+
+
 class Description(Message):
     """Output of `python -m node --describe`: model and data of an experiment, as one JSON object."""
 
@@ -45,6 +57,8 @@ class Description(Message):
     """Parts of the data set that were found as files; empty for a generated data set."""
     data_notes: tuple[str, ...] = ()
     data_warnings: tuple[str, ...] = ()
+    split_advice: tuple[SplitAdvice, ...] = ()
+    """For the common table, or for that of each device."""
     flops_per_sample: Flops = 0.0
     score: Score = Score()
     """The metric of the task in tables and curves."""

@@ -1,8 +1,8 @@
 """Settings that new experiments get, although they are not the defaults of earlier ones."""
 
+import json
 import re
 from collections.abc import Collection, Iterable, Sequence
-from textwrap import fill
 
 from protocol.experiment.checks.traits import MEAN_MODEL, is_possible
 from protocol.experiment.experiment import Experiment
@@ -34,8 +34,13 @@ def with_recipe_list(text: str, listed: Sequence[object]) -> str:
     """Return the text of an experiment with the list of its recipe before the first section."""
     if not listed:
         return text
-    quoted = " ".join(f'"{entry}",' for entry in listed)
-    lines = fill(quoted, LIST_COLUMNS, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False)
+    rows = [" "]
+    for entry in listed:  # it may name a column, with spaces or quotes
+        item = f" {json.dumps(entry, ensure_ascii=False)},"
+        if len(rows[-1] + item) > LIST_COLUMNS:
+            rows.append(" ")
+        rows[-1] += item
+    lines = "\n".join(rows)
     first_section = re.search(r"^\n*(#.*\n)*\[|\Z", text, re.MULTILINE)
     assert first_section
     start = first_section.start()

@@ -48,6 +48,11 @@ class ArrayReader(Reader):
     def __len__(self) -> int:
         return len(self._y)
 
+    @property
+    def samples(self) -> Array:
+        """All samples as they were given."""
+        return self._x
+
     def read(self, rows: Indices, seed: int) -> tuple[torch.Tensor, Array]:
         """Return some rows. All rows in order are not copied: devices of a host share a mapped test set."""
         is_all = len(rows) == len(self) and bool((np.diff(rows) == 1).all()) and not self.is_lazy

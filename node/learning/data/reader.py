@@ -11,6 +11,7 @@ import numpy.typing as npt
 import torch
 
 from node.learning.inputs import Inputs
+from node.learning.tables.values import Values
 from protocol.data.columns import Column, ColumnCounts
 from protocol.data.labels import LabelCounts, LabelKind
 from protocol.data.schema import SampleForm
@@ -65,6 +66,17 @@ class Reader(ABC):
 
 
 @dataclass(frozen=True, eq=False)
+class RawSamples:
+    """The samples of a file before any encoding."""
+
+    columns: tuple[Values, ...] = ()
+    unused: tuple[Values, ...] = ()
+    """Identifiers and times that give no features."""
+    array: Array | None = None
+    """The samples, if they are an array and not columns."""
+
+
+@dataclass(frozen=True, eq=False)
 class Found:
     """A data set as it was found, before any split."""
 
@@ -75,6 +87,11 @@ class Found:
     """Marks of a test set among the samples."""
     groups: Array | None = None
     test_groups: Array | None = None
+    times: Array | None = None
+    """The values of `data.time` as numbers, NaN where they are missing."""
+    raw: RawSamples | None = None
+    """None unless the data are a table or an npz file."""
+    test_raw: RawSamples | None = None
     files: str = ""
     """Which parts of a built-in image set were found."""
     has_images: bool = False

@@ -10,7 +10,9 @@ import pyarrow as pa
 
 from node.learning.tables.cells import USUAL_LABELS, Cells
 from node.learning.tables.frames import from_arrow, from_matrix, to_arrow
+from node.learning.tables.key_columns import may_be_key, unused_arrays
 from node.learning.tables.store import Array, Arrays
+from node.learning.tables.values import GROUP_ARRAYS
 from protocol.data.spelling import listed, match_names, shown
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
@@ -24,6 +26,7 @@ def read_npz(content: bytes, source: str, data: Data) -> Cells:
     arrays, objects = _load(content, source)
     x_name = _find(SAMPLES, arrays)
     named = [*(data.label_columns or [_find(USUAL_LABELS, [*arrays, *objects])]), data.group, data.test]
+    named.append(data.time)
     if not data.test and _find(["x_test"], [*arrays, *objects]):
         named += [f"{name.removesuffix('_train')}_test" for name in ("x", *named)]
     for name in (x_name or _find(SAMPLES, objects), *named):
@@ -44,8 +47,8 @@ def read_npz(content: bytes, source: str, data: Data) -> Cells:
         raise BadInput(f"{source}: has no array x, but {listed(arrays)}; name the samples x")
     x, test_name = arrays[x_name], "" if data.test else _find(["x_test"], arrays)
     labels = [_find([name], arrays) for name in data.label_columns] or [_find(USUAL_LABELS, arrays)]
-    group, marks = (_find([name], arrays) for name in (data.group, data.test))
-    others = {name: arrays[name] for name in (*labels, group, marks) if name}
+    group, marks, time = (_find([name], arrays) for name in (data.group, data.test, data.time))
+    others = {name: arrays[name] for name in (*labels, group, marks, time) if name}
     _refuse_lengths(x, others, source)
     tests = {name: _find([f"{name.removesuffix('_train')}_test"], arrays) for name in others}
     has_test = bool(test_name) and all(tests[name] for name in labels if name)
@@ -74,6 +77,12 @@ def read_npz(content: bytes, source: str, data: Data) -> Cells:
             cells.arrays["groups"] = array.ravel()
         vector = array.ravel().astype(bool) if name == marks and is_number else array.ravel()
         cells.columns.update(from_arrow(pa.table({name: to_arrow(vector)}), source, data).columns)
+    for name, array in arrays.items():
+        is_key = name.casefold() in GROUP_ARRAYS or may_be_key(name)
+        is_vector = array.shape == (len(x),) and array.dtype.kind in "iufUM"
+        if is_key and is_vector and name not in (x_name, *labels, group, marks):
+            columns = from_arrow(pa.table({name: to_arrow(array)}), source, data).columns
+            cells.arrays |= unused_arrays(columns, data, "")
     return cells
 
 

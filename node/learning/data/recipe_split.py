@@ -1,0 +1,34 @@
+"""Lets the split that `hearsay init` chose give way to a file that it does not fit."""
+
+from collections.abc import Iterator
+
+from protocol.data.spelling import listed
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.sections.learning import Data
+
+_KEYS = ("group", "min_groups", "time", "test_by")
+
+
+def plain_splits(experiment: Experiment) -> Iterator[Data]:
+    """Yield the settings of the data without the recipe's split; none if the user has chosen the split.
+
+    The first leaves the column of the groups out of the features, as other sites do. The second is for a file
+    without that column.
+    """
+    data = experiment.data
+    chosen = [key for key in _KEYS if f"data.{key}" in experiment.recipe_keys]
+    is_users = data.test_by != "samples" and "test_by" not in chosen
+    if not chosen or is_users or (data.partition == "groups" and "group" in chosen):
+        return
+    plain = data.model_copy(update={key: Data.model_fields[key].default for key in chosen})
+    if "group" in chosen:
+        yield plain.model_copy(update={"ignore": (*data.ignore, data.group)})
+    yield plain
+
+
+def unfit_warning(data: Data, where: str) -> str:
+    """Return the warning for a file that is split at random after all."""
+    return (
+        f"{where} cannot be split by {listed(filter(None, (data.group, data.time)))}, so the score may be "
+        "optimistic; the column must be present, complete, and allowed by the site policy"
+    )
