@@ -51,7 +51,7 @@ def _columns(preview: Preview) -> list[str] | None:
     if data is None or not has_own_table(data) or settings.file.endswith(".npz"):
         return None
     features = [list_name(column.name) for column in data.summary.columns] or settings.text_columns
-    names = [*features, *data.found.label_columns, settings.group, settings.test]
+    names = [*features, *data.found.label_columns, settings.group, settings.time, settings.test]
     return list(dict.fromkeys(filter(None, names)))
 
 

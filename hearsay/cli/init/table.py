@@ -12,6 +12,7 @@ import tomli_w
 
 from coordinator.launch.describe import describe
 from hearsay.cli.init import recipes
+from hearsay.cli.init.held_out_rows import choose_split, date_overrides, split_notes
 from hearsay.cli.init.new_defaults import gains_by_mean_model, with_recipe_list
 from hearsay.cli.init.secure import prepare_secure_sums_
 from protocol.data.labels import FEW_NUMBERS, MEASUREMENTS
@@ -54,13 +55,20 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     if any(line.startswith(LARGE_INTEGERS) for line in described.data_warnings):
         overrides = ["data.standardise_integers=true", *overrides]
         described = describe(_experiment(table, overrides))
+    if dates := date_overrides(_experiment(table, overrides), described):
+        overrides = [*dates, *overrides]
+        described = describe(_experiment(table, overrides))
     table, described, notes = _with_ordered_labels(table, overrides, described)
+    if split := choose_split(_experiment(table, overrides), described, _keys(overrides)):
+        table = recipes.with_recipe(table, split)
+        notes += split_notes(_experiment(table, overrides), described, split)
+        described = describe(_experiment(table, overrides))
     notes += [f"warning: {line}" for line in described.data_warnings]
     if not is_per_device(path):
         least = _experiment(table, overrides).data.min_samples_per_device
         table["devices"] = max(1, min(MAX_DEVICES, described.num_train // least))
     overrides = _with_meant_optimiser(table, overrides)
-    table = recipes.with_recipe(table, _recipe(table, overrides, described))
+    table = recipes.with_recipe(table, split | _recipe(table, overrides, described))
     experiment = with_overrides(table, overrides, source="--set")
     notes += _imbalance_notes(experiment, described)
     _drop_inactive_(table, experiment)

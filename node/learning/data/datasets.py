@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, partial
 from math import prod
@@ -24,7 +25,9 @@ from node.learning.data.kinds.problems import find_problems
 from node.learning.data.kinds.table import find_table
 from node.learning.data.labels import class_sizes, label_encoder, label_moments
 from node.learning.data.reader import Array, Found, Reader, fingerprint
+from node.learning.data.recipe_split import plain_splits, unfit_warning
 from node.learning.data.shared_source import SharedSamples, SharedSource
+from node.learning.data.sharing import sharing_warnings
 from node.learning.data.source import InMemory, OnDemand, SampleSource, Share
 from node.learning.data.split import Split, split, validation_marks
 from node.learning.data.unlike_sets import unlike_columns, unlike_samples
@@ -115,11 +118,14 @@ class DeviceData:
         experiment = self.experiment
         if not experiment.validation.is_on or self.device not in learners(experiment):
             return np.zeros(len(mine), np.bool_)
-        if self.found.groups is None or experiment.data.partition == "groups":
-            return validation_marks(self.found, mine, experiment)
-        # Other devices may have rows of the same groups.
-        train = self.rows.train
-        marks = np.isin(mine, train[validation_marks(self.found, train, experiment)])
+        by, has_classes = self.rows.validate_by, self.summary.label_kind == "classes"
+        mark = partial(validation_marks, self.found, experiment=experiment, by=by, has_classes=has_classes)
+        if by == "samples" or experiment.data.partition == "groups":
+            return mark(mine)
+        # Other devices may have rows of the same groups, or of the same times.
+        marks = np.isin(mine, self.rows.train[mark(self.rows.train)])
+        if marks.all() and (by == "time" or experiment.data.min_groups > 1):
+            return mark(mine)
         if marks.all():
             raise BadInput(
                 f"validation.fraction = {experiment.validation.fraction:g}: holds out all groups of device "
@@ -236,7 +242,7 @@ def open_data(
         reads_only_test_file(experiment, device),
     )
     with _opening:
-        found, rows, summary = _open(request)
+        found, rows, summary = _open_as_possible(request, experiment)
     summary = summary.model_copy(update={"model_revision": revision_of(experiment.model)})
     if summary.is_local and device not in learners(experiment):
         unused = f"device {device} uses its data only for testing, since aggregation.server_trains = false"
@@ -306,6 +312,20 @@ class _Request(NamedTuple):
     """Whether the test file stands in for a missing training file."""
 
 
+def _open_as_possible(request: _Request, experiment: Experiment) -> tuple[Found, Split, DataSummary]:
+    """Open the data; a split that the recipe chose gives way if it is all that they fail on."""
+    try:
+        return _open(request)
+    except BadInput:
+        for data in plain_splits(experiment):
+            with suppress(BadInput):
+                found, rows, summary = _open(request._replace(data=data))
+                if experiment.data.group not in set(found.unmatched_ignores) - set(experiment.data.ignore):
+                    warning = unfit_warning(experiment.data, of_device(data.file, request.site or 0))
+                    return found, rows, summary.model_copy(update={"warnings": (warning, *summary.warnings)})
+        raise
+
+
 @cache
 def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
     data, wanted, site = request.data, request.wanted, request.site
@@ -325,7 +345,15 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
     max_samples = data.max_samples if site is None else -(-data.max_samples // num_devices)
     file = of_device(data.file, site or 0)
     whose = "" if site is None else f"device {site}" + f" ({file})" * bool(file)
-    rows = split(found, data, seed=request.seed, max_samples=max_samples, site=whose)
+    rows = split(
+        found,
+        data,
+        seed=request.seed,
+        max_samples=max_samples,
+        site=whose,
+        num_devices=num_devices,
+        has_classes=wanted == "classes",
+    )
     if site is not None and not request.is_test_only and len(rows.train) < data.min_samples_per_device:
         raise BadInput(
             f"data.min_samples_per_device = {data.min_samples_per_device}: {whose} has only "
@@ -379,7 +407,7 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
         warnings=(
             *found.warnings,
             *(line for scan in scans for line in scan.warnings),
-            *(() if request.is_test_only else rows.warnings),
+            *(() if request.is_test_only else rows.warnings or sharing_warnings(found, rows, data, wanted)),
             *unlike,
             *withheld,
             *unscaled,

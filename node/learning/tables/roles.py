@@ -12,12 +12,13 @@ from node.learning.tables.cells import USUAL_LABELS, CellFault, Cells, numbered_
 from node.learning.tables.collapse import is_squeezed, merged_by_float32
 from node.learning.tables.frames import from_arrow
 from node.learning.tables.header_evidence import has_certain_header, has_row_as_header
+from node.learning.tables.key_columns import may_be_key, read_times, unused_arrays
 from node.learning.tables.layout import MAX_FOOTER_ROWS
 from node.learning.tables.notation import decimal_marks
 from node.learning.tables.parsing import ColumnParser
 from node.learning.tables.store import Array
 from node.learning.tables.text_lists import parse_lists
-from node.learning.tables.values import MAX_GUESSED_CATEGORIES, Values
+from node.learning.tables.values import MAX_GUESSED_CATEGORIES, Values, has_compact_dates
 from protocol.data.columns import Column
 from protocol.data.dictionary import DeclaredData
 from protocol.data.identifiers import IDENTIFIER
@@ -71,7 +72,9 @@ class Reader:
         group, test = self._find("data.group", [data.group]), self._find("data.test", [data.test])
         self._declared = set(self._find("data.categories", self._not_dropped(data.categories)))
         ignored = self._ignored()
-        others = dict.fromkeys([*labels, *group, *test, *ignored])
+        time = self._find("data.time", [data.time])
+        time_array = [name for name in time if name in self.cells.other_arrays]
+        others = dict.fromkeys([*labels, *group, *test, *time_array, *ignored])
         features = [name for name in self.cells.columns if name not in others]
         features = self._find("data.text", data.text_columns) if as_texts else features
         if self._is_private:
@@ -89,6 +92,10 @@ class Reader:
         for groups in self._each([] if "groups" in arrays else group, lambda _, parser: parser.labels()):
             names, places = np.unique(groups, return_inverse=True)
             arrays["groups"] = np.array(names.astype(str).tolist())[places]
+        for times in self._each(time, read_times):
+            arrays["times"] = times
+        keys = {name: self.cells.columns[name] for name in ignored if name not in group and may_be_key(name)}
+        arrays |= unused_arrays(keys, data, self.cells.decimal)
         for marks in self._each(test, lambda _, parser: parser.marks()):
             if marks.all() or not marks.any():
                 which = "all" if marks.all() else "none"
@@ -234,6 +241,7 @@ class Reader:
         named = {
             "data.label": self.data.label_columns,
             "data.group": (self.data.group,),
+            "data.time": (self.data.time,),
             "data.test": (self.data.test,),
             "data.text": self.data.text_columns if as_texts else (),
         }
@@ -386,6 +394,10 @@ class Reader:
             cells.warnings.append(
                 f"column {listed(counters)} only counts or identifies rows, and can leak the labels of a "
                 f"sorted table; set data.ignore = {as_setting([*self.data.ignore, *named])}"
+            )
+        if compact := [one.name for one in values if has_compact_dates(one)]:
+            cells.warnings.append(
+                f'column {listed(compact)} seems to hold dates; to use them, set data.date_format = "ISO8601"'
             )
         cells.warnings += self._collapsed([one for one in values if one.kind == "numbers"])
         doubtful = ("NA", "na", "None", "none", "Null", "-") if labels.dtype.kind == "U" else ()

@@ -19,7 +19,7 @@ import numpy.typing as npt
 from pydantic import TypeAdapter
 
 from node.learning.tables.store import Array, Arrays, as_array, cached
-from node.learning.tables.values import Values, encode
+from node.learning.tables.values import Values, encode, unused_values
 from protocol.data import spelling
 from protocol.data.columns import Column, ColumnCounts, ColumnKind
 from protocol.data.record import Record
@@ -73,10 +73,19 @@ class Table:
     """The names in `data.ignore` that the file lacks."""
     notes: tuple[str, ...]
     warnings: tuple[str, ...]
+    times: Array | None
+    """The column of `data.time` as numbers."""
+    unused: tuple[Values, ...]
+    """Identifiers and times that give no features."""
     _values: Sequence[Values]
     _lines: Array
     _data: Data
     _key: str
+
+    @property
+    def values(self) -> Sequence[Values]:
+        """The columns of features."""
+        return self._values
 
     @property
     def is_whole_array(self) -> bool:
@@ -146,6 +155,8 @@ def read_table(file: str, data: Data, *, numeric_labels: bool, as_texts: bool = 
         unmatched_ignores=tuple(index.unmatched_ignores),
         notes=tuple(f"{name}: {line}" for line in index.notes),
         warnings=tuple(f"{name}: {line}" for line in index.warnings),
+        times=arrays.get("times"),
+        unused=unused_values(arrays),
         _values=list(_unpacked(index, arrays)),
         _lines=arrays["lines"],
         _data=data,
