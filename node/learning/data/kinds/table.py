@@ -4,7 +4,7 @@ import torch
 
 from node.learning.data.arrays import ArrayReader
 from node.learning.data.labels import as_labels, count_labels, label_offsets, merged_labels
-from node.learning.data.reader import Array, Found, Reader, Scan
+from node.learning.data.reader import Array, Found, RawSamples, Reader, Scan
 from node.learning.pretrained.texts import TextReader
 from node.learning.tables.table import Table, read_table
 from protocol.data.columns import Column, ColumnCounts
@@ -39,6 +39,9 @@ def find_table(
         is_test=table.is_test,
         groups=table.groups,
         test_groups=None if test is None else test.groups,
+        times=table.times,
+        raw=_raw(table),
+        test_raw=None if test is None else _raw(test),
         output_names=tuple(table.label_names) if len(table.label_names) > 1 else (),
         label_columns=tuple(table.label_names),
         unmatched_ignores=tuple(
@@ -47,6 +50,10 @@ def find_table(
         notes=(*table.notes, *(() if test is None else test.notes)),
         warnings=(*table.warnings, *(() if test is None else test.warnings)),
     )
+
+
+def _raw(table: Table) -> RawSamples:
+    return RawSamples(tuple(table.values), table.unused, table.samples)
 
 
 class _TableReader(Reader):
