@@ -1,15 +1,19 @@
 """Loads the model that a device has fine-tuned or trained alone, if its verdict has put that into use."""
 
 import json
+from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
 from torch import nn
 
-from node.learning.trained import load_trained
+from node.learning.trained import Which, load_trained
 from protocol.data.schema import Schema
+from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
+from protocol.host.notes import note
 from protocol.host.storage.run_files import DECISION_OFFSETS
+from protocol.stored.health import choices_in
 from protocol.stored.tensor_file import TensorFile
 from protocol.stored.verdicts import personal_model, read_verdict
 
@@ -42,3 +46,21 @@ def note_on_choice(experiment: Experiment, folder: Path, device: int) -> str:
         return "using the common model"
     how = "trained alone" if verdict.in_use == "alone" else "fine-tuned"
     return f"using the model that device {device} has {how} for its own rows; for other rows, add --common"
+
+
+def file_for_export(folder: Path, device: Which, *, personal: bool) -> Path | None:
+    """Return the personal model to export, or None for the common one; raises BadInput.
+
+    A note says if `predict` uses another model than the exported one.
+    """
+    if personal:
+        if isinstance(device, Mapping):
+            raise BadInput(f"{folder}: the mean has no personal model; name a device")
+        return personal_model(folder, device)
+    choices = choices_in(folder, device if isinstance(device, Mapping) else [device])
+    if own := [one for one, choice in choices.items() if choice.model != "common"]:
+        note(
+            f"exporting the common model, but predict uses a personal one at device {own[0]}; to export "
+            f"that, add --personal --device {own[0]}"
+        )
+    return None
