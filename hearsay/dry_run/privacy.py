@@ -33,7 +33,7 @@ def privacy_warnings(preview: Preview) -> Iterator[str]:
     if preview.allowance:
         yield from _caveats(preview)
     elif policy and min(policy.max_epsilon, policy.max_total_epsilon) < inf and not experiment.is_evaluation:
-        yield "the limits of epsilon are checked only when the site joins, since its samples are not known yet"
+        yield "the limits of epsilon are checked only when the site joins and knows its samples"
 
 
 def _caveats(preview: Preview) -> tuple[str, ...]:

@@ -16,8 +16,8 @@ class Privacy(Section):
     """Differential privacy of each device's training samples, by DP-SGD; see `hearsay docs privacy`."""
 
     epsilon: Annotated[float, Field(ge=0, le=1000)] = 0.0
-    """The epsilon of the whole run. Each device derives its noise from it, and never exceeds it. 0 leaves
-    the noise to `noise_multiplier`."""
+    """Epsilon of the whole run, per row and not per person. Each device derives its noise from it, and
+    never exceeds it. 0 leaves the noise to `noise_multiplier`."""
     noise_multiplier: Annotated[float, Field(ge=0, le=10_000)] = 0.0
     """Standard deviation of the noise on a batch's sum of gradients, divided by `clip_norm`. It is at least
     0.1. If both this and `epsilon` are 0, there is no privacy."""
