@@ -140,6 +140,7 @@ class Run:
         device: int | Literal["mean"] = "mean",
         *,
         model_format: Literal["auto", "transformers"] = "auto",
+        personal: bool = False,
     ) -> Path:
         """Write a trained model for use without Hearsay, and return its folder.
 
@@ -148,13 +149,14 @@ class Run:
             device: The number of a device, or `"mean"` for the mean of the devices' parameters.
             model_format: With `"auto"`, a pretrained model is written for `from_pretrained` of transformers,
                 and any other as a `state_dict`. `"transformers"` also converts the built-in language model.
+            personal: Whether to write the model that `predict` uses at a device, which may be a personal one.
 
         Raises:
             BadInput: The run has no such model, or the folder cannot be used.
         """
         with needing_node():
             from node.learning.export import export_model
-        export_model(*self._find_model(device), Path(folder), model_format)
+        export_model(*self._find_model(device), Path(folder), model_format, personal=personal)
         return Path(folder)
 
     def predict(self, rows: object, device: int | Literal["mean"] = 0, *, common: bool = False) -> "Array":

@@ -261,7 +261,12 @@ def _use_model(request: ExportRequest | GenerationRequest | PredictionRequest) -
         elif isinstance(request, ExportRequest):
             folder = Path(request.run_dir).resolve()
             export_model(
-                stored_experiment(folder), folder, request.device, Path(request.out), request.model_format
+                stored_experiment(folder),
+                folder,
+                request.device,
+                Path(request.out),
+                request.model_format,
+                personal=request.personal,
             )
             sys.stdout.write(f"{request.out}\n")
         else:

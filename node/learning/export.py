@@ -17,6 +17,7 @@ from node.learning.language.problems import MARK
 from node.learning.language.transformers_format import save_checkpoint
 from node.learning.model.model_file import FROZEN_HASH
 from node.learning.model.names import WRAPPERS, plain_name
+from node.learning.personal_model import file_for_export
 from node.learning.pretrained.build import pinned
 from node.learning.pretrained.head import select_outputs_
 from node.learning.pretrained.hub import WEIGHTS, first_line
@@ -26,7 +27,7 @@ from node.learning.pretrained.of_script import PRETRAINED, Pretrained, write_pre
 from node.learning.pretrained.padding import pad_like_
 from node.learning.pretrained.processor_files import PROCESSOR, unpack_processor
 from node.learning.pretrained.texts import max_tokens
-from node.learning.trained import Which, load_of_run, schema_of_run
+from node.learning.trained import Which, load_of_run, load_trained, schema_of_run
 from protocol.data.schema import Schema
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
@@ -38,9 +39,18 @@ from protocol.stored.tensor_file import TensorFile
 
 
 def export_model(
-    experiment: Experiment, run_dir: Path, device: Which, out: Path, model_format: str = "auto"
+    experiment: Experiment,
+    run_dir: Path,
+    device: Which,
+    out: Path,
+    model_format: str = "auto",
+    *,
+    personal: bool = False,
 ) -> None:
-    """Write a model of a run to a new folder, whole or not at all; raises BadInput."""
+    """Write a model of a run to a new folder, whole or not at all; raises BadInput.
+
+    With `personal`, it is the model that the device's verdict has put into use.
+    """
     if model_format not in ("auto", "transformers"):
         raise BadInput(f"model format {model_format}: no such format; use auto or transformers")
     if model_format == "transformers" and not (
@@ -52,7 +62,12 @@ def export_model(
     out = out.resolve()
     if out.exists() and (not out.is_dir() or any(out.iterdir())):
         raise BadInput(f"{out}: exists; name a new folder for the model")
-    module = None if experiment.has_script else load_of_run(experiment, run_dir, device)
+    own_file = file_for_export(run_dir, device, personal=personal)
+    module = None
+    if own_file:
+        module = load_trained(experiment, own_file)
+    elif not experiment.has_script:
+        module = load_of_run(experiment, run_dir, device)
     draft = temporary_path(out)
     try:
         draft.mkdir(parents=True)
@@ -70,7 +85,7 @@ def export_model(
         else:
             tensors = module.state_dict()
             copies = {name: t.clone().contiguous() for name, t in tensors.items()}
-            save_file(copies, draft / WEIGHTS, metadata=_ownership(run_dir, device, tensors))
+            save_file(copies, draft / WEIGHTS, metadata=_ownership(run_dir, device, tensors, own_file))
         for file in draft.glob("*.safetensors"):  # which only their owner could read
             file.chmod(draft.stat().st_mode & 0o666)
         draft.replace(out)
@@ -113,10 +128,12 @@ def _save_script(run_dir: Path, device: Which, folder: Path, model_format: str) 
             raise BadInput(f"{file.path}: {error}; name another device") from error
 
 
-def _ownership(run_dir: Path, device: Which, tensors: Mapping[str, torch.Tensor]) -> dict[str, str] | None:
+def _ownership(
+    run_dir: Path, device: Which, tensors: Mapping[str, torch.Tensor], own_file: Path | None = None
+) -> dict[str, str] | None:
     """Return the metadata by which `model.start_from` keeps personalised tensors from other devices."""
     owner = min(device) if isinstance(device, Mapping) else device
-    saved = personalised_tensors(TensorFile.read(run_dir / parameters_file(owner)))
+    saved = personalised_tensors(TensorFile.read(own_file or run_dir / parameters_file(owner)))
     addresses = {tensors[name].data_ptr() for name in tensors.keys() & saved}
     names = [name for name, one in tensors.items() if one.data_ptr() in addresses]  # tied ones have several
     return {"format": "pt", "device": str(owner), PERSONALISED: json.dumps(names)} if names else None

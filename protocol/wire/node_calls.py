@@ -126,6 +126,7 @@ class ExportRequest(Message):
     """A device, or the weight of each in a mean."""
     out: str
     model_format: str = "auto"
+    personal: bool = False
 
 
 class PredictionRequest(Message):

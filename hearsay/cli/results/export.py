@@ -50,6 +50,13 @@ def export(
             "model out of a script's own module.",
         ),
     ] = "auto",
+    personal: Annotated[
+        bool,
+        typer.Option(
+            "--personal",
+            help="With --model: write the model that predict uses at a device, which may be a personal one.",
+        ),
+    ] = False,
 ) -> None:
     """Export results as CSV or Parquet tables, or export a trained model.
 
@@ -63,9 +70,11 @@ def export(
         if model:
             if len(folders) > 1 or out or form != "csv":
                 raise BadInput("--model: writes the model of one run; name one, without --out and --format")
-            _export_model(folders[0], device, model, model_format)
+            _export_model(folders[0], device, model, model_format, personal=personal)
         if model_format != "auto":
             raise BadInput(f"--model-format {model_format}: is the format of a model; add --model DIR")
+        if personal:
+            raise BadInput("--personal: chooses a model; add --model DIR")
         if device != "mean":
             raise BadInput(f"--device {device}: chooses a model; add --model DIR")
         from hearsay.sweeps.analysis.export import write_tables
@@ -74,12 +83,16 @@ def export(
             typer.echo(file)
 
 
-def _export_model(run_dir: Path, device: str, out: Path, model_format: str) -> None:
+def _export_model(run_dir: Path, device: str, out: Path, model_format: str, *, personal: bool) -> None:
     from coordinator.results.history.chosen_model import choose_devices
     from protocol.wire.node_calls import ExportRequest
 
     run_dir = choose_model(run_dir, "")
     request = ExportRequest(
-        run_dir=str(run_dir), device=choose_devices(run_dir, device), out=str(out), model_format=model_format
+        run_dir=str(run_dir),
+        device=choose_devices(run_dir, device),
+        out=str(out),
+        model_format=model_format,
+        personal=personal,
     )
     hand_to_node("--export", request.model_dump_json())
