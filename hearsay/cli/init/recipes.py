@@ -4,6 +4,7 @@
 from collections.abc import Sequence
 from copy import deepcopy
 
+from hearsay.cli.init.private import has_private_recipe, private_recipe
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
@@ -30,6 +31,9 @@ def choose(experiment: Experiment, described: Description, given: Sequence[str])
         described: What its data and its model are like.
         given: The keys and sections that the user has set.
     """
+    if has_private_recipe(experiment):
+        private = private_recipe(experiment, described, given)
+        return {**private, **_averaging(experiment), **_network(experiment, given)}
     return {
         **_model(experiment, given),
         **_training(experiment, described),

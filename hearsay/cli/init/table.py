@@ -14,6 +14,7 @@ from coordinator.launch.describe import describe
 from hearsay.cli.init import recipes
 from hearsay.cli.init.held_out_rows import choose_split, date_overrides, split_notes
 from hearsay.cli.init.new_defaults import gains_by_mean_model, with_recipe_list
+from hearsay.cli.init.private import add_guarantee_, has_private_recipe, privacy_notes
 from hearsay.cli.init.secure import prepare_secure_sums_
 from protocol.data.labels import FEW_NUMBERS, MEASUREMENTS
 from protocol.data.schema import LARGE_INTEGERS
@@ -68,9 +69,12 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
         least = _experiment(table, overrides).data.min_samples_per_device
         table["devices"] = max(1, min(MAX_DEVICES, described.num_train // least))
     overrides = _with_meant_optimiser(table, overrides)
+    add_guarantee_(table, _experiment(table, overrides), described)
     table = recipes.with_recipe(table, split | _recipe(table, overrides, described))
     experiment = with_overrides(table, overrides, source="--set")
     notes += _imbalance_notes(experiment, described)
+    if experiment.privacy.epsilon:
+        notes += privacy_notes(experiment, describe(experiment))
     _drop_inactive_(table, experiment)
     del table[KEY]
     spread_options(table)
@@ -171,7 +175,7 @@ def _recipe(table: Table, overrides: Sequence[str], described: Description) -> T
     wants_adamw = experiment.model.kind in ("pretrained", "tabular") or _sets(
         overrides, "training.adamw_betas"
     )
-    if has_unscaled_labels and not wants_adamw:
+    if has_unscaled_labels and not (wants_adamw or has_private_recipe(experiment)):
         recipe = recipes.for_unscaled_labels(recipe, describe(experiment).num_parameters)
     if gains_by_mean_model(experiment):
         recipe["training.evaluate"] = "mean"
