@@ -109,6 +109,11 @@ class ImageClassifier(nn.Module):
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Return the logits of grey or RGB images, shape (num_samples, channels, height, width)."""
+        logits: torch.Tensor = self.network(pixel_values=self.pixel_values(x)).logits
+        return logits
+
+    def pixel_values(self, x: torch.Tensor) -> torch.Tensor:
+        """Return images in the size and the range that the network takes."""
         if self._given:
             x = x * _by_channel(x, self._given.std) + _by_channel(x, self._given.mean)
         elif x.min() < -SLACK or x.max() > 1 + SLACK:
@@ -122,9 +127,7 @@ class ImageClassifier(nn.Module):
             if processor
             else _square(x, self.wanted.side)
         )
-        x = (x - _by_channel(x, self.wanted.mean)) / _by_channel(x, self.wanted.std)
-        logits: torch.Tensor = self.network(pixel_values=x).logits
-        return logits
+        return (x - _by_channel(x, self.wanted.mean)) / _by_channel(x, self.wanted.std)
 
 
 def _square(x: torch.Tensor, wanted_side: int) -> torch.Tensor:

@@ -1,0 +1,107 @@
+"""The encoder that `hearsay init --data` chooses, keeps from an earlier run, or recommends."""
+# See docs/decisions/0260-one-fixed-encoder.md
+
+from collections.abc import Sequence
+from contextlib import suppress
+from copy import deepcopy
+from dataclasses import dataclass, field
+
+from coordinator.launch.describe import advise
+from protocol.data.spelling import as_setting, listed, shown
+from protocol.errors import BadInput
+from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.custom_options import Table
+from protocol.experiment.files.overrides import with_overrides
+from protocol.experiment.files.recipe import put_
+from protocol.experiment.files.toml_text import dotted_items, parse_value
+from protocol.stored.evaluated_run import start_folder
+from protocol.stored.reading import stored_experiment
+
+KEY = "data.encoder"
+FOR_TEXTS = "sentence-transformers/all-MiniLM-L6-v2"
+FOR_IMAGES = "facebook/dinov2-small"
+_RECOMMENDATION = (
+    "note: {}, a pretrained encoder is usually better; it downloads about 90 MB and needs the extra "
+    "`pretrained`: add --set data.encoder_model={}"
+)
+
+
+@dataclass(frozen=True)
+class EncoderChoice:
+    """Settings by dotted keys, and lines for the user."""
+
+    recipe: Table = field(default_factory=dict)
+    """The settings that give way to later ones."""
+    fixed: Table = field(default_factory=dict)
+    notes: tuple[str, ...] = ()
+
+    def applied_to(self, table: Table) -> Table:
+        """Return a copy of an experiment's table with these settings."""
+        table = deepcopy(table)
+        for key, value in (self.recipe | self.fixed).items():
+            put_(table, key, value)
+        return table
+
+
+def choose_encoder(table: Table, overrides: Sequence[str]) -> EncoderChoice:
+    """Return what suits the samples of a first experiment, unless the overrides decide; raises BadInput."""
+    pairs = (one.partition("=") for one in overrides)
+    given = dict(dotted_items({key.strip(): parse_value(text) for key, _, text in pairs}))
+    if given.keys() & {KEY, "data.encoder_model", "model.name"} or given.get("model.kind") == "pretrained":
+        return EncoderChoice()
+    if "model.start_from" in given:
+        return _of_earlier_run(
+            table, [one for one in overrides if one.strip().startswith("model.start_from")]
+        )
+    if "data.text" in given:
+        return _for_texts({})
+    experiment = _experiment(table, overrides)
+    if experiment.data.kind == "image_folder" and "model.kind" not in given:
+        return EncoderChoice(notes=(_RECOMMENDATION.format("with few images", FOR_IMAGES),))
+    if experiment.data.kind != "table" or experiment.has_script:
+        return EncoderChoice()
+    advice = advise(experiment)
+    if advice.are_signals and experiment.model.kind in ("mlp", "tabular"):
+        note = (
+            "note: the samples are taken for signals, so the model gets their statistics and band energies; "
+            "for the raw values, add --set data.encoder=none"
+        )
+        return EncoderChoice({KEY: "signal"}, notes=(note,))
+    if len(advice.texts) == 1 and not advice.has_features:
+        return _for_texts(
+            {"data.text": advice.texts[0]}, f"column {shown(advice.texts[0])}, the only input, "
+        )
+    if not advice.texts:
+        return EncoderChoice()
+    remedy = f"set data.text = {as_setting(advice.texts[:2])}"
+    if not advice.has_features:
+        raise BadInput(f"{experiment.data.file}: has only texts, in {listed(advice.texts)}; {remedy}")
+    note = f"note: free text is left out, since a model can reveal its words; to learn from it, {remedy}"
+    return EncoderChoice(notes=(note,))
+
+
+def _for_texts(fixed: Table, subject: str = "data.text ") -> EncoderChoice:
+    note = (
+        f'note: {subject}is hashed (data.encoder = "hashing"); no word is sent, but the weights of the model '
+        "can reveal words"
+    )
+    notes = (note, _RECOMMENDATION.format("for English texts", FOR_TEXTS))
+    return EncoderChoice({KEY: "hashing"}, fixed, notes)
+
+
+def _of_earlier_run(table: Table, overrides: Sequence[str]) -> EncoderChoice:
+    """Return the encoder of `model.start_from`, whose weights fit no other."""
+    with suppress(BadInput):  # it is no run, or reading the data explains the error
+        data = stored_experiment(start_folder(_experiment(table, overrides))).data
+        if data.has_encoder:
+            names = {"encoder", "encoder_model", "text", "image_size"}
+            kept = data.model_dump(mode="json", include=names, exclude_defaults=True)
+            kept |= data.model_dump(mode="json")["options"] if is_custom(data.encoder) else {}
+            note = f"note: {KEY} is that of model.start_from"
+            return EncoderChoice(fixed={f"data.{name}": one for name, one in kept.items()}, notes=(note,))
+    return EncoderChoice()
+
+
+def _experiment(table: Table, overrides: Sequence[str]) -> Experiment:
+    return with_overrides(deepcopy(table), overrides, source="--set", tell=lambda _: None)

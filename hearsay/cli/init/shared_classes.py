@@ -1,0 +1,36 @@
+"""Lists rare classes that all sites have, which each site alone would withhold as identifiers."""
+
+from protocol.data.identifiers import (
+    FREQUENT_CATEGORY_ROWS,
+    MAX_RARE_CLASSES,
+    are_scattered,
+    is_named_like_identifier,
+)
+from protocol.data.schema import IDENTICAL_SITES
+from protocol.experiment.experiment import Experiment
+from protocol.wire.node_calls import Description
+
+NOTE = "note: every site has all classes, so they are no identifiers of a site, and data.classes lists them"
+
+
+def shared_classes(experiment: Experiment, described: Description) -> list[str]:
+    """Return the value for `data.classes`; empty if none is needed, or if listing them might disclose one.
+
+    This host has read them, and each site has all of them. Sites may number their persons alike, though, so
+    no name may have a digit.
+    """
+    data = experiment.data
+    names = [one for one in described.classes if isinstance(one, str) and not any(map(str.isdigit, one))]
+    sites = described.samples_per_class
+    if not experiment.has_site_data or data.kind != "table" or data.classes or experiment.model.start_from:
+        return []
+    if len(sites) < 2 or IDENTICAL_SITES in described.data_warnings:
+        return []
+    if not all(len(sizes) == len(names) and all(sizes) for sizes in sites):
+        return []
+    if any(is_named_like_identifier(column, names) for column in data.label_columns or ["label"]):
+        return []
+    are_rare = any(
+        are_scattered(sizes, sum(sizes), FREQUENT_CATEGORY_ROWS, MAX_RARE_CLASSES) for sizes in sites
+    )
+    return names if are_rare else []

@@ -1,0 +1,46 @@
+"""What a run records of its encoder, so that all sites and later runs get the same vectors."""
+# See docs/decisions/0260-one-fixed-encoder.md
+
+from typing import Annotated
+
+from pydantic import FailFast
+
+from protocol.data.record import Record
+from protocol.data.spelling import listed, shown
+
+NUM_HASHES = 4096
+"""The features of a hashed text."""
+
+
+class EncoderUse(Record):
+    """An encoder, and the samples that it takes."""
+
+    kind: str
+    """`signal`, `hashing`, `pretrained` or `custom`."""
+    version: str = ""
+    """The commit or the hash of a pretrained model, or the name of a custom function."""
+    texts: Annotated[tuple[str, ...], FailFast()] = ()
+    """The columns whose texts are encoded."""
+    sample_shape: Annotated[tuple[int, ...], FailFast()] = ()
+    """The shape of an array or image; empty for texts."""
+    size: int = 0
+    """The length of one vector."""
+
+
+def described(use: EncoderUse | None) -> str:
+    """Return the encoder and its input, in words that follow "data.encoder = "."""
+    if use is None:
+        return "none"
+    version = f" ({shown(use.version)})" if use.version else ""
+    samples = f"column {listed(use.texts)}" if use.texts else f"samples of the shape {use.sample_shape}"
+    return f"{shown(use.kind)}{version}, with {use.size:,} features of {samples}"
+
+
+class Advice(Record):
+    """What the samples of a table are, as far as that decides its encoder."""
+
+    are_signals: bool = False
+    texts: tuple[str, ...] = ()
+    """The columns of free text."""
+    has_features: bool = True
+    """Whether any column gives features without an encoder."""
