@@ -63,6 +63,9 @@ def create_parser() -> argparse.ArgumentParser:
     what.add_argument(
         "--measure", metavar="FILE", type=Path, help="as --check, and print the sizes of model and data"
     )
+    what.add_argument(
+        "--advise", metavar="FILE", type=Path, help="print which encoder suits the table of FILE"
+    )
     what.add_argument("--fingerprints", metavar="FILE", type=Path, help="print hashes of the data of FILE")
     what.add_argument("--schema", metavar="FILE", type=Path, help="print the schema of the sites' data here")
     what.add_argument(
@@ -151,6 +154,10 @@ def _run(args: argparse.Namespace) -> int:
         with redirect_stdout(sys.stderr):  # a user's file may print, too
             answer = ask(load(file))
         return _print(to_json(answer).decode())
+    if args.advise is not None:
+        from node.learning.encoders.advice import advise
+
+        return _print(advise(load(args.advise)).model_dump_json())
     if args.survey is not None:
         return _survey(load(args.survey), is_for_placement=False)
     if args.placement_survey is not None:
@@ -223,10 +230,10 @@ def exit_code_of(run: Callable[[], int], program: str) -> int:
 
 def _fetch(experiment: Experiment) -> int:
     """Download and unpack the experiment's image set, and its pretrained model, if it has them."""
-    if experiment.model.is_pretrained:
+    if network := experiment.pretrained_network:
         from node.learning.pretrained.hub import locate
 
-        locate(experiment.model)
+        locate(network)
     if not experiment.data.is_downloaded:
         return 0
     if experiment.data.kind == "shakespeare":

@@ -20,6 +20,7 @@ from coordinator.control.interrupt import Interrupt
 from coordinator.launch.fork_server import ForkedProcess, become_node, fork, warm_up
 from coordinator.network.error_table import read_error_table
 from protocol.components.loader import TRACEBACK_HEADER
+from protocol.data.encoder import Advice
 from protocol.data.schema import Schema
 from protocol.errors import EXIT_BAD_INPUT, BadInput, RunError
 from protocol.experiment.experiment import Experiment
@@ -50,17 +51,28 @@ def describe(experiment: Experiment) -> Description:
         raise BadInput(
             "training.loop = script: the size of the script's model is unknown; give its parameters"
         )
-    return _read(Description, "--describe", experiment, DESCRIBE_WALL_S)
+    return _read(Description, "--describe", experiment, _reading_wall_s(experiment))
+
+
+def _reading_wall_s(experiment: Experiment) -> float:
+    return FETCH_WALL_S if experiment.data.has_encoder else DESCRIBE_WALL_S
+
+
+def advise(experiment: Experiment) -> Advice:
+    """Return what the samples in the table of the first device are."""
+    return _read(Advice, "--advise", experiment, DESCRIBE_WALL_S)
 
 
 def check(experiment: Experiment) -> bool:
     """Try custom components once, not on every device; return whether each device has data of its own."""
-    return _read(bool, "--check", experiment, max(DESCRIBE_WALL_S, experiment.runtime.join_wall_s))
+    return _read(
+        bool, "--check", experiment, max(_reading_wall_s(experiment), experiment.runtime.join_wall_s)
+    )
 
 
 def measure(experiment: Experiment, interrupt: Interrupt | None = None) -> tuple[bool, Sizes | None]:
     """Return the result of `check`, and the sizes of model and data if they are known."""
-    wall_s = max(DESCRIBE_WALL_S, experiment.runtime.join_wall_s)
+    wall_s = max(_reading_wall_s(experiment), experiment.runtime.join_wall_s)
     if not device_parts(experiment):  # it cannot hang, and devices find the parsed data in the cache
         wall_s = max(wall_s, FETCH_WALL_S)
     return _read(tuple[bool, Sizes | None], "--measure", experiment, wall_s, interrupt)
@@ -86,12 +98,12 @@ def survey(experiment: Experiment) -> Survey:
             "training.loop = script: this command needs built-in devices; use hearsay launch or render "
             "compose with the script's command, or torchrun"
         )
-    return _read(Survey, "--survey", experiment, DESCRIBE_WALL_S)
+    return _read(Survey, "--survey", experiment, _reading_wall_s(experiment))
 
 
 def survey_for_placement(experiment: Experiment, interrupt: Interrupt) -> Survey:
     """Return a survey that opens the data of at most one site; its sizes are 0 if those do not suffice."""
-    wall_s = max(DESCRIBE_WALL_S, experiment.runtime.join_wall_s)
+    wall_s = max(_reading_wall_s(experiment), experiment.runtime.join_wall_s)
     return _read(Survey, "--placement-survey", experiment, wall_s, interrupt)
 
 
@@ -101,7 +113,7 @@ def fetch(experiment: Experiment) -> None:
     This happens once per machine, with progress on stderr. Raises BadInput for files with wrong contents,
     RunError if files are missing and cannot be downloaded.
     """
-    if experiment.data.is_downloaded or experiment.model.is_pretrained:
+    if experiment.data.is_downloaded or experiment.pretrained_network:
         _ask("--fetch", experiment, FETCH_WALL_S)
 
 

@@ -64,7 +64,7 @@ def warm_up_early() -> None:
 def choose_imports(*experiments: Experiment) -> None:
     """Choose what the server imports if it has to be started."""
     tables = ["pandas"] if any(experiment.data.kind == "table" for experiment in experiments) else []
-    is_pretrained = any(experiment.model.is_pretrained for experiment in experiments)
+    is_pretrained = any(experiment.pretrained_network for experiment in experiments)
     models = ["node.learning.pretrained.preload"] if is_pretrained else []
     with process_lock:
         if models and _is_early.is_set():

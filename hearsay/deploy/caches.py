@@ -48,12 +48,15 @@ def find_caches(experiment: Experiment, survey: Survey | None) -> Caches:
     shared = sorted({file.resolve() for file in snapshot.glob("*") if file.is_symlink()})
     hub = model.parent.resolve()
     paths = [hub / model.name, *(one for one in shared if one.is_relative_to(hub / "blobs"))]
+    # Without the hub, only a commit is sure to be found in the cache.
+    pinned = f'model.revision="{snapshot.name}"'
+    if encoder := experiment.data.pretrained_encoder:
+        pinned = f'data.encoder_model="{encoder.name}@{snapshot.name}"'
     return Caches(
         data,
         [_volume(one, f"{_HUGGING_FACE}/hub/{one.relative_to(hub)}", read_only=True) for one in paths],
         {"HF_HUB_CACHE": f"{_HUGGING_FACE}/hub", "HF_HUB_OFFLINE": "1"},
-        # Without the hub, only a commit is sure to be found in the cache.
-        (f'model.revision="{snapshot.name}"',),
+        (pinned,),
     )
 
 

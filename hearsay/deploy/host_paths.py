@@ -11,7 +11,7 @@ from typing import TextIO
 import tomli_w
 
 from coordinator.results.folder.run_folder import write_whole
-from protocol.experiment.files.overrides import FILE_KEYS
+from protocol.experiment.files.overrides import FILE_KEYS, PRETRAINED_KEYS
 from protocol.host.storage.run_files import EXPERIMENT
 
 HOST_RUNS = "HEARSAY_HOST_RUNS"
@@ -101,7 +101,7 @@ def _change_paths(file: Path, translate: Callable[[str], str]) -> None:
     """Translate the settings that name files in a stored experiment, and keep its leading comments."""
     text = file.read_text(encoding="utf-8")
     settings = tomllib.loads(text)
-    for key in (*FILE_KEYS, "model.name"):
+    for key in (*FILE_KEYS, *PRETRAINED_KEYS):
         *sections, name = key.split(".")
         table = settings
         for section in sections:

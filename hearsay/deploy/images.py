@@ -24,7 +24,7 @@ def node_image(experiment: Experiment) -> str:
 
 def setting_extras(experiment: Experiment) -> set[str]:
     """Return the extras of Hearsay that the settings need."""
-    return {*_sinks(experiment), *(["pretrained"] if experiment.model.is_pretrained else [])}
+    return {*_sinks(experiment), *(["pretrained"] if experiment.pretrained_network else [])}
 
 
 def script_extras(script: UserScript) -> set[str]:
@@ -45,6 +45,8 @@ def _special_builds(experiment: Experiment) -> Iterator[str]:
     node = {}
     if experiment.model.is_pretrained:
         node["model.kind = pretrained"] = "EXTRAS=pretrained"
+    if experiment.data.pretrained_encoder:
+        node["data.encoder = pretrained"] = "EXTRAS=pretrained"
     if wants_gpus(experiment):
         node["resources.gpus = all"] = "TORCH_INDEX=URL_OF_CUDA_WHEELS"
     if node:

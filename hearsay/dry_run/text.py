@@ -9,7 +9,7 @@ from hearsay.dry_run.privacy import describe_privacy, privacy_warnings
 from node.site.gate import MIN_TEST_ROWS, cautions
 from node.site.statistics import has_own_dictionary_table
 from protocol.data.columns import ColumnCounts
-from protocol.data.spelling import listed, shown
+from protocol.data.spelling import list_name, listed, shown
 from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.evaluation import evaluates_mean
 from protocol.experiment.site_policy.checks import file_hash, restricted_features
@@ -44,10 +44,12 @@ def _inputs(preview: Preview) -> Iterator[str]:
     for file in preview.code:
         yield f"custom code: {file} ({file_hash(file)})"
     if "downloads" in restricted_features(experiment):
-        yield f"a download: {experiment.model.name or experiment.data.kind}"
+        yield f"a download: {experiment.model.name or experiment.data.encoder_model or experiment.data.kind}"
     if preview.data and preview.data.found.label_columns:
         yield f"label: {listed(preview.data.found.label_columns)}"
-        names = [column.name for column in preview.data.summary.columns] or experiment.data.text_columns
+        found = [column.name for column in preview.data.summary.columns]
+        names = list(dict.fromkeys(map(list_name, found))) if experiment.data.has_encoder else found
+        names = names or list(experiment.data.text_columns)
         yield f"columns: {listed(names, len(names))}"
 
 

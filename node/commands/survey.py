@@ -119,7 +119,7 @@ def _survey_of(experiment: Experiment, samples: _Samples, files: _Files) -> Surv
         except Exception:  # noqa: BLE001  # a custom task may call its model in another way
             samples = replace(samples, example=None)
     num_gpus = _count_gpus()
-    is_from_hub = experiment.model.is_pretrained and not experiment.model.folder
+    network = experiment.pretrained_network
     has_plain_attention = num_gpus and experiment.training.precision == "float32"
     return Survey(
         **dict(samples.sizes()),
@@ -130,7 +130,7 @@ def _survey_of(experiment: Experiment, samples: _Samples, files: _Files) -> Surv
         data_missing=files.missing,
         data_bytes=files.num_bytes,
         data_fault=files.fault,
-        hub_snapshot=str(locate(experiment.model)) if is_from_hub else "",
+        hub_snapshot=str(locate(network)) if network and not network.folder else "",
         torch=str(torch.__version__),
         torch_cuda=torch.version.cuda or "",
         num_gpus=num_gpus,

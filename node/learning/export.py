@@ -11,6 +11,7 @@ from safetensors import SafetensorError
 from safetensors.torch import load_file, save_file
 from torch import nn
 
+from node.learning.encoders.exported import save_encoder
 from node.learning.language.decoding import END
 from node.learning.language.deepseek import DeepSeek
 from node.learning.language.problems import MARK
@@ -86,6 +87,8 @@ def export_model(
             tensors = module.state_dict()
             copies = {name: t.clone().contiguous() for name, t in tensors.items()}
             save_file(copies, draft / WEIGHTS, metadata=_ownership(run_dir, device, tensors, own_file))
+        if experiment.data.has_encoder:
+            save_encoder(experiment.data, schema_of_run(experiment, run_dir), draft)
         for file in draft.glob("*.safetensors"):  # which only their owner could read
             file.chmod(draft.stat().st_mode & 0o666)
         draft.replace(out)

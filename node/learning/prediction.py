@@ -11,7 +11,7 @@ import torch
 from node.learning.data.collate import Collate, Item
 from node.learning.data.integers import for_model
 from node.learning.data.kinds.custom import call_custom, takes_device
-from node.learning.data.raw_rows import read_for_pretrained, read_rows
+from node.learning.data.raw_rows import read_for_encoder, read_for_pretrained, read_rows
 from node.learning.data.reader import Array
 from node.learning.far_rows import FarRows
 from node.learning.inputs import Inputs, forward
@@ -68,7 +68,9 @@ def predict(
     data = with_decoding(experiment.data, schema)
     first = min(device) if isinstance(device, Mapping) else device
     own = _custom_collate(experiment, first) if schema.form.is_collated else None
-    if experiment.model.is_pretrained and own is None:
+    if schema.encoder or data.has_encoder:
+        raw = read_for_encoder(rows, data, schema, experiment.folder)
+    elif experiment.model.is_pretrained and own is None:
         raw = read_for_pretrained(rows, data, schema, pinned(experiment.model, schema))
     else:
         raw = read_rows(rows, data, schema, own)

@@ -157,7 +157,7 @@ def describe_statistics(summary: DataSummary, label_columns: Sequence[str]) -> s
     for column in summary.columns:
         if column.categories:
             kinds["categories with counts"].append(f"{column.name} ({len(column.categories):,})")
-        elif column.kind != "categories" and column.num_filled:
+        elif column.kind in ("numbers", "dates") and column.num_filled:
             kinds["mean and variance"].append(column.name)
         else:
             kinds["no values"].append(column.name)

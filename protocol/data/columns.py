@@ -9,6 +9,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import FailFast, Field, FiniteFloat, NonNegativeInt, PositiveInt
 
+from protocol.data.encoder import NUM_HASHES
 from protocol.data.precision import Moments, needs_float64, pooled
 from protocol.data.record import Record
 from protocol.data.spelling import (
@@ -24,7 +25,7 @@ from protocol.data.spelling import (
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
 
-ColumnKind: TypeAlias = Literal["numbers", "dates", "categories", "unused"]
+ColumnKind: TypeAlias = Literal["numbers", "dates", "categories", "hashed", "unused"]
 
 MAX_COLUMNS = 2_000_000
 MAX_CATEGORIES = 10_000
@@ -127,7 +128,7 @@ class Column(Record):
         """Number of features that the column gives."""
         if self.kind in ("numbers", "dates"):
             return self.has_trend + 2 * len(self.periods_days)
-        return len(self.categories)
+        return NUM_HASHES if self.kind == "hashed" else len(self.categories)
 
 
 def agree_on_columns(
@@ -165,8 +166,8 @@ def agree_on_columns(
     if columns and not any(column.num_features for column in columns):
         raise BadInput(
             f"{data.file}: no column yields a feature; empty, identifiers or free text: "
-            f"{listed(column.name for column in columns)}; name categories in data.categories, or read text "
-            'with model.kind = "pretrained"'
+            f"{listed(column.name for column in columns)}; name categories in data.categories, or texts in "
+            'data.text with data.encoder = "hashing"'
         )
     pairs = list(zip(columns, aligned, strict=True))
     return (
@@ -286,6 +287,8 @@ def _column(counts: Sequence[ColumnCounts], data: Data) -> Column:
     number = sum(one.num_filled for one in filled)
     if not filled:
         return Column(name=name, kind="unused")
+    if filled[0].kind == "hashed":
+        return Column(name=name, kind="hashed")
     if filled[0].kind == "categories":
         texts = _texts(filled)
         if texts.total() < number / 2:
@@ -356,6 +359,7 @@ def _notes(
     titles = {
         "numbers": "numbers, standardised" if data.standardise else "numbers",
         "categories": "categories, one-hot",
+        "hashed": "texts, as hashed character n-grams",
         "dates": "dates, as time and cycles of the calendar",
     }
     for kind, title in titles.items():

@@ -51,6 +51,8 @@ def feature_fields(dictionary: Dictionary, data: Data) -> list[Declared]:
 def declared_schema(dictionary: Dictionary, experiment: Experiment) -> Schema:
     """Return how a run encodes the declared columns; raises BadInput that does not name the dictionary."""
     data = experiment.data
+    if data.has_encoder:
+        raise BadInput("declares columns of features, and cannot declare those of data.encoder; remove one")
     if experiment.model.is_pretrained:
         raise BadInput(
             "declares columns of features, and a pretrained model reads only texts; remove it, and list the "
@@ -94,11 +96,11 @@ def _faults(dictionary: Dictionary, features: Sequence[Declared], data: Data) ->
         )
     for field in filter(None, map(dictionary.find, data.categories)):
         if not field.categories:
-            yield f"lists no categories of {shown(field.name)}, which data.categories names; add constraints.enum"
+            yield f"column {shown(field.name)}: is in data.categories; list its own in constraints.enum"
     for field in features:
         keys = Counter(name_key(text, match_case=data.match_case) for text in field.categories)
         if len(keys) < len(field.categories):
-            yield f"column {shown(field.name)}: has categories that differ only in case; set data.match_case = true"
+            yield f"column {shown(field.name)}: has categories that differ only in case; see data.match_case"
 
 
 def _column(field: Declared, data: Data) -> Column:
@@ -189,7 +191,10 @@ def _label_scaling(field: Declared) -> tuple[float, float]:
 
 
 def _notes(dictionary: Dictionary, features: Sequence[Declared], data: Data) -> Iterator[str]:
-    yield f"columns, classes and scaling: as in the dictionary; features: {listed(one.name for one in features)}"
+    yield f"features, as the dictionary declares them: {listed(one.name for one in features)}"
+    for role, name in {"group": data.group, "time": data.time}.items():
+        if not name and (declared := dictionary.with_role(role)):
+            yield f"the dictionary has {shown(declared[0])} as the {role}, but data.{role} is not set"
     roles = [dictionary.find(name) for name in (data.group, data.test, data.time, *data.ignore)]
     if unread := [one.name for one in dictionary.fields if one.kind == "other" and one not in roles]:
         yield f"not read, since the dictionary gives neither a range nor categories: {listed(unread)}"

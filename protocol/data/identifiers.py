@@ -81,10 +81,10 @@ def with_released_labels(
     if are_codes:  # as in a column class_id
         is_named = len(new) > 2 and any(_PERSONAL_NUMBER.fullmatch(_letters(name)) for name in names)
     else:
-        is_named = any(_is_named_like_identifier(name, [label for label, _ in new]) for name in names)
+        is_named = any(is_named_like_identifier(name, [label for label, _ in new]) for name in names)
     frequent_rows = FREQUENT_CLASS_ROWS if are_codes else FREQUENT_CATEGORY_ROWS
     sizes = [size for _, size in new]
-    is_scattered = _are_scattered(sizes, sum(sizes), frequent_rows, MAX_RARE_CLASSES)
+    is_scattered = are_scattered(sizes, sum(sizes), frequent_rows, MAX_RARE_CLASSES)
     if is_scattered and not is_named and summary.label_kind == "auto" and not labels.is_text:
         numbers = labels.model_copy(update={"values": (), "least": 0, "largest": 0})
         return summary.model_copy(update={"labels": numbers})
@@ -109,15 +109,15 @@ def _without_identifiers(column: ColumnCounts) -> ColumnCounts:
     """Return the same object if nothing more has to be withheld."""
     if column.kind == "numbers" and column.num_filled:
         is_flag = 0 <= column.total <= column.num_filled
-        is_identifier = not is_flag and _is_named_like_identifier(column.name, ())
+        is_identifier = not is_flag and is_named_like_identifier(column.name, ())
         return column.withheld() if is_identifier else column
     texts = [text for text, _ in column.categories]
     if all(map(_CALENDAR.fullmatch, texts)):
         return column
     sizes = [size for _, size in column.categories]
     sizes += [1] * min(column.num_filled - sum(sizes), MAX_TAIL_CATEGORIES + 1)  # withheld already
-    is_scattered = _are_scattered(sizes, column.num_filled, FREQUENT_CATEGORY_ROWS, MAX_RARE_CATEGORIES)
-    if is_scattered or _is_named_like_identifier(column.name, texts):
+    is_scattered = are_scattered(sizes, column.num_filled, FREQUENT_CATEGORY_ROWS, MAX_RARE_CATEGORIES)
+    if is_scattered or is_named_like_identifier(column.name, texts):
         return column.withheld()
     # A frequent placeholder, such as "unknown", must not release the names beside it.
     others = sorted(sizes)[:-1]
@@ -127,7 +127,7 @@ def _without_identifiers(column: ColumnCounts) -> ColumnCounts:
     return column
 
 
-def _is_named_like_identifier(name: str, values: Sequence[Class]) -> bool:
+def is_named_like_identifier(name: str, values: Sequence[Class]) -> bool:
     """Return whether a column's name, or an email address among its values, marks it as personal."""
     if values and all(value_key(value) in _FLAGS for value in values):
         return False
@@ -142,7 +142,7 @@ def _letters(name: str) -> str:
     return re.sub(r"[\W_\d]", "", name.casefold())
 
 
-def _are_scattered(sizes: Sequence[int], num_rows: int, frequent_rows: int, max_rare: int) -> bool:
+def are_scattered(sizes: Sequence[int], num_rows: int, frequent_rows: int, max_rare: int) -> bool:
     """Return whether most rows have one of many rare values.
 
     A category gains rows as its table grows, whereas a person keeps the same few. So the limit for a rare

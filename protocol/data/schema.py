@@ -8,6 +8,7 @@ from pydantic import FailFast, Field, FiniteFloat
 
 from protocol.data.columns import Column, ColumnCounts, agree_on_columns, unequal_lists
 from protocol.data.dictionary import Dictionary
+from protocol.data.encoder import EncoderUse, described
 from protocol.data.head import PretrainedUse, SavedHead, match_head
 from protocol.data.labels import (
     ClassSizes,
@@ -28,6 +29,7 @@ from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.sections.learning import Data
 
 LARGE_INTEGERS = "the samples are large integers that reach the model unscaled, so training may diverge"
+IDENTICAL_SITES = "each device loads its own data, but all data sets are identical"
 NUM_SHOWN = 8
 """Classes that a note names."""
 
@@ -81,6 +83,8 @@ class DataSummary(Record):
     """None unless samples are decoded from image files or PIL images."""
     integers: Moments | None = None
     """Mean and variance of all values, if samples are integers that become floats."""
+    encoder: EncoderUse | None = None
+    """None unless an encoder has made some of the columns."""
 
 
 class Schema(Record):
@@ -120,6 +124,8 @@ class Schema(Record):
     """Mean and deviation, if an integer x of a sample becomes the float (x - mean) / deviation."""
     has_single_sample_class: bool = False
     """In a private run: whether the model has an output that it would lack without one sample."""
+    encoder: EncoderUse | None = None
+    """None unless an encoder makes some of the columns."""
     dictionary: Dictionary | None = None
     """The data dictionary from which all this follows, and by which tables are read."""
 
@@ -137,6 +143,11 @@ def agree(
             raise BadInput(
                 f"data: devices {devices[0]} and {device} have different columns; use the same columns in "
                 "the same order"
+            )
+        if one.encoder != first.encoder:
+            raise BadInput(
+                f"data.encoder: is {described(first.encoder)} at device {devices[0]}, but "
+                f"{described(one.encoder)} at device {device}; use the same shape and model everywhere"
             )
         if one.common_test != first.common_test:
             raise BadInput(
@@ -160,7 +171,9 @@ def agree(
             "private steps collate each training sample alone, so none is padded or mixed with another"
         )
     if len(summaries) > 1 and len({one.fingerprint for one in summaries}) == 1:
-        warnings.append("each device loads its own data, but all data sets are identical")
+        warnings.append(IDENTICAL_SITES)
+    if first.encoder:
+        notes.insert(0, f"encoder: {described(first.encoder)}")
     if first.model_revision:
         notes.append(f"pretrained model: revision {first.model_revision}")
     pretrained = None
@@ -186,6 +199,7 @@ def agree(
         class_shares=_class_shares(summaries, labels),
         label_scaling=_label_scaling(summaries),
         columns=columns,
+        encoder=first.encoder,
         model_revision=first.model_revision,
         pretrained=pretrained,
         pixels=pixels,

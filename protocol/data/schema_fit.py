@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from math import prod
 
 from protocol.data.columns import Column, ColumnCounts
+from protocol.data.encoder import described
 from protocol.data.labels import LabelCode, LabelCounts
 from protocol.data.schema import DataSummary, Schema, common_form
 from protocol.data.spelling import as_setting, list_pattern, listed, match_names, name_key, shown, value_key
@@ -33,6 +34,10 @@ def check_fit(summary: DataSummary, schema: Schema, data: Data) -> list[str]:
         )
     if summary.model_revision != schema.model_revision:
         raise BadInput(f"has a different revision of the pretrained model; use {schema.model_revision}")
+    if summary.encoder != schema.encoder:
+        raise BadInput(
+            f"has data.encoder = {described(summary.encoder)}; the model needs {described(schema.encoder)}"
+        )
     _check_labels(summary, schema, data)
     if schema.dictionary:  # the site has checked its rows while it read them
         return []

@@ -202,6 +202,11 @@ class UncheckedExperiment(Section):
         return self.model.kind == "deepseek" or self.task.kind == "language" or self.task.has_problems
 
     @property
+    def pretrained_network(self) -> Model | None:
+        """The network that transformers loads, as the model or as its encoder."""
+        return self.model if self.model.is_pretrained else self.data.pretrained_encoder
+
+    @property
     def pretrained_classifier(self) -> Model | None:
         """The model, if it is a pretrained one whose images or tokens the data have to provide."""
         return self.model if self.model.is_pretrained and not self.has_language_model else None

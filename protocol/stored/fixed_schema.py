@@ -3,6 +3,7 @@
 from os.path import exists
 from pathlib import Path
 
+from protocol.data.encoder import described
 from protocol.data.given_schema import read_given_schema
 from protocol.data.schema import Schema
 from protocol.data.stored import DATA, read_schema, with_dictionary
@@ -24,7 +25,8 @@ def fixed_schema(experiment: Experiment) -> Schema | None:
     data = experiment.data
     if data.schema_from:
         return read_given_schema(experiment)
-    if data.kind != "table" or not exists(experiment.model.start_from):  # noqa: PTH110  # it never raises
+    has_columns = data.kind == "table" or data.has_encoder
+    if not has_columns or not exists(experiment.model.start_from):  # noqa: PTH110  # it never raises
         return None
     schema = read_schema(start_folder(experiment))
     if schema is None or not schema.columns:
@@ -50,10 +52,15 @@ def require_same_encoding(experiment: Experiment, schema: Schema, folder: Path) 
     That can happen if only the sites have `model.start_from`, so that the coordinator lacks its schema.
     """
     is_compared = schema.columns and (schema.dictionary or not experiment.data.schema_from)
-    earlier = read_schema(folder) if is_compared else None
-    if earlier is None or not earlier.columns:
-        return
+    earlier = read_schema(folder) if experiment.data.kind in ("table", "image_folder") else None
     where = f"model.start_from = {experiment.model.start_from}"
+    if earlier and earlier.encoder != schema.encoder:
+        raise BadInput(
+            f"{where}: its model needs data.encoder = {described(earlier.encoder)}, and this run has "
+            f"{described(schema.encoder)}; use the same"
+        )
+    if earlier is None or not (earlier.columns and is_compared):
+        return
     remedy = f"name the {DATA} of its run in data.schema_from"
     if _layout(earlier) != _layout(schema):
         raise BadInput(

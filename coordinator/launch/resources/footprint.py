@@ -141,7 +141,7 @@ def footprint(experiment: Experiment, survey: Sizes | None) -> Footprint:
     most_descriptors = DEVICE_DESCRIPTORS + DESCRIPTORS_PER_NEIGHBOUR * max(degrees)
     threads = DEVICE_THREADS + experiment.runtime.torch_threads - 1
     frozen_bytes = survey.frozen_bytes if survey else 0
-    frozen_bytes += TRANSFORMERS_BYTES * experiment.model.is_pretrained  # also once on a host
+    frozen_bytes += TRANSFORMERS_BYTES * bool(experiment.pretrained_network)  # also once on a host
     return Footprint(
         devices=experiment.devices,
         num_processes=num_workers(experiment),
@@ -165,7 +165,7 @@ def footprint(experiment: Experiment, survey: Sizes | None) -> Footprint:
 
 def device_peak_bytes(experiment: Experiment, sizes: Sizes, degrees: Sequence[int]) -> int:
     """Return the peak resident memory of the largest device, on the CPU in a process of its own."""
-    common = STANDALONE_BYTES + sizes.frozen_bytes + TRANSFORMERS_BYTES * experiment.model.is_pretrained
+    common = STANDALONE_BYTES + sizes.frozen_bytes + TRANSFORMERS_BYTES * bool(experiment.pretrained_network)
     return common + _mapped_bytes(experiment, sizes) + max(_device_bytes(experiment, sizes, degrees, 1))
 
 

@@ -44,12 +44,16 @@ def choose(experiment: Experiment, described: Description, given: Sequence[str])
     }
 
 
+def _learns_from_pixels(experiment: Experiment) -> bool:
+    return experiment.data.kind == "image_folder" and not experiment.data.has_encoder
+
+
 def _model(experiment: Experiment, given: Sequence[str]) -> Table:
     model = experiment.model
     if model.start_from:
         return {}
     best: Table = {"model.kind": "tabular", "model.hidden": [64, 64]}
-    if experiment.data.kind == "image_folder":
+    if _learns_from_pixels(experiment):
         best = {"model.kind": "cnn", "model.channels": [16, 32, 64]}
     is_named = names_key(given, "model.kind", "model.local", "model.shared")
     if model.kind == best["model.kind"] or (experiment.data.standardise and not is_named):
@@ -76,7 +80,7 @@ def _training(experiment: Experiment, described: Description) -> Table:
         "training.batch_size": BATCH_SIZE,
         "training.local_steps": min(max(round(epoch_steps), 2), 20),
     }
-    if experiment.data.kind == "image_folder":
+    if _learns_from_pixels(experiment):
         training["training.learning_rate"] = 0.002
         training["training.batch_size"] = BATCH_SIZE // 2
         training["training.evaluate_every"] = 5
@@ -96,7 +100,7 @@ def _validation(experiment: Experiment) -> Table:
     if is_custom(experiment.task.kind) and is_custom(experiment.model.kind):
         return {}  # such a task may make its own batches, which only a device can tell
     validation: Table = {"validation.fraction": VALIDATION_FRACTION}
-    if experiment.data.kind == "image_folder":
+    if _learns_from_pixels(experiment):
         validation["validation.patience_rounds"] = 15
     if experiment.has_site_data:
         validation["validation.verdict"] = True

@@ -11,7 +11,8 @@ from pathlib import Path
 import tomli_w
 
 from coordinator.launch.describe import describe
-from hearsay.cli.init import recipes
+from hearsay.cli.init import recipes, shared_classes
+from hearsay.cli.init.encoder import choose_encoder
 from hearsay.cli.init.held_out_rows import choose_split, date_overrides, split_notes
 from hearsay.cli.init.new_defaults import gains_by_mean_model, with_recipe_list
 from hearsay.cli.init.private import add_guarantee_, has_private_recipe, privacy_notes
@@ -20,12 +21,13 @@ from protocol.data.labels import FEW_NUMBERS, MEASUREMENTS
 from protocol.data.schema import LARGE_INTEGERS
 from protocol.data.spelling import match_names
 from protocol.errors import BadInput
+from protocol.experiment.base.custom_component import is_custom
 from protocol.experiment.base.site_files import is_per_device, of_device
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table, spread_options
 from protocol.experiment.files.inactive import inactive
 from protocol.experiment.files.overrides import with_overrides
-from protocol.experiment.files.recipe import KEY
+from protocol.experiment.files.recipe import KEY, put_
 from protocol.experiment.files.recipe_parts import MAX_ADAMW_RATE
 from protocol.stored.evaluated_run import start_folder
 from protocol.stored.reading import stored_experiment
@@ -51,7 +53,8 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
         table["validation"] = {"fraction": recipes.VALIDATION_FRACTION}
     if _sets(overrides, "training.adamw_betas"):
         table["training"] = {"optimiser": "adamw", "learning_rate": 0.01}
-    table = _with_earlier_model(table, overrides)
+    encoder = choose_encoder(table, overrides)
+    table = _with_earlier_model(encoder.applied_to(table), overrides)
     table, described = _with_task(table, overrides)
     if any(line.startswith(LARGE_INTEGERS) for line in described.data_warnings):
         overrides = ["data.standardise_integers=true", *overrides]
@@ -64,15 +67,27 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
         table = recipes.with_recipe(table, split)
         notes += split_notes(_experiment(table, overrides), described, split)
         described = describe(_experiment(table, overrides))
-    notes += [f"warning: {line}" for line in described.data_warnings]
+    notes += [*encoder.notes, *(f"warning: {line}" for line in described.data_warnings)]
+    if classes := shared_classes.shared_classes(_experiment(table, overrides), described):
+        put_(table, "data.classes", [*classes])
+        notes.append(shared_classes.NOTE)
     if not is_per_device(path):
         least = _experiment(table, overrides).data.min_samples_per_device
         table["devices"] = max(1, min(MAX_DEVICES, described.num_train // least))
     overrides = _with_meant_optimiser(table, overrides)
     add_guarantee_(table, _experiment(table, overrides), described)
-    table = recipes.with_recipe(table, split | _recipe(table, overrides, described))
+    table = recipes.with_recipe(table, encoder.recipe | split | _recipe(table, overrides, described))
     experiment = with_overrides(table, overrides, source="--set")
     notes += _imbalance_notes(experiment, described)
+    if (
+        is_custom(experiment.task.kind)
+        and is_custom(experiment.model.kind)
+        and not experiment.validation.is_on
+    ):
+        notes.append(
+            "note: a custom task with a custom model gets no validation and no verdict; if it trains on the "
+            f"batches of Hearsay, add --set validation.fraction={recipes.VALIDATION_FRACTION}"
+        )
     if experiment.privacy.epsilon:
         notes += privacy_notes(experiment, describe(experiment))
     _drop_inactive_(table, experiment)

@@ -22,7 +22,7 @@ from protocol.host.storage.run_files import EXPERIMENT
 from protocol.stored.reading import read_object
 
 INPUTS = "inputs.json"
-MODELS = ("model.start_from", "task.teacher", "model.name")
+MODELS = ("model.start_from", "task.teacher", "model.name", "data.encoder_model")
 MAX_HASHED_BYTES = 2**30
 """Larger inputs are compared by the sizes and modification times of their files."""
 Stamps: TypeAlias = tuple[tuple[Path, int, int, int], ...]

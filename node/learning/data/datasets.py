@@ -31,6 +31,8 @@ from node.learning.data.sharing import sharing_warnings
 from node.learning.data.source import InMemory, OnDemand, SampleSource, Share
 from node.learning.data.split import Split, split, validation_marks
 from node.learning.data.unlike_sets import unlike_columns, unlike_samples
+from node.learning.encoders.pretrained import require_images
+from node.learning.encoders.reader import encode_images, encoder_use
 from node.learning.inputs import Inputs
 from node.learning.pretrained.build import pinned
 from node.learning.pretrained.head import saved_head
@@ -46,6 +48,7 @@ from protocol.data.class_weights import (
 )
 from protocol.data.identifiers import without_identifiers
 from protocol.data.labels import LabelKind, add_counts
+from protocol.data.pixels import agree_on_pixels
 from protocol.data.schema import DataSummary, Schema, agree, common_form
 from protocol.data.schema_fit import check_fit
 from protocol.errors import BadInput
@@ -186,6 +189,8 @@ class DeviceData:
     def _found(self, schema: Schema) -> Found:
         """Return the samples as the run reads them; one of an earlier release may crop images otherwise."""
         experiment, model = self.experiment, self.experiment.pretrained_classifier
+        if experiment.data.has_encoder and self.found.has_images:
+            return encode_images(self.found, experiment.data, schema.pixels)
         if not model or experiment.data.kind != "image_folder" or schema.pretrained:
             return self.found
         as_begun = experiment.model_copy(update={"model": pinned(model, schema)})
@@ -342,6 +347,8 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
     found, pixels = _find(request), None
     if request.encodes_pixels:
         found, pixels = with_pixel_encoding(found, data, is_private=request.is_private)
+    if data.has_encoder and pixels is not None:
+        found = encode_images(found, data, agree_on_pixels([pixels], data)[0])
     max_samples = data.max_samples if site is None else -(-data.max_samples // num_devices)
     file = of_device(data.file, site or 0)
     whose = "" if site is None else f"device {site}" + f" ({file})" * bool(file)
@@ -398,6 +405,7 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
         columns=columns,
         pixels=pixels,
         integers=integers,
+        encoder=encoder_use(found),
         label_kind=wanted,
         labels=add_counts([scan.counts for scan in scans]),
         input_names=found.input_names,
@@ -433,8 +441,9 @@ def _find(request: _Request) -> Found:
     match data.kind:
         case "table":
             return find_table(file, test_file, data, request.wanted, of_texts, takes_floats=takes_floats)
-        case "image_folder" if pretrained and not of_texts:
-            images = image_format(pretrained)
+        case "image_folder" if network := (None if of_texts else pretrained) or data.pretrained_encoder:
+            require_images(network)
+            images = image_format(network)
             return find_images(mine.model_copy(update={"image_size": images.side}), images.fit)
         case "image_folder":
             return find_images(mine)

@@ -1,8 +1,9 @@
 """Raw rows for a prediction become batches of inputs, in the way that the training samples did."""
 
 import os
-from collections.abc import Iterator, Mapping, Sized
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sized
+from contextlib import chdir
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from zipfile import BadZipFile
@@ -16,7 +17,10 @@ from node.learning.data.items import probed_rows
 from node.learning.data.kinds.custom import as_items, in_order
 from node.learning.data.kinds.image_folder import SUFFIXES, files_below
 from node.learning.data.kinds.leaf import leaf_samples, read_leaf
-from node.learning.data.reader import Array, form_of
+from node.learning.data.reader import Array, as_numpy, form_of
+from node.learning.encoders.columns import SAMPLES, joined, other_columns, scaled_vectors
+from node.learning.encoders.encoder import Encoder, Samples
+from node.learning.encoders.reader import truncation_warning as encoder_truncation
 from node.learning.images.catalogue import IMAGE_SETS
 from node.learning.images.decoding import ImageSource, decode
 from node.learning.images.high_depth import Raster
@@ -26,6 +30,8 @@ from node.learning.pretrained.processor import Fit
 from node.learning.pretrained.texts import count_truncated, tokenise, truncation_warning
 from node.learning.tables.table import encode_rows, texts_of_rows
 from node.learning.task import EVALUATION_BATCH
+from protocol.components.loader import change_folder
+from protocol.data.encoder import described
 from protocol.data.schema import SampleForm, Schema
 from protocol.data.spelling import shown
 from protocol.errors import BadInput
@@ -112,6 +118,85 @@ def read_for_pretrained(rows: Item, data: Data, schema: Schema, model: Model) ->
         _batches(items, partial(tokenise, model=model, where=WHERE)),
         warnings=truncation_warning({"texts": (num_truncated, len(items))}, model, WHERE),
     )
+
+
+def read_for_encoder(rows: Item, data: Data, schema: Schema, folder: str) -> RawRows:
+    """Encode raw samples as a run did; folder: that in which a custom encoder works. Raises BadInput."""
+    use = schema.encoder
+    if use is None or not data.has_encoder:
+        raise BadInput(f"data.encoder: the model was trained with {described(use)}; restore that setting")
+    if isinstance(rows, str | os.PathLike):
+        if not os.path.exists(rows):  # noqa: PTH110  # also for a long text
+            raise BadInput(
+                f"{shown(str(rows), 200)}: there is no such file or folder; give samples in a list"
+            )
+        rows = Path(rows)
+    encoder = Encoder.of(data, use.version)
+    raw = RawRows(iter(()))
+    blocks = []
+    if use.texts:
+        others = other_columns(schema.columns, use)
+        texts = _texts(rows, data, may_be_plain=not others and len(use.texts) == 1)
+        inputs = {name: Samples.of_texts(one, WHERE) for name, one in zip(use.texts, texts, strict=True)}
+        warnings = list(encoder_truncation([text for one in texts for text in one], encoder.data, WHERE))
+        if others:
+            without_texts = data.model_copy(update={"ignore": (*data.ignore, *use.texts)})
+            features, of_others = encode_rows(rows, others, without_texts)
+            blocks.append(features)
+            warnings += of_others
+        raw = replace(raw, warnings=tuple(warnings))
+    elif data.kind == "image_folder":
+        model = encoder.data.pretrained_encoder
+        as_read = schema.model_copy(update={"form": SampleForm(shape=use.sample_shape)})
+        raw = _images(rows, data, as_read, image_format(model).fit if model else None)
+    else:
+        inputs = {SAMPLES: Samples.of_array(_arrays(rows, use.sample_shape), WHERE)}
+    images = (Samples.of_array(batch.numpy(), WHERE) for batch in raw.batches)
+    encode = partial(_encoded_in, folder, encoder)
+    if data.kind == "image_folder":
+        vectors = {SAMPLES: np.concatenate(list(map(encode, images)))}
+    else:
+        vectors = {name: encode(samples) for name, samples in inputs.items()}
+    if sizes := {one.shape[1] for one in vectors.values()} - {use.size}:
+        raise BadInput(f"data.encoder: gives {min(sizes):,} features, and the model takes {use.size:,}")
+    features = joined([*blocks, *scaled_vectors(vectors, use, schema.columns)])
+    return replace(raw, batches=_batches(features, torch.tensor))
+
+
+def _encoded_in(folder: str, encoder: Encoder, samples: Samples) -> Array:
+    if not len(samples.order):
+        raise BadInput(f"{WHERE}: there are none; give at least one")
+    with chdir("."):  # the files of the rows start in the current folder
+        if is_custom(encoder.data.encoder):
+            change_folder(folder)
+        return encoder.encode(samples)
+
+
+def _texts(rows: Item, data: Data, *, may_be_plain: bool) -> list[list[str]]:
+    """Return the texts of each column; may_be_plain: whether a list or the lines of a file are enough."""
+    if may_be_plain and isinstance(rows, Path):
+        if rows.suffix.lower() == ".txt" != Path(data.file).suffix.lower():
+            return [read_text(rows, str(rows)).removesuffix("\n").split("\n")]
+    elif not isinstance(rows, Path | Mapping) and not hasattr(rows, "columns"):
+        is_plain = isinstance(rows, Iterable) and all(isinstance(one, str) for one in rows)
+        if is_plain and may_be_plain:
+            return [list(map(str, rows))]
+        if is_plain:
+            raise BadInput(f"{WHERE}: the model also needs other columns; give a table, or a list of dicts")
+    by_row = texts_of_rows(rows, data)
+    return [[row[k] for row in by_row] for k in range(len(data.text_columns))]
+
+
+def _arrays(rows: Item, shape: tuple[int, ...]) -> Array:
+    """Return samples of one shape from a file or from memory."""
+    remedy = f"give a list or array of samples of shape {shape}"
+    try:
+        x = _array_in(rows) if isinstance(rows, Path) else as_numpy(rows)
+    except (TypeError, ValueError) as error:
+        raise BadInput(f"{WHERE}: are not one array; {remedy}") from error
+    if x.dtype.kind not in "biuf" or not x.ndim or (x.shape[1:] or (1,)) != shape:
+        raise BadInput(f"{WHERE}: are {x.dtype} of the shape {x.shape}; {remedy}")
+    return x
 
 
 def _fit_of(model: Model, data: Data, form: SampleForm) -> Fit | None:

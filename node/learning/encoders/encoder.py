@@ -13,6 +13,7 @@ import numpy.typing as npt
 from node.learning.data.reader import Array, as_numpy, fingerprint
 from node.learning.encoders import pretrained
 from node.learning.global_state.seeded import seeded
+from node.learning.pretrained.hub import refusal
 from node.learning.tables.store import cached
 from protocol.components.loader import bind_first, code_hash, short
 from protocol.data.encoder import EncoderUse
@@ -60,10 +61,18 @@ class Encoder:
     version: str
 
     @classmethod
-    def of(cls, data: Data) -> "Encoder":
-        """Return the encoder that the settings name; a pretrained one is downloaded if this host lacks it."""
-        if model := data.pretrained_encoder:
-            return cls(data, pretrained.version_of(model))
+    def of(cls, data: Data, version: str = "") -> "Encoder":
+        """Return the encoder that the settings name; a pretrained one is downloaded if this host lacks it.
+
+        version: that of a pretrained model, if a run has recorded it.
+        """
+        if (model := data.pretrained_encoder) and version and not model.folder:
+            return cls.of(data.model_copy(update={"encoder_model": f"{model.name}@{version}"}))
+        if model:
+            found = pretrained.version_of(model)
+            if version not in ("", found):
+                raise refusal(model, "its files differ from those of the run; restore them")
+            return cls(data, found)
         return cls(data, data.encoder.rpartition(":")[2] if is_custom(data.encoder) else "")
 
     def use(self, size: int, sample_shape: tuple[int, ...] = ()) -> EncoderUse:

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from node.host.cache import cache_folder
 from protocol.errors import BadInput, HearsayError
-from protocol.experiment.sections.learning import Model
+from protocol.experiment.sections.learning import EncoderModel, Model
 from protocol.host.cgroup import free_memory_bytes
 from protocol.host.extras import require_extra
 from protocol.host.notes import say
@@ -28,7 +28,8 @@ _WANTED: dict[str, Any] = {  # neither code nor pickles
 
 def refusal(model: Model, reason: str) -> BadInput:
     """Return the error for a model that cannot be used."""
-    return BadInput(f"model.name = {model.name}: {reason}")
+    key = "data.encoder_model" if isinstance(model, EncoderModel) else "model.name"
+    return BadInput(f"{key} = {model.name}: {reason}")
 
 
 def first_line(error: BaseException) -> str:
@@ -38,7 +39,8 @@ def first_line(error: BaseException) -> str:
 
 def locate(model: Model) -> Path:
     """Return the folder of a model, which is downloaded if this host lacks it; raises BadInput."""
-    require_extra("model.kind = pretrained", "pretrained", ("transformers", "peft"))
+    key = "data.encoder" if isinstance(model, EncoderModel) else "model.kind"
+    require_extra(f"{key} = pretrained", "pretrained", ("transformers", "peft"))
     if model.folder:
         if not Path(model.folder).is_dir():
             raise refusal(model, "there is no such folder")

@@ -135,7 +135,7 @@ def _joined(train: Array, test: Array, where: str) -> Array:
 def _samples(x: Array, source: str, data: Data) -> Cells:
     if x.dtype.kind == "c" or (x.ndim > 2 and x.dtype.kind not in "biuf"):
         raise BadInput(f"{source}: the samples have the type {x.dtype}; give real numbers")
-    if x.ndim != 2 and x.dtype.kind in "biuf":
+    if (x.ndim != 2 or data.has_encoder) and x.dtype.kind in "biuf":
         return Cells(source, np.arange(1, len(x) + 1), arrays={"samples": x})
     cells = from_matrix(x if x.dtype.names or x.ndim == 2 else x[:, np.newaxis], source, data)
     if x.dtype.kind in "biu" and not (data.ignore or data.categories or data.missing):

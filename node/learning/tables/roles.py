@@ -61,8 +61,11 @@ class Reader:
         if not len(self.cells.lines):
             raise BadInput(f"{source}: has no rows; add samples")
         self._name_columns()
+        has_texts = as_texts or (
+            data.encoder not in ("none", "signal") and "samples" not in self.cells.arrays
+        )
         if isinstance(data, RestrictedData):
-            self._drop_unlisted(data.allowed_columns, as_texts=as_texts)
+            self._drop_unlisted(data.allowed_columns, as_texts=has_texts)
         if isinstance(data, DeclaredData):
             self.cells, self.data = declared_cells.for_training(
                 self.cells, data, numeric_labels=numeric_labels
@@ -76,7 +79,8 @@ class Reader:
         time_array = [name for name in time if name in self.cells.other_arrays]
         others = dict.fromkeys([*labels, *group, *test, *time_array, *ignored])
         features = [name for name in self.cells.columns if name not in others]
-        features = self._find("data.text", data.text_columns) if as_texts else features
+        texts = self._find("data.text", data.text_columns) if has_texts else []
+        features = texts if as_texts else [name for name in features if name not in texts] + texts
         if self._is_private:
             self._refuse_disclosing_roles(labels, features, ignored)
         if not features and "samples" not in self.cells.arrays:
@@ -103,10 +107,12 @@ class Reader:
                     f"{source}: data.test marks {which} of the samples; mark some, or leave it out"
                 )
             arrays["is_test"] = marks
-        if not as_texts:
-            features = [part for name in features for part in self._split_lists(name, may_be_categories=True)]
+        plain = [name for name in features if name not in texts]
+        features = [
+            part for name in plain for part in self._split_lists(name, may_be_categories=True)
+        ] + texts
         values = self._each(
-            features, lambda name, parser: parser.texts(name) if as_texts else parser.values(name)
+            features, lambda name, parser: parser.texts(name) if name in texts else parser.values(name)
         )
         self.cells.refuse(self._faults, is_private=self._is_private)
         if labels:

@@ -7,7 +7,7 @@ import os
 import stat
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from hashlib import file_digest, sha256
 from io import BufferedReader
@@ -37,7 +37,7 @@ PARSED_COPIES = 2
 """Parsing holds at least the content of a file, and its columns."""
 _SETTINGS = {"label", "group", "time", "test", "ignore", "categories", "missing", "match_case"}
 _SETTINGS |= {"header", "columns", "sheet", "decimal", "date_format", "quoting", "text", "standardise"}
-_SETTINGS |= {"separator", "decoding_version", "allowed_columns", "dictionary"}
+_SETTINGS |= {"separator", "decoding_version", "encoder", "allowed_columns", "dictionary"}
 _COUNTS = TypeAdapter(tuple[ColumnCounts, ...])
 _COLUMNS = TypeAdapter(tuple[Column, ...])
 
@@ -95,6 +95,12 @@ class Table:
     def texts(self) -> list[tuple[str, ...]]:
         """Return the texts of each row, if the table was read as texts."""
         return _by_row(self._values)
+
+    def split_texts(self) -> tuple[dict[str, list[str]], "Table"]:
+        """Return each row's text in the columns for the encoder, and the table of the other columns."""
+        names = self._data.text_columns
+        texts = {name: one.texts() for name, one in zip(names, self._values[-len(names) :], strict=True)}
+        return texts, replace(self, _values=self._values[: -len(names)])
 
     def count(self, rows: npt.NDArray[np.int64] | npt.NDArray[np.bool_] | slice) -> tuple[ColumnCounts, ...]:
         """Return the counts and sums of each column of features, over some rows."""

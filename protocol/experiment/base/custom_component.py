@@ -14,7 +14,7 @@ CUSTOM = "FILE:FUNCTION"
 """Placeholder for any custom component."""
 
 PARTS = {
-    "data": ("kind", "partition"),
+    "data": ("kind", "partition", "encoder"),
     "model": ("kind",),
     "task": ("kind", "reward"),
     "training": ("optimiser", "schedule"),

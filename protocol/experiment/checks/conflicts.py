@@ -208,6 +208,7 @@ def _check_table(experiment: UncheckedExperiment) -> Iterator[str]:
         yield "data.test_file: names {device}, and data.file does not; name it in both, or in data.file only"
     if data.test_by == "time" and not data.time:
         yield "data.test_by = time: needs data.time, the column of a table with the time of each row"
+    yield from _check_encoder(experiment)
     if data.kind != "table":
         return
     if not data.file:
@@ -216,6 +217,23 @@ def _check_table(experiment: UncheckedExperiment) -> Iterator[str]:
         yield "data.text: expected the name of a column, or a list of two"
     if data.partition == "groups" and not data.group:
         yield "data.partition = groups: needs data.group, the column with the group of each sample"
+
+
+def _check_encoder(experiment: UncheckedExperiment) -> Iterator[str]:
+    data = experiment.data
+    if not data.has_encoder:
+        return
+    if data.encoder == "pretrained" and not data.encoder_model:
+        yield "data.encoder = pretrained: needs data.encoder_model, a model of the Hugging Face Hub or a folder"
+    if data.kind == "image_folder" and data.encoder in ("signal", "hashing"):
+        yield f"data.encoder = {data.encoder}: takes no images; name a pretrained one in data.encoder_model"
+    if experiment.model.kind in ("cnn", "resnet20", "vit", "deepseek", "pretrained"):
+        yield (
+            f"data.encoder: gives vectors, which model.kind = {experiment.model.kind} does not take; set "
+            "model.kind = tabular, or data.encoder = none"
+        )
+    if data.encoder != "signal" and set(data.text_columns) & set(data.label_columns):
+        yield "data.text: is also data.label; name the column of the texts"
 
 
 def _check_mobility(experiment: UncheckedExperiment) -> Iterator[str]:

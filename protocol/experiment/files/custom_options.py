@@ -76,6 +76,8 @@ def gather_options(table: Table, written: Sequence[str] | None = None, folder: P
     for name, section, own in _with_custom_components(table):
         parts = named_parts(table)[name].values()
         taken = {one for part in parts for one in read_keywords(part, folder)}
+        if "data.encoder" in own:  # a usual name of its first parameter
+            taken.discard("text")
         moved = {
             key: section.pop(key)
             for key in list(section)

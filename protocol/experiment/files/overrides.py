@@ -49,6 +49,8 @@ FILE_KEYS = (
     *TRACE_KINDS,
 )
 """Keys whose values are names of files."""
+PRETRAINED_KEYS = ("model.name", "data.encoder_model")
+"""Keys whose values are folders, or else names on the Hugging Face Hub."""
 _ALSO_BESIDE_FILE = ("graph.file", "radio.snr_file")
 """Keys whose overrides the first release looked for beside the experiment file."""
 _LINK_QUALITIES = {"snr_db": (), "snr_file": (), "packet_loss": ("ber",), "ber": ("packet_loss",)}
@@ -141,11 +143,13 @@ def _build(
     gather_options(table, keys + axes, folder)
     if not renamed:
         _drop_former_quality_(table, keys + axes)
-    model = table.get("model")  # only now is it known that `name` is no option of an own model
-    if "model.name" in keys + axes and isinstance(model, dict):
-        name = model.get("name")
-        if isinstance(name, str) and names_folder(name, Path()):
-            model["name"] = str(Path(name).absolute())
+    for key in PRETRAINED_KEYS:  # only now is it known that they are no options of custom components
+        title, _, name = key.partition(".")
+        section = table.get(title)
+        if key in keys + axes and isinstance(section, dict):
+            named_model = section.get(name)
+            if isinstance(named_model, str) and names_folder(named_model, Path()):
+                section[name] = str(Path(named_model).absolute())
     added, layered = add_former_defaults_(table) if renamed else [], Layered(table)
     if profile is not None:
         layered = with_profile(

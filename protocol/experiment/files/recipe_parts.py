@@ -15,6 +15,7 @@ MAX_ADAMW_RATE = 0.03
 """A higher learning rate is meant for SGD."""
 WORDS: Mapping[str, tuple[str, ...]] = {
     "method": ("two_bits",),
+    "data.encoder": ("signal", "hashing"),
     "model.kind": ("tabular", "cnn"),
     "training.optimiser": ("adamw",),
     "training.schedule": ("cosine",),
@@ -38,8 +39,9 @@ class RecipePart(NamedTuple):
 
 
 def _perceptron(settings: Settings) -> Table:
-    if settings["data.kind"] != "table":  # the user's settings imply a model
-        return {}
+    if settings["data.kind"] != "table":  # the user's settings imply a model, unless they name an encoder
+        has_encoder = settings["data.encoder"] != "none" or settings["data.encoder_model"]
+        return {"model.kind": "tabular"} if has_encoder else {}
     substitutes: Table = {"model.kind": "mlp"}
     if settings["task.kind"] == "regression" and settings["data.standardise"]:
         substitutes["model.scale_labels"] = True
@@ -96,6 +98,8 @@ def unsuitable_parts(settings: Settings, listed: Collection[str]) -> Iterator[st
     optimiser = settings["training.optimiser"]
     if "model.kind" in listed and settings["model.kind"] == "mlp":
         yield "model.kind"
+    if settings["data.encoder"] == "signal" and is_custom(settings["model.kind"]):  # it takes raw windows
+        yield "data.encoder"
     if "training.adamw_betas" in listed and optimiser == "sgd":
         yield "training.optimiser"
     if "training.clip_norm" in listed and (optimiser != "sgd" or settings["training.clip_norm"] == inf):

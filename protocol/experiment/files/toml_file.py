@@ -22,7 +22,7 @@ from protocol.experiment.files.custom_options import (
 )
 from protocol.experiment.files.finding import read_experiment
 from protocol.experiment.files.inactive import value_of, without_inactive
-from protocol.experiment.files.overrides import names_folder, with_overrides
+from protocol.experiment.files.overrides import PRETRAINED_KEYS, names_folder, with_overrides
 from protocol.experiment.files.profiles import catalogue
 from protocol.experiment.files.recipe import with_current_recipe
 from protocol.experiment.files.site_paths import find_code, find_file, require_distinct
@@ -33,7 +33,7 @@ from protocol.experiment.sections.trace import TRACE_KINDS
 from protocol.experiment.workers import with_worker_size
 from protocol.host.notes import note
 
-_ON_EVERY_HOST = ("data.file", "data.test_file", "model.name", "model.start_from", "task.teacher")
+_ON_EVERY_HOST = ("data.file", "data.test_file", *PRETRAINED_KEYS, "model.start_from", "task.teacher")
 """Files that a run folder keeps no copy of."""
 
 
@@ -69,8 +69,9 @@ def load(
         for_script=for_script,
     )
     files = {key: _beside(path, key, file) for key, file in _files(experiment).items()}
-    if names_folder(experiment.model.name, path.parent):
-        files["model.name"] = _beside(path, "model.name", experiment.model.name)
+    for key in PRETRAINED_KEYS:
+        if names_folder(name := str(value_of(experiment, key)), path.parent):
+            files[key] = _beside(path, key, name)
     own = {key: find_custom(name, path.parent, key) for key, name in custom_components(experiment).items()}
     if own:
         # File names in objects start where these were made.
@@ -98,11 +99,13 @@ def load_stages(path: TomlSource, overrides: Sequence[str] = ()) -> dict[str, Ex
 
 
 def _files(experiment: Experiment) -> dict[str, str]:
+    encoder = experiment.data.pretrained_encoder
     return {
         "data.file": experiment.data.file,
         "data.test_file": experiment.data.test_file,
         "data.schema_from": experiment.data.schema_from,
         **({"model.name": experiment.model.folder} if experiment.model.folder else {}),
+        **({"data.encoder_model": encoder.folder} if encoder and encoder.folder else {}),
         "model.start_from": experiment.model.start_from,
         "task.teacher": experiment.task.teacher,
         "graph.file": experiment.graph.file,
@@ -119,6 +122,7 @@ def files_read(experiment: Experiment) -> dict[str, Path]:
         "data.test_file": experiment.data.kind in IN_FILES and experiment.data.test_file != "",
         "data.schema_from": experiment.data.schema_from != "",
         "model.name": experiment.model.is_pretrained,
+        "data.encoder_model": True,
         "model.start_from": experiment.model.start_from != "",
         "task.teacher": experiment.task.kind == "distillation",
         "graph.file": experiment.graph.kind == "edges",

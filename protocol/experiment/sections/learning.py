@@ -58,8 +58,20 @@ class Data(Section):
     each device has its own data; otherwise it must exist on every host."""
     test_file: Annotated[str, When("kind = table|image_folder|leaf|problems")] = ""
     """The test set. If the path contains `{device}`, each device has its own."""
+    encoder: Annotated[
+        OrCustom[Literal["none", "signal", "hashing", "pretrained"]], When("kind = table|image_folder")
+    ] = "none"
+    """A fixed function that turns each sample into a vector, once and at its site; the model trains on the
+    vectors. `signal`: statistics and band energies of the windows in an npz file. `hashing`: hashed character
+    n-grams of the columns in `text`. `pretrained`: the frozen network of `encoder_model`, for these columns
+    or for images. See `hearsay docs encoders`."""
+    encoder_model: Annotated[str, When("encoder = pretrained")] = ""
+    """A model of the Hugging Face Hub, as `OWNER/MODEL` or `OWNER/MODEL@REVISION`, or a folder that exists on
+    every host."""
     image_size: Annotated[
-        int, Field(ge=5, le=4096), When("kind = image_folder", "model.kind != pretrained")
+        int,
+        Field(ge=5, le=4096),
+        When("kind = image_folder", "model.kind != pretrained", "encoder != pretrained"),
     ] = 32
     """Side in pixels to which the centre crop of each image is resized."""
     image_range: Annotated[
@@ -79,8 +91,10 @@ class Data(Section):
     """Fraction of the solutions that show the running totals."""
     label: Annotated[Names, When("kind = table")] = ""
     """Column or array of the labels, or a list of columns. If empty, `label` or `y` is used."""
-    text: Annotated[Names, When("kind = table", "model.kind = pretrained")] = "text"
-    """Column of the texts for a text classifier, or a list of two columns."""
+    text: Annotated[
+        Names, When("kind = table", "encoder = hashing|pretrained|custom or model.kind = pretrained")
+    ] = "text"
+    """Column of the texts for an encoder or a pretrained classifier, or a list of two columns."""
     group: Annotated[str, When("kind = table|problems")] = ""
     """Column, array or field with each sample's group, such as a person. It is no feature. Validation holds
     out whole groups, and `test_by` and `partition` can use them."""
@@ -187,8 +201,22 @@ class Data(Section):
 
     @property
     def text_columns(self) -> tuple[str, ...]:
-        """Columns of the texts that a pretrained model classifies."""
+        """Columns of the texts for an encoder or a pretrained classifier."""
         return tuple(filter(None, [self.text] if isinstance(self.text, str) else self.text))
+
+    @property
+    def has_encoder(self) -> bool:
+        """Whether a fixed function turns the samples into vectors."""
+        return self.encoder != "none"
+
+    @property
+    def pretrained_encoder(self) -> "EncoderModel | None":
+        """The frozen network that encodes the samples, if there is one."""
+        if self.encoder != "pretrained":
+            return None
+        whole = EncoderModel(kind="pretrained", name=self.encoder_model)
+        name, _, revision = self.encoder_model.partition("@")
+        return whole if whole.folder else EncoderModel(kind="pretrained", name=name, revision=revision)
 
     @property
     def is_users(self) -> bool:
@@ -316,6 +344,10 @@ class Model(Section):
     def takes_floats(self) -> bool:
         """Whether the model is known to take floats of one shape, and no tokens."""
         return self.kind in ("cnn", "mlp", "tabular", "resnet20", "vit")
+
+
+class EncoderModel(Model):
+    """The network of `data.encoder_model`, which is loaded in the same way as that of `model.name`."""
 
 
 class TaskSection(Section):

@@ -57,11 +57,11 @@ def file_hash(file: Path) -> str:
 
 def restricted_features(experiment: Experiment) -> list[str]:
     """Return the features of an experiment that a site policy has to list in `allow`."""
-    model = experiment.model
+    network = experiment.pretrained_network
     is_used = {
         "attack": bool(experiment.attack),
         "fault": bool(experiment.fault),
-        "downloads": experiment.data.is_downloaded or (model.is_pretrained and not model.folder),
+        "downloads": experiment.data.is_downloaded or bool(network and not network.folder),
         "log.max_site_bytes": experiment.log.max_site_bytes > 0,
     }
     return [name for name in is_used if is_used[name]]
@@ -143,9 +143,11 @@ def check_code(policy: SitePolicy, components: Mapping[str, str]) -> None:
 def check_model(policy: SitePolicy, earlier: Experiment) -> None:
     """Raise PolicyRefusal if building the model of an earlier run needs code or files that are forbidden."""
     check_code(policy, device_parts(earlier))
-    if earlier.model.is_pretrained and earlier.model.folder:
-        check_files(policy, {"model.name": Path(earlier.model.folder)}, device=0)
-    elif earlier.model.is_pretrained and "downloads" not in policy.allow:
+    network = earlier.pretrained_network
+    if network and network.folder:
+        key = "model.name" if earlier.model.is_pretrained else "data.encoder_model"
+        check_files(policy, {key: Path(network.folder)}, device=0)
+    elif network and "downloads" not in policy.allow:
         raise refusal("allow", "the model of an earlier run uses downloads")
 
 

@@ -476,6 +476,7 @@ def test_needs_are_covered():
         r"|data.(separator|decoding_version|standardise_integers)$"  # in tests/node/learning
         r"|model.(scale_labels|damp_gradients)$"  # in tests/node/validation/test_recipe.py
         r"|data.(time|min_groups)$"  # in tests/node/learning/data/test_held_out_rows.py
+        r"|data.encoder"  # in tests/node/learning/test_encoders.py
         r"|radio.analog.power_limit$"  # in tests/node/radio/test_paper_profile.py
         r"|training.local_wall_s$"  # in tests/node/learning/test_step_timer.py
         r"|aggregation.resync"  # it needs a fault, as in test_sparse_loco.py

@@ -11,6 +11,7 @@ from protocol.experiment.sections.learning import Data
 from protocol.host.progress import report_progress
 
 SUFFIXES = (".bmp", ".gif", ".jpeg", ".jpg", ".pgm", ".png", ".ppm", ".tif", ".tiff", ".webp")
+SOUNDS = (".aac", ".aif", ".aiff", ".flac", ".m4a", ".mp3", ".ogg", ".opus", ".wav")
 TRAIN = ("train", "training")
 TEST = ("test", "testing", "val", "valid", "validation")
 
@@ -62,6 +63,11 @@ class _Folder:
         self.path = path
         files = [file.relative_to(path) for file in files_below(path)]
         images = [file for file in files if file.suffix.lower() in SUFFIXES and len(file.parts) > 1]
+        if not images and any(file.suffix.lower() in SOUNDS for file in files):
+            raise BadInput(
+                f"{path}: has sound files, which Hearsay does not decode; cut them into windows of one length, "
+                "and save these in an npz file, as in `hearsay docs sensors`"
+            )
         if not images:
             raise BadInput(f"{path}: has no subfolder with images; sort them by class, as in cat/1.jpg")
         self._names, self.targets = list(map(str, images)), [file.parts[0] for file in images]

@@ -5,6 +5,7 @@ import torch
 from node.learning.data.arrays import ArrayReader
 from node.learning.data.labels import as_labels, count_labels, label_offsets, merged_labels
 from node.learning.data.reader import Array, Found, RawSamples, Reader, Scan
+from node.learning.encoders.reader import encode_table
 from node.learning.pretrained.texts import TextReader
 from node.learning.tables.table import Table, read_table
 from protocol.data.columns import Column, ColumnCounts
@@ -26,6 +27,8 @@ def find_table(
     def reader(table: Table) -> Reader:
         if of_texts:
             return TextReader(list(zip(table.texts(), table.labels, strict=True)), table.file, of_texts)
+        if data.has_encoder:
+            return encode_table(_TableReader(table, centres_labels=data.standardise), table, data)
         if table.samples is None or (table.is_whole_array and takes_floats):
             return _TableReader(table, centres_labels=data.standardise)
         return ArrayReader(table.samples, table.labels, table.file)
