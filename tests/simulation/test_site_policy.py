@@ -19,6 +19,7 @@ from node.site.gate import KEPT_TEXT, Gate
 from protocol.data.stored import read_schema
 from protocol.errors import BadInput
 from protocol.experiment.site_policy.policy import SitePolicy
+from protocol.stored.remembered_policy import REMEMBERED, open_site_policy, remembered_policy
 from protocol.stored.site_models import snapshots
 from protocol.wire.messages.from_device import Done, Ready, Report
 from tests.simulation.hospitals import Hospitals, patients
@@ -187,8 +188,9 @@ def test_a_useless_model_does_not_replace_a_good_one(hospitals, task):
 
 def test_the_size_limit_spares_a_good_model_that_could_not_be_compared(hospitals):
     hospitals.run("good")
-    settings = {"task": {"kind": "regression"}, "data": {"label": "age"}, "log": {"max_site_bytes": 1}}
-    fleet = train_useless_model(hospitals, "other", **settings)
+    (in_use,) = snapshots(hospitals.folders[0]).values()
+    (in_use / "device-0.safetensors").write_bytes(b"damaged")
+    fleet = train_useless_model(hospitals, "other", log={"max_site_bytes": 1})
     assert "without a comparison" in fleet.output(0)
     assert (run_in_use(hospitals), len(snapshots(hospitals.folders[0]))) == ("other", 2)
 
@@ -242,17 +244,89 @@ def test_identifiers_in_an_earlier_schema_are_named(hospitals):
     assert "schema already has of who" in hospitals.run(model={"start_from": "first"}).output(0)
 
 
-def test_a_drafted_policy_accepts_a_rare_class_and_keeps_identifiers(hospitals):
+def test_a_drafted_policy_names_a_rare_class_and_keeps_it_and_identifiers(hospitals):
     for site in range(2):
         rows = with_names(site)
         hospitals.write(site, rows + [row | {"outcome": "dead"} for row in rows[:3]])
-    hospitals.run("dry", options={"dry_run": True, "write_policy": True})
-    assert hospitals.run().exit_codes == [0, 0]
-    assert hospitals.run("released", data={"categories": ["who"]}).exit_codes == [5, 5]
+    dry = hospitals.run("dry", options={"dry_run": True, "write_policy": True})
+    draft = (hospitals.homes[0] / "policy.toml").read_text()
+    assert tomllib.loads(draft)["min_count"] == 5
+    assert all("fewer than 5 rows have the label dead" in text for text in (draft, dry.output(0)))
+    assert hospitals.run("unnamed").exit_codes == [5, 5]
+    classes = {"classes": ["dead", "ill", "well"]}
+    assert hospitals.run(data=classes).exit_codes == [0, 0]
+    assert hospitals.run("released", data=classes | {"categories": ["who"]}).exit_codes == [5, 5]
     hospitals.set_policy(min_count=5, columns=["age", "wrad", "outcome"])
     output = hospitals.run("strict", options={"dry_run": True}).output(0)
     assert "withholds the classes dead" in output
     assert "has no column wrad" in output
+
+
+def test_a_draft_keeps_min_count_although_balanced_weights_need_the_rare_class(hospitals):
+    hospitals.write(0, [row | {"outcome": "dead"} for row in patients(0)[:3]] + patients(0))
+    hospitals.run("dry", options={"dry_run": True, "write_policy": True}, task={"class_weights": "balanced"})
+    draft = (hospitals.homes[0] / "policy.toml").read_text()
+    assert tomllib.loads(draft)["min_count"] == 5
+    assert "(the rare classes: dead)" in draft
+
+
+@pytest.mark.parametrize(
+    ("settings", "renamed", "reason"),
+    [
+        ({"data": {"label": "ward"}}, {}, "it predicts ward, and the model in use outcome"),
+        ({"task": {"kind": "regression"}}, {}, "and the model in use 2 classes"),
+        ({}, {0: 1, 1: 2}, "it never predicts 0"),
+        ({"data": {"label": "Outcome", "classes": [2, 1, 0]}}, {}, ""),
+    ],
+    ids=["label", "task", "codes", "further class"],
+)
+def test_a_model_that_predicts_something_else_waits_for_approval(hospitals, settings, renamed, reason):
+    for name, codes, changes in (("first", {}, {}), ("second", renamed, settings)):
+        for site in range(2):
+            labels = [(row, int(row["age"] > 60)) for row in patients(site)]
+            hospitals.write(site, [row | {"outcome": codes.get(label, label)} for row, label in labels])
+        assert hospitals.run(name, **changes).exit_codes == [0, 0]
+    if reason:
+        assert run_in_use(hospitals) == "first"
+        assert reason in read_health(hospitals.folders[0]).held_model.reason
+        assert approve(hospitals) == 0
+    assert run_in_use(hospitals) == "second"
+
+
+@pytest.mark.parametrize("has_coordinator", [True, False])
+def test_a_site_folder_remembers_its_policy(hospitals, has_coordinator):
+    shutil.copy(hospitals.homes[0] / "site-0.csv", hospitals.hub)
+    run = partial(hospitals.run, has_coordinator=has_coordinator)
+    file = hospitals.root / "terms.toml"
+    file.write_text("min_count = 2")
+    for folder in hospitals.folders:
+        open_site_policy(file, folder)
+    assert run("first").output(0).count(f"using the site policy {file}") == 1
+    assert f"site policy   {file}" in CliRunner().invoke(app, ["status", str(hospitals.folders[0])]).output
+    file.write_text("require.rounds = 3")
+    for options in ({}, {"dry_run": True}):
+        assert "rounds must be 3" in run(f"edited{len(options)}", options=options).output(0)
+    file.unlink()
+    missing = run("missing")
+    assert (missing.exit_codes, missing.sent[0]) == ([2, 2], [])
+    assert "which is missing" in missing.output(0)
+    (hospitals.folders[0] / REMEMBERED).unlink()
+    hospitals.set_policy(min_count=3)
+    (hospitals.homes[0] / "policy.toml").unlink()
+    last = run("last")
+    assert last.exit_codes == [0, 0]
+    assert "had a site policy, and this one has none" in last.output(0)
+    assert remembered_policy(hospitals.folders[1]) == hospitals.homes[1] / "policy.toml"
+
+
+def test_a_policy_moves_with_its_site_folder(tmp_path):
+    (tmp_path / "old").mkdir()
+    (tmp_path / "old/policy.toml").write_text("max_total_epsilon = 8")
+    with pytest.raises(BadInput, match="name it with --folder"):
+        open_site_policy(tmp_path / "old/policy.toml", None)
+    open_site_policy(tmp_path / "old/policy.toml", tmp_path / "old/model")
+    (tmp_path / "old").rename(tmp_path / "new")
+    assert open_site_policy(None, tmp_path / "new/model").max_total_epsilon == 8
 
 
 def test_a_useless_model_is_held_if_the_policy_forbids_the_old_one(hospitals):

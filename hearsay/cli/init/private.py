@@ -14,7 +14,7 @@ ROUNDS = 50
 LOCAL_STEPS = 2
 BATCH_SIZE = 512
 """A large batch costs little more privacy than a small one, and averages the noise over more rows."""
-STEP_NOISE = {"classification": 0.002, "regression": 0.001}
+STEP_NOISE = {"classification": 0.004, "regression": 0.002}
 """The standard deviation of the noise in a step of the common model, before momentum."""
 MAX_RATE = {"classification": 2.0, "regression": 0.3}
 """With little noise, the curvature of the loss limits the learning rate."""

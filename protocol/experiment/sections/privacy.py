@@ -28,8 +28,9 @@ class Privacy(Section):
     max_epsilon: Annotated[float, Field(gt=0)] = inf
     """Privacy budget of each device. Once a local step would exceed it, the device only mixes."""
     secret: bool = False
-    """Whether batches, noise and dropout use the operating system's randomness instead of the seed, and
-    training losses stay on the device. The guarantee requires this; runs are then not reproducible."""
+    """Whether the noise is secret, as the guarantee requires. Batches, noise and dropout then use the
+    operating system's randomness instead of the seed, so runs are not reproducible. Training losses stay on
+    the device."""
     test_scores: Literal["coordinator", "local"] = "coordinator"
     """Who gets the scores on a site's test rows, which have no noise. With `local`, an invited site keeps
     them; simulated devices report them in any case."""

@@ -22,9 +22,9 @@ from node.control.run_files import SharedRunFolder
 from node.learning.data.source import InMemory
 from node.learning.global_state.seeded import seeded
 from node.learning.model.flat_model import flatten
-from node.learning.privacy.accountant import ORDERS, Accountant, sampling_rate
+from node.learning.privacy.accountant import ORDERS, Accountant, sampling_rate, with_noise
 from node.learning.privacy.library import opacus
-from node.learning.privacy.steps import PrivateBatch, PrivateSteps
+from node.learning.privacy.steps import PrivateBatch, PrivateSteps, private_steps
 from node.learning.privacy.trial import try_privacy
 from node.learning.supervised import Classification
 from node.learning.task import Samples
@@ -33,6 +33,7 @@ from node.records.privacy_ledger import PrivacyLedger
 from protocol.data.schema import SampleForm
 from protocol.errors import BadInput, RunError
 from protocol.experiment.files.resolve import parse
+from protocol.experiment.horizon import prevents_extension
 from protocol.experiment.sections.learning import Model, Training
 from protocol.experiment.sections.privacy import Privacy
 from protocol.host.storage.run_files import privacy_file
@@ -231,6 +232,75 @@ def test_rounds_within_a_budget():
             assert report.cost.compute_j == pytest.approx(
                 report.local_steps * fleet(experiment)[device].local_step_j
             )
+
+
+@pytest.mark.parametrize(
+    ("training", "rate", "num_steps"),
+    [
+        ({"batch_size": 4, "local_steps": 3}, 0.1, 30),
+        ({"batch_size": 512, "local_steps": 2}, 1.0, 20),
+        ({"batch_size": 3, "local_epochs": 2}, 1 / 14, 280),
+    ],
+)
+def test_the_noise_is_the_least_that_keeps_epsilon(training, rate, num_steps):
+    experiment = parse({"rounds": 10, "training": training, "privacy": {"epsilon": 3}}, source="")
+    steps = private_steps(experiment, network(), N, 0)
+    noise = steps.privacy.noise_multiplier
+    assert (
+        epsilon_of_opacus((noise, rate, num_steps)) <= 3 < epsilon_of_opacus((0.99 * noise, rate, num_steps))
+    )
+    steps.begin_round(0)
+    drawn = []
+    for _ in range(50):
+        steps.set_gradients(TASK, PrivateBatch([]))
+        drawn += [p.grad.flatten() for p in steps._gradients.parameters]
+    # 2,150 values estimate a standard deviation to 1.5 %.
+    assert float(torch.cat(drawn).std()) == pytest.approx(noise / (rate * N), rel=0.06)
+
+
+def test_a_run_spends_its_epsilon_as_planned():
+    experiment = experiment_of(training={"batch_size": 4}, privacy={"epsilon": 2})
+    described = describe(experiment)
+    assert 1.98 < described.epsilon <= 2
+    for device, reports in rehearse(experiment).reports.items():
+        assert sum(one.local_steps for one in reports) == described.private_steps[device] == 2 * len(reports)
+    assert prevents_extension(experiment) == "privacy.epsilon = 2"
+
+
+def test_repeated_steps_never_exceed_epsilon(tmp_path):
+    """A second process starts again from round 1, and a third one has more rounds and so more noise."""
+
+    def spend(rounds, first, last):
+        settings = {"rounds": rounds, "training": {"batch_size": 4}, "privacy": {"epsilon": 3}}
+        steps = private_steps(parse(settings, source=""), network(), N, 3)
+        ledger = PrivacyLedger(steps.privacy, steps, SharedRunFolder(tmp_path), 3)
+        return [ledger.spend(round_, 5) for round_ in range(first, last)]
+
+    *whole, last = spend(4, 0, 2) + spend(4, 1, 4)
+    assert whole == [5] * 4
+    assert last < 5
+    assert spend(8, 4, 8) == [0] * 4
+    spent = read_privacy_spent(tmp_path / privacy_file(3))
+    history = [(one.noise_multiplier, one.sampling_rate, one.steps) for one in spent.phases]
+    assert 2.97 < spent.epsilon == pytest.approx(epsilon_of_opacus(*history))
+    assert spent.epsilon <= 3
+    [warning] = spent_budgets([spent], experiment_of(privacy={"epsilon": 3}))
+    assert warning.startswith("privacy.epsilon = 3 ended the training of 1 of 1 devices")
+
+
+@pytest.mark.parametrize(
+    ("settings", "named"),
+    [
+        ({"training": {"local_wall_s": 1.0}}, "training.local_wall_s"),
+        ({"validation": {"fraction": 0.2, "verdict": True}}, "validation.fraction"),
+        ({"aggregation": {"overlap_steps": 1}}, "aggregation.overlap_steps"),
+        ({"privacy": {"epsilon": 3, "noise_multiplier": 1}}, "set one of them to 0"),
+        ({"privacy": {"epsilon": 1e-4}}, "no noise reaches it"),
+    ],
+)
+def test_what_an_epsilon_cannot_cover_is_refused(settings, named):
+    with pytest.raises(BadInput, match=f"(?s)(?=.*privacy.epsilon = ).*{named}"):
+        with_noise(parse({"privacy": {"epsilon": 3}} | settings, source=""), 5)
 
 
 def test_client_without_budget_sends_no_update():

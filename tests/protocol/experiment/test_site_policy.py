@@ -9,6 +9,8 @@ from protocol.experiment.files.resolve import parse
 from protocol.experiment.site_policy.checks import check_code, check_files, check_settings, file_hash
 from protocol.experiment.site_policy.policy import SitePolicy, read_site_policy
 
+PRIVATE = {"epsilon": 3, "secret": True}
+
 
 @pytest.fixture
 def read(tmp_path):
@@ -26,6 +28,9 @@ def read(tmp_path):
         ('files = "a.csv"', "expected a list of paths"),
         ("min_count = true", "expected a whole number"),
         ("min_count = 0", "at least 1"),
+        ("max_epsilon = 0", "a number above 0"),
+        ("max_epsilon = true", "a number above 0"),
+        ("max_total_epsilon = nan", "a number above 0"),
         ('messages = "site"', '"coordinator" or "local"'),
         ('allow = ["attacks"]', '"attack"'),
         ('components = {net.py = "sha256:00"}', "quoted file names"),
@@ -54,6 +59,10 @@ def test_a_mistyped_policy_gets_a_remedy(read, text, remedy):
         ("require.runtime.checkpoint_every.max = 9", {"runtime": {"checkpoint_every": 9}}, {}),
         ('require."model.start_from" = ""', {}, {"model": {"start_from": "runs/first"}}),
         ("", {}, {"data": {"kind": "cifar10"}}),
+        ("max_epsilon = 3", {"privacy": PRIVATE}, {}),
+        ("max_total_epsilon = 3", {"privacy": PRIVATE}, {"privacy": PRIVATE | {"secret": False}}),
+        ("max_epsilon = 3", {"privacy": PRIVATE}, {"privacy": PRIVATE | {"delta": 0.01}}),
+        ("max_epsilon = 3\nrequire.privacy.delta.max = 0.01", {"privacy": PRIVATE | {"delta": 0.01}}, {}),
         ("", {}, {"fault": [{"kind": "slow", "devices": [0], "round": 0, "wall_s": 1}]}),
         ('allow = ["downloads"]', {"data": {"kind": "cifar10"}}, {"log": {"max_site_bytes": 1}}),
         ('columns = ["age"]', {}, {"data": {"kind": "leaf", "file": "site-{device}"}}),

@@ -1,0 +1,138 @@
+"""The epsilon of a site: what it prints, what its policy accepts, and what all its runs have spent."""
+
+import json
+import re
+import shutil
+import tomllib
+
+import pytest
+from typer.testing import CliRunner
+
+from hearsay.cli.app import app
+from hearsay.cli.fleet.folder_health import read_health
+from node.learning.privacy.library import opacus
+from node.records.privacy_ledger import PrivacyLedger
+from protocol.errors import RunError
+from protocol.host.storage.run_files import privacy_file
+from protocol.stored.privacy_spent import read_privacy_spent
+from tests.simulation.hospitals import Hospitals, patients
+from tests.simulation.plan import COORDINATOR
+
+FULL_BATCHES = {"batch_size": 512}
+"""Their accounting has a closed form, and takes no time."""
+DRAFT = {"dry_run": True, "write_policy": True}
+
+
+@pytest.fixture
+def hospitals(tmp_path):
+    return Hospitals(tmp_path)
+
+
+def private(**privacy):
+    return {"training": FULL_BATCHES, "privacy": {"secret": True} | privacy}
+
+
+def status(folder):
+    return CliRunner().invoke(app, ["status", str(folder)]).output
+
+
+def test_each_site_derives_its_noise_and_all_commands_print_its_epsilon(hospitals):
+    hospitals.write(1, patients(1, 800))
+    settings = private(epsilon=3) | {"training": {"batch_size": 128}}
+    dry = hospitals.run("dry", options={"dry_run": True}, **settings)
+    fleet = hospitals.run(**settings)
+    noises = set()
+    for site, folder in enumerate(hospitals.folders):
+        spent = read_privacy_spent(folder / privacy_file(site))
+        [phase] = spent.phases
+        accountant = opacus("accountants").RDPAccountant()
+        num_samples = fleet.messages(site, "ready")[0]["num_samples"]
+        accountant.history = [(phase.noise_multiplier, min(1, 128 / num_samples), 2 * 5)]
+        assert spent.epsilon == pytest.approx(accountant.get_epsilon(1e-5))
+        assert 2.95 < spent.epsilon == fleet.summary.epsilon_per_device[site] <= 3
+        for text in (dry.output(site), fleet.output(site), status(folder)):
+            assert re.search(rf"epsilon +{spent.epsilon:.4g} \(no guarantee\)", text)
+        noises.add(phase.noise_multiplier)
+    assert len(noises) == 2
+    assert re.search(rf"epsilon +{fleet.summary.epsilon:.4g}", status(fleet.folder))
+
+
+@pytest.mark.parametrize("privacy", [{"noise_multiplier": 10}, {"epsilon": 1.3}], ids="".join)
+def test_a_drafted_policy_limits_epsilon(hospitals, privacy):
+    hospitals.run("dry", options=DRAFT, **private(**privacy))
+    limit = tomllib.loads((hospitals.homes[0] / "policy.toml").read_text())["max_epsilon"]
+    assert 0.9 * limit < hospitals.run(**private(**privacy)).summary.epsilon <= limit
+    longer = hospitals.run("longer", rounds=4, **private(noise_multiplier=10))
+    assert longer.exit_codes == [5, 5]
+    assert f"epsilon must be at most {limit}" in longer.output(COORDINATOR)
+    assert not longer.messages(0, "data_read")
+
+
+def test_the_total_counts_a_crashed_run_and_outlasts_the_size_limit(hospitals, monkeypatch):
+    hospitals.set_policy(max_total_epsilon=5, allow=["log.max_site_bytes"])
+    folder = hospitals.folders[0]
+    spend = PrivacyLedger.spend
+
+    def crash_in_first_round(ledger, round_, wanted):
+        spend(ledger, round_, wanted)
+        raise RunError("crashed")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(PrivacyLedger, "spend", crash_in_first_round)
+        hospitals.run("crashed", **private(epsilon=2))
+    lost = read_privacy_spent(folder / privacy_file(0)).epsilon
+    second = hospitals.run("second", log={"max_site_bytes": 1}, **private(epsilon=2))
+    assert not list(folder.glob("earlier/*/*privacy*"))
+    total = read_health(folder).privacy
+    assert (total.num_runs, total.total_delta) == (2, 2e-5)
+    assert 3.2 < total.total_epsilon == pytest.approx(lost + second.summary.epsilon_per_device[0])
+    assert f"total epsilon {total.total_epsilon:.4g}" in status(folder)
+    for options in ({"dry_run": True}, {}):
+        third = hospitals.run(f"third{len(options)}", options=options, **private(epsilon=2))
+        assert third.exit_codes == [5, 5]
+        assert "must sum to at most 5" in third.output(0)
+    assert "have spent" not in third.output(COORDINATOR)
+    assert hospitals.run("smaller", **private(epsilon=1.5)).exit_codes == [0, 0]
+
+
+@pytest.mark.parametrize("rule", ["max_epsilon", "max_total_epsilon"])
+def test_a_run_that_starts_again_stays_within_the_policy(hospitals, monkeypatch, rule):
+    """Without a coordinator, a site that has lost the files of a run begins it anew."""
+    shutil.copy(hospitals.homes[0] / "site-0.csv", hospitals.hub)
+    hospitals.set_policy(**{rule: 1.5})
+    for _ in range(2):
+        assert hospitals.run(has_coordinator=False, **private(noise_multiplier=10)).exit_codes == [0, 0]
+        spent = read_privacy_spent(hospitals.folders[0] / privacy_file(0))
+        monkeypatch.setattr("tests.simulation.hospitals.invite", lambda *_, **__: None)  # the same run again
+        for folder in hospitals.folders:
+            for name in ("checkpoints", "site-log"):
+                shutil.rmtree(folder / name)
+            for file in folder.glob("device-*"):
+                file.unlink()
+    assert 10 < spent.steps < 20
+    assert read_health(hospitals.folders[0]).privacy.total_epsilon == spent.epsilon <= 1.5
+
+
+@pytest.mark.parametrize("earlier", [{}, private(epsilon=1, secret=False)], ids=["plain", "seeded"])
+def test_no_total_holds_after_a_run_without_secret_noise(hospitals, earlier):
+    hospitals.run("earlier", **earlier)
+    hospitals.set_policy(max_total_epsilon=5)
+    assert "has trained without secret noise" in hospitals.run(**private(epsilon=1)).output(0)
+
+
+def test_a_damaged_record_stops_only_a_site_that_needs_the_total(hospitals):
+    hospitals.run("first", **private(epsilon=1))
+    for folder in hospitals.folders:
+        next(folder.glob("disclosures/*/totals.json")).write_text("{")
+    assert hospitals.run("second", **private(epsilon=1)).exit_codes == [0, 0]
+    assert "totals.json: is damaged" in status(hospitals.folders[0])
+    hospitals.set_policy(max_total_epsilon=5)
+    assert hospitals.run("third", **private(epsilon=1)).exit_codes == [5, 5]
+
+
+def test_test_scores_can_stay_at_the_site(hospitals):
+    fleet = hospitals.run(**private(epsilon=8, test_scores="local"))
+    assert (fleet.summary.valid, fleet.summary.metrics_mean) == (True, {})
+    assert not any(one.get("metrics") or one.get("classes") for one in fleet.messages(0, "report"))
+    assert "test scores stay at the sites" in json.dumps(fleet.summary.warnings)
+    assert read_health(hospitals.folders[0]).model.score is not None
