@@ -19,6 +19,8 @@ class Declared(Record):
     name: str
     kind: Literal["numbers", "dates", "categories", "other"]
     """`other`: free text, a key, or a type that gives no features."""
+    role: str = ""
+    """`label`, `group`, `time` or `text`: the setting of the data in which `hearsay init` names it."""
     limits: tuple[FiniteFloat, FiniteFloat] | None = None
     """The least and the largest value; dates count days since 1970."""
     is_skewed: bool = False
@@ -49,6 +51,10 @@ class Dictionary(Record):
         """Return the declaration of a column, however its name is spelt."""
         places = match_names([name], [field.name for field in self.fields])
         return self.fields[places[name]] if places else None
+
+    def with_role(self, role: str) -> list[str]:
+        """Return the names of the columns that have a role."""
+        return [field.name for field in self.fields if field.role == role]
 
 
 class DeclaredData(Data):

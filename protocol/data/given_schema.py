@@ -5,11 +5,13 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from math import inf, isfinite
 from pathlib import Path
+from typing import Any
 
 from pydantic import BaseModel, ValidationError
 
 from protocol.data.columns import Column
 from protocol.data.declared_schema import declared_schema
+from protocol.data.dictionary import Dictionary
 from protocol.data.labels import LabelCode
 from protocol.data.schema import Schema
 from protocol.data.spelling import shown, value_key
@@ -29,12 +31,7 @@ def read_given_schema(experiment: Experiment) -> Schema:
     file = experiment.data.schema_from
     where = f"data.schema_from = {file}"
     remedy = f"name the {DATA} in the folder of a run with such tables, or a data dictionary in JSON"
-    try:
-        content = json.loads(Path(file).read_bytes(), object_pairs_hook=_without_repeats)
-    except OSError as error:
-        raise BadInput(f"{where}: cannot be read ({error.strerror}); {remedy}") from error
-    except (ValueError, RecursionError) as error:
-        raise BadInput(f"{where}: is not valid JSON ({error}); correct that, or {remedy}") from error
+    content = _read_json(Path(file), where, remedy)
     if is_table_schema(content):
         try:
             return declared_schema(read_table_schema(content), experiment)
@@ -53,6 +50,29 @@ def read_given_schema(experiment: Experiment) -> Schema:
     notes = ("columns and classes: as in data.schema_from",)
     # The new run reads its tables by its own settings.
     return schema.model_copy(update={"notes": notes, "warnings": (), "decoding_version": DECODING_VERSION})
+
+
+def read_dictionary(file: Path) -> Dictionary:
+    """Return the data dictionary in a file; raises BadInput that names the first fault."""
+    remedy = "name a Table Schema in JSON"
+    content = _read_json(file, str(file), remedy)
+    if not is_table_schema(content):
+        raise BadInput(f'{file}: has no "fields"; {remedy}')
+    try:
+        return read_table_schema(content)
+    except BadInput as error:
+        raise BadInput(f"{file}: {error}") from error
+
+
+def _read_json(file: Path, where: str, remedy: str) -> Any:
+    try:
+        return json.loads(file.read_bytes(), object_pairs_hook=_without_repeats)
+    except OSError as error:
+        raise BadInput(f"{where}: cannot be read ({error.strerror}); {remedy}") from error
+    except UnicodeDecodeError as error:
+        raise BadInput(f"{where}: is not valid JSON, since it is not UTF-8; save it as that") from error
+    except (ValueError, RecursionError) as error:
+        raise BadInput(f"{where}: is not valid JSON ({error}); correct that, or {remedy}") from error
 
 
 def _without_repeats(pairs: list[tuple[str, object]]) -> dict[str, object]:

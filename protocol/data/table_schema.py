@@ -1,7 +1,7 @@
 """Reads a data dictionary from a Frictionless Table Schema, https://datapackage.org/standard/table-schema/.
 
-Versions 1 and 2 load. The standard permits further properties; ours are `public`, `scale`, `shares` and
-`unit`.
+Versions 1 and 2 load. The standard permits further properties; ours are `public`, `role`, `scale`, `shares`
+and `unit`.
 """
 
 import re
@@ -58,6 +58,7 @@ class _Field(_Part):
     false_values: list[_Value] = ["false", "0"]
     decimal_char: Literal["", ".", ","] = ""
     group_char: str = ""
+    role: object = ""
     unit: object = ""
     scale: object = "linear"
     shares: list[Annotated[float, Field(gt=0, allow_inf_nan=False)]] = []
@@ -147,7 +148,8 @@ def _declared(field: _Field, missing: list[_Value], *, is_key: bool) -> Declared
     if isinstance(field.scale, str) and field.scale not in ("linear", "log"):
         raise BadInput(f'scale = {shown(field.scale)}: must be "linear" or "log"')
     codes = missing if field.missing_values is None else field.missing_values
-    declared = Declared(name=field.name.strip(), kind="other", missing=tuple(map(_text, codes)))
+    role = field.role if isinstance(field.role, str) else ""
+    declared = Declared(name=field.name.strip(), kind="other", role=role, missing=tuple(map(_text, codes)))
     if changes := _categories(field, declared.missing):
         return declared.model_copy(update=changes)
     if field.type not in (*_NUMBERS, *_DATES):

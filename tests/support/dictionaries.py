@@ -2,8 +2,9 @@
 
 import csv
 import json
-import random
 from copy import deepcopy
+
+import numpy as np
 
 from protocol.experiment.experiment import Experiment
 
@@ -27,12 +28,12 @@ def write_dictionary(file, fields=FIELDS, **properties):
 
 def patients(seed, num_rows=60):
     """Return rows that fit `FIELDS`, with one column that it does not declare."""
-    draw = random.Random(seed)
+    draw = np.random.default_rng(seed)
     rows = []
     for k in range(num_rows):
         level = round(draw.uniform(1, 9), 2)
-        row = {"doctor": f"MarkDoctor{k % 2}", "age": draw.randint(30, 90), "level": level}
-        rows.append(row | {"ward": draw.choice(["north", "south"]), "label": int(level > 5)})
+        row = {"doctor": f"MarkDoctor{k % 2}", "age": int(draw.integers(30, 90)), "level": level}
+        rows.append(row | {"ward": str(draw.choice(["north", "south"])), "label": int(level > 5)})
     return rows
 
 
