@@ -117,7 +117,7 @@ class Encoder:
         return vectors
 
     def _probe(self, samples: Samples) -> Vectors:
-        """Return some vectors of a custom function, and refuse one that adapts to the samples that it gets."""
+        """Return some vectors of a custom function, and refuse one that adapts to its samples."""
         rows = samples.order[:: -(-len(samples.order) // BATCH)]
         whole = self._encode_batch(samples, rows)
         half = self._encode_batch(samples, rows[len(rows) // 2 :])

@@ -115,7 +115,7 @@ def truncation_warning(texts: list[str], data: Data, where: str) -> tuple[str, .
 
 
 def encode_images(found: Found, data: Data, pixels: PixelEncoding | None) -> Found:
-    """Encode the images of a folder, decoded in this way, also if they were encoded before. Raises BadInput."""
+    """Encode the images of a folder with this decoding, even if they are encoded; raises BadInput."""
     encoder = Encoder.of(data)
 
     def encoded(reader: Reader) -> Reader:

@@ -65,7 +65,7 @@ class _Folder:
         images = [file for file in files if file.suffix.lower() in SUFFIXES and len(file.parts) > 1]
         if not images and any(file.suffix.lower() in SOUNDS for file in files):
             raise BadInput(
-                f"{path}: has sound files, which Hearsay does not decode; cut them into windows of one length, "
+                f"{path}: has sound files, which Hearsay does not decode; cut them into equal windows, "
                 "and save these in an npz file, as in `hearsay docs sensors`"
             )
         if not images:
