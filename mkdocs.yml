@@ -61,6 +61,7 @@ nav:  # docs/site_files.py adds the pages of decisions/, and makes study.md of e
           - data.md
           - tables.md
           - validation.md
+          - encoders.md
           - sensors.md
           - sites.md
           - models.md

@@ -6,6 +6,7 @@ The names come from the current sections, so a new setting is covered without a 
 import json
 from pathlib import Path
 
+import numpy as np
 import pytest
 import tomli_w
 
@@ -40,12 +41,15 @@ def settings_after(release, section):
 def stored_with(folder, key, parameters, options, *, as_overrides=False):
     """Return an experiment with one component, after it has been written and read as for a resume."""
     section, name = key.split(".")
-    first = "first, " if key in ("policy.kind", "radio.transceiver") else ""
+    first = "first, " if key in ("policy.kind", "radio.transceiver", "data.encoder") else ""
     code = f"def part({first}{', '.join(parameters)}):\n    raise sys.modules['{__name__}'].Called(locals())"
     (folder / "own.py").write_text(f"import sys\n{code}")
     table = {name: ["own:part"] if key == "log.sinks" else "own:part"}
     overrides = ["devices=2", "rounds=1", *NEEDS.get(key, [])]
-    if key not in ("data.kind", "task.reward"):
+    if key == "data.encoder":
+        np.savez(folder / "x.npz", x=np.zeros((40, 2)), y=np.arange(40) % 2)
+        overrides += ["data.kind=table", f"data.file={folder / 'x.npz'}"]
+    elif key not in ("data.kind", "task.reward"):
         overrides += ["data.kind=synthetic", "data.num_samples=40"]
     if key not in ("model.kind", "task.reward"):
         overrides += ["model.kind=mlp"]
@@ -77,6 +81,8 @@ def test_options_named_like_later_settings_arrive(tmp_path, key, value, as_overr
     section, own = key.split(".")
     names = Experiment.model_fields[section].annotation.model_fields
     options = {name: value for name in names if not is_reserved(section, name) and name != own}
+    if key == "data.encoder":  # it names the encoder's input
+        del options["text"]
     if as_overrides and section == "data":  # these two have always been paths from the working directory
         options |= dict.fromkeys(("test_file", "schema_from"), str(tmp_path / value))
     experiment = stored_with(tmp_path, key, options, options, as_overrides=as_overrides)

@@ -224,7 +224,7 @@ def _check_encoder(experiment: UncheckedExperiment) -> Iterator[str]:
     if not data.has_encoder:
         return
     if data.encoder == "pretrained" and not data.encoder_model:
-        yield "data.encoder = pretrained: needs data.encoder_model, a model of the Hugging Face Hub or a folder"
+        yield "data.encoder = pretrained: needs data.encoder_model, a name on Hugging Face or a folder"
     if data.kind == "image_folder" and data.encoder in ("signal", "hashing"):
         yield f"data.encoder = {data.encoder}: takes no images; name a pretrained one in data.encoder_model"
     if experiment.model.kind in ("cnn", "resnet20", "vit", "deepseek", "pretrained"):

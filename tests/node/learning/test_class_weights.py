@@ -12,6 +12,7 @@ from torch.nn.functional import cross_entropy
 from hearsay.cli.init.table import table_experiment
 from node.commands.describe import describe, schema_of_sites
 from node.learning.data.datasets import open_all, open_data
+from node.learning.encoders.advice import advise
 from node.learning.global_state.seeded import seeded
 from node.learning.privacy.steps import SampleGradients
 from node.learning.supervised import Classification
@@ -117,6 +118,7 @@ def test_only_listed_weights_keep_the_privacy_guarantee():
 )
 def test_choice_of_init(tmp_path, monkeypatch, sizes, overrides, chosen):
     monkeypatch.setattr("hearsay.cli.init.table.describe", describe)
+    monkeypatch.setattr("hearsay.cli.init.encoder.advise", advise)
     text, said = table_experiment(
         write_table(tmp_path / "t.csv", usual=100, **sizes), "", overrides, tmp_path
     )

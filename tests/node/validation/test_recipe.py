@@ -11,6 +11,7 @@ from PIL import Image
 import hearsay
 from hearsay.cli.init.table import table_experiment
 from node.commands.describe import describe
+from node.learning.encoders.advice import advise
 from node.learning.model.model_file import load_model_, save_model
 from node.learning.model.tabular import Tabular
 from node.learning.trained import build_untrained, schema_of_run
@@ -24,6 +25,7 @@ X = np.random.default_rng(0).normal(size=600)
 @pytest.fixture
 def init(tmp_path, monkeypatch):
     monkeypatch.setattr("hearsay.cli.init.table.describe", describe)
+    monkeypatch.setattr("hearsay.cli.init.encoder.advise", advise)
     monkeypatch.chdir(tmp_path)
 
     def init(labels, *overrides, name="0.csv"):

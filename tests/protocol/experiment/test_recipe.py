@@ -18,6 +18,7 @@ from hearsay.cli.init.table import table_experiment
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
 from node.commands.describe import describe
+from node.learning.encoders.advice import advise
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.descriptions import choices
@@ -55,6 +56,7 @@ def written(tmp_path_factory):
     names = ("0.csv", "numbers.csv", "{device}.csv", "many-{device}.csv", "images")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("hearsay.cli.init.table.describe", describe)
+        patch.setattr("hearsay.cli.init.encoder.advise", advise)
         texts = [read_example("")[0], *(table_experiment(folder / name, "", [], folder)[0] for name in names)]
     return dict(zip(KINDS, map(tomllib.loads, texts), strict=True))
 
