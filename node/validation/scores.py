@@ -88,7 +88,7 @@ class VerdictScores:
         better = [
             name
             for name, one in errors.items()
-            if self._beats(one, common) and not means[name] > (1 - MIN_GAIN) * means["common"]
+            if not means[name] > (1 - MIN_GAIN) * means["common"] and self._beats(one, common)
         ]
         return min(better, key=means.__getitem__, default="common")
 
