@@ -302,8 +302,7 @@ class Averager:
             self.radio.catch_up(header.air_s, start.spent_j)
             round_ = max(round_, header.round)
             self.faults.first_round = min(start.faults_from, round_ + 1)
-            if not self.secure:  # whose calls wait for all, until this device has passed them
-                self.collective.reducer.joined_round = round_
+            self.collective.reducer.joined_round = round_
         if self.secure:  # x is the donor's model, or that of a checkpoint between two rounds
             self.secure.accept_model()
         if start.anew or start.joins:

@@ -94,6 +94,8 @@ class RollCall:
     """Sends the common model to neighbours that have restarted."""
     _known: NDArray[np.uint32] = field(init=False)
     """The `min_sites` of each device in its latest roll call; 0 if it is unknown."""
+    _awaited: str = ""
+    """The devices that this roll call has said it waits for."""
 
     def __post_init__(self) -> None:
         self._known = np.zeros(self.experiment.devices, np.uint32)
@@ -101,11 +103,11 @@ class RollCall:
     def take(self, call: Call, num_steps: int, secrecy: Secrecy, air_s: float) -> Roll | dict[int, Notice]:
         """Repeat the roll call until it has a quorum, or until no further device can come; raises Leave.
 
-        Returns the notices of neighbours that are in a later round, and none if they are only in a later
-        call. Raises RunError if devices stay away for too long.
+        Returns the notices of neighbours that have passed, as in `Reducer.reduce`, and none if a missing one
+        has skipped this call. Raises RunError if devices stay away for too long.
         """
         clock = RunningClock(monotonic)
-        has_waited = False
+        self._awaited = ""
         while True:
             masks = Masks(self.peers.device)
             entries = np.zeros(self.experiment.devices, ENTRY)
@@ -115,15 +117,14 @@ class RollCall:
             own = Notice(Position(0), Status.WAITING, values=entries.view(np.uint8))
             result = self.reducer.reduce(own, _join_entries)
             if isinstance(result, dict):
-                return self._end_wait(result, has_waited=has_waited)
+                return self._end_wait(result)
             roll = Roll(result, masks)
             self._known = np.where(roll.entries["min_sites"], roll.entries["min_sites"], self._known)
             if not self._is_worth_waiting(roll):
-                return self._end_wait(roll, has_waited=has_waited)
-            self._note_wait(roll, clock(), is_first=not has_waited)
-            has_waited = True
+                return self._end_wait(roll)
+            self._note_wait(roll, clock())
             if not self._pause():
-                return self._end_wait({}, has_waited=has_waited)
+                return self._end_wait({})
 
     def _is_worth_waiting(self, roll: Roll) -> bool:
         """Say whether the call needs more devices, and enough of them may still come."""
@@ -132,7 +133,7 @@ class RollCall:
         ended = {*self.peers.left, *self.control.finished}.intersection(roll.missing)
         return self.experiment.devices - len(ended) >= roll.num_required
 
-    def _note_wait(self, roll: Roll, waited_s: float, *, is_first: bool) -> None:
+    def _note_wait(self, roll: Roll, waited_s: float) -> None:
         """Say for whom this device waits; raises RunError once the time is up."""
         setting = "outage_wall_s" if self.is_site else "join_wall_s"
         limit_s = getattr(self.experiment.runtime, setting)
@@ -142,15 +143,17 @@ class RollCall:
                 f"aggregation.secure: a sum needs {roll.num_required} devices, and has lacked {missing} for "
                 f"{limit_s:g} s (runtime.{setting}); start all devices, and resume the run"
             )
-        own_status().update(detail=f"a secure sum waits for {missing}")
-        if is_first:
+        # A device that has restarted may first get the results of the attempts that have waited for it.
+        if missing != self._awaited and self.peers.device in roll.keys:
+            self._awaited = missing
+            own_status().update(detail=f"a secure sum waits for {missing}")
             say(
                 f"device {self.peers.device} waits up to {limit_s:g} s for {missing}, since a secure sum "
                 f"needs {roll.num_required} devices (runtime.{setting})"
             )
 
-    def _end_wait(self, result: Roll | dict[int, Notice], *, has_waited: bool) -> Roll | dict[int, Notice]:
-        if has_waited:
+    def _end_wait(self, result: Roll | dict[int, Notice]) -> Roll | dict[int, Notice]:
+        if self._awaited:
             own_status().update(detail="")
         return result
 
@@ -167,7 +170,7 @@ class RollCall:
             self.membership.handle_news()
             self.donate()
             furthest = reducer.furthest_position
-            if furthest.round == position.round and furthest > position:
+            if furthest > position:
                 is_this_call = furthest._replace(bucket=position.bucket) == position
                 if is_this_call:
                     reducer.move_to(furthest)

@@ -16,9 +16,9 @@ from node.aggregation.secure.ledger import SumLedger, digest_of
 from node.aggregation.secure.masks import NO_SHARE, add_shares, largest_value, mean_of
 from node.aggregation.secure.roll_call import Roll, RollCall, name_missing
 from node.host.processor import bring
+from protocol.arrays import Bytes
 from protocol.errors import RunError
 from protocol.host.notes import warn
-from protocol.wire.codecs.codec import Layout
 from protocol.wire.notice import Notice, Position, Status
 from protocol.wire.secure_sum import HEAD_WORDS, WORD_BYTES, Secrecy, bucket_values
 
@@ -88,7 +88,7 @@ class SecureSums(Collective):
             return roll
         if isinstance(roll, dict):
             meeting = Meeting({call: (num_steps, self.device)}, nan, has_averaged=False)
-            self._warn_once("this device had fallen behind, and has missed a secure mean or average")
+            self._warn_once("a secure mean or average has no result, since a device was restarting or behind")
         elif min(roll.callers) is Call.MEAN:
             meeting = Meeting(roll.callers, self._mean_of_number(number, roll, call), has_averaged=False)
         else:
@@ -170,6 +170,7 @@ class SecureSums(Collective):
             outcome = self.reducer.reduce(own, _add, result.cut, finish=finish)
             assert isinstance(outcome, Notice)
             result = outcome
+            self._count_packets(share, result)
             if len(result.values) != dtype.itemsize * len(bucket):
                 return False
             bucket.copy_(bring(result.values.view(dtype), bucket.device))
@@ -188,23 +189,26 @@ class SecureSums(Collective):
         radio = self.radio
         radio.advance_clock(max(radio.air_s, float(roll.entries["air_s"].max())))
         peers = self.roll_call.peers
-        for device in self.reducer.place(self.device, roll.notice.cut).links:
+        for device in self._place_in(roll.notice).links:
             radio.counters(device)
         for device in peers.neighbours.keys() - roll.keys.keys():
             radio.counters(device).missing = "dead" if peers.inbox.is_dead(device) else "wall"
 
-    def _note_model(self, roll: Roll) -> None:
-        """Count the transfers of a model along the tree, and record where its values have come from."""
-        experiment = self.experiment
-        layout = Layout("float32", len(self.x), experiment.codec.packet_bytes, checked=False)
-        place = self.reducer.place(self.device, roll.notice.cut)
+    def _count_packets(self, share: Bytes, result: Notice) -> None:
+        """Count a share for the parent and a result for each child, also if the sum is discarded."""
+        place = self._place_in(result)
         for device in place.links:
-            counters = self.radio.counters(device)
-            counters.packets_sent += layout.num_packets * (2 if device == place.parent else 1)
-            counters.attempts += 1
-        self._note_sources(roll.notice, experiment.devices)
+            num_bytes = len(share if device == place.parent else result.values)
+            self.radio.counters(device).packets_sent += -(-num_bytes // self.experiment.codec.packet_bytes)
+
+    def _note_model(self, roll: Roll) -> None:
+        """Record where the values of a new model have come from."""
+        for device in self._place_in(roll.notice).links:
+            self.radio.counters(device).attempts += 1
+        self._note_sources(roll.notice, self.experiment.devices)
 
     def _place_in(self, result: Notice) -> Place:
+        """Return this device's place without the warnings of plain calls, since the roll call has its own."""
         return self.reducer.place(self.device, result.cut)
 
     def _discard(self, reason: str, remedy: str = "") -> bool:
