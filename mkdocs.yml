@@ -52,6 +52,7 @@ nav:  # docs/site_files.py adds the pages of decisions/, and makes study.md of e
       - migrating.md
       - fleet.md
       - site-policy.md
+      - secure-aggregation.md
       - site-models.md
       - data-protection.md
       - upgrading.md

@@ -30,7 +30,7 @@ def plan_tables(plan: PlanFields) -> list[RenderableType]:
         *(aggregation_parts(plan.aggregation, has_costs=plan.has_radio) if plan.aggregation else ()),
         *([profiles_table(plan.profiles)] if plan.profiles else ()),
         *(theory_parts(plan.theory, has_radio=plan.has_radio) if plan.theory else ()),
-        *([_links_table(plan)] if plan.links else []),
+        *([_links_table(plan)] if plan.links and not plan.secure_sum_bytes else []),
         *([_samples_table(plan)] if plan.samples_per_class else []),
     ]
 
@@ -73,6 +73,8 @@ def _totals_table(plan: PlanFields) -> Table:
     frames = {"bytes per frame": f"{plan.bytes_per_frame:,}"}
     if plan.update_bytes_sent:
         frames["bytes sent per device and round"] = f"{plan.update_bytes_sent:,}"
+    if plan.secure_sum_bytes:
+        frames = {"bytes per round, all devices": f"{plan.secure_sum_bytes:,}"}
     table = Table(title=plan.name, title_justify="left", show_header=False, min_width=60)
     table.add_column("", overflow="fold")
     table.add_column("", justify="right", overflow="fold")

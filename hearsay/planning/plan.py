@@ -52,6 +52,7 @@ from protocol.radio.custom_path_loss import path_loss_varies
 from protocol.radio.hardware import fleet
 from protocol.theory.fitted import best_rounds
 from protocol.wire.node_calls import Description
+from protocol.wire.secure_sum import link_bytes
 
 UNEQUAL = 5
 """Ratio between the samples of two devices from which a plan warns that both have the same weight."""
@@ -105,6 +106,8 @@ def make_plan(
     has_server = experiment.aggregation.kind == "server"  # then no bound holds, and no graph is used
     compares = experiment.devices <= MAX_PAIRED_DEVICES and not has_server and network.rounds is None
     compares &= experiment.aggregation.is_scheduled or not costs_only
+    is_secure = experiment.aggregation.is_secure
+    compares &= not is_secure
     # Bounds, trees and rings assume slots.
     epochs = Epochs(experiment, network, inputs) if compares and not experiment.radio.contends else None
     compared = epochs.first() if epochs else None
@@ -150,6 +153,7 @@ def make_plan(
         else None,
         bytes_per_frame=layout.payload_bytes,
         update_bytes_sent=_num_updates_sent(experiment) * layout.payload_bytes,
+        secure_sum_bytes=is_secure * (experiment.devices - 1) * link_bytes(described.num_exchanged),
         packets_per_frame=layout.num_packets,
         airtime_per_frame_s=access.data_turn_s if has_links else 0.0,
         has_adaptive_rate=experiment.radio.kind == "digital" and experiment.radio.rate == "adaptive",
@@ -276,6 +280,8 @@ def _planned_links(experiment: Experiment, network: Network) -> Iterator[Planned
     for a, b, link in network.graph.edges(data=True):
         ends = None if one_way is None else (float(one_way[a, b]), float(one_way[b, a]))
         weight = float(network.weights[a, b])
+        if experiment.aggregation.is_secure:
+            weight = 1 / experiment.devices
         if 1 < num_servers <= max(a, b):  # the mixing matrix has only the links between edge servers
             weight = 1 / (
                 len(clusters_of(experiment)[min(a, b)]) - (not experiment.aggregation.server_trains)
@@ -300,6 +306,8 @@ def _correction(experiment: Experiment) -> str:
 
 
 def _weights(experiment: Experiment) -> str:
+    if experiment.aggregation.is_secure:
+        return "exact mean, by a secure sum"
     if experiment.aggregation.num_servers > 1:
         return f"mean in clusters, {'mean' if experiment.graph.kind == 'star' else 'metropolis'} between them"
     if experiment.aggregation.kind == "server":

@@ -62,6 +62,8 @@ class PlanFields(Frozen):
     bytes_per_frame: int
     update_bytes_sent: int = 0
     """With SparseLoCo: what each device sends in a round, without headers and retransmissions."""
+    secure_sum_bytes: int = 0
+    """With `aggregation.secure`: what all devices together send in a round, without headers and keys."""
     packets_per_frame: int
     airtime_per_frame_s: float
     num_slots: int
@@ -98,7 +100,7 @@ class PlanFields(Frozen):
     weights: str
     spectral_gap: float | None
     """None with too many devices for a comparison of all pairs, as are `aggregation` and `theory`;
-    it and `theory` are also None with a server, or if links change."""
+    it and `theory` are also None with a server or secure sums, or if links change."""
     packet_loss_mean: float | None
     """Mean over both directions of all links, or over the uplinks if `has_lossless_downlink`."""
     has_adaptive_rate: bool = False

@@ -281,6 +281,9 @@ def _num_vectors(experiment: Experiment, device: int, degree: int, *, in_buckets
     if aggregation.kind == "server" and experiment.correction == "outer":  # only a server has its state
         updates += aggregation.outer_adam - 1 if device < aggregation.num_servers else -2
     updates += experiment.has_final_average
+    updates += aggregation.is_secure * (
+        1 + experiment.has_final_average
+    )  # the common model, and its successor
     updates += 2 * experiment.validation.is_on  # the best model, and the next one
     updates += 6 * experiment.has_verdict  # the models that are compared, and a second optimiser
     if aggregation.is_scheduled and not (in_buckets or codec.has_memory):

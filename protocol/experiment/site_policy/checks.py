@@ -79,11 +79,11 @@ def check_settings(policy: SitePolicy, experiment: Experiment) -> None:
             unmet.append(f"{requirement.setting} must be {requirement}")
     if unmet:
         raise refusal("require", "; ".join(unmet))
-    if policy.min_sites and not experiment.is_evaluation:
-        if not experiment.aggregation.is_secure or experiment.devices < policy.min_sites:
-            raise refusal(
-                "min_sites", f"it needs aggregation.secure = true, and {policy.min_sites} or more devices"
-            )
+    num_summed = experiment.devices if experiment.aggregation.is_secure else 0
+    if num_summed < (policy.min_sites or 0) and not experiment.is_evaluation:
+        raise refusal(
+            "min_sites", f"it needs aggregation.secure = true, and {policy.min_sites} or more devices"
+        )
     for feature in restricted_features(experiment):
         if feature not in policy.allow:
             remedy = f"to accept that, set allow = {as_text([*policy.allow, feature])}"
