@@ -66,6 +66,10 @@ def create_parser() -> argparse.ArgumentParser:
     what.add_argument(
         "--advise", metavar="FILE", type=Path, help="print which encoder suits the table of FILE"
     )
+    what.add_argument(
+        "--describe-present", metavar="FILE", type=Path, help="as --describe, by the sites here"
+    )
+    what.add_argument("--draft-dictionary", metavar="FILE", type=Path, help="print a dictionary of its table")
     what.add_argument("--fingerprints", metavar="FILE", type=Path, help="print hashes of the data of FILE")
     what.add_argument("--schema", metavar="FILE", type=Path, help="print the schema of the sites' data here")
     what.add_argument(
@@ -140,11 +144,22 @@ def _run(args: argparse.Namespace) -> int:
     request = args.generate or args.predict or args.export
     if args.fetch is not None:
         return _fetch(load(args.fetch))
-    if file := args.describe or args.check or args.measure or args.fingerprints or args.schema:
+    files = (
+        args.describe,
+        args.check,
+        args.measure,
+        args.fingerprints,
+        args.schema,
+        args.describe_present,
+        args.draft_dictionary,
+    )
+    if file := next(filter(None, files), None):
         from node.commands import describe  # with torch
 
         questions = (
             (args.describe, describe.describe),
+            (args.describe_present, describe.describe_present),
+            (args.draft_dictionary, describe.draft_dictionary),
             (args.check, describe.check),
             (args.measure, describe.measure),
             (args.fingerprints, describe.fingerprints),

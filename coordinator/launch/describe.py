@@ -63,6 +63,16 @@ def advise(experiment: Experiment) -> Advice:
     return _read(Advice, "--advise", experiment, DESCRIBE_WALL_S)
 
 
+def describe_present(experiment: Experiment) -> Description:
+    """Return the result of `describe` from the data of those sites whose files are on this host."""
+    return _read(Description, "--describe-present", experiment, DESCRIBE_WALL_S)
+
+
+def draft_dictionary(experiment: Experiment) -> tuple[str, list[str]]:
+    """Return a data dictionary for the table of an experiment, and notes on it; raises BadInput."""
+    return _read(tuple[str, list[str]], "--draft-dictionary", experiment, FETCH_WALL_S)
+
+
 def check(experiment: Experiment) -> bool:
     """Try custom components once, not on every device; return whether each device has data of its own."""
     return _read(

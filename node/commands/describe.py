@@ -34,12 +34,12 @@ from protocol.stored.fixed_schema import as_declared, fixed_schema
 from protocol.wire.node_calls import Description, Sizes
 
 
-def describe(experiment: Experiment, *, with_sizes: bool = True) -> Description:
+def describe(experiment: Experiment, *, with_sizes: bool = True, may_lack_sites: bool = False) -> Description:
     """Build the model and split the data once, and summarise both; raises BadInput where a run would."""
     prepare_custom_components(experiment)
     torch.set_num_threads(experiment.runtime.torch_threads)  # on a busy host, more make sampling crawl
     task = create_task(experiment.task)
-    opened, schema = open_all(experiment, task.label_kind)
+    opened, schema = open_all(experiment, task.label_kind, may_lack_sites=may_lack_sites)
     is_users = experiment.data.is_users or bool(device_parts(experiment).keys() & {"model.kind", "task.kind"})
     share = opened[0].share(schema)
     has_own_tests = opened[0].summary.is_local and not opened[0].summary.common_test
@@ -84,6 +84,18 @@ def describe(experiment: Experiment, *, with_sizes: bool = True) -> Description:
         method=method_of(experiment),
         sizes=sizes,
     )
+
+
+def describe_present(experiment: Experiment) -> Description:
+    """Describe an experiment by the data of those sites whose files are on this host."""
+    return describe(experiment, may_lack_sites=True)
+
+
+def draft_dictionary(experiment: Experiment) -> tuple[str, list[str]]:
+    """Return a data dictionary for the table of an experiment, and notes on it; raises BadInput."""
+    from node.learning.tables import dictionary_draft  # it loads Arrow
+
+    return dictionary_draft.draft_dictionary(experiment)
 
 
 def check(experiment: Experiment) -> bool:

@@ -78,7 +78,7 @@ def released_summary(data: DeviceData, fixed: Schema | None) -> DataSummary:
 
 
 def _sizes_only(summary: DataSummary) -> DataSummary:
-    """Return the numbers of rows and the hashes. It names what leaves, so a new statistic stays by default."""
+    """Return the numbers of rows and the hashes. A statistic that is not named here stays."""
     return DataSummary(
         is_local=summary.is_local,
         fingerprint=summary.fingerprint,

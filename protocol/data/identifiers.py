@@ -3,6 +3,7 @@
 import re
 from collections.abc import Collection, Sequence
 from math import sqrt
+from unicodedata import east_asian_width
 
 from protocol.data.columns import ColumnCounts
 from protocol.data.labels import Class
@@ -41,6 +42,8 @@ FREQUENT_CLASS_ROWS = 10
 MAX_RARE_CATEGORIES = 5
 MAX_RARE_CLASSES = 10
 MAX_TAIL_CATEGORIES = 20
+MAX_CATEGORY_WORDS = 3
+FREQUENT_SENTENCE_SHARE = 0.05
 
 
 def without_identifiers(
@@ -48,7 +51,9 @@ def without_identifiers(
 ) -> tuple[tuple[ColumnCounts, ...], list[str]]:
     """Return the counts without values that look like identifiers, and a warning that names such columns."""
     declared = set(match_names(data.categories, [column.name for column in columns]).values())
-    kept = tuple(one if k in declared else _without_identifiers(one) for k, one in enumerate(columns))
+    kept = tuple(
+        one if k in declared else _without_remarks(_without_identifiers(one)) for k, one in enumerate(columns)
+    )
     withheld = [new.name for old, new in zip(columns, kept, strict=True) if new is not old]
     if not withheld:
         return kept, []
@@ -103,6 +108,20 @@ def with_released_labels(
             f"data.classes: lacks {len(new):,} of the labels in {data.file}; {remedy}",
         )
     return summary
+
+
+def is_sentence(text: str) -> bool:
+    """Return whether a text has more words than most categories. Two wide characters count as a word."""
+    num_wide = sum(east_asian_width(letter) == "W" for letter in text)
+    return len(text.split()) + num_wide // 2 > MAX_CATEGORY_WORDS + 2 * bool(num_wide)
+
+
+def _without_remarks(column: ColumnCounts) -> ColumnCounts:
+    """Withhold rare sentences: one patient's remark is repeated at each visit. Else return the same object."""
+    num_rows = column.num_filled + column.num_missing
+    least = min(FREQUENT_CLASS_ROWS, FREQUENT_SENTENCE_SHARE * num_rows)
+    kept = tuple((text, size) for text, size in column.categories if size >= least or not is_sentence(text))
+    return column if kept == column.categories else column.model_copy(update={"categories": kept})
 
 
 def _without_identifiers(column: ColumnCounts) -> ColumnCounts:

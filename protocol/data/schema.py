@@ -10,6 +10,7 @@ from protocol.data.columns import Column, ColumnCounts, agree_on_columns, unequa
 from protocol.data.dictionary import Dictionary
 from protocol.data.encoder import EncoderUse, described
 from protocol.data.head import PretrainedUse, SavedHead, match_head
+from protocol.data.label_codes import unlike_codes
 from protocol.data.labels import (
     ClassSizes,
     LabelCode,
@@ -256,6 +257,8 @@ def _agree_on_labels(
     ):
         warnings += measurement_warnings(counts, are_names=is_table)
     warnings += _numbers_beside_names(summaries, devices)
+    if is_table and labels.kind == "classes" and not has_classes:
+        warnings += unlike_codes({device: one.labels for device, one in zip(devices, summaries, strict=True)})
     for device, one in zip(devices, summaries, strict=True):
         if one.output_names != first.output_names and not is_table:  # as two ImageFolders that lack a class
             raise BadInput(

@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import tomllib
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
@@ -21,6 +22,7 @@ from hearsay.cli.init.examples import (
     read_example,
 )
 from protocol.errors import BadInput
+from protocol.experiment.base.site_files import lacks_site_files
 from protocol.host.notes import note
 
 FILE = "experiment.toml"
@@ -45,6 +47,20 @@ def init(
         ),
     ] = None,
     label: Annotated[str, typer.Option(metavar="COLUMN", help="With --data: the column to predict.")] = "",
+    dictionary: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="FILE",
+            help="With --data: a data dictionary, which declares the columns, so that sites send no statistics.",
+        ),
+    ] = None,
+    draft_dictionary: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="TABLE",
+            help="With --data: draft dictionary.json from this table or public sample, and use it.",
+        ),
+    ] = None,
     overrides: Annotated[
         list[str] | None,
         typer.Option(
@@ -71,6 +87,10 @@ def init(
             raise BadInput("--label: needs a table; add --data FILE")
         if overrides and not data:
             raise BadInput("--set: needs a table; add --data FILE, or give the setting to `hearsay run`")
+        if dictionary and draft_dictionary:
+            raise BadInput("--dictionary: cannot be combined with --draft-dictionary; leave out one of them")
+        if (dictionary or draft_dictionary) and not data:
+            raise BadInput(f"--{'draft-' * (not dictionary)}dictionary: needs a table; add --data FILE")
         if example == NOTEBOOK:
             _write_new(folder, {NOTEBOOK_FILE.name: NOTEBOOK_FILE.read_bytes()})
             _report_written(folder, [NOTEBOOK_FILE.name])
@@ -78,19 +98,49 @@ def init(
             return
         _refuse_existing(folder / FILE)  # before a table is read, which takes seconds
         if data:
-            from hearsay.cli.init.table import table_experiment
-
-            (text, found), files = table_experiment(data, label, overrides or (), folder), dict[str, bytes]()
-            typer.echo(found)
+            text = _for_table(data, label, overrides or (), folder, dictionary, draft_dictionary)
+            files = dict[str, bytes]()
         else:
             text, files = read_example(example)
         commands = {SITES: "invite"} | dict.fromkeys(SCRIPTS, "launch")
         command = commands.get(example.removesuffix(".toml"), "run")
+        if data and _lacks_tables(data, text):
+            command = "invite"
         files = {FILE: commented(text, SCRIPT_FOOT if command == "launch" else FOOT).encode()} | files
         _write_new(folder, files)
         _report_written(folder, list(files))
         script = ["--", "python", str(folder / SCRIPT_FILE)] if command == "launch" else []
         typer.echo(f"next: hearsay {command} {shlex.join([str(folder / FILE), *script])}")
+
+
+def _for_table(
+    data: Path, label: str, overrides: Sequence[str], folder: Path, declared: Path | None, sample: Path | None
+) -> str:
+    """Return the experiment for a user's data, and print what they hold; raises BadInput.
+
+    declared: the data dictionary. sample: the table from which one is drafted into the folder.
+    """
+    from hearsay.cli.init import dictionary
+    from hearsay.cli.init.table import table_experiment
+
+    if sample:
+        declared = folder / dictionary.FILE
+        if os.path.lexists(declared):
+            raise BadInput(f"{declared}: exists; use it with --dictionary, or name another folder")
+        content, notes = dictionary.drafted(sample, label, overrides)
+        _write_new(folder, {dictionary.FILE: content.encode()})
+        typer.echo("\n".join([*notes, f"wrote {declared}", dictionary.request_to_read(declared)]))
+    if declared:
+        text, found = dictionary.declared_experiment(data, label, overrides, folder, declared, sample)
+    else:
+        text, found = table_experiment(data, label, overrides, folder)
+    typer.echo(found)
+    return text
+
+
+def _lacks_tables(data: Path, experiment: str) -> bool:
+    """Return whether some site of an experiment has its data on another host."""
+    return lacks_site_files(data, tomllib.loads(experiment)["devices"])
 
 
 def _report_written(folder: Path, names: Sequence[str]) -> None:

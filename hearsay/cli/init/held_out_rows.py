@@ -12,6 +12,7 @@ from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import Table
 from protocol.experiment.files.resolve import names_key
 from protocol.stored.evaluated_run import start_folder
+from protocol.stored.fixed_schema import fixed_schema
 from protocol.stored.reading import stored_experiment
 from protocol.wire.node_calls import Description
 
@@ -89,8 +90,13 @@ def _agreed(names: Iterable[str]) -> str:
 
 
 def _earlier_columns(experiment: Experiment) -> tuple[str, str]:
-    """Return the group and the time of the run of `model.start_from`, if there is one."""
+    """Return the group and the time of the data dictionary, or else of the run of `model.start_from`."""
     with suppress(BadInput):
+        schema = fixed_schema(experiment)
+        if schema and schema.dictionary and experiment.data.schema_from:
+            return "".join(schema.dictionary.with_role("group")[:1]), "".join(
+                schema.dictionary.with_role("time")[:1]
+            )
         if experiment.model.start_from:
             data = stored_experiment(start_folder(experiment)).data
             return data.group * (data.min_groups > 1), data.time

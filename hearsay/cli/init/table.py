@@ -10,13 +10,13 @@ from pathlib import Path
 
 import tomli_w
 
-from coordinator.launch.describe import describe
 from hearsay.cli.init import recipes, shared_classes
 from hearsay.cli.init.encoder import choose_encoder
 from hearsay.cli.init.held_out_rows import choose_split, date_overrides, split_notes
 from hearsay.cli.init.new_defaults import gains_by_mean_model, with_recipe_list
 from hearsay.cli.init.private import add_guarantee_, has_private_recipe, privacy_notes
 from hearsay.cli.init.secure import prepare_secure_sums_
+from hearsay.cli.init.sites import describe, site_settings
 from protocol.data.labels import FEW_NUMBERS, MEASUREMENTS
 from protocol.data.schema import LARGE_INTEGERS
 from protocol.data.spelling import match_names
@@ -74,7 +74,9 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     if not is_per_device(path):
         least = _experiment(table, overrides).data.min_samples_per_device
         table["devices"] = max(1, min(MAX_DEVICES, described.num_train // least))
-    overrides = _with_meant_optimiser(table, overrides)
+    of_sites, site_notes = site_settings(_experiment(table, overrides), _keys(overrides))
+    notes += site_notes
+    overrides = _with_meant_optimiser(table, [*of_sites, *overrides])
     add_guarantee_(table, _experiment(table, overrides), described)
     table = recipes.with_recipe(table, encoder.recipe | split | _recipe(table, overrides, described))
     experiment = with_overrides(table, overrides, source="--set")

@@ -261,10 +261,18 @@ def open_data(
     return DeviceData(experiment, device, found, rows, summary)
 
 
-def open_all(experiment: Experiment, label_kind: LabelKind) -> tuple[list[DeviceData], Schema]:
-    """Open the common data, or those of each device if all are on this host; return them and their schema."""
+def open_all(
+    experiment: Experiment, label_kind: LabelKind, *, may_lack_sites: bool = False
+) -> tuple[list[DeviceData], Schema]:
+    """Open the common data, or those of each device if all are on this host; return them and their schema.
+
+    may_lack_sites: whether sites whose file is not here are left out, and expected to be like the others.
+    """
     experiment = as_declared(experiment)
-    devices = range(experiment.devices if is_local(experiment) else 1)
+    everyone = range(experiment.devices if is_local(experiment) else 1)
+    devices = list(everyone)
+    if may_lack_sites:
+        devices = [one for one in devices if os.path.lexists(of_device(experiment.data.file, one))] or devices
     opened = [open_data(experiment, label_kind, device) for device in devices]
     summaries = [one.summary for one in opened]
     if experiment.is_evaluation:
@@ -275,9 +283,11 @@ def open_all(experiment: Experiment, label_kind: LabelKind) -> tuple[list[Device
             require_fit(summaries[0], given, experiment)
         num_train = sum(one.num_train for one in summaries)
         found = dict.fromkeys(line for one in summaries for line in one.warnings if given.dictionary)
-        schema = given.model_copy(update={"num_train": num_train, "warnings": tuple(found)})
+        schema = given.model_copy(update={"num_train": num_train, "warnings": (*given.warnings, *found)})
     else:
-        schema = agree(summaries, experiment.data, is_private=experiment.privacy.is_on)
+        schema = agree(summaries, experiment.data, is_private=experiment.privacy.is_on, devices=devices)
+    if len(devices) < len(everyone):
+        schema = schema.model_copy(update={"num_train": schema.num_train * len(everyone) // len(devices)})
     return opened, with_balanced_weights(schema, summaries, experiment)
 
 

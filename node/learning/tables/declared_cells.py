@@ -25,6 +25,7 @@ FEW_ODD_CELLS = 5
 MAX_ODD_FEATURES = 0.2
 MAX_ODD_CLASSES = 0.02
 """Beyond these shares of a column's cells, and beyond a few, the site has another unit or other codes."""
+MAX_TAILS = 0.02
 SMALL_PART = 0.02
 """Numbers that all lie within this part of their range suggest a larger unit."""
 MISFIT = "its table does not fit the data dictionary; the site's own output says where"
@@ -41,6 +42,8 @@ class _Read:
     """How many cells do not fit, and why."""
     effect: str = ""
     is_misfit: bool = False
+    num_in_tails: int = 0
+    """The cells outside the range, if they are so few that they are no finding."""
 
 
 def for_training(cells: Cells, data: DeclaredData, *, numeric_labels: bool) -> tuple[Cells, Data]:
@@ -55,8 +58,8 @@ def for_training(cells: Cells, data: DeclaredData, *, numeric_labels: bool) -> t
     read = [_read(cells, found[field.name], field, data, is_label=field in labels) for field in fields]
     if misfits := [f"column {shown(one.name)}: {one.finding}" for one in read if one.is_misfit]:
         raise PrivateInput(
-            f"{cells.source}: does not fit the data dictionary: {'; '.join(misfits[:20])}; convert the unit or "
-            "the codes, or have the dictionary corrected (its missingValues list the codes of missing cells)",
+            f"{cells.source}: does not fit the data dictionary: {'; '.join(misfits[:20])}; convert the unit "
+            "or the codes, or have the dictionary corrected (codes of missing cells go in its missingValues)",
             MISFIT,
         )
     others = [name for name in cells.columns if name not in found.values()]
@@ -68,25 +71,20 @@ def for_training(cells: Cells, data: DeclaredData, *, numeric_labels: bool) -> t
     cells.warnings.extend(_warnings(read))
     named = [*features, *(one for one in labels if not (numeric_labels or one.are_integers))]
     changes = {
+        "ignore": (),
         "label": tuple(field.name for field in labels),
         "categories": tuple(field.name for field in named if field.categories),
     }
-    return replace(cells, columns=columns, has_header=True), _plain(data).model_copy(update=changes)
+    return replace(cells, columns=columns, has_header=True), data.model_copy(update=changes)
 
 
-def for_prediction(cells: Cells, data: DeclaredData, columns: Sequence[Column]) -> tuple[Cells, Data]:
-    """Return the declared ones among some columns, and the settings that read them; raises BadInput."""
+def for_prediction(cells: Cells, data: DeclaredData, columns: Sequence[Column]) -> Cells:
+    """Return the declared ones among some columns; raises BadInput."""
     fields = [field for column in columns if (field := data.dictionary.find(column.name))]
     found = _find(cells, fields)
     read = [_read(cells, found[field.name], field, data) for field in fields]
     cells.warnings.extend(_warnings(read))
-    return replace(cells, columns={one.name: pa.chunked_array([one.cells]) for one in read}), _plain(data)
-
-
-def _plain(data: Data) -> Data:
-    """Return the settings without those that have been applied already."""
-    applied = {"ignore": (), "missing": (), "date_format": "", "decimal": "."}
-    return data.model_copy(update=applied)
+    return replace(cells, columns={one.name: pa.chunked_array([one.cells]) for one in read})
 
 
 def _require_listed(names: Sequence[str], data: Data) -> None:
@@ -110,7 +108,9 @@ def _find(cells: Cells, fields: Sequence[Declared]) -> dict[str, str]:
 
 
 def _warnings(read: Sequence[_Read]) -> Iterator[str]:
-    return (f"column {shown(one.name)}: {one.finding}; {one.effect}" for one in read if one.finding)
+    yield from (f"column {shown(one.name)}: {one.finding}; {one.effect}" for one in read if one.finding)
+    if tails := [f"{one.name} ({one.num_in_tails:,})" for one in read if one.num_in_tails]:
+        yield f"a few values lie outside the dictionary's range, and count as its ends: {listed(tails)}"
 
 
 def _read(cells: Cells, name: str, field: Declared, data: DeclaredData, *, is_label: bool = False) -> _Read:
@@ -122,7 +122,7 @@ def _read(cells: Cells, name: str, field: Declared, data: DeclaredData, *, is_la
     try:
         if field.kind == "categories":
             return _categories(parser, field, is_label=is_label)
-        if field is data.dictionary.find(data.time):  # a log goes on beyond its range
+        if field.role == "time" or field is data.dictionary.find(data.time):  # a log goes on beyond its range
             field = field.model_copy(update={"limits": None})
         return _quantities(parser, field, is_label=is_label)
     except CellFault as fault:
@@ -171,6 +171,8 @@ def _quantities(parser: "_Parser", field: Declared, *, is_label: bool) -> _Read:
         x = np.where((x < 2 * low - high) | (x > 2 * high - low), np.nan, x)
         effects = ["rows whose label is unreadable, or far outside the range, are left out"]
     cells = pa.array([_iso(day) for day in x], pa.string()) if field.kind == "dates" else pa.array(x)
+    if 0 < num_odd <= MAX_TAILS * num_telling and not (is_label or is_unread.any()):
+        return _Read(field.name, cells, num_in_tails=num_odd)
     if num_odd:
         finding = (
             f"{num_odd:,} of {num_filled:,} cells have {parser.examples(is_odd)}, and the dictionary has "

@@ -133,7 +133,7 @@ class Reader:
                 )
             )
         if isinstance(self.data, DeclaredData):
-            self.cells, self.data = declared_cells.for_prediction(self.cells, self.data, list(used.values()))
+            self.cells = declared_cells.for_prediction(self.cells, self.data, list(used.values()))
         self._fit_lists(wanted)
         names = list(self.cells.columns)
         places = match_names(wanted, names)
@@ -394,7 +394,7 @@ class Reader:
         cells, labels = self.cells, self.cells.arrays["labels"]
         if ignored:
             cells.notes.append(f"left out by data.ignore: {listed(ignored)}")
-        if counters := [one.name for one in values if _counts_lines(one)]:
+        if counters := [one.name for one in values if counts_lines(one)]:
             # Lists in text cells are split after data.ignore is applied.
             named = {list_name(name) if list_name(name) in cells.columns else name: None for name in counters}
             cells.warnings.append(
@@ -440,7 +440,7 @@ def _are_classes(column: pa.ChunkedArray) -> bool:
     return 2 <= len(column.unique()) <= min(FEW_NUMBERS, len(column) / 2)
 
 
-def _counts_lines(values: Values) -> bool:
+def counts_lines(values: Values) -> bool:
     """Return whether whole numbers differ in all rows, and are dense, evenly spaced or called an id."""
     x = values.array
     if values.kind != "numbers" or len(x) < 10 or (x[:100] % 1).any():
