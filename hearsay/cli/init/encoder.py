@@ -95,7 +95,7 @@ def _of_earlier_run(table: Table, overrides: Sequence[str]) -> EncoderChoice:
     with suppress(BadInput):  # it is no run, or reading the data explains the error
         data = stored_experiment(start_folder(_experiment(table, overrides))).data
         if data.has_encoder:
-            names = {"encoder", "encoder_model", "text", "image_size"}
+            names = {"encoder", "encoder_model", "encoder_image_size", "text", "image_size"}
             kept = data.model_dump(mode="json", include=names, exclude_defaults=True)
             kept |= data.model_dump(mode="json")["options"] if is_custom(data.encoder) else {}
             note = f"note: {KEY} is that of model.start_from"

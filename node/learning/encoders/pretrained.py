@@ -69,7 +69,8 @@ def encode_images(images: Array, model: Model, version: str, *, are_resized: boo
     network = _network(model, version)
     preparing = ImageClassifier(network, image_format(model), None, are_resized=are_resized)
     pixels = preparing.pixel_values(torch.tensor(x))
-    with library(model, failure="cannot encode these images"):
+    size = f" at data.encoder_image_size = {model.image_size}" if model.image_size else ""
+    with library(model, failure=f"cannot encode these images{size}"):
         states: torch.Tensor = network(pixel_values=pixels).last_hidden_state
     if states.ndim == 4:  # of a convolutional network
         return states.mean((2, 3)).numpy()

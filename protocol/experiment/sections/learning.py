@@ -68,6 +68,11 @@ class Data(Section):
     encoder_model: Annotated[str, When("encoder = pretrained")] = ""
     """A model of the Hugging Face Hub, as `OWNER/MODEL` or `OWNER/MODEL@REVISION`, or a folder that exists on
     every host."""
+    encoder_image_size: Annotated[
+        int, Field(ge=0, le=4096), When("kind = image_folder", "encoder = pretrained")
+    ] = 0
+    """Side in pixels of the images that a pretrained encoder gets; 0 uses its own size. Half the side is
+    about four times as fast, if the model accepts it."""
     image_size: Annotated[
         int,
         Field(ge=5, le=4096),
@@ -214,9 +219,9 @@ class Data(Section):
         """The frozen network that encodes the samples, if there is one."""
         if self.encoder != "pretrained":
             return None
-        whole = EncoderModel(kind="pretrained", name=self.encoder_model)
+        whole = EncoderModel(kind="pretrained", name=self.encoder_model, image_size=self.encoder_image_size)
         name, _, revision = self.encoder_model.partition("@")
-        return whole if whole.folder else EncoderModel(kind="pretrained", name=name, revision=revision)
+        return whole if whole.folder else whole.model_copy(update={"name": name, "revision": revision})
 
     @property
     def is_users(self) -> bool:
