@@ -41,7 +41,7 @@ Y = X + X.flip(0) + torch.tensor([1.0, -1, 0.5])
 )
 def test_scores(task, decide, name, oracle):
     samples = InMemory(X, decide(Y))
-    scorer = VerdictScores(Share(samples, samples), TaskSection(**task))
+    scorer = VerdictScores(Share(samples, samples), TaskSection(**task), samples)
     errors = {"common": scorer.errors_of(torch.nn.Identity()), "constant": scorer.errors_of_constant()}
     outputs = {"common": X, "constant": Y.mean(0).expand_as(Y)}
     expected = {model: oracle(decide(Y).numpy(), decide(one).numpy()) for model, one in outputs.items()}
@@ -51,11 +51,13 @@ def test_scores(task, decide, name, oracle):
 @pytest.mark.parametrize(("rows", "usual"), [(30, "too few rows to tell"), (200, "no clear difference")])
 def test_equal_models_seldom_get_a_finding(rows, usual):
     samples = InMemory(X[:rows], Y[:rows])
-    scorer = VerdictScores(Share(samples, samples), TaskSection(kind="regression"))
+    scorer = VerdictScores(Share(samples, samples), TaskSection(kind="regression"), samples)
     errors = torch.randn(1000, 2, rows, generator=torch.Generator().manual_seed(1)).square()
-    assert 935 < Counter(scorer.compare(*pair) for pair in errors)[usual] < 980
+    assert 935 < Counter(scorer.compare(one, [other]) for one, other in errors)[usual] < 980
     small, large = errors[0, 0], errors[0, 1] + 2
-    assert (scorer.compare(small, large), scorer.compare(large, small)) == ("helped", "hurt")
+    assert (scorer.compare(small, [large]), scorer.compare(large, [small])) == ("helped", "hurt")
+    assert scorer.compare(small, [large, small]) == usual  # it must beat both baselines
+    assert scorer.compare(large, [large + 2, small]) == "hurt"
 
 
 @pytest.mark.parametrize(("metric", "is_poor"), [("rmse", True), ("accuracy", False)])

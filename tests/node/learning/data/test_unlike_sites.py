@@ -1,8 +1,10 @@
 """Warnings of files that are read well, but probably do not mean the same."""
 
 import pytest
+import torch
 
 import hearsay
+from node.learning.far_rows import FarRows
 from node.learning.tables.table import encode_rows
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Data
@@ -31,8 +33,30 @@ def test_warning_at_the_start(tmp_path, others, words):
 
 def test_prediction_in_another_unit(tmp_path):
     data, schema = sites(tmp_path, USUAL, USUAL)
-    warnings = [encode_rows({"mass": mass, "sex": "male"}, schema.columns, data)[1] for mass in (3500, 3.5)]
-    assert list(map(len, warnings)) == [0, 1]
+    far = [FarRows(schema, {}) for _ in range(2)]
+    for one, mass in zip(far, (3500, 3.5), strict=True):
+        one.add(torch.tensor(encode_rows({"mass": mass, "sex": "male"}, schema.columns, data)[0]))
+    assert [len(one.warnings()) for one in far] == [0, 1]
+
+
+SKEWED = (1, 1, 2, 3, 9)
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_named"),
+    [
+        (SKEWED, [88 * x for x in SKEWED], True),
+        ((-2, -1, 1, 2), (-20, -9, 10, 19), True),
+        (SKEWED, [4 * x for x in SKEWED], False),
+        ((99, 100, 101), (80, 100, 120), False),  # only the deviations differ
+        ([1] + [0] * 39, [0] + [1] * 19, False),
+    ],
+)
+def test_another_unit_of_overlapping_values(tmp_path, first, second, is_named):
+    warnings = opened(tables(tmp_path, (first, (0, 1)), (second, (0, 1))), 0, 2)[1].warnings
+    assert ["differ in scale: a (" in one and "at device 1 as at device 0" in one for one in warnings] == [
+        True
+    ] * is_named
 
 
 def tables(folder, *files, header="a,label", **settings):
