@@ -15,6 +15,8 @@ SAMPLE = 4
 """The number of devices that the warning suggests."""
 MIN_WALL_S = 10.0
 """Measured evaluations below this, in all, get no warning."""
+EVALUATE_LESS = "raise training.evaluate_every"
+"""The advice for a run that mostly evaluates."""
 _PREDICTED = "evaluation is about"
 
 
@@ -73,17 +75,10 @@ def slow_evaluation_warnings(run: History, experiment: Experiment) -> list[str]:
     train_s = longest_process_wall_s([one.stages_wall_s[0] for one in devices], experiment)
     if avoidable_s <= max(wall_s / 2, train_s):
         return []
-    return [f"evaluation took {evaluation_s / wall_s:.0%} of the time; {evaluate_less(experiment)}"]
+    return [f"evaluation took {evaluation_s / wall_s:.0%} of the time; {EVALUATE_LESS}"]
 
 
 def longest_process_wall_s(wall_s: Sequence[float], experiment: Experiment) -> float:
     """Return how long some work of each device takes at least; the devices of a worker take turns."""
     num_processes = -(-experiment.devices // worker_size(experiment))
     return max(*wall_s, sum(wall_s) / num_processes)
-
-
-def evaluate_less(experiment: Experiment) -> str:
-    """Return the advice for a run that mostly evaluates."""
-    return "raise training.evaluate_every" + (
-        " or validation.every_rounds" if experiment.validation.is_on else ""
-    )

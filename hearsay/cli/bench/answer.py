@@ -114,6 +114,8 @@ def _period_notes(record: BenchRecord, made: Bench) -> list[str]:
         one.training.is_fitted or one.validation.is_on or one.budget.limited for one in experiments
     ):
         notes.append("Validation, budgets or a fitted number of rounds may end the run earlier.")
+    if any(one.has_verdict and one.rounds < (record.planned_rounds or 0) for one in experiments):
+        notes.append("The projection lacks most of the training for validation.verdict, which may double it.")
     return notes
 
 

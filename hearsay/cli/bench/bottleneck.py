@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from statistics import median
 from typing import NamedTuple
 
-from coordinator.results.summary.evaluation_cost import evaluate_less, longest_process_wall_s
+from coordinator.results.summary.evaluation_cost import EVALUATE_LESS, longest_process_wall_s
 from hearsay.cli.bench.changes import changed
 from hearsay.cli.bench.record import BenchRecord, CaseRecord, Measurement, Times, middle
 from protocol.experiment.experiment import Experiment
@@ -34,6 +34,9 @@ class _Remedy(NamedTuple):
     text: str
     override: str = ""
     """An example of it as `KEY=VALUE`, which the experiment must accept; empty if it needs no check."""
+
+
+_MORE_CORES = _Remedy("more cores or hosts would shorten the steps")
 
 
 class _Diagnosis(NamedTuple):
@@ -72,6 +75,11 @@ def _step_wall_s(measurement: Measurement) -> float:
     return measurement.usual_period_wall_s / (measurement.local_steps or 1)
 
 
+def _training_wall_s(measurement: Measurement) -> float:
+    """Return the training time of a round, without the devices that rest in it."""
+    return measurement.training_wall_s or measurement.all_devices.stages["train"].mean
+
+
 def bottleneck(
     case: CaseRecord, experiment: Experiment, num_cores: int | None, *, is_built_in: bool = False
 ) -> Verdict:
@@ -92,12 +100,13 @@ def bottleneck(
 def _diagnose(case: CaseRecord, experiment: Experiment, num_cores: int | None) -> _Diagnosis:
     if _mostly_evaluates(case, experiment):
         finding = f"evaluation takes {evaluation_share(case):.0%} of the time"
-        return _Diagnosis(finding, [_Remedy(evaluate_less(experiment))])
-    training = middle(case, lambda m: m.all_devices.stages["train"].mean / m.usual_period_wall_s)
+        return _Diagnosis(finding, [_Remedy(EVALUATE_LESS)])
+    training = middle(case, lambda m: _training_wall_s(m) / m.usual_period_wall_s)
     straggler = _straggler(case)
     shares_cores = num_cores is not None and _lacks_cores(case, experiment, num_cores)
     if training > HEALTHY_SHARE and straggler is None:
-        finding = f"training takes {min(training, 1):.0%} of the time"
+        subject = "training and validation take" if experiment.validation.is_on else "training takes"
+        finding = f"{subject} {min(training, 1):.0%} of the time"
         if num_cores and shares_cores:
             return _diagnose_sharing(f"{finding}, but", experiment, num_cores)._replace(is_healthy=True)
         return _Diagnosis(finding, list(_faster_training(case, experiment, num_cores)), is_healthy=True)
@@ -114,6 +123,8 @@ def _diagnose(case: CaseRecord, experiment: Experiment, num_cores: int | None) -
             "transport.kind = zmq" if case.bound_by_interpreter_lock else "resources.devices_per_process = 1"
         )
         remedy = _Remedy(f"{setting} gives each its own", setting.replace(" ", ""))
+        if num_cores is not None and _num_threads(experiment) >= num_cores:  # more processes would share them
+            remedy = _MORE_CORES
         return _Diagnosis(f"waiting takes {takes}, since devices take turns in a process", [remedy])
     if straggler is not None:
         return _diagnose_straggler(case, straggler, experiment)
@@ -184,13 +195,14 @@ def _diagnose_sharing(finding: str, experiment: Experiment, num_cores: int) -> _
     if experiment.runtime.torch_threads > 1:
         remedy = _Remedy("lower runtime.torch_threads", "runtime.torch_threads=1")
         return _Diagnosis(f"{finding} {_num_threads(experiment)} threads share {cores}", [remedy])
-    remedy = _Remedy("more cores or hosts would shorten the steps")
-    return _Diagnosis(f"{finding} {experiment.devices} devices share {cores}", [remedy])
+    return _Diagnosis(f"{finding} {experiment.devices} devices share {cores}", [_MORE_CORES])
 
 
 def _less_often(experiment: Experiment) -> _Remedy:
     key, number = _local_work(experiment)
-    return _Remedy(f"raise {key} to exchange less often", f"{key}={number + 1}")
+    # The loop of a script fixes its steps; with the built-in trainer, the same rounds would take longer.
+    same_steps = "" if experiment.has_script else " and lower rounds"
+    return _Remedy(f"raise {key}{same_steps} to exchange less often", f"{key}={number + 1}")
 
 
 def _local_work(experiment: Experiment) -> tuple[str, int]:

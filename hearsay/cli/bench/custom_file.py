@@ -42,10 +42,12 @@ def file_request(
     common = (*overrides, *_OWN_LOG)
     if script is None:  # the probe stops a script
         common += (f"rounds={WARMUP_ROUNDS + num_rounds}",)
+    # Early stopping would leave rounds unmeasured. It changes no times, so the record does not list this.
+    endless = ("validation.patience_rounds=0",) if written.validation.is_on else ()
     experiments = {}
     own_overrides = {}
     for choice in choices(options, min_devices=1):
-        wanted = _load(source, common, choice, script)
+        wanted = _load(source, (*common, *endless), choice, script)
         kind = wanted.transport.kind
         for launcher in launchers(compose=options.compose):
             case = Case(
@@ -58,7 +60,7 @@ def file_request(
                 processor=choice.processor,
             )
             experiments[case] = wanted
-            own_overrides[case] = choice.overrides
+            own_overrides[case] = (*endless, *choice.overrides)
     return Request(
         experiments,
         num_rounds,

@@ -213,6 +213,7 @@ def _read(
         round_period_wall_s=period.wall_s,
         evaluation_wall_s=period.evaluation_wall_s,
         local_steps=period.num_steps,
+        training_wall_s=period.training_wall_s,
     )
     return RunMeasurement(
         measurement,

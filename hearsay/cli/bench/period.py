@@ -21,6 +21,8 @@ class Period:
     """The evaluations in it, in the process that has the longest."""
     num_steps: float
     """Local steps of a device that trains; 0 if none does."""
+    training_wall_s: float
+    """The time of these steps."""
 
 
 def period_of(run: History, experiment: Experiment, rounds: int) -> Period:
@@ -52,8 +54,9 @@ def period_of(run: History, experiment: Experiment, rounds: int) -> Period:
         factor = _frequency_ratio(interval, [report.round for report in measured[0]])
         wall_s += (factor - 1) * fmean(report.stages_wall_s.checkpoint for report in reports)
 
-    steps = [report.local_steps for report in reports if report.local_steps]
-    return Period(wall_s, evaluation_s, fmean(steps) if steps else 0.0)
+    trained = [report for report in reports if report.local_steps] or reports
+    num_steps = fmean(report.local_steps for report in trained)
+    return Period(wall_s, evaluation_s, num_steps, fmean(report.stages_wall_s.train for report in trained))
 
 
 def misses_checkpoints(experiment: Experiment, rounds: int) -> bool:

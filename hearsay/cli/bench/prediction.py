@@ -21,6 +21,7 @@ def require_predictable(experiment: Experiment) -> None:
     runtime = experiment.runtime
     unsupported = {
         "aggregation.staleness_rounds": aggregation.staleness_rounds > 0,
+        "aggregation.secure": aggregation.is_secure,
         "aggregation.clusters": aggregation.kind == "server" and aggregation.clusters > 1,
         "runtime.round_deadline_wall_s": isfinite(runtime.round_deadline_wall_s),
         "runtime.clock = paced": runtime.clock == "paced",
@@ -43,13 +44,15 @@ def predict(
     local_s = measured.usual_period_wall_s
     step_s = _step_wall_s(measured)
     predictions: list[Prediction] = []
-    for override, variant in _variants(experiment, step_s, traffic.wall_s(experiment, link)):
+    # Each overlapped step costs some progress, so no more are suggested than the exchange lasts.
+    num_steps = ceil(traffic.wall_s(experiment, link) / step_s) if step_s else 0
+    for override, variant in _variants(experiment, min(num_steps, ceil(measured.local_steps or 0))):
         try:
             exchange_s = traffic.recoded(experiment, variant).wall_s(variant, link)
         except BadInput:  # a codec that does not fit the packets or the model
             continue
         hidden_s = min(variant.overlap_steps, measured.local_steps or 0) * step_s
-        added_s = max(0.0, exchange_s - hidden_s)
+        added_s = max(0.0, exchange_s - hidden_s) + traffic.validation_wall_s(experiment, link)
         if predictions and added_s >= predictions[0].link_wall_s:
             continue
         total_s = measured.projected_wall_s
@@ -69,12 +72,9 @@ def _step_wall_s(measured: Measurement) -> float:
     return train_s / measured.local_steps if measured.local_steps else 0.0
 
 
-def _variants(experiment: Experiment, step_s: float, exchange_s: float) -> Iterator[tuple[str, Experiment]]:
+def _variants(experiment: Experiment, overlap_steps: int) -> Iterator[tuple[str, Experiment]]:
     """Yield the experiment itself, and then each change that it accepts, with its setting."""
     yield "", experiment
-    # Each overlapped step costs some progress, so no more are suggested than the exchange lasts.
-    num_steps = ceil(exchange_s / step_s) if step_s else 0
-    overlap = f"{OVERLAP}={min(num_steps, experiment.training.nominal_local_steps)}"
-    for override in (overlap, *(f"codec.kind={kind}" for kind in CODECS)):
+    for override in (f"{OVERLAP}={overlap_steps}", *(f"codec.kind={kind}" for kind in CODECS)):
         if variant := changed(experiment, override):
             yield override, variant

@@ -106,6 +106,8 @@ class Measurement(Strict):
     """The evaluations in that period, in the process that has the longest."""
     local_steps: float | None = None
     """Steps in a round, mean over the devices that train."""
+    training_wall_s: float | None = None
+    """The stage `train` of a round, mean over the same devices."""
     projected_wall_s: float | None = None
     """The whole run with its start-up; None unless its rounds are known."""
     predictions: tuple[Prediction, ...] = ()

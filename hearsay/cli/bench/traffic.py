@@ -6,6 +6,8 @@ from dataclasses import dataclass, replace
 from math import ceil
 from statistics import fmean
 
+import networkx as nx
+
 from coordinator.results.history.history import History
 from coordinator.results.log.events import Scheduled
 from hearsay.cli.bench.cases import WARMUP_ROUNDS
@@ -45,6 +47,8 @@ class Traffic:
     rounds: Sequence[RoundTraffic]
     num_values: int
     num_statistics: int = 0
+    num_hops: int = 0
+    """From device 0 to the farthest one; the tree of a collective call is at least so deep."""
 
     def recoded(self, old: Experiment, new: Experiment) -> "Traffic":
         """Return the traffic with the codec of another experiment."""
@@ -61,6 +65,12 @@ class Traffic:
     def wall_s(self, experiment: Experiment, link: Link) -> float:
         """Return the mean time that a link adds to an exchange."""
         return fmean(self._round_wall_s(one, experiment, link) for one in self.rounds)
+
+    def validation_wall_s(self, experiment: Experiment, link: Link) -> float:
+        """Return the mean time in a round for which devices wait for their pooled validation loss."""
+        if not experiment.validation.is_on or experiment.aggregation.kind == "none":
+            return 0.0
+        return 2 * self.num_hops * link.delay_wall_s / experiment.validation.every_rounds
 
     def _round_wall_s(self, traffic: RoundTraffic, experiment: Experiment, link: Link) -> float:
         sent = traffic.sent_bytes
@@ -123,7 +133,10 @@ def traffic_of(run: History, rounds: int) -> Traffic:
         _round_traffic(reports, next((one for one in reversed(schedules) if one.round <= round_), None))
         for round_, reports in by_round.items()
     ]
-    return Traffic(found, run.started.num_parameters, run.started.num_statistics)
+    graph = nx.Graph(edge.devices for edge in run.started.edges)
+    graph.add_node(0)
+    num_hops = max(nx.single_source_shortest_path_length(graph, 0).values())
+    return Traffic(found, run.started.num_parameters, run.started.num_statistics, num_hops)
 
 
 def _round_traffic(reports: Sequence[Report], schedule: Scheduled | None) -> RoundTraffic:

@@ -258,7 +258,7 @@ class Report(Message):
     """Host seconds of this round, without evaluation."""
     stages_wall_s: Stages
     evaluation_wall_s: float = 0.0
-    """Host seconds in which the built-in trainer evaluated and validated; 0 in logs before release 0.7."""
+    """Host seconds in which the built-in trainer evaluated; 0 in logs before release 0.7."""
     traffic: dict[int, LinkTraffic] = Field(default_factory=dict)
     """Real traffic with each neighbour on another host since the previous report."""
     round_trips_wall_s: dict[int, float] = Field(default_factory=dict)

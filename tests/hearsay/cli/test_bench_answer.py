@@ -21,6 +21,7 @@ from protocol.experiment.files.toml_text import TomlText
 from tests.support.bench_records import (
     CASES,
     drawn_record,
+    experiment_with,
     make_case,
     make_limits,
     make_measurement,
@@ -46,8 +47,8 @@ def run_of(*devices, repeat=0, **changes):
 def printed(monkeypatch, tmp_path):
     monkeypatch.setattr("hearsay.cli.bench.figure.draw", lambda record, path: None)
 
-    def show(record, **options):
-        request = Request({case.case: experiment(CASES[0], 9) for case in record.cases}, 4, 3)
+    def show(record, wanted=None, **options):
+        request = Request({case.case: wanted or experiment(CASES[0], 9) for case in record.cases}, 4, 3)
         console = Console(width=80, file=StringIO())
         print_bench(record, Bench(request, tmp_path, Interrupt()), console, **options)
         return console.file.getvalue().partition("figure: ")[0]
@@ -106,7 +107,9 @@ ADVICE = {
         None,
         "raise training.local_steps",
     ),
-    "workers": ([WAITS] * 4, "resources.devices_per_process=2", 2, "resources.devices_per_process = 1"),
+    "workers": ([WAITS] * 4, "resources.devices_per_process=2", 4, "resources.devices_per_process = 1"),
+    "workers on all cores": ([WAITS] * 4, "resources.devices_per_process=2", 2, "process; more cores or"),
+    "validation": ([TRAINS] * 4, "validation.fraction=0.1", 4, "training and validation take 71%"),
     "paced": ([{"train": 1, "pace": 9}] * 4, "runtime.clock=paced", 2, "lower runtime.time_scale"),
     "straggler": (
         [WAITS, WAITS, {"train": 7}, WAITS],
@@ -126,7 +129,12 @@ ADVICE = {
     "training on shared cores": ([TRAINS] * 4, "", 2, "4 devices share 2 cores"),
     "radio": ([{"train": 2, "air": 3, "send": 1}] * 4, "", 4, "simulate the radio; radio.kind = ideal"),
     "codec": ([{"train": 2, "encode": 3}] * 4, "codec.kind=int8", 4, "codec.kind = float32"),
-    "no codec": ([{"train": 2, "encode": 3}] * 4, "", 4, "exchange takes 60% of a round; raise training"),
+    "no codec": (
+        [{"train": 2, "encode": 3}] * 4,
+        "",
+        4,
+        "60% of a round; raise training.local_steps and lower rounds",
+    ),
     "nobody waits": ([{"train": 1}] * 3 + [{"train": 3}], "method=adpsgd", 8, "training takes 100%"),
     "no deadline": ([WAITS, {"train": 7}], "method=gradient_tracking", 8, "a faster processor"),
     "no deadline with lead": ([WAITS, {"train": 7}], "method=lead", 8, "a faster processor"),
@@ -208,6 +216,32 @@ def test_evaluation_is_named_if_it_takes_longest(devices, period_s, evaluation_s
     found = bottleneck(make_case(CASES[0], [run]), Experiment(devices=len(devices)), None)
     assert found.text.startswith(expected)
     assert found.is_healthy == expected.startswith("training")
+
+
+def test_clients_that_are_not_chosen_do_not_make_a_run_unhealthy():
+    wanted = experiment_with("devices=4", "method=fedavg", "aggregation.participation=0.25")
+    run = run_of(*[{"train": 2.25, "wait": 7.75}] * 4, round_period_wall_s=10, training_wall_s=9)
+    assert bottleneck(make_case(CASES[0], [run]), wanted, 4) == ("training takes 90% of the time", True)
+
+
+def test_the_rounds_of_a_script_follow_from_its_steps():
+    wanted = load(TomlText("devices = 4"), notes=False, for_script=True)
+    said = bottleneck(make_case(CASES[0], [run_of({"send": 1.0})]), wanted, 4).text
+    assert said.endswith("; raise training.local_steps to exchange less often")
+
+
+def test_fewer_validations_are_no_remedy_for_evaluations():
+    run = run_of(TRAINS, TRAINS, round_period_wall_s=40, evaluation_wall_s=32)
+    found = bottleneck(make_case(CASES[0], [run]), experiment_with("devices=2", "validation.fraction=0.1"), 2)
+    assert found.text.endswith("; raise training.evaluate_every")
+
+
+@pytest.mark.parametrize("verdict", ["true", "false"])
+def test_projection_names_the_training_alone_that_it_lacks(printed, verdict):
+    case = make_case(CASES[0], [run_of(TRAINS, projected_wall_s=99)])
+    wanted = experiment_with("rounds=9", "validation.fraction=0.1", f"validation.verdict={verdict}")
+    text = printed(make_record([case], file="mine.toml", planned_rounds=1000), wanted)
+    assert ("validation.verdict" in text) == (verdict == "true")
 
 
 def test_period_and_predictions_are_printed_and_told_apart(printed):

@@ -5,10 +5,10 @@ import json
 import pytest
 
 from coordinator.results.history.history import history
-from coordinator.results.log.events import Ended, Scheduled
+from coordinator.results.log.events import Edge, Ended, Scheduled
 from hearsay.cli.bench.cases import WARMUP_ROUNDS
 from hearsay.cli.bench.link import WIRE_BYTES_PER_BYTE, Link, parse_link
-from hearsay.cli.bench.prediction import predict
+from hearsay.cli.bench.prediction import predict, require_predictable
 from hearsay.cli.bench.record import Times
 from hearsay.cli.bench.traffic import traffic_of
 from protocol.errors import BadInput
@@ -28,7 +28,9 @@ CHAIN = {0: {1: 1}, 1: {0: 1, 2: 1}, 2: {1: 1}}
 def traffic(models, *, attempts=1, model_bytes=MODEL_BYTES, **schedule):
     """Return the traffic of a run; models: sender -> receiver -> the models that it gets in a round."""
     costs = {"joules": 0, "tx_joules": 0, "air_s": 0, "alternatives_j": {}}
-    events = [make_started(len(models), num_parameters=model_bytes // 4)]
+    pairs = {(min(a, b), max(a, b)) for a in models for b in models[a]}
+    edges = tuple(Edge(devices=pair, weight=0.5, mean_snr_db=(9, 9), packet_loss=(0, 0)) for pair in pairs)
+    events = [make_started(len(models), num_parameters=model_bytes // 4, edges=edges)]
     events += [Scheduled(round=0, reason="", **costs, **schedule)] if schedule else []
     for round_ in range(WARMUP_ROUNDS + 3):
         factor = 1 if WARMUP_ROUNDS <= round_ < WARMUP_ROUNDS + 2 else 9  # the other rounds must not count
@@ -83,12 +85,11 @@ def test_chunks_of_a_large_model_wait_for_earlier_ones(model_bytes, num_laps):
     assert wall_s == pytest.approx(4 * num_laps, rel=1e-3)
 
 
-def predicted(*settings, link=LINK):
+def predicted(*settings, link=LINK, **changes):
     """Return the predictions for gossip whose rounds take 2 s, of which 1.5 s are five steps."""
     times = Times(round=make_quantiles(2), stages={"train": make_quantiles(1.5 / 1.1)})
-    one = make_measurement(
-        0, each_device=(times,), round_period_wall_s=2, local_steps=5, projected_wall_s=210
-    )
+    usual = {"round_period_wall_s": 2, "local_steps": 5, "projected_wall_s": 210}
+    one = make_measurement(0, each_device=(times,), **(usual | changes))
     return {p.override: p for p in predict(one, traffic(RING), ideal(*settings), link, 100)}
 
 
@@ -109,6 +110,25 @@ def test_overlap_hides_the_training_time_and_codecs_shorten_the_transfer():
 def test_overlap_is_suggested_for_only_as_many_steps_as_the_exchange_lasts():
     found = predicted(link=parse_link("1000gbit,500ms"))  # a step takes 0.3 s
     assert found["aggregation.overlap_steps=2"].link_wall_s == 0
+
+
+def test_overlap_may_last_for_all_steps_of_the_local_epochs():
+    found = predicted("training.local_epochs=1", local_steps=50)
+    assert found["aggregation.overlap_steps=50"].link_wall_s == pytest.approx(0.5 + DELAY_S)
+
+
+@pytest.mark.parametrize("every", [1, 4])
+def test_validation_adds_round_trips_that_overlap_does_not_hide(every):
+    settings = ("validation.fraction=0.1", f"validation.every_rounds={every}")
+    found = predicted(*settings, link=parse_link("1000gbit,500ms"))
+    validation_s = 4 * 0.5 / every  # two hops to device 0, and back
+    assert found[""].link_wall_s == pytest.approx(0.5 + validation_s, rel=1e-3)
+    assert found["aggregation.overlap_steps=2"].link_wall_s == pytest.approx(validation_s)
+
+
+def test_secure_sums_are_not_predicted_as_gossip():
+    with pytest.raises(BadInput, match=r"cannot predict a run with aggregation\.secure"):
+        require_predictable(ideal("aggregation.secure=true", "runtime.site_files=local"))
 
 
 def test_only_changes_that_are_possible_and_faster_are_shown():
@@ -181,5 +201,6 @@ def test_a_real_run_gives_bytes_evaluations_and_rounds(shell, tmp_path):
     assert "Predicted, not measured" in stderr
     [measured] = json.loads(stdout)["cases"][0]["measurements"]
     assert 0 < measured["evaluation_wall_s"] < measured["projected_wall_s"]
+    assert measured["training_wall_s"] > 0
     transfer_s = 4 * 32 * NUM_PARAMETERS * WIRE_BYTES_PER_BYTE / 1e6
     assert measured["predictions"][0]["link_wall_s"] - 2 == pytest.approx(transfer_s, rel=0.05)  # and headers

@@ -10,6 +10,7 @@ from hearsay.cli.bench.custom_file import file_request
 from hearsay.cli.bench.latency import _projected
 from hearsay.cli.bench.measure import RunMeasurement
 from hearsay.cli.bench.period import misses_checkpoints, period_of
+from protocol.experiment.files.toml_file import load
 from tests.support.bench_records import experiment_with, make_measurement, make_record, make_started
 from tests.support.builders import make_report, make_stages
 
@@ -49,7 +50,7 @@ def test_evaluations_count_as_often_as_a_long_run_has_them(every, evaluators):
     period = period_of(log_of(wanted, 6.0, evaluators=evaluators), wanted, ROUNDS)
     evaluation_s = 6 / every if every else 0
     assert vars(period) == pytest.approx(
-        {"wall_s": 1 + evaluation_s, "evaluation_wall_s": evaluation_s, "num_steps": 4}
+        {"wall_s": 1 + evaluation_s, "evaluation_wall_s": evaluation_s, "num_steps": 4, "training_wall_s": 1}
     )
 
 
@@ -60,6 +61,27 @@ def test_checkpoints_count_likewise_or_are_known_to_be_missing(every, expected_s
         expected_s
     )
     assert misses_checkpoints(wanted, ROUNDS) == (every == 50)
+
+
+def test_training_time_is_that_of_the_devices_that_train():
+    wanted = two_devices("method=fedavg", "aggregation.participation=0.5")
+    reports = [
+        make_report(device, round_, local_steps=4 * trains, stages_wall_s=make_stages(train=3.0 * trains))
+        for round_ in range(wanted.rounds)
+        for device, trains in enumerate((round_ % 2, 1 - round_ % 2))
+    ]
+    period = period_of(history([make_started(2), *reports]), wanted, ROUNDS)
+    assert (period.num_steps, period.training_wall_s) == (4, 3)
+
+
+def test_validation_does_not_end_a_measurement(tmp_path):
+    (tmp_path / "a.toml").write_text("validation.fraction = 0.1\n")
+    request = file_request(tmp_path / "a.toml", (), Options("", "", "", "", rounds="50", repeats="1"))
+    [wanted] = request.experiments.values()
+    assert not wanted.validation.has_stalled(wanted.rounds, best_round=0)
+    [source] = request.sources.values()
+    assert load(tmp_path / "a.toml", source.overrides, notes=False) == wanted  # containers read this
+    assert not any("validation" in one for one in request.overrides)  # or `compare` warns of older records
 
 
 def test_projection_has_the_rounds_of_the_file_and_counts_the_start_once(tmp_path):
