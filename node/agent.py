@@ -112,7 +112,6 @@ class Agent:
     def _validate(self, round_: int) -> str:
         """Compare the model with the best one so far if that is due; return any reason for all to stop."""
         if self.best_round and (change := self.best_round.validate(round_ + 1)) is not None:
-            self.averager.watch.lap_evaluation()
             with self.exchanging():
                 return self.best_round.agree(round_ + 1, change)
         return ""
