@@ -25,6 +25,7 @@ def state_settings(experiment: Experiment) -> dict[str, str]:
         "aggregation.method": experiment.aggregation.method.rpartition(":")[2],
         "aggregation.correction": experiment.correction.rpartition(":")[2],
         "aggregation.staleness_rounds": str(experiment.aggregation.staleness_rounds),
+        "aggregation.secure": "true" if experiment.aggregation.is_secure else "",  # earlier states lack it
     }
 
 
@@ -52,7 +53,9 @@ def read_state(plain: Mapping[str, Any], experiment: Experiment, model: ScriptMo
         )
     if layout_hash != model.layout_hash:
         raise BadInput(f"{where}: the state belongs to a model with different tensors; use that model")
-    if changed := [key for key, value in state_settings(experiment).items() if settings.get(key) != value]:
+    if changed := [
+        key for key, value in state_settings(experiment).items() if settings.get(key, "") != value
+    ]:
         raise BadInput(
             f"{where}: {changed[0]} has changed since the state was saved; undo that, or load only the "
             f"model and begin with round 0"

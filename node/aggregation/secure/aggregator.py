@@ -142,9 +142,10 @@ class SecureAggregator(Aggregator):
             self.accept_model()
 
     def end(self, num_rounds: int, *, leaves: bool) -> None:
-        """Tell the neighbours that no further sum can count on this device."""
-        self._peers.leaves = True
-        self._peers.send_round_passed(num_rounds, self.sums.radio.air_s)
+        """Tell the neighbours that no sum can count on this device, unless all end here anyway."""
+        if leaves or self.sums.reducer.joined_round == num_rounds:
+            self._peers.leaves = True
+            self._peers.send_round_passed(num_rounds, self.sums.radio.air_s)
 
     def state_dict(self) -> State:
         """Return the common model of a script, whose checkpoints may have been written amid a round."""
