@@ -35,6 +35,7 @@ MIN_CYCLES = 1.5
 """The periods of a cycle that a log must span. With fewer, the cycle only tells a model when a row was."""
 LARGE_NUMBER = 10
 UNIT_FACTOR = 5
+CENTRED_STANDARD_ERRORS = 2.5
 FIXED_DATES = {"fill": 18262.0, "mean": 18262.0, "deviation": 10 * DAYS_PER_YEAR}
 """Scaling of dates that needs no statistics: decades since 1 January 2020."""
 
@@ -396,22 +397,27 @@ def are_unlike(counts: Sequence[ColumnCounts]) -> bool:
 
 
 def _unlike_scales(counts: Sequence[ColumnCounts], devices: Sequence[int]) -> str:
-    """Name two devices at which both the deviation and the size of numbers differ as by another unit.
+    """Name two devices at which the deviation, size and mean of numbers all differ as by another unit.
 
-    The values of a skewed column may still seem to overlap. Zeros and ones have no unit.
+    The values of a skewed column may still seem to overlap. A few extreme values at one site, unlike a unit,
+    raise its mean less than its deviation. Zeros and ones have no unit.
     """
-    scales = sorted(
-        (_size(one), sqrt(one.moments.squares / one.num_filled), device)
+    sites = {
+        device: one
         for one, device in zip(counts, devices, strict=True)
         if one.kind == "numbers" and one.num_filled >= FEW_CELLS and one.moments.squares and not one.is_binary
-    )
-    if not scales:
+    }
+    if not sites:
         return ""
-    small, narrow, low = scales[0]
-    large, wide, high = scales[-1]
-    if large < UNIT_FACTOR * small or wide < UNIT_FACTOR * narrow:
+    order = sorted(sites, key=lambda device: _size(sites[device]))
+    small, large = sites[order[0]], sites[order[-1]]
+    narrow, wide = (sqrt(one.moments.squares / one.num_filled) for one in (small, large))
+    factor = _size(large) / _size(small)
+    is_centred = abs(small.moments.mean) < CENTRED_STANDARD_ERRORS * narrow / sqrt(small.num_filled)
+    means_differ = is_centred or abs(large.moments.mean) >= UNIT_FACTOR * abs(small.moments.mean)
+    if min(factor, wide / narrow) < UNIT_FACTOR or not means_differ:
         return ""
-    return f"{counts[0].name} ({large / small:,.0f} times as large at device {high} as at device {low})"
+    return f"{small.name} ({factor:,.0f} times as large at device {order[-1]} as at device {order[0]})"
 
 
 def _unscaled(pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]]) -> list[str]:

@@ -49,6 +49,7 @@ SKEWED = (1, 1, 2, 3, 9)
         ((-2, -1, 1, 2), (-20, -9, 10, 19), True),
         (SKEWED, [4 * x for x in SKEWED], False),
         ((99, 100, 101), (80, 100, 120), False),  # only the deviations differ
+        (SKEWED, [*SKEWED] * 3 + [2, 3, 4, 5, 150], False),  # a few extreme values
         ([1] + [0] * 39, [0] + [1] * 19, False),
     ],
 )
