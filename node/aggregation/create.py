@@ -173,7 +173,6 @@ class _Builder:
             control=self.control,
             radio=self.radio,
             min_sites=min(terms.min_sites or experiment.devices, experiment.devices),
-            is_site=terms.record_folder is not None,
             ledger=SumLedger.open(terms.record_folder),
         )
         return Connected.of(lambda: aggregator, peers, membership)

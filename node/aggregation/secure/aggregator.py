@@ -52,7 +52,6 @@ class SecureAggregator(Aggregator):
         control: Supervisor,
         radio: RadioState,
         min_sites: int,
-        is_site: bool,
         ledger: SumLedger,
     ) -> None:
         self._model = model
@@ -73,7 +72,7 @@ class SecureAggregator(Aggregator):
             model.x,
             weight=1,
             outage=None,
-            roll_call=RollCall(experiment, reducer, peers, membership, control, min_sites, is_site, donate),
+            roll_call=RollCall(experiment, reducer, peers, membership, control, min_sites, donate),
             ledger=ledger,
             common=model.x.detach().clone(),
         )

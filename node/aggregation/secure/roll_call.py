@@ -89,7 +89,6 @@ class RollCall:
     control: Supervisor
     min_sites: int
     """The fewest devices over which this one lets its values be summed."""
-    is_site: bool
     donate: Callable[[], object]
     """Sends the common model to neighbours that have restarted."""
     _known: NDArray[np.uint32] = field(init=False)
@@ -135,13 +134,12 @@ class RollCall:
 
     def _note_wait(self, roll: Roll, waited_s: float) -> None:
         """Say for whom this device waits; raises RunError once the time is up."""
-        setting = "outage_wall_s" if self.is_site else "join_wall_s"
-        limit_s = getattr(self.experiment.runtime, setting)
+        limit_s = self.experiment.runtime.outage_wall_s
         missing = name_missing(roll)
         if waited_s >= limit_s:
             raise RunError(
                 f"aggregation.secure: a sum needs {roll.num_required} devices, and has lacked {missing} for "
-                f"{limit_s:g} s (runtime.{setting}); start all devices, and resume the run"
+                f"{limit_s:g} s (runtime.outage_wall_s); start all devices, and resume the run"
             )
         # A device that has restarted may first get the results of the attempts that have waited for it.
         if missing != self._awaited and self.peers.device in roll.keys:
@@ -149,7 +147,7 @@ class RollCall:
             own_status().update(detail=f"a secure sum waits for {missing}")
             say(
                 f"device {self.peers.device} waits up to {limit_s:g} s for {missing}, since a secure sum "
-                f"needs {roll.num_required} devices (runtime.{setting})"
+                f"needs {roll.num_required} devices (runtime.outage_wall_s)"
             )
 
     def _end_wait(self, result: Roll | dict[int, Notice]) -> Roll | dict[int, Notice]:

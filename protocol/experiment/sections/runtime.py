@@ -53,7 +53,8 @@ class Runtime(Section):
     means every few seconds. Failures are noticed later; see `hearsay docs metered`."""
     outage_wall_s: Annotated[float, Field(ge=0)] = 600.0
     """Seconds that a site waits, once per outage, before it continues without any neighbour. Only devices
-    with an invitation or `--folder` wait."""
+    with an invitation or `--folder` wait. With `aggregation.secure`, all devices wait so long for a missing
+    one, and then fail."""
     round_deadline_wall_s: Annotated[
         float, Field(gt=0), When("transport.kind = zmq|memory", "aggregation.kind != none")
     ] = inf
