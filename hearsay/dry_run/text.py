@@ -89,7 +89,7 @@ def _values(column: ColumnCounts) -> str:
     cells = f"{column.num_filled:,} filled and {column.num_missing:,} missing cells"
     if column.categories:
         return f"{_counted(column.categories)}; {cells}"
-    if column.kind == "categories" or not column.num_filled:
+    if column.kind in ("categories", "hashed") or not column.num_filled:
         return f"no values; {cells}"
     deviation = sqrt(column.moments.squares / column.num_filled)
     unit = " (days since 1970)" if column.kind == "dates" else ""

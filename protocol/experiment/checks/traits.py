@@ -378,7 +378,7 @@ PARTS: tuple[Part, ...] = (
     # Data, models and tasks
     Part("model.kind = cnn|resnet20|vit", "mlp", needs=(T.IMAGES,)),
     Part("model.kind = tabular", "mlp", needs=(T.COLUMNS,)),
-    Part("data.kind != table", "table", breaks=(T.COLUMNS,)),
+    Part("data.kind != table and data.encoder = none", "table", breaks=(T.COLUMNS,)),
     Part("data.kind = synthetic", "digits", breaks=(T.IMAGES,)),
     Part(f"task.kind = {_PROBLEMS}", needs=(T.PROBLEMS,)),
     Part(
