@@ -30,6 +30,7 @@ from node.learning.pretrained.processor_files import PROCESSOR, unpack_processor
 from node.learning.pretrained.texts import max_tokens
 from node.learning.trained import Which, load_of_run, load_trained, schema_of_run
 from protocol.data.schema import Schema
+from protocol.data.stored import read_schema
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.host.notes import note
@@ -89,6 +90,8 @@ def export_model(
             save_file(copies, draft / WEIGHTS, metadata=_ownership(run_dir, device, tensors, own_file))
         if experiment.data.has_encoder:
             save_encoder(experiment.data, schema_of_run(experiment, run_dir), draft)
+        elif experiment.data.kind == "table":
+            _save_declared_columns(read_schema(run_dir), draft)
         for file in draft.glob("*.safetensors"):  # which only their owner could read
             file.chmod(draft.stat().st_mode & 0o666)
         draft.replace(out)
@@ -96,6 +99,15 @@ def export_model(
         raise BadInput(f"{out}: cannot be written ({first_line(error)})") from error
     finally:
         shutil.rmtree(draft, ignore_errors=True)
+
+
+def _save_declared_columns(schema: Schema | None, folder: Path) -> None:
+    """Write how rows become features, if that follows from a data dictionary and so has no statistics."""
+    if schema and schema.dictionary:
+        columns = [one.model_dump(mode="json") for one in schema.columns if one.num_features]
+        labels = schema.labels
+        content = {"columns": columns, "classes": labels.classes, "label_offsets": labels.offsets}
+        (folder / "columns.json").write_text(json.dumps(content, indent=2), encoding="utf-8")
 
 
 def _save_script(run_dir: Path, device: Which, folder: Path, model_format: str) -> None:

@@ -117,7 +117,7 @@ def is_sentence(text: str) -> bool:
 
 
 def _without_remarks(column: ColumnCounts) -> ColumnCounts:
-    """Withhold rare sentences: one patient's remark is repeated at each visit. Else return the same object."""
+    """Withhold rare sentences: a remark is repeated at each visit. Else return the same object."""
     num_rows = column.num_filled + column.num_missing
     least = min(FREQUENT_CLASS_ROWS, FREQUENT_SENTENCE_SHARE * num_rows)
     kept = tuple((text, size) for text, size in column.categories if size >= least or not is_sentence(text))

@@ -51,7 +51,7 @@ def init(
         Path | None,
         typer.Option(
             metavar="FILE",
-            help="With --data: a data dictionary, which declares the columns, so that sites send no statistics.",
+            help="With --data: a data dictionary, which declares the columns; sites then send no statistics.",
         ),
     ] = None,
     draft_dictionary: Annotated[

@@ -24,7 +24,11 @@ def shared_classes(experiment: Experiment, described: Description) -> list[str]:
     sites = described.samples_per_class
     if not experiment.has_site_data or data.kind != "table" or data.classes or experiment.model.start_from:
         return []
-    if len(sites) < 2 or IDENTICAL_SITES in described.data_warnings:
+    if (
+        data.schema_from
+        or len(sites) < max(2, experiment.devices)
+        or IDENTICAL_SITES in described.data_warnings
+    ):
         return []
     if not all(len(sizes) == len(names) and all(sizes) for sizes in sites):
         return []
