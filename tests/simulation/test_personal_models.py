@@ -90,7 +90,7 @@ def test_summary_and_status_describe_the_model_in_use(other_unit):
     assert summary.metrics_in_use["r2"] == pytest.approx(np.mean(scores))
     assert summary.metrics_mean["r2"] < 0 < summary.metrics_in_use["r2"]
     assert (summary.models_in_use[0], summary.verdicts[0].joining) == ("alone", "hurt")
-    assert "test R², models in use" in summary_table(summary).columns[0].cells
+    assert "  test R², models in use" in summary_table(summary).columns[0].cells
     choice = json.loads(invoke("status", sites.folders[0], "--json").stdout)["model"]["choices"]["0"]
     assert (choice["model"], choice["metrics"]["r2"]) == ("alone", scores[0])
     assert "device 0: alone, RMSE" in invoke("status", sites.folders[0]).stdout
