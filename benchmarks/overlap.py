@@ -27,7 +27,8 @@ from benchmarks.overlap_site import TORCHFT, Arm
 from benchmarks.peers import PEERS_PYTHON
 from benchmarks.runs import environment
 
-METHODS = ("diloco", "dpsgd", "fedavg", "sparseloco")
+METHODS = ("diloco", "dpsgd", "sparseloco")
+"""FedAvg is missing, since a server needs a coordinator, and these sites have none."""
 NUM_SITES = 3
 LOCAL_STEPS = 30
 NUM_LAST = 3
