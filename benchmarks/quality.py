@@ -1,4 +1,4 @@
-"""How good an untuned model is: `python -m benchmarks.quality TABLES [--release CHECKOUT]`.
+"""How good an untuned model is: `python -m benchmarks.quality TABLES [--release CHECKOUT | --dictionary]`.
 
 Each table goes through `hearsay init`, `run` and `predict`, and is compared with untuned scikit-learn models.
 TABLES is a folder of files NAME.classes.csv.gz and NAME.numbers.csv.gz. Their column `target` has the labels,
@@ -118,7 +118,32 @@ def command(checkout: Path, folder: Path, *words: str) -> float:
     return after.children_user + after.children_system - before.children_user - before.children_system
 
 
-def measure(table: Table, checkout: Path, seed: int, overrides: Sequence[str] = ()) -> dict[str, float]:
+def init_with_draft(table: Table, checkout: Path, folder: Path, *words: str) -> bool:
+    """Draft a dictionary from the largest site's table, or from all rows if another site refuses that one.
+
+    Return whether one table was enough. Neither draft is edited.
+    """
+    try:
+        command(
+            checkout,
+            folder,
+            *words,
+            f"--draft-dictionary=site-{table.sites[table.train.index].mode()[0]}.csv",
+        )
+    except subprocess.CalledProcessError as error:
+        if b"does not fit the data dictionary" not in error.stderr:
+            raise
+        print(table.name, error.stderr.decode().strip())
+        (folder / "dictionary.json").unlink()
+        table.train.to_csv(folder / "all.csv", index=False)
+        command(checkout, folder, *words, "--draft-dictionary=all.csv")
+        return False
+    return True
+
+
+def measure(
+    table: Table, checkout: Path, seed: int, overrides: Sequence[str] = (), *, has_dictionary: bool = False
+) -> dict[str, float]:
     """Train with what `hearsay init` writes, and let each site predict its own held-out rows."""
     with TemporaryDirectory() as name:
         folder = Path(name)
@@ -126,7 +151,12 @@ def measure(table: Table, checkout: Path, seed: int, overrides: Sequence[str] = 
             rows.to_csv(folder / f"site-{site}.csv", index=False)
         file = "site-{device}.csv" if table.has_sites else "site-0.csv"
         task = [] if table.has_classes else ["--set=task.kind=regression"]
-        command(checkout, folder, "init", "--data", file, "--label=target", f"--set=seed={seed}", *task)
+        init = ["init", "--data", file, "--label=target", f"--set=seed={seed}", *task]
+        drafted = {}
+        if has_dictionary:
+            drafted["from_one_table"] = float(init_with_draft(table, checkout, folder, *init))
+        else:
+            command(checkout, folder, *init)
         options = [f"--set={one}" for one in overrides]
         cpu_s = command(checkout, folder, "run", "experiment.toml", "--out=run", "--no-figure", *options)
         run = hearsay.load(folder / "run")
@@ -135,14 +165,36 @@ def measure(table: Table, checkout: Path, seed: int, overrides: Sequence[str] = 
             part = run.predict_proba(rows, int(site)) if table.has_classes else pd.DataFrame(index=rows.index)
             parts.append(part.assign(target=run.predict(rows, int(site))))
     predicted = pd.concat(parts)
-    return {"score": table.score(predicted), "rare": table.rare_ratio(predicted), "cpu_s": cpu_s}
+    return {"score": table.score(predicted), "rare": table.rare_ratio(predicted), "cpu_s": cpu_s, **drafted}
+
+
+def compare_dictionaries(tables: Sequence[Table], seeds: Sequence[int], overrides: Sequence[str]) -> None:
+    """Print the scores without a data dictionary and with a drafted one, and judge the difference."""
+    rows = {}
+    for table in tables:
+        plain, declared = (
+            pd.DataFrame([measure(table, ROOT, seed, overrides, has_dictionary=has) for seed in seeds]).mean()
+            for has in (False, True)
+        )
+        rows[table.name] = {
+            "score": plain["score"],
+            "with_dictionary": declared["score"],
+            "loss": plain["score"] - declared["score"],
+            "from_one_table": declared["from_one_table"],
+        }
+        print(table.name, {name: round(float(one), 3) for name, one in rows[table.name].items()}, flush=True)
+    results = pd.DataFrame(rows).T
+    print(results.round(3).to_string())
+    judge([Goal("mean loss by a drafted dictionary", results["loss"].mean(), 0.02)])
 
 
 def main() -> None:
     """Print the means over the seeds, and judge the goals."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("tables", type=Path, help="folder of the tables")
-    parser.add_argument("--release", type=Path, help="checkout of an earlier release to compare with")
+    rival = parser.add_mutually_exclusive_group()
+    rival.add_argument("--release", type=Path, help="checkout of an earlier release to compare with")
+    rival.add_argument("--dictionary", action="store_true", help="compare with a drafted data dictionary")
     parser.add_argument("--seeds", type=int, nargs="+", default=SEEDS, help="seeds of the runs")
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="setting of each run")
     arguments = parser.parse_args()
@@ -152,6 +204,9 @@ def main() -> None:
     warnings.simplefilter("ignore")  # of models that have not converged, and of unknown categories
     # The fork server outlives its command, and only as a child of this process does its CPU time count.
     CDLL(None).prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    if arguments.dictionary:
+        compare_dictionaries(tables, arguments.seeds, arguments.set)
+        return
     rows: dict[str, dict[Hashable, float]] = {}
     for table in tables:
         rows[table.name] = {}

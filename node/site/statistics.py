@@ -86,6 +86,7 @@ def _sizes_only(summary: DataSummary) -> DataSummary:
         num_train=summary.num_train,
         num_test=summary.num_test,
         form=summary.form,
+        encoder=summary.encoder,
         label_kind=summary.label_kind,
         labels=LabelCounts(num_samples=summary.labels.num_samples, shape=summary.labels.shape),
     )

@@ -6,6 +6,7 @@ from math import log1p
 
 from protocol.data.columns import DAYS_PER_YEAR, FIXED_DATES, MIN_CYCLES, Column
 from protocol.data.dictionary import Declared, Dictionary
+from protocol.data.encoder import NUM_HASHES, EncoderUse
 from protocol.data.labels import LabelCode, LabelKind
 from protocol.data.precision import is_narrow
 from protocol.data.schema import SampleForm, Schema
@@ -43,26 +44,36 @@ def label_fields(dictionary: Dictionary, data: Data) -> list[Declared]:
 def feature_fields(dictionary: Dictionary, data: Data) -> list[Declared]:
     """Return the declarations of the columns that give features; raises BadInput."""
     labels = [field.name for field in label_fields(dictionary, data)]
-    others = [*labels, data.group, data.test, *data.ignore]
+    others = [*labels, data.group, data.test, *data.ignore, *text_names(data)]
     places = set(match_names(others, [field.name for field in dictionary.fields]).values())
     return [one for k, one in enumerate(dictionary.fields) if k not in places and one.kind != "other"]
+
+
+def text_names(data: Data) -> tuple[str, ...]:
+    """Return the columns whose texts are hashed."""
+    return data.text_columns if data.encoder == "hashing" else ()
 
 
 def declared_schema(dictionary: Dictionary, experiment: Experiment) -> Schema:
     """Return how a run encodes the declared columns; raises BadInput that does not name the dictionary."""
     data = experiment.data
-    if data.has_encoder:
-        raise BadInput("declares columns of features, and cannot declare those of data.encoder; remove one")
     if experiment.model.is_pretrained:
         raise BadInput(
             "declares columns of features, and a pretrained model reads only texts; remove it, and list the "
             "classes in data.classes"
         )
+    if data.encoder not in ("none", "hashing"):
+        raise BadInput(
+            "replaces the statistics by which the vectors of data.encoder would be scaled; remove it, or set "
+            'data.encoder = "hashing" for texts'
+        )
     labels, features = label_fields(dictionary, data), feature_fields(dictionary, data)
+    texts = text_names(data)
     time = dictionary.find(data.time)
     for fault in _faults(dictionary, [one for one in features if one is not time], data):
         raise BadInput(fault)
     columns = tuple(_of_log(one, time) or _column(one, data) for one in features)
+    columns += tuple(Column(name=name, kind="hashed") for name in texts)
     if not any(column.num_features for column in columns):
         raise BadInput("declares no column of features; give each a range, or its categories")
     code = _label_code(labels, _LABEL_KINDS.get(experiment.task.kind, "auto"), data)
@@ -85,6 +96,7 @@ def declared_schema(dictionary: Dictionary, experiment: Experiment) -> Schema:
         finds_stray_quotes=True,
         decoding_version=data.decoding_version,
         dictionary=dictionary,
+        encoder=EncoderUse(kind="hashing", texts=texts, size=NUM_HASHES) if texts else None,
     )
 
 
@@ -191,10 +203,11 @@ def _label_scaling(field: Declared) -> tuple[float, float]:
 
 
 def _notes(dictionary: Dictionary, features: Sequence[Declared], data: Data) -> Iterator[str]:
-    yield f"features, as the dictionary declares them: {listed(one.name for one in features)}"
+    names = [*(one.name for one in features), *text_names(data)]
+    yield f"features, as the dictionary declares them: {listed(names)}"
     for role, name in {"group": data.group, "time": data.time}.items():
         if not name and (declared := dictionary.with_role(role)):
             yield f"the dictionary has {shown(declared[0])} as the {role}, but data.{role} is not set"
-    roles = [dictionary.find(name) for name in (data.group, data.test, data.time, *data.ignore)]
+    roles = [dictionary.find(name) for name in (data.group, data.test, data.time, *data.ignore, *names)]
     if unread := [one.name for one in dictionary.fields if one.kind == "other" and one not in roles]:
         yield f"not read, since the dictionary gives neither a range nor categories: {listed(unread)}"

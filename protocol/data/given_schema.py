@@ -64,7 +64,7 @@ def read_dictionary(file: Path) -> Dictionary:
         raise BadInput(f"{file}: {error}") from error
 
 
-def _read_json(file: Path, where: str, remedy: str) -> Any:
+def _read_json(file: Path, where: str, remedy: str) -> Any:  # noqa: ANN401  # as json.loads
     try:
         return json.loads(file.read_bytes(), object_pairs_hook=_without_repeats)
     except OSError as error:

@@ -12,6 +12,7 @@ import pytest
 
 from tests.simulation.hospitals import Hospitals, patients
 from tests.simulation.plan import merged
+from tests.support.dictionaries import write_dictionary
 
 MIN_COUNT = 10
 ID = 731_000
@@ -166,6 +167,19 @@ class Trial:
             (folder / "net.py").write_text(NET)
         self.set(model={"kind": "net:build"})
 
+    def with_repeated_remarks(self):
+        for k, row in enumerate(self.tables[0] + self.tables[1]):
+            row["remark"] = f"please call MarkName {k // 3} today" if k < 12 else ""
+
+    def with_dictionary(self):
+        fields = [
+            {"name": "age", "type": "number", "constraints": {"minimum": 10, "maximum": 110}},
+            {"name": "ward", "constraints": {"enum": ["north", "south"]}},
+            {"name": "outcome", "constraints": {"enum": ["ill", "well"]}},
+        ]
+        write_dictionary(self.hospitals.hub / "dictionary.json", fields)
+        self.set(data={"schema_from": "dictionary.json"})
+
     def _write(self):
         for site, rows in enumerate(self.tables):
             self.hospitals.write(site, rows, "consented/site-{}.csv")
@@ -221,6 +235,9 @@ def test_nothing_forbidden_leaves_a_site(tmp_path, seed):
             assert b"north" in sent
             assert (b"MarkRare" in sent) == (b"MarkUnlisted" in sent) == (not has_policy)
             assert fleet.messages(site, "report")[-1]["metrics"]
+        if mistakes == ["with_dictionary"]:
+            assert fleet.exit_codes == [0, 0]
+            assert not re.findall(b"MarkRare|MarkUnlisted|faith|north", sent)
         if mistakes == ["with_uploads"] and not has_policy:
             assert b"data_offsets" in sent
 

@@ -13,7 +13,7 @@ from node.learning.tables.notation import UNIT
 from node.learning.tables.parsing import ColumnParser
 from protocol.arrays import Bools, Floats
 from protocol.data.columns import FEW_CELLS, Column
-from protocol.data.declared_schema import feature_fields, label_fields
+from protocol.data.declared_schema import feature_fields, label_fields, text_names
 from protocol.data.dictionary import Declared, DeclaredData
 from protocol.data.spelling import list_name, listed, match_names, name_key, shown, value_key
 from protocol.errors import BadInput, PrivateInput
@@ -63,7 +63,8 @@ def for_training(cells: Cells, data: DeclaredData, *, numeric_labels: bool) -> t
             MISFIT,
         )
     others = [name for name in cells.columns if name not in found.values()]
-    roles = [others[k] for k in match_names([data.group, data.test, data.time], others).values()]
+    named_by_settings = [data.group, data.test, data.time, *text_names(data)]
+    roles = [others[k] for k in match_names(named_by_settings, others).values()]
     columns = {one.name: pa.chunked_array([one.cells]) for one in read}
     columns |= {name: cells.columns[name] for name in roles}
     if unread := [name for name in others if name not in roles]:
@@ -171,14 +172,14 @@ def _quantities(parser: "_Parser", field: Declared, *, is_label: bool) -> _Read:
         x = np.where((x < 2 * low - high) | (x > 2 * high - low), np.nan, x)
         effects = ["rows whose label is unreadable, or far outside the range, are left out"]
     cells = pa.array([_iso(day) for day in x], pa.string()) if field.kind == "dates" else pa.array(x)
-    if 0 < num_odd <= MAX_TAILS * num_telling and not (is_label or is_unread.any()):
+    is_many = num_odd > max(FEW_ODD_CELLS, min(MAX_ODD_FEATURES * num_filled, num_telling / 2))
+    if 0 < num_odd <= MAX_TAILS * num_filled and not (is_many or is_label or is_unread.any()):
         return _Read(field.name, cells, num_in_tails=num_odd)
     if num_odd:
         finding = (
             f"{num_odd:,} of {num_filled:,} cells have {parser.examples(is_odd)}, and the dictionary has "
             f"{declared}"
         )
-        is_many = num_odd > max(FEW_ODD_CELLS, MAX_ODD_FEATURES * num_telling)
         return _Read(
             field.name, cells, finding, "; ".join(effects), is_many or _are_most(num_odd, num_filled)
         )

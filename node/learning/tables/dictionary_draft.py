@@ -48,8 +48,10 @@ def draft_dictionary(experiment: Experiment) -> tuple[str, list[str]]:
     table = read_table(data.file, data, numeric_labels=task in ("regression", "multilabel"))
     if table.samples is not None or data.file.lower().endswith(".npz"):
         raise BadInput(f"{data.file}: has arrays, and a data dictionary declares columns; use a CSV file")
+    texts, table = table.split_texts() if data.has_encoder else ({}, table)
     draft = _Draft(table, data)
     fields = [*draft.features(), *draft.labels(task)]
+    fields += [{"name": name, "type": "string", "role": "text"} for name in texts]
     if data.group:
         fields.append({"name": data.group, "type": "string", "role": "group"})
     head = {
