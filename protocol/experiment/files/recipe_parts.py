@@ -125,7 +125,8 @@ def _unsuitable_split(settings: Settings, listed: Collection[str]) -> Iterator[s
     has_test_set = settings["data.test"] or settings["data.test_file"]
     uses = (settings["data.label"], settings["data.categories"])
     used = [name for one in uses for name in (one if isinstance(one, list | tuple) else [one])]
-    for test_by, keys in {"groups": ("data.group", "data.min_groups"), "time": ("data.time",)}.items():
+    parts = {"groups": ("data.group", "data.min_groups"), "time": ("data.time", "data.test_fraction")}
+    for test_by, keys in parts.items():
         column = str(settings[keys[0]])
         is_unusable = not column or column.casefold() in (str(name).casefold() for name in used)
         if is_by_samples or is_unusable:
