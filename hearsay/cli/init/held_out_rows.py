@@ -18,6 +18,9 @@ from protocol.wire.node_calls import Description
 
 MIN_GROUPS = 5
 """With fewer, one group for testing and one for validation would take half of the rows or more."""
+LONG_LOG_ROWS = 1000
+LOG_TEST_FRACTION = 0.1
+"""The latest rows resemble future ones most, so a log that can afford it tests on fewer of them."""
 
 
 def choose_split(experiment: Experiment, described: Description, given: Sequence[str]) -> Table:
@@ -45,6 +48,8 @@ def choose_split(experiment: Experiment, described: Description, given: Sequence
         chosen |= {"data.group": group, "data.min_groups": MIN_GROUPS}
     if chosen and not any(one.has_test_set for one in advice):
         chosen["data.test_by"] = "groups" if group else "time"
+    if chosen.get("data.test_by") == "time" and described.num_train >= LONG_LOG_ROWS:
+        chosen["data.test_fraction"] = LOG_TEST_FRACTION
     return {key: value for key, value in chosen.items() if not names_key(given, key)}
 
 

@@ -123,7 +123,9 @@ def build_tabular(experiment: Experiment, schema: Schema) -> FlatModel:
         for start, one in zip(starts, schema.columns, strict=False)
         if one.kind in ("numbers", "dates") and one.has_trend
     ]
-    if len(numbers) > MAX_EMBEDDED:
+    # The later rows of a log often leave the range of training, where ramps cannot follow a rising label.
+    is_forecast = schema.labels.kind == "numbers" and not all(one.has_trend for one in schema.columns)
+    if len(numbers) > MAX_EMBEDDED or is_forecast:
         numbers = []
     num_features = prod(schema.form.shape)
     hidden = experiment.model.hidden

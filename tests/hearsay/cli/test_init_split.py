@@ -28,7 +28,7 @@ def init(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
 
     def run(*files, settings=()):
-        file = [write(rows, tmp_path / f"site-{k}") for k, rows in enumerate(files)][0].name
+        file, *_ = [write(rows, tmp_path / f"site-{k}").name for k, rows in enumerate(files)]
         name = file.replace("0", "{device}") if len(files) > 1 else file
         result = invoke("init", "--data", name, *(f"--set={one}" for one in settings))
         assert result.exit_code == 0, result.output
@@ -105,6 +105,12 @@ def test_later_settings(init, tmp_path, rows, chosen):
         assert describe(load(FILE, overrides), with_sizes=False).num_test
 
 
+def test_long_log_has_a_smaller_test_set(init):
+    assert "1,170 training and 130 test samples" in init(log(1300))
+    assert load(FILE, ["data.test_by=samples"]).data.test_fraction == 0.2
+    assert split("data.test_file=site-0.csv") == ("samples", "", "date")
+
+
 def test_existing_file_is_told_how_to_read_compact_dates(init):
     init(COMPACT)
     forget_data()
@@ -117,5 +123,7 @@ def test_prediction_ignores_the_trend(init):
     init(COMPACT, settings=["devices=1", "rounds=3"])
     run = hearsay.run("experiment.toml", out="run")
     dates = ["20240401T060000", "20340327T060000", "20240401T180000"]  # all are Mondays
+    assert not len(run.model().numbers)
     first, later, evening = run.predict(COMPACT.iloc[[0, 0, 0]].assign(date=dates))
-    assert first == pytest.approx(later, abs=1e-4) != evening
+    assert first == pytest.approx(later, abs=1e-4)
+    assert first != pytest.approx(evening, abs=1e-4)
