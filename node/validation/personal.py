@@ -45,6 +45,7 @@ class _Trained(NamedTuple):
     scaling: OwnScaling
     decision_offsets: tuple[float, ...]
     validation_errors: torch.Tensor
+    validation_brier: torch.Tensor | None
     test_errors: torch.Tensor
 
 
@@ -146,6 +147,7 @@ class PersonalModels:
                 scaling,
                 offsets,
                 self._chooser.errors_of(module, offsets) if self._chooser else torch.empty(0),
+                self._chooser.brier_scores(module) if self._chooser else None,
                 self.scorer.errors_of(module, offsets),
             )
 
@@ -188,7 +190,8 @@ class PersonalModels:
         if self._chooser is None:
             return "common"
         names: tuple[Candidate, ...] = ("common", *personal)
-        return self._chooser.choose({name: models[name].validation_errors for name in names})
+        brier = {name: one for name in names if (one := models[name].validation_brier) is not None}
+        return self._chooser.choose({name: models[name].validation_errors for name in names}, brier)
 
     def _store(self, folder: Path, verdict: SiteVerdict, chosen: _Trained) -> bool:
         """Write the personal model and then the verdict, which puts it into use; return False on failure."""

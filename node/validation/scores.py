@@ -8,6 +8,8 @@ import torch
 from torch import nn
 
 from node.learning.data.source import SampleSource, Share
+from node.learning.inputs import forward
+from node.learning.model.modes import evaluating
 from node.learning.scoring import Scorer, predict_labels, read_labels
 from node.validation.paired_test import is_clearly_better
 from protocol.data.class_weights import balancing_offsets
@@ -20,6 +22,8 @@ from protocol.wire.messages.validation import R2, Candidate, Finding
 MIN_ROWS = 100
 """With fewer test rows, the standard error of an accuracy can exceed 0.05, which hides useful gains."""
 MIN_GROUPS = 10
+MIN_PROBABILITY_ROWS = 50
+"""On fewer rows, an overconfident model may have the better probabilities, since it has not yet erred."""
 MIN_GAIN = 0.05
 """A personal model must lower the validation error by this share, since these rows also chose its round."""
 
@@ -81,16 +85,41 @@ class VerdictScores:
             for metric, scores in found.items()
         }
 
-    def choose(self, errors: Mapping[Candidate, torch.Tensor]) -> Candidate:
-        """Return the best of the models that clearly beat the common one, or else the common model."""
-        common = errors["common"]
-        means = {name: float(one @ self._weights) for name, one in errors.items()}
+    @torch.no_grad()
+    def brier_scores(self, module: nn.Module) -> torch.Tensor | None:
+        """Return the squared error of each row's probabilities; None unless these can be judged."""
+        labels = self._scorer.labels
+        has_probabilities = self._task.kind == "classification" and not self._share.class_weights
+        if not has_probabilities or labels.shape[1] > 1 or self.num_rows < MIN_PROBABILITY_ROWS:
+            return None
+        with evaluating(module):
+            logits = torch.cat([forward(module, x).flatten(1).cpu() for x, _ in self._samples.in_batches()])
+        shares = logits[self._scorer.is_scored].double().softmax(1)
+        return shares.square().sum(1) - 2 * shares.gather(1, labels.long())[:, 0] + 1
+
+    def choose(
+        self, errors: Mapping[Candidate, torch.Tensor], brier: Mapping[Candidate, torch.Tensor] | None = None
+    ) -> Candidate:
+        """Return the best of the models that clearly beat the common one, or else the common model.
+
+        Their errors decide first. Then Brier scores do, among models whose errors are not clearly worse.
+        """
+        chosen = self._best({name: one * self._weights for name, one in errors.items()})
+        if chosen != "common" or not brier:
+            return chosen
+        return self._best(
+            {name: one for name, one in brier.items() if not self._beats(errors["common"], errors[name])}
+        )
+
+    def _best(self, losses: Mapping[Candidate, torch.Tensor]) -> Candidate:
+        totals = {name: float(one.sum()) for name, one in losses.items()}
         better = [
             name
-            for name, one in errors.items()
-            if not means[name] > (1 - MIN_GAIN) * means["common"] and self._beats(one, common)
+            for name, one in losses.items()
+            if not totals[name] > (1 - MIN_GAIN) * totals["common"]
+            and is_clearly_better(one, losses["common"], self._groups)
         ]
-        return min(better, key=means.__getitem__, default="common")
+        return min(better, key=totals.__getitem__, default="common")
 
     def compare(self, joined: torch.Tensor, baselines: Iterable[torch.Tensor]) -> Finding:
         """Return whether a model clearly beats all baselines, or clearly loses to one of them."""

@@ -128,6 +128,7 @@ def test_the_scaling_follows_the_model_to_a_later_run(other_unit, tmp_path, caps
 
     with torch.no_grad():
         np.testing.assert_allclose(started(0, "none")(x)[:, 0], site.predict(plant(2)), atol=1e-3)
+    assert r2(site.predict(plant(2)), plant(2)) > 0.9
     for module in started(1, "none"), started(0, "gossip"):
         assert "own_input_scaling" not in module.state_dict()
 
