@@ -169,7 +169,7 @@ class _Sets:
                 x = x - np.bincount(classes, x)[classes] / np.bincount(classes)[classes]
             if not is_sorted:
                 drifts.append(np.mean(np.diff(x) ** 2) < STEP_RATIO * 2 * x.var())
-        return sum(drifts) >= max(2, len(drifts) / 2)
+        return bool(sum(drifts) >= max(2, len(drifts) / 2))
 
 
 def _quoted(values: Values) -> str:
