@@ -109,7 +109,9 @@ def test_texts_are_hashed_beside_the_declared_columns(hospitals):
     for site in range(2):
         rows = [row | {"age": 60, "note": f"MarkText feels {row['outcome']}"} for row in patients(site)]
         hospitals.write(site, rows)
-    fleet = hospitals.run(data=DECLARED | {"encoder": "hashing", "text": "note"}, rounds=10)
+    fleet = hospitals.run(
+        data=DECLARED | {"encoder": "hashing", "text": "note"}, rounds=10, codec={"kind": "float16"}
+    )
     assert fleet.exit_codes == [0, 0]
     assert b"MarkText" not in b"".join(fleet.sent[0])
     rows = [{"age": 60, "ward": "north", "note": f"MarkText feels {word}"} for word in ("ill", "well")]
