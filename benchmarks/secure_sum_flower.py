@@ -3,6 +3,9 @@
 Its arguments are the numbers of sites, parameters and repeats. It prints the median CPU time and the error.
 """
 
+# Flower is installed only in its own environment.
+# mypy: disable-error-code="import-not-found"
+
 import json
 import logging
 import sys

@@ -92,6 +92,14 @@ def test_a_resume_does_not_sum_an_update_again_without_a_site():
         assert "had been summed over other devices before" in fleet.world.transcript
 
 
+def test_a_resume_discards_a_round_that_only_some_sites_repeat():
+    """Device 2 has lost its checkpoint, so its update would be the only difference between two sums."""
+    faults = Fault("kill", ALL, 3, lasts_s=1, delay_s=0.2), Fault("damage", 2, 3, delay_s=0.3)
+    with overhear(secure_plan("standalone", *faults, rounds=4)) as fleet:
+        check_secrecy(fleet)
+        assert fleet.rounds[0] == {0: True, 1: True, 2: False, 3: True}
+
+
 def test_a_resume_of_all_sites_repeats_the_same_sums_with_new_masks():
     plan = secure_plan("standalone", rounds=4)
     with overhear(plan) as whole:

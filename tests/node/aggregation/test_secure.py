@@ -1,12 +1,14 @@
 """Secure sums give the results of plain means, and refuse what they cannot hide."""
 
 import math
+import tomllib
 
 import numpy as np
 import pytest
 import torch
 
 from hearsay import join
+from hearsay.cli.init.table import table_experiment
 from hearsay.planning.plan import make_plan
 from node.aggregation.secure.ledger import SumLedger
 from node.aggregation.secure.masks import NO_SHARE, Masks, add_shares, largest_value, mean_of
@@ -265,3 +267,15 @@ def test_a_policy_can_require_secure_sums(rules):
     check_settings(policy, experiment_of(**SECURE, rounds=0, model={"start_from": "earlier"}))
     with pytest.raises(PolicyRefusal, match=r"aggregation\.secure"):
         check_settings(policy, experiment_of(**PLAIN))
+
+
+@pytest.mark.parametrize("name", ["site-{device}.csv", "site-0.csv"])
+def test_init_writes_a_secure_experiment(tmp_path, monkeypatch, name):
+    monkeypatch.setattr("hearsay.cli.init.table.describe", describe)
+    for site in range(3):
+        rows = "".join(f"{(7 * row + site) % 50},{'ab'[row % 2]}\n" for row in range(200))
+        (tmp_path / f"site-{site}.csv").write_text(f"age,outcome\n{rows}")
+    text, _ = table_experiment(tmp_path / name, "outcome", ["aggregation.secure=true"], tmp_path)
+    experiment = parse(tomllib.loads(text), source="")
+    assert experiment.aggregation.is_secure
+    assert experiment.validation.is_on
