@@ -180,6 +180,7 @@ BAD_VALUES = {
         "resync": ("2", "input should be a valid boolean, unable to interpret input"),
         "outer_adam": ("2", "input should be a valid boolean, unable to interpret input"),
         "outer_nesterov": ("2", "input should be a valid boolean, unable to interpret input"),
+        "secure": ("2", "input should be a valid boolean, unable to interpret input"),
         "final_average": ("2", "input should be a valid boolean, unable to interpret input"),
         "step_decay_rounds": ("0", "must be > 0"),
         "step_exponent": ("-1", "must be >= 0 and <= 1"),
@@ -749,7 +750,10 @@ def test_round_trip_covers_all_keys():
     every = {f"{name}.{key}" for name, model in SECTIONS.items() for key in model.model_fields.keys() - OWN}
     overlapped = Experiment.model_validate({"aggregation": {"overlap_steps": 2}})
     experiments = (SETTINGS, OTHERS, TRACKING, SLEEPING, REAL, FEDADAM, STATION, FLEET, overlapped, *GIVEN)
-    assert set().union(*map(changed, experiments)) == every
+    secure = Experiment(
+        aggregation=Aggregation(secure=True), radio=Radio(kind="ideal"), runtime=Runtime(site_files="local")
+    )
+    assert set().union(*map(changed, (*experiments, secure))) == every
 
 
 @pytest.mark.parametrize("experiment", [SETTINGS, OTHERS, TRACKING], ids=["config", "others", "tracking"])
