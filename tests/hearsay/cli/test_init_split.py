@@ -12,7 +12,7 @@ from node.learning.data.datasets import forget_data
 from node.learning.encoders.advice import advise
 from protocol.experiment.files.toml_file import load
 from tests.support.cli import invoke
-from tests.support.logs import fleet, independent, log, visits, windows, write
+from tests.support.dependent_rows import fleet, independent, log, visits, windows, write
 
 
 @pytest.fixture

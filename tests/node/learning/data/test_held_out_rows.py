@@ -14,7 +14,7 @@ from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.site_policy.checks import with_allowed_columns
 from protocol.experiment.site_policy.policy import SitePolicy
 from tests.support.data import load
-from tests.support.logs import fleet, independent, log, visits, windows, write
+from tests.support.dependent_rows import fleet, independent, log, visits, windows, write
 
 BY_TIME = {"time": "date", "test_by": "time"}
 BY_PATIENT = {"group": "patient_id", "test_by": "groups", "min_groups": 5}
