@@ -1,6 +1,7 @@
 """What the name of a column says about whose row it is, or when the row was recorded."""
 
 import re
+from collections.abc import Sequence
 from enum import IntEnum
 
 _PERSONS = "patient person subject participant customer client user member employee student speaker writer"
@@ -43,6 +44,17 @@ def identifies(name: str) -> Identifies:
             return kind
     has_id = bool(words) and (words[-1] in _IDS.split() or words[0] == "id")
     return Identifies(has_id and set(words).isdisjoint(_PROPERTIES.split()))
+
+
+def holds_categories(name: str, texts: Sequence[str]) -> bool:
+    """Return whether a column that is named like an identifier holds a few words instead.
+
+    Examples are `device` with desktop and mobile, `student` with Y and N, and `unit` with kg and m.
+    """
+    noun = name.casefold()
+    most = 4 if noun in _PERSONS.split() else 9 if noun in _MACHINES.split() else 0
+    are_letters = len(texts) > 2 and all(len(text) == 1 for text in texts)
+    return noun == "unit" or (len(texts) <= most and not are_letters and not re.search(r"\d", "".join(texts)))
 
 
 def names_time(name: str) -> bool:

@@ -45,7 +45,9 @@ def choose_split(experiment: Experiment, described: Description, given: Sequence
         group = ""  # the user's groups serve the partition
     chosen: Table = {"data.time": time} if time else {}
     if group:
-        chosen |= {"data.group": group, "data.min_groups": MIN_GROUPS}
+        chosen["data.group"] = group
+    if group and data.test_by != "groups":  # a user who asks for whole groups gets them, however few
+        chosen["data.min_groups"] = MIN_GROUPS
     if chosen and not any(one.has_test_set for one in advice):
         chosen["data.test_by"] = "groups" if group else "time"
     if chosen.get("data.test_by") == "time" and described.num_train >= LONG_LOG_ROWS:
@@ -73,7 +75,11 @@ def split_notes(experiment: Experiment, described: Description, chosen: Table) -
             f"note: {shown(data.group)} repeats, so {held_out} are whole groups wherever a file has at least "
             f"{data.min_groups}; for random rows, add {other}, or name another column in data.group"
         )
-    elif data.time:
+    elif "data.group" in chosen:
+        notes.append(
+            f"note: {held_out} are whole groups of {shown(data.group)}; to change that, set data.group"
+        )
+    elif data.time and data.test_by != "groups":
         other = _options("data.test_by=samples" if "data.test_by" in chosen else "data.time=")
         latest = "the latest ones" + " (of each class, if one would be missing)" * experiment.classifies
         notes.append(f"note: the table is a log, so {held_out} are {latest}; for random rows, add {other}")
@@ -99,12 +105,11 @@ def _earlier_columns(experiment: Experiment) -> tuple[str, str]:
     with suppress(BadInput):
         schema = fixed_schema(experiment)
         if schema and schema.dictionary and experiment.data.schema_from:
-            return "".join(schema.dictionary.with_role("group")[:1]), "".join(
-                schema.dictionary.with_role("time")[:1]
-            )
+            groups, times = schema.dictionary.with_role("group"), schema.dictionary.with_role("time")
+            return _agreed(groups), _agreed(times)
         if experiment.model.start_from:
             data = stored_experiment(start_folder(experiment)).data
-            return data.group * (data.min_groups > 1), data.time
+            return data.group if data.test_by == "groups" or data.min_groups > 1 else "", data.time
     return "", ""
 
 

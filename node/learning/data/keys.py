@@ -9,12 +9,14 @@ import numpy as np
 from node.learning.data.reader import Array, RawSamples
 from node.learning.data.resemblance import Labels, is_clearly_smaller
 from node.learning.tables.values import GROUP_ARRAYS, Values
-from protocol.data.key_names import Identifies, identifies, names_life_event, names_time
+from protocol.data.key_names import Identifies, holds_categories, identifies, names_life_event, names_time
 
 MIN_VALUES = {Identifies.PERSONS: 2, Identifies.MACHINES: 2, Identifies.SOMETHING: 10}
 """With fewer different values, a column is a constant or a category."""
 MIN_REPEATED = 0.05
 """The fraction of rows that must repeat the identifier of an earlier one."""
+MAX_SENSORS = 30
+"""With more different numbers, a column `sensor` holds readings, and `bearing` holds degrees."""
 MIN_TIMES = 20
 LIFETIME_DAYS = 15 * 365
 """Whole days that spread over more are usually dates of birth."""
@@ -43,25 +45,27 @@ def _identifiers(raw: RawSamples) -> Iterator[tuple[Identifier, int]]:
             continue
         x = values.array[~np.isnan(values.array)]
         distinct = np.unique(x)
-        is_flag = values.kind == "numbers" and distinct.tolist() == [0, 1] and values not in raw.unused
-        is_measure = bool((distinct % 1).any()) or (values.name.casefold(), values.kind) == _UNIT
+        is_property = (distinct % 1).any() or (values not in raw.unused and _is_property(values, distinct))
         repeats = MIN_VALUES[kind] <= len(distinct) <= (1 - MIN_REPEATED) * len(x)
-        if repeats and not is_flag and not is_measure:
+        if repeats and not is_property:
             yield Identifier(values, kind), len(distinct)
 
 
-_UNIT = ("unit", "categories")
-"""Such a column holds kg and m, and not the numbers of machines."""
+def _is_property(values: Values, distinct: Array) -> bool:
+    """Return whether a column of features holds categories, a flag or readings, in spite of its name."""
+    if values.kind == "categories":
+        return holds_categories(values.name, values.texts())
+    is_reading = values.name.casefold() in ("sensor", "bearing") and len(distinct) > MAX_SENSORS
+    return is_reading or distinct.tolist() == [0, 1]
 
 
 def find_time(raw: RawSamples, labels: Labels) -> Values | None:
     """Return the column with the time at which the rows were recorded; None unless they are a log."""
-    has_groups = bool(find_identifiers(raw))
     columns = sorted((*raw.columns, *raw.unused), key=lambda one: (not names_time(one.name), one.kind))
-    return next((one for one in columns if _is_time_of_log(one, labels, has_groups=has_groups)), None)
+    return next((one for one in columns if _is_time_of_log(one, labels)), None)
 
 
-def _is_time_of_log(values: Values, labels: Labels, *, has_groups: bool) -> bool:
+def _is_time_of_log(values: Values, labels: Labels) -> bool:
     is_date = values.kind == "dates"
     is_named = names_time(values.name) if values.kind != "categories" else False
     if not (is_date or is_named) or names_life_event(values.name):
@@ -73,8 +77,8 @@ def _is_time_of_log(values: Values, labels: Labels, *, has_groups: bool) -> bool
         return False
     is_regular = _is_mostly_constant(np.diff(times)) and _is_mostly_constant(sizes)
     if not is_date and times[0] < UNIX_1980_S and not _are_compact_days(times):
-        # Small numbers may be durations, or times of day.
-        return is_regular and (has_groups or sizes.max() == 1)
+        # Small numbers may be durations, times of day, or the ages of machines. All of these repeat.
+        return is_regular and sizes.max() == 1
     is_lifelong = is_date and times[-1] - times[0] > LIFETIME_DAYS and len(np.unique(times % 1)) <= 3
     steps = np.diff(x)
     is_sorted = min(np.mean(steps < 0), np.mean(steps > 0)) < 0.1 * np.mean(steps != 0)

@@ -1,10 +1,13 @@
 """Lets the split that `hearsay init` chose give way to a file that it does not fit."""
 
 from collections.abc import Iterator
+from contextlib import suppress
 
-from protocol.data.spelling import listed
+from protocol.data.spelling import listed, match_names
+from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Data
+from protocol.stored.fixed_schema import fixed_schema
 
 _KEYS = ("group", "min_groups", "time", "test_by")
 
@@ -24,6 +27,16 @@ def plain_splits(experiment: Experiment) -> Iterator[Data]:
     if "group" in chosen:
         yield plain.model_copy(update={"ignore": (*data.ignore, data.group)})
     yield plain
+
+
+def for_earlier_model(experiment: Experiment) -> Data:
+    """Return the settings of the data; the recipe's split gives way to a model that reads its groups."""
+    data = experiment.data
+    with suppress(BadInput):  # a site need not have the file of data.schema_from
+        schema = fixed_schema(experiment) if "data.group" in experiment.recipe_keys else None
+        if schema and match_names([data.group], [one.name for one in schema.columns if one.num_features]):
+            return [data, *plain_splits(experiment)][-1]
+    return data
 
 
 def unfit_warning(data: Data, where: str) -> str:

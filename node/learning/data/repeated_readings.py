@@ -45,6 +45,16 @@ def windows_overlap(raw: RawSamples, train: Indices, test: Indices) -> bool:
     windows = _windows(raw, train)
     probes = _windows(raw, _spread(test, NUM_PROBES))
     keys = _snippet_keys(windows[:, 1:, 0]).ravel()
+    needed = MIN_SHARE * len(probes)
+    if (num_found := _count_overlaps(windows, keys, probes)) < needed:
+        return False
+    # Few different values, as in a questionnaire, match by chance, and then also when they are read backwards.
+    return num_found - 2 * _count_overlaps(windows, keys, probes[:, ::-1]) >= needed
+
+
+def _count_overlaps(windows: Array, keys: Array, probes: Array) -> int:
+    """Return how many probes begin with the end of a window; the keys are those of the windows' snippets."""
+    length = windows.shape[1]
     wanted = _snippet_keys(probes[:, :SNIPPET, 0]).ravel()
     known = np.sort(wanted)
     places = np.flatnonzero(known[np.searchsorted(known, keys).clip(max=len(known) - 1)] == keys)
@@ -55,7 +65,7 @@ def windows_overlap(raw: RawSamples, train: Indices, test: Indices) -> bool:
             ends = (windows[row, start + 1 :] for row, start in zip(rows, starts, strict=True))
             long = (end for end in ends if len(end) >= MIN_OVERLAP * length)
             num_found += any(np.array_equal(end, probe[: len(end)]) for end in long)
-    return num_found >= MIN_SHARE * len(probes)
+    return num_found
 
 
 def _windows(raw: RawSamples, rows: Indices) -> Array:

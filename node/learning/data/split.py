@@ -78,9 +78,8 @@ def split(
         return Split(train[chosen], test, train, None, warnings, validate_by)
     numbers = _numbered(found.groups[train]) if has_test else _numbered(found.groups)[train]
     of_test = found.groups if found.test is None else found.test_groups
-    if (
-        of_test is not None and not warnings and test_by != "time"
-    ):  # which asks for later rows of known groups
+    # A split by time asks for later rows of known groups.
+    if of_test is not None and not warnings and test_by != "time":
         warnings = _leak(found.groups[train[chosen]], of_test[test], data, has_test=has_test)
     return Split(train[chosen], test, train, numbers[chosen], warnings, validate_by)
 

@@ -10,7 +10,7 @@ from node.learning.tables.cells import CellFault
 from node.learning.tables.parsing import ColumnParser
 from node.learning.tables.store import Array, Arrays
 from node.learning.tables.values import has_compact_dates
-from protocol.data.key_names import identifies, names_time
+from protocol.data.key_names import holds_categories, identifies, names_time
 from protocol.experiment.sections.learning import Data
 
 MAX_NAME_BYTES = 100
@@ -40,5 +40,6 @@ def unused_arrays(columns: Mapping[str, pa.ChunkedArray], data: Data, decimal: s
     for name, cells in columns.items():
         with suppress(CellFault):  # a column that the run does not use may hold anything
             values = ColumnParser(cells, data, decimal=decimal, is_declared=False).values(name)
-            arrays |= values.as_unused()
+            if values.kind != "categories" or not holds_categories(name, values.texts()):
+                arrays |= values.as_unused()
     return arrays
