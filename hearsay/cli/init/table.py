@@ -63,10 +63,8 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
         overrides = [*dates, *overrides]
         described = describe(_experiment(table, overrides))
     table, described, notes = _with_ordered_labels(table, overrides, described)
-    if split := choose_split(_experiment(table, overrides), described, _keys(overrides)):
-        table = recipes.with_recipe(table, split)
-        notes += split_notes(_experiment(table, overrides), described, split)
-        described = describe(_experiment(table, overrides))
+    table, described, split, of_split = _with_split(table, overrides, described)
+    notes += of_split
     notes += [*encoder.notes, *(f"warning: {line}" for line in described.data_warnings)]
     if classes := shared_classes.shared_classes(_experiment(table, overrides), described):
         put_(table, "data.classes", [*classes])
@@ -167,6 +165,18 @@ def _with_ordered_labels(
         )
         return table, described, [note]
     return table, described, []
+
+
+def _with_split(
+    table: Table, overrides: Sequence[str], described: Description
+) -> tuple[Table, Description, Table, list[str]]:
+    """Choose groups or a time to split by, if the data allow it; also return these settings, and notes."""
+    if split := choose_split(_experiment(table, overrides), described, _keys(overrides)):
+        with suppress(BadInput):  # as when the time is the only input; the warning of a random split stays
+            changed = recipes.with_recipe(table, split)
+            experiment = _experiment(changed, overrides)
+            return changed, describe(experiment), split, split_notes(experiment, described, split)
+    return table, described, {}, []
 
 
 def _is_bell_shaped(sizes: Sequence[int]) -> bool:

@@ -25,7 +25,7 @@ from node.learning.data.kinds.problems import find_problems
 from node.learning.data.kinds.table import find_table
 from node.learning.data.labels import class_sizes, label_encoder, label_moments
 from node.learning.data.reader import Array, Found, Reader, fingerprint
-from node.learning.data.recipe_split import plain_splits, unfit_warning
+from node.learning.data.recipe_split import for_earlier_model, plain_splits, unfit_warning
 from node.learning.data.shared_source import SharedSamples, SharedSource
 from node.learning.data.sharing import sharing_warnings
 from node.learning.data.source import InMemory, OnDemand, SampleSource, Share
@@ -233,7 +233,7 @@ def open_data(
     encodes_pixels: False for a run that began with release 0.3.
     """
     request = _Request(
-        experiment.data,
+        for_earlier_model(experiment),
         experiment.seed,
         label_kind,
         device if is_local(experiment) else None,
