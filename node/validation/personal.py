@@ -7,7 +7,7 @@ import json
 from collections.abc import Callable
 from copy import copy
 from dataclasses import replace
-from math import ceil
+from math import ceil, inf
 from pathlib import Path
 from typing import NamedTuple
 
@@ -140,7 +140,8 @@ class PersonalModels:
         module = self._model.module
         self._model.load_state_dict(start)
         with with_own_scaling(module, scaling):
-            best_round = self._fit_(task, training, num_rounds, attend)
+            is_untrained = start is self._initial and not self._welcome.experiment.model.start_from
+            best_round = self._fit_(task, training, num_rounds, attend, is_untrained=is_untrained)
             offsets = self.scorer.own_offsets() if best_round else self._share.decision_offsets
             return _Trained(
                 self._model.copy_state(),
@@ -151,7 +152,15 @@ class PersonalModels:
                 self.scorer.errors_of(module, offsets),
             )
 
-    def _fit_(self, task: Task, training: Training, num_rounds: int, attend: Callable[[], object]) -> int:
+    def _fit_(
+        self,
+        task: Task,
+        training: Training,
+        num_rounds: int,
+        attend: Callable[[], object],
+        *,
+        is_untrained: bool,
+    ) -> int:
         """Train the model, leave it at its best round, and return that round."""
         experiment = self._welcome.experiment
         device = self._welcome.device
@@ -170,7 +179,8 @@ class PersonalModels:
         )
         best = model.copy_state()
         best_round = 0
-        best_loss = trainer.validate()[0]
+        # A model that overfits at once has a higher loss than a random one, but is the better baseline.
+        best_loss = inf if is_untrained else trainer.validate()[0]
         for rounds_done in range(1, num_rounds + 1):
             trainer.local_sgd(training.steps_per_round(len(self._share.train)), round_=rounds_done - 1)
             attend()

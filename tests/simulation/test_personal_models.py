@@ -168,3 +168,17 @@ def test_the_groups_of_a_table_reach_the_test(tmp_path, monkeypatch):
     x = share.validation.whole().x
     assert (len(share.validation_groups), len(share.test_groups)) == (len(x), len(share.test))
     assert 3 <= len(set(share.validation_groups)) <= 5
+
+
+def test_the_untrained_model_never_stands_for_training_alone(tmp_path, monkeypatch):
+    fit = PersonalModels._fit_
+    best_rounds = []
+
+    def recorded(*args, **kwargs):
+        best_rounds.append(fit(*args, **kwargs))
+        return best_rounds[-1]
+
+    monkeypatch.setattr(PersonalModels, "_fit_", recorded)
+    worsens = {"optimiser": "adamw", "learning_rate": 30.0, "local_steps": 1}
+    plants(tmp_path).run(**SETTINGS | {"rounds": 1, "training": worsens})
+    assert best_rounds.count(1) >= 2  # each site's `alone`
