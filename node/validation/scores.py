@@ -23,7 +23,9 @@ MIN_ROWS = 100
 """With fewer test rows, the standard error of an accuracy can exceed 0.05, which hides useful gains."""
 MIN_GROUPS = 10
 MIN_PROBABILITY_ROWS = 50
-"""On fewer rows, an overconfident model may have the better probabilities, since it has not yet erred."""
+"""On fewer rows, only better labels can put a personal model into use."""
+BRIER_OF_MISTAKE = 2
+"""An overconfident model wins on each row until it errs, so its total gain must exceed one such mistake."""
 MIN_GAIN = 0.05
 """A personal model must lower the validation error by this share, since these rows also chose its round."""
 
@@ -107,9 +109,13 @@ class VerdictScores:
         chosen = self._best({name: one * self._weights for name, one in errors.items()})
         if chosen != "common" or not brier:
             return chosen
-        return self._best(
-            {name: one for name, one in brier.items() if not self._beats(errors["common"], errors[name])}
-        )
+        rivals = {
+            name: one
+            for name, one in brier.items()
+            if not one.sum() > brier["common"].sum() - BRIER_OF_MISTAKE
+            and not self._beats(errors["common"], errors[name])
+        }
+        return self._best({"common": brier["common"], **rivals})
 
     def _best(self, losses: Mapping[Candidate, torch.Tensor]) -> Candidate:
         totals = {name: float(one.sum()) for name, one in losses.items()}

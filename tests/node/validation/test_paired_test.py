@@ -86,3 +86,44 @@ def test_the_best_of_the_clearly_better_models_is_chosen():
         "fine-tuned",
         "common",
     ]
+
+
+def chosen_by_probabilities(num_rows, true_logits, models):
+    """Return how often the second of two models is chosen; `models` derives their logits from true ones."""
+    rng = np.random.default_rng(0)
+    chosen = []
+    for _ in range(TRIALS // 4):
+        true = torch.from_numpy(rng.normal(*true_logits, num_rows))
+        labels = (torch.from_numpy(rng.random(num_rows)) < true.sigmoid()).long()
+        samples = InMemory(torch.stack(models(true, torch.from_numpy(rng.normal(size=num_rows))), 1), labels)
+        scores = VerdictScores(Share(samples, samples), TaskSection(), samples)
+        modules = {"common": LogitInColumn(0), "alone": LogitInColumn(1)}
+        errors = {name: scores.errors_of(one) for name, one in modules.items()}
+        brier = {name: scores.brier_scores(one) for name, one in modules.items()}
+        chosen.append(scores.choose(errors, brier) == "alone")
+    return np.mean(chosen)
+
+
+class LogitInColumn(torch.nn.Module):
+    def __init__(self, column):
+        super().__init__()
+        self.column = column
+
+    def forward(self, x):
+        return torch.stack([torch.zeros_like(x[:, 0]), x[:, self.column]], 1)
+
+
+@pytest.mark.parametrize(
+    ("true_logits", "models"),
+    [
+        pytest.param((0, 2), lambda z, noise: (z + noise, z - noise), id="equal"),
+        pytest.param((4, 0.5), lambda z, _: (z, 3 * z), id="overconfident"),
+        pytest.param((-5, 1), lambda z, _: (z, z - 9), id="ignores a rare class"),
+    ],
+)
+def test_probabilities_that_are_no_better_are_seldom_chosen(true_logits, models):
+    assert chosen_by_probabilities(60, true_logits, models) < 0.06
+
+
+def test_better_probabilities_are_found_although_the_labels_agree():
+    assert chosen_by_probabilities(300, (-5, 1), lambda z, _: (z + 3, z)) > 0.9
