@@ -10,6 +10,7 @@ import torch
 
 from node.learning.inputs import Inputs
 from node.learning.model.own_scaling import OwnScaling, numeric_features, scale_inputs
+from protocol.data.columns import FIXED_DATES
 from protocol.data.schema import Schema
 from protocol.data.spelling import listed
 
@@ -21,6 +22,8 @@ MIN_OUTLIER_DEVIATIONS = 10
 ROW_DEVIATIONS = 4
 MIN_ROW_FEATURES = 4
 """A row is far if so many of its numbers, and over half of them, are beyond `ROW_DEVIATIONS`."""
+CONSTANT_SCALINGS = ((0, 1), (FIXED_DATES["mean"], FIXED_DATES["deviation"]))
+"""Means and deviations that say nothing about the training rows."""
 
 
 class FarRows:
@@ -28,7 +31,7 @@ class FarRows:
 
     def __init__(self, schema: Schema, scaling: OwnScaling) -> None:
         numeric = numeric_features(schema.columns).items()
-        self._columns = {k: one for k, one in numeric if (one.mean, one.deviation) != (0, 1)}
+        self._columns = {k: one for k, one in numeric if (one.mean, one.deviation) not in CONSTANT_SCALINGS}
         self._fills = torch.tensor([(one.fill - one.mean) / one.deviation for one in self._columns.values()])
         self._scaling = scaling
         # None of n values is more than sqrt(n) deviations from their mean (Samuelson's inequality).

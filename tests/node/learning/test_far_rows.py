@@ -6,7 +6,7 @@ import torch
 
 from node.learning.far_rows import FarRows
 from node.learning.model.own_scaling import INPUTS
-from protocol.data.columns import Column
+from protocol.data.columns import FIXED_DATES, Column
 from protocol.data.schema import Schema
 
 USUAL = np.random.default_rng(0).normal(size=(40, 5))
@@ -53,6 +53,14 @@ def test_the_tail_of_a_skewed_column_is_not_far():
 
 def test_unscaled_numbers_have_no_distance():
     assert warning(1000 * USUAL, deviation=1) == ""
+
+
+def test_dates_that_are_scaled_by_constants_have_no_distance():
+    """Under privacy, or with a dictionary that gives no range, births of 1950 are 7 decades before 2020."""
+    columns = [Column(name="born", kind="dates", **FIXED_DATES)]
+    far = FarRows(Schema.model_construct(columns=columns, num_train=900), {})
+    far.add(torch.full((40, 1), -7.0))
+    assert far.warnings() == ()
 
 
 def test_a_model_that_was_trained_alone_knows_only_its_site():
