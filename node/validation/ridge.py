@@ -38,7 +38,7 @@ def ridge_predictions(
 
     def features(x: Inputs) -> torch.Tensor:
         report_progress()
-        return scale_inputs(x.flatten(1).cpu(), scaling).double()
+        return scale_inputs(x.reshape(-1, num_features).cpu(), scaling).double()
 
     sources = [one for one in (share.train, share.validation) if one]
     labels = torch.cat([read_labels(one, task.kind) for one in sources])

@@ -54,6 +54,12 @@ def test_a_site_with_one_class_predicts_it():
     assert predicted(torch.full((150,), 3)).unique().tolist() == [3]
 
 
+def test_samples_may_be_single_numbers():
+    samples = InMemory(X[:, 0], 2 * X[:, 0])
+    found = ridge.ridge_predictions(Share(samples, samples), SampleForm(), TaskSection(kind="regression"), {})
+    np.testing.assert_allclose(found, 2 * X[:, :1], atol=1e-3)
+
+
 def test_a_large_data_set_is_subsampled(monkeypatch):
     whole = predicted(Y, kind="regression")
     monkeypatch.setattr(ridge, "MAX_VALUES", 3 * 60)
