@@ -48,7 +48,7 @@ def windows_overlap(raw: RawSamples, train: Indices, test: Indices) -> bool:
     needed = MIN_SHARE * len(probes)
     if (num_found := _count_overlaps(windows, keys, probes)) < needed:
         return False
-    # Few different values, as in a questionnaire, match by chance, and then also when they are read backwards.
+    # Few different values, as in a questionnaire, match by chance, and then also when read backwards.
     return num_found - 2 * _count_overlaps(windows, keys, probes[:, ::-1]) >= needed
 
 

@@ -59,8 +59,15 @@ CHOICES = {
         [fleet()],
         ["data.group=machine_id", "data.test_by=groups"],
         ("groups", "machine_id", "date"),
-        "whole groups",
+        "300 training and 60 test samples",
     ),
+    "four machines": (
+        [fleet(4)],
+        ["data.group=machine_id", "data.test_by=groups"],
+        ("groups", "machine_id", "date"),
+        "180 training and 60 test samples",
+    ),
+    "time as the only input": ([log()[["y"]].assign(t=np.arange(300))], [], AT_RANDOM, "in time order"),
     "windows": ([windows(32) | {"group": np.arange(150) % 8}], [], ("groups", "group", ""), "group repeats"),
     "own test set": (
         [log().assign(part=np.arange(300) >= 250)],

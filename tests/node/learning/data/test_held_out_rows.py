@@ -5,14 +5,22 @@ import re
 import numpy as np
 import pandas as pd
 import pytest
+import torch
+from safetensors.torch import load_file
 
 from hearsay import Dataset
 from node.learning.data.datasets import forget_data, open_all
 from node.learning.data.split_advice import advise_split
+from node.learning.export import export_model
+from node.learning.model.model_file import save_model
+from node.learning.trained import build_untrained
+from protocol.data.stored import DATA, StoredData
 from protocol.errors import BadInput
 from protocol.experiment.files.overrides import with_overrides
+from protocol.experiment.sections.learning import Model
 from protocol.experiment.site_policy.checks import with_allowed_columns
 from protocol.experiment.site_policy.policy import SitePolicy
+from protocol.host.storage.run_files import parameters_file
 from tests.support.data import load
 from tests.support.dependent_rows import fleet, independent, log, visits, windows, write
 
@@ -170,6 +178,36 @@ def test_split_of_a_recipe_gives_way_to_a_site(table, fault):
         opened(experiment([]))
 
 
+def store(folder, schema):
+    stored = StoredData(is_local=False, fingerprints=("",), encoding=schema)
+    folder.mkdir()
+    (folder / DATA).write_text(stored.model_dump_json())
+
+
+@pytest.mark.parametrize("earlier", [{}, BY_PATIENT], ids=["identifier as a feature", "groups"])
+def test_groups_of_a_recipe_give_way_to_an_earlier_model(table, tmp_path, earlier):
+    [first], schema = opened(table(visits(), **earlier))
+    store(tmp_path / "run", schema)
+    experiment = table(visits(), recipe=RECIPE, **BY_PATIENT)
+    model = experiment.model.model_copy(update={"start_from": str(tmp_path / "run")})
+    [data], kept = opened(experiment.model_copy(update={"model": model}))
+    assert data.rows.test.tolist() == first.rows.test.tolist()
+    assert torch.equal(data.share(kept).test.whole().x, first.share(schema).test.whole().x)
+
+
+def test_export_of_a_forecast(table, tmp_path):
+    experiment = table(log(), **BY_TIME)
+    experiment = experiment.model_copy(update={"model": Model(kind="tabular", hidden=(4,))})
+    _, schema = opened(experiment)
+    store(tmp_path / "run", schema)
+    file = tmp_path / "run" / parameters_file(0)
+    file.parent.mkdir(exist_ok=True)
+    save_model(build_untrained(experiment, schema), file, {})
+    export_model(experiment, tmp_path / "run", 0, tmp_path / "out")
+    tensors = load_file(tmp_path / "out/model.safetensors")
+    assert (tensors["numbers"].shape, tensors["mlp.0.weight"].shape) == ((0,), (4, 3 + 2))  # a daily cycle
+
+
 def test_refusals(table):
     with pytest.raises(BadInput, match=r"test_by = time: needs data\.time"):
         table(log(), test_by="time")
@@ -209,10 +247,24 @@ INDEPENDENT = {
     "treatment group": with_column("group", RNG.integers(6, size=300)),
     "discrete rows": independent(1000).clip(-1, 1).round().assign(y=RNG.integers(2, size=1000)),
     "adjacent windows": windows(32),
+    "kind of device": with_column("device", RNG.choice(["desktop", "mobile", "tablet"], 300)),
+    "flag": with_column("student", RNG.choice(["Y", "N"], 300)),
+    "reading of a sensor": with_column("sensor", RNG.integers(200, size=300)),
+    "questionnaire": pd.DataFrame(RNG.integers(5, size=(8000, 11)), columns=list("abcdefghijy")),
 }
 DEPENDENT = {
     "visits": (visits(), "have the same patient_id", {"group": "patient_id"}),
     "subjects": (visits(name="Subject"), "have the same Subject", {"group": "Subject"}),
+    "three persons": (
+        visits(3, 60, name="subject").assign(subject=lambda rows: rows["subject"].map("S{}".format), y=0.5),
+        "have the same subject",
+        {"group": "subject"},
+    ),
+    "time since the first visit": (
+        visits(10, 30).assign(day=lambda rows: rows.groupby("patient_id").cumcount()),
+        "have the same patient_id",
+        {"group": "patient_id"},
+    ),
     "unnamed persons": (visits(80, 8).drop(columns="patient_id"), "nearly duplicate", {}),
     "copied rows": (pd.concat([independent()] * 2), "nearly duplicate", {}),
     "log": (log(), "in time order", {"time": "date"}),
@@ -264,6 +316,10 @@ def test_one_fault_for_each_machine_is_not_held_out(table):
 
 def test_ignored_identifier_is_found(table):
     assert "the same patient_id" in leaks(table(visits(), ignore=["patient_id"]))[0]
+
+
+def test_ignored_category_is_no_identifier(table):
+    assert leaks(table(INDEPENDENT["kind of device"], ignore=["device"])) == []
 
 
 def test_test_file(table, tmp_path):
