@@ -17,6 +17,7 @@ from node.validation.personal import PersonalModels
 from node.validation.scores import VerdictScores
 from tests.simulation.hospitals import Hospitals
 from tests.support.cli import invoke
+from tests.support.dictionaries import write_dictionary
 
 SETTINGS = {
     "rounds": 12,
@@ -182,3 +183,34 @@ def test_the_untrained_model_never_stands_for_training_alone(tmp_path, monkeypat
     worsens = {"optimiser": "adamw", "learning_rate": 30.0, "local_steps": 1}
     plants(tmp_path).run(**SETTINGS | {"rounds": 1, "training": worsens})
     assert best_rounds.count(1) >= 2  # each site's `alone`
+
+
+def test_own_scaling_makes_up_for_wide_ranges_of_a_dictionary(tmp_path):
+    sites = plants(tmp_path, unit=1000)
+    limits = {"type": "number", "constraints": {"minimum": 0, "maximum": 50_000}}
+    write_dictionary(sites.hub / "dictionary.json", [{"name": name} | limits for name in ("load", "target")])
+    sites.run(**SETTINGS | {"data": SETTINGS["data"] | {"schema_from": "dictionary.json"}})
+    assert verdict_of(sites, 0)["scores"]["r2"]["ridge"] > 0.9
+    site = hearsay.load(sites.folders[0])
+    with pytest.warns(UserWarning, match="the dictionary has numbers from 0 to 50000"):
+        assert r2(site.predict(plant(2)), plant(2)) > 0.9
+    with pytest.warns(UserWarning, match="far from those of training: load"):
+        site.predict(plant(2, unit=1000))
+
+
+def test_own_scaling_applies_to_the_vectors_of_an_encoder(tmp_path):
+    def windows(rows):
+        return np.outer(rows["load"], np.sin(np.arange(32))).astype(np.float32)
+
+    sites = Hospitals(tmp_path)
+    for site, rows in enumerate([plant(0), plant(1, unit=1000)]):
+        np.savez(sites.homes[site] / f"site-{site}.npz", x=windows(rows), target=rows["target"])
+    data = SETTINGS["data"] | {"file": "site-{device}.npz", "encoder": "signal"}
+    sites.run(**SETTINGS | {"data": data})
+    assert verdict_of(sites, 0)["scores"]["r2"]["ridge"] > 0.9
+    site = hearsay.load(sites.folders[0])
+    usual = plant(2).query("load < 3")
+    with warnings.catch_warnings(action="error"):
+        assert r2(site.predict(windows(usual)), usual) > 0.9
+    with pytest.warns(UserWarning, match="most values are far from those of training"):
+        site.predict(windows(plant(2, unit=1000)))

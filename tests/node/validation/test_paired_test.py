@@ -105,6 +105,8 @@ def chosen_by_probabilities(num_rows, true_logits, models):
 
 
 class LogitInColumn(torch.nn.Module):
+    """A classifier of two classes that reads its logit from a column of the samples."""
+
     def __init__(self, column):
         super().__init__()
         self.column = column
