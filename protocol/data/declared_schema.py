@@ -72,7 +72,7 @@ def declared_schema(dictionary: Dictionary, experiment: Experiment) -> Schema:
     time = dictionary.find(data.time)
     for fault in _faults(dictionary, [one for one in features if one is not time], data):
         raise BadInput(fault)
-    columns = tuple(_of_log(one, time) or _column(one, data) for one in features)
+    columns = tuple(_of_log(one) if is_time_of_log(one, time) else _column(one, data) for one in features)
     columns += tuple(Column(name=name, kind="hashed") for name in texts)
     if not any(column.num_features for column in columns):
         raise BadInput("declares no column of features; give each a range, or its categories")
@@ -150,11 +150,14 @@ def _periods(field: Declared) -> tuple[float, ...]:
     return (DAYS_PER_YEAR, 7, 1) if field.has_clock else (DAYS_PER_YEAR, 7)
 
 
-def _of_log(field: Declared, time: Declared | None) -> Column | None:
-    """Return the time of a log, or a date with the same range, as the cycles that it covers; else None."""
+def is_time_of_log(field: Declared, time: Declared | None) -> bool:
+    """Return whether a column is the time of a log, or a date with the same range, which advances with it."""
     advances = time and time.limits and (field.kind, field.limits) == ("dates", time.limits)
-    if field.kind == "categories" or not (field is time or advances):
-        return None
+    return field.kind != "categories" and bool(field is time or advances)
+
+
+def _of_log(field: Declared) -> Column:
+    """Return the time of a log as the cycles that it covers."""
     if field.kind == "numbers":
         return Column(name=field.name, kind="numbers", has_trend=False)
     span = field.limits[1] - field.limits[0] if field.limits else DAYS_PER_YEAR
@@ -208,6 +211,6 @@ def _notes(dictionary: Dictionary, features: Sequence[Declared], data: Data) -> 
     for role, name in {"group": data.group, "time": data.time}.items():
         if not name and (declared := dictionary.with_role(role)):
             yield f"the dictionary has {shown(declared[0])} as the {role}, but data.{role} is not set"
-    roles = [dictionary.find(name) for name in (data.group, data.test, data.time, *data.ignore, *names)]
+    roles = list(map(dictionary.find, (data.group, data.test, data.time, *data.ignore, *text_names(data))))
     if unread := [one.name for one in dictionary.fields if one.kind == "other" and one not in roles]:
         yield f"not read, since the dictionary gives neither a range nor categories: {listed(unread)}"

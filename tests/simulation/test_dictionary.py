@@ -79,6 +79,7 @@ def test_a_site_predicts_by_the_dictionary(hospitals, has_coordinator):
     hospitals.write(0, with_odd_cells(0))
     fleet = hospitals.run(data=DECLARED, rounds=10, has_coordinator=has_coordinator)
     assert fleet.exit_codes == [0, 0]
+    assert "column ward: 1 of 160 cells have MarkWard" in fleet.output(0)
     (hospitals.hub / "dictionary.json").unlink()
     rows = [{"age": age, "ward": "north"} for age in (30, 90, 110)]
     run = hearsay.load(hospitals.folders[0])

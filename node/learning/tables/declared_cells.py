@@ -13,7 +13,7 @@ from node.learning.tables.notation import UNIT
 from node.learning.tables.parsing import ColumnParser
 from protocol.arrays import Bools, Floats
 from protocol.data.columns import FEW_CELLS, Column
-from protocol.data.declared_schema import feature_fields, label_fields, text_names
+from protocol.data.declared_schema import feature_fields, is_time_of_log, label_fields, text_names
 from protocol.data.dictionary import Declared, DeclaredData
 from protocol.data.spelling import list_name, listed, match_names, name_key, shown, value_key
 from protocol.errors import BadInput, PrivateInput
@@ -44,6 +44,7 @@ class _Read:
     is_misfit: bool = False
     num_in_tails: int = 0
     """The cells outside the range, if they are so few that they are no finding."""
+    is_empty: bool = False
 
 
 def for_training(cells: Cells, data: DeclaredData, *, numeric_labels: bool) -> tuple[Cells, Data]:
@@ -55,14 +56,18 @@ def for_training(cells: Cells, data: DeclaredData, *, numeric_labels: bool) -> t
     fields = [*features, *labels]
     _require_listed([field.name for field in fields], data)
     found = _find(cells, fields)
-    read = [_read(cells, found[field.name], field, data, is_label=field in labels) for field in fields]
+    read = [
+        _read(cells, found[field.name], field, data, is_label=field in labels)
+        for field in _with_open_times(fields, data)
+    ]
     if misfits := [f"column {shown(one.name)}: {one.finding}" for one in read if one.is_misfit]:
         raise PrivateInput(
             f"{cells.source}: does not fit the data dictionary: {'; '.join(misfits[:20])}; convert the unit "
             "or the codes, or have the dictionary corrected (codes of missing cells go in its missingValues)",
             MISFIT,
         )
-    others = [name for name in cells.columns if name not in found.values()]
+    taken = set(found.values())
+    others = [name for name in cells.columns if name not in taken]
     named_by_settings = [data.group, data.test, data.time, *text_names(data)]
     roles = [others[k] for k in match_names(named_by_settings, others).values()]
     columns = {one.name: pa.chunked_array([one.cells]) for one in read}
@@ -70,9 +75,12 @@ def for_training(cells: Cells, data: DeclaredData, *, numeric_labels: bool) -> t
     if unread := [name for name in others if name not in roles]:
         cells.notes.append(f"not read, since the run does not use them: {listed(unread)}")
     cells.warnings.extend(_warnings(read))
+    if empty := [one.name for one in read if one.is_empty]:
+        cells.warnings.append(f"all cells are missing: {listed(empty)}")
+    known = match_names(data.ignore, [*cells.columns, *(field.name for field in dictionary.fields)])
     named = [*features, *(one for one in labels if not (numeric_labels or one.are_integers))]
     changes = {
-        "ignore": (),
+        "ignore": tuple(name for name in data.ignore if name not in known),  # the reader reports these
         "label": tuple(field.name for field in labels),
         "categories": tuple(field.name for field in named if field.categories),
     }
@@ -81,11 +89,21 @@ def for_training(cells: Cells, data: DeclaredData, *, numeric_labels: bool) -> t
 
 def for_prediction(cells: Cells, data: DeclaredData, columns: Sequence[Column]) -> Cells:
     """Return the declared ones among some columns; raises BadInput."""
-    fields = [field for column in columns if (field := data.dictionary.find(column.name))]
+    declared = data.dictionary.fields
+    places = match_names([column.name for column in columns], [field.name for field in declared])
+    fields = [declared[place] for place in places.values()]
     found = _find(cells, fields)
-    read = [_read(cells, found[field.name], field, data) for field in fields]
+    read = [_read(cells, found[field.name], field, data) for field in _with_open_times(fields, data)]
     cells.warnings.extend(_warnings(read))
     return replace(cells, columns={one.name: pa.chunked_array([one.cells]) for one in read})
+
+
+def _with_open_times(fields: Sequence[Declared], data: DeclaredData) -> Iterator[Declared]:
+    """Yield the declarations, those of a log's times without their range, since a log goes on beyond it."""
+    times = list(map(data.dictionary.find, [data.time, *data.dictionary.with_role("time")]))
+    for field in fields:
+        is_open = any(is_time_of_log(field, time) for time in times)
+        yield field.model_copy(update={"limits": None}) if is_open else field
 
 
 def _require_listed(names: Sequence[str], data: Data) -> None:
@@ -123,8 +141,6 @@ def _read(cells: Cells, name: str, field: Declared, data: DeclaredData, *, is_la
     try:
         if field.kind == "categories":
             return _categories(parser, field, is_label=is_label)
-        if field.role == "time" or field is data.dictionary.find(data.time):  # a log goes on beyond its range
-            field = field.model_copy(update={"limits": None})
         return _quantities(parser, field, is_label=is_label)
     except CellFault as fault:
         place = f"{cells.source}: {cells.place(fault.row)}, column {shown(name)}"
@@ -136,7 +152,7 @@ def _categories(parser: "_Parser", field: Declared, *, is_label: bool) -> _Read:
     num_odd, num_filled = int(is_odd.sum()), int(np.count_nonzero(is_odd | (texts != "")))
     cells = pa.array(texts, pa.string())
     if not num_odd:
-        return _Read(field.name, cells)
+        return _Read(field.name, cells, is_empty=not num_filled)
     is_many = num_odd > max(FEW_ODD_CELLS, (MAX_ODD_CLASSES if is_label else MAX_ODD_FEATURES) * num_filled)
     # With 1 and 2 in place of 0 and 1, the frequent code fits, and has the opposite meaning.
     is_shifted = len(field.categories) == 2 and len(set(texts) - {""}) < 2
@@ -190,7 +206,7 @@ def _quantities(parser: "_Parser", field: Declared, *, is_label: bool) -> _Read:
                 f"all {num_filled:,} cells are within {largest:g} of 0, and the dictionary has {declared}"
             )
             return _Read(field.name, cells, finding, "check their unit")
-    return _Read(field.name, cells)
+    return _Read(field.name, cells, is_empty=not num_filled)
 
 
 def _are_most(num_odd: int, num_filled: int) -> bool:
@@ -229,7 +245,9 @@ class _Parser(ColumnParser):
             ],
             bool,
         )
-        return np.array(found, object)[self._codes], (is_odd & ~self._is_gap)[self._codes]
+        # Among texts, a word such as `none` may be a category that the dictionary lacks.
+        is_gap = self._is_gap if field.are_integers else self._is_missing_text
+        return np.array(found, object)[self._codes], (is_odd & ~is_gap)[self._codes]
 
     def declared_numbers(self, field: Declared) -> tuple[Floats, Bools]:
         """Return the number of each row or NaN, and the rows without a number in the declared unit."""

@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from decimal import ROUND_CEILING, ROUND_FLOOR, Context, Decimal
+from math import ceil, floor
 from typing import TypeAlias
 
 import numpy as np
@@ -196,6 +197,8 @@ class _Draft:
                 low = max(low - margin, low / 2) if low > 0 and x.min() > 0 else low - margin
                 low = max(low, 0) if x.min() >= 0 else low
             high += margin if x.max() > rounded[1] else 0
+            if are_whole:  # an end such as 0.4 would exclude the zeros that the margin is meant for
+                low, high = floor(low), ceil(high)
             low, high = rounded_range(low, high, least_step)
         declared: Field = {"type": "number", "constraints": {"minimum": _short(low), "maximum": _short(high)}}
         if np.median(x) < low + SKEWED_MEDIAN * (high - low) and len(np.unique(x)) >= MIN_SKEWED_VALUES:

@@ -153,6 +153,13 @@ def test_rounded_ranges(ends, expected):
     assert rounded_range(*ends) == expected
 
 
+def test_whole_numbers_get_whole_ends():
+    rows = [row | {"grade": 1 + k % 4 if k > 1 else 0} for k, row in enumerate(patients(0))]
+    write_rows(Path("site-0.csv"), rows)
+    init(SITES, "--draft-dictionary=site-0.csv")
+    assert drafted()["grade"]["constraints"] == {"minimum": 0, "maximum": 4}
+
+
 def test_a_draft_names_the_column_of_texts():
     rows = [row | {"note": f"MarkText number {k} of them"} for k, row in enumerate(patients(0))]
     write_rows(Path("site-0.csv"), rows)

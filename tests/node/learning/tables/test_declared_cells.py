@@ -6,7 +6,8 @@ import pytest
 
 from node.learning.data.datasets import forget_data, open_all
 from node.learning.tables.table import encode_rows
-from node.site.statistics import released_summary
+from node.site.statistics import header_of, released_summary
+from protocol.data.header import check_ignored
 from protocol.data.stored import with_decoding
 from protocol.errors import BadInput, PrivateInput
 from protocol.experiment.sections.learning import Data
@@ -94,6 +95,7 @@ MISFITS = {
     "label code": (changed("label", lambda y: y + 1), r"column label: \d\d of 60 cells have 2, .* has 0, 1"),
     "label code of a rare class": (with_rare_positives(), "column label: 2 of 60 cells have 2"),
     "words": (changed("ward", lambda text: text[0]), "column ward: 60 of 60 cells have"),
+    "none as a category": (changed("ward", lambda _: "none", 20), "column ward: 20 of 60 cells have none"),
 }
 
 
@@ -116,6 +118,30 @@ def test_the_tail_of_a_column_of_mostly_zeros_is_no_other_unit(site):
 def test_a_larger_unit_within_the_range_gets_a_warning(site):
     [warning] = site(changed("level", lambda x: x / 88.4))[1].warnings
     assert "column level: all 60 cells are within 0.1" in warning
+
+
+@pytest.mark.parametrize(("name", "gap"), [("level", "-9"), ("level", "-"), ("ward", "NA")])
+def test_a_column_without_any_value_gets_a_warning(site, name, gap):
+    assert site(changed(name, lambda _: gap))[1].warnings == (f"site-0.csv: all cells are missing: {name}",)
+
+
+def test_a_mistyped_name_in_ignore_is_found(site):
+    """Otherwise the column that it means would be used in silence."""
+    opened, _ = site(patients(0), data={"ignore": ["wrad", "doctor", "Level"]})
+    with pytest.raises(BadInput, match=r"data.ignore = wrad: .* did you mean 'ward'"):
+        check_ignored([header_of(opened)], are_all=True)
+    assert opened.found.unmatched_ignores == ("wrad",)
+
+
+def test_a_date_that_advances_with_a_log_may_leave_its_range(site):
+    days = pd.date_range("2024-01-01", periods=60).strftime("%Y-%m-%d")
+    rows = [row | {"start": day, "end": day} for row, day in zip(patients(0), days, strict=True)]
+    limits = {"minimum": "2023-01-01", "maximum": "2023-03-31"}
+    dates = [{"name": name, "type": "date", "constraints": limits} for name in ("start", "end")]
+    _, schema = site(rows, [*FIELDS, *dates], {"time": "start", "test_by": "time"})
+    assert not any("dictionary" in line for line in schema.warnings)
+    with pytest.raises(PrivateInput, match="column end: 60 of 60"):
+        site(rows, [*FIELDS, *dates])
 
 
 def test_a_few_odd_labels_are_left_out(site):
