@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Iterable, Mapping
-from math import ceil
+from math import ceil, isnan
 from multiprocessing import parent_process
 from pathlib import Path
 from typing import Any
@@ -141,17 +141,19 @@ class BaseCallback:
     def _agree(self, own: Mapping[str, float]) -> dict[str, float]:
         """Return the means of the monitored metrics over all devices.
 
-        Once a device has finished, they keep their values: it could not choose a later model.
+        Once a device has finished, they keep their values: it could not choose a later model. They also do
+        so for one evaluation if a secure mean has no result, as when a site has restarted.
         """
         if self._agrees and self.peer and own:
-            if self.peer.mean(0.0):
+            share_finished = self.peer.mean(0.0)
+            if share_finished > 0:
                 self._agrees = False
                 warn(
                     "another device has finished after fewer evaluations, so further ones count as no "
                     "improvement; give both the length of training and the evaluation interval in epochs, "
                     "or both in steps"
                 )
-            else:
+            elif not isnan(share_finished):
                 self._agreed |= {name: self.peer.mean(own[name]) for name in sorted(own)}
         return {name: self._agreed[name] for name in own if name in self._agreed}
 

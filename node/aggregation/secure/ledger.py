@@ -13,6 +13,7 @@ import torch
 
 from node.host.pieces import in_pieces
 from protocol.host.notes import warn
+from protocol.host.storage.files import flush
 
 SUMS = "sums.txt"
 """Its file in the record of a site. Each line has the hash of an update, its round and the devices."""
@@ -53,6 +54,7 @@ class SumLedger:
             try:
                 with self.file.open("a", encoding="ascii") as stream:
                     stream.write(f"\n{digest} {round_} {names}")
+                flush(self.file)  # a power failure makes a site repeat rounds
             except OSError as error:
                 warn(
                     f"the record of secure sums cannot be written ({error.strerror}), so they need all sites"

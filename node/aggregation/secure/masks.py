@@ -8,6 +8,7 @@ section 4, without secret sharing.
 """
 
 from collections.abc import Mapping
+from math import floor, log2, remainder
 
 import numpy as np
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
@@ -33,6 +34,21 @@ _AES_BLOCK_BYTES = 16
 def largest_value(num_devices: int) -> float:
     """Return the magnitude below which the sum over all devices cannot overflow."""
     return 2.0**62 / SCALE / num_devices
+
+
+def large_unit(num_devices: int) -> float:
+    """Return the unit of the second value in `split_number`."""
+    return SCALE * 2.0 ** floor(log2(largest_value(num_devices)))
+
+
+def split_number(number: float, num_devices: int) -> tuple[float, float]:
+    """Return two values that fit, and make up a large number: `first + second * large_unit`.
+
+    The second is zero for a number that is well within `largest_value`, so its sum then reveals nothing.
+    """
+    unit = large_unit(num_devices)
+    rest = remainder(number, unit / SCALE)
+    return rest, (number - rest) / unit
 
 
 class Masks:

@@ -13,7 +13,14 @@ import torch
 from node.aggregation.collective.calls import Call, Collective, Meeting
 from node.aggregation.collective.spanning_tree import Place
 from node.aggregation.secure.ledger import SumLedger, digest_of
-from node.aggregation.secure.masks import NO_SHARE, add_shares, largest_value, mean_of
+from node.aggregation.secure.masks import (
+    NO_SHARE,
+    add_shares,
+    large_unit,
+    largest_value,
+    mean_of,
+    split_number,
+)
 from node.aggregation.secure.roll_call import Roll, RollCall, name_missing
 from node.host.processor import bring
 from protocol.arrays import Bytes
@@ -45,7 +52,7 @@ class SecureSums(Collective):
         digest = ""
         secrecy = Secrecy.PUBLIC
         if has_trained:
-            self._require_fit(x, "a parameter", "lower the learning rate, or scale the data")
+            self._require_model_fits()
             digest = digest_of(x)
             secrecy = Secrecy.REPEATED if self.ledger.is_repeated(digest, round_) else Secrecy.NEW
         roll = self.roll_call.take(Call.EXACT, 0, secrecy, self.radio.air_s)
@@ -79,9 +86,8 @@ class SecureSums(Collective):
     def _serve(self, call: Call, value: float, num_steps: int) -> Meeting | dict[int, Notice]:
         reducer = self.reducer
         position = reducer.position
-        number = torch.tensor([value], dtype=torch.float64)
-        if call is Call.MEAN:
-            self._require_fit(number, "a validation loss or a value of peer.mean", "scale it, or the labels")
+        limit = largest_value(self.experiment.devices) * large_unit(self.experiment.devices)
+        _require_fit(value, limit, "a validation loss or a value of peer.mean", "scale it, or the labels")
         secrecy = Secrecy.NEW if call is Call.MEAN or self._has_own_model(call) else Secrecy.PUBLIC
         roll = self.roll_call.take(call, num_steps, secrecy, self.radio.air_s)
         if isinstance(roll, dict) and roll:
@@ -90,7 +96,7 @@ class SecureSums(Collective):
             meeting = Meeting({call: (num_steps, self.device)}, nan, has_averaged=False)
             self._warn_once("a secure mean or average has no result, since a device was restarting or behind")
         elif min(roll.callers) is Call.MEAN:
-            meeting = Meeting(roll.callers, self._mean_of_number(number, roll, call), has_averaged=False)
+            meeting = Meeting(roll.callers, self._mean_of_number(value, roll, call), has_averaged=False)
         else:
             meeting = Meeting(roll.callers, 0.0, has_averaged=self._average_models_(roll, call))
         reducer.move_to(Position(position.round, position.call + 1))
@@ -104,12 +110,13 @@ class SecureSums(Collective):
         """Say whether a call would average weights that a script has loaded or changed since the last sum."""
         return self.experiment.has_script and self._averages(call) and not torch.equal(self.x, self.common)
 
-    def _mean_of_number(self, number: torch.Tensor, roll: Roll, call: Call) -> float:
+    def _mean_of_number(self, number: float, roll: Roll, call: Call) -> float:
         self._note_meeting(roll)
+        parts = torch.tensor(split_number(number, self.experiment.devices), dtype=torch.float64)
         if len(roll.members_with(*_PRIVATE)) < roll.num_required:
             self._warn_once(f"a secure mean needs {roll.num_required} devices, and fewer asked for it")
-        elif self._mean_(number, roll, counts=call is Call.MEAN):
-            return float(number)
+        elif self._mean_(parts, roll, counts=call is Call.MEAN):
+            return float(parts[0] + parts[1] * large_unit(self.experiment.devices))
         else:
             self._warn_once("a device was lost during a secure mean, so that has no result")
         return nan
@@ -122,18 +129,27 @@ class SecureSums(Collective):
         self._note_meeting(roll)
         # The model of a device in another call is not among those that the roll call has checked.
         counts = bool(self.weight) and call is served
-        num_own = len(roll.members_with(*_PRIVATE))
-        if not roll.has_quorum or 0 < num_own < roll.num_required:
+        owners = roll.members_with(*_PRIVATE)
+        if not roll.has_quorum or 0 < len(owners) < roll.num_required:
             why = "had loaded other weights" if roll.has_quorum else "were present"
             self._warn_once(
                 f"an exact average was left out, so models may differ: it needs {roll.num_required} devices, "
                 f"and fewer {why}"
             )
             return False
+        self._require_model_fits()
         mean = self.x.detach().clone()
-        self._require_fit(mean, "a parameter", "lower the learning rate, or scale the data")
-        if not self._mean_(mean, roll, counts=counts):
-            self._warn_once("a device was lost during an exact average, so models may differ")
+        is_withheld = self.device in owners and not self.ledger.admit(
+            digest_of(mean),
+            roll.notice.position.round,
+            owners,
+            are_all=len(owners) == self.experiment.devices,
+        )
+        if not self._mean_(mean, roll, counts=counts, is_withheld=is_withheld):
+            self._warn_once(
+                "an exact average was left out, so models may differ: a device was lost during it, or its "
+                "weights had been averaged with those of other devices before"
+            )
             return False
         self.x.detach().copy_(mean)
         self.common = mean
@@ -176,13 +192,10 @@ class SecureSums(Collective):
             bucket.copy_(bring(result.values.view(dtype), bucket.device))
         return True
 
-    def _require_fit(self, values: torch.Tensor, what: str, remedy: str) -> None:
+    def _require_model_fits(self) -> None:
         limit = largest_value(self.experiment.devices)
-        lowest, highest = torch.aminmax(values)
-        if not (-limit < float(lowest) and float(highest) < limit):
-            raise RunError(
-                f"aggregation.secure: {what} is not finite, or beyond the limit of {limit:.3g}; {remedy}"
-            )
+        for extreme in torch.aminmax(self.x.detach()):
+            _require_fit(float(extreme), limit, "a parameter", "lower the learning rate, or scale the data")
 
     def _note_meeting(self, roll: Roll) -> None:
         """Wait for the slowest member in simulated time, and note which links have worked."""
@@ -219,6 +232,13 @@ class SecureSums(Collective):
         if line not in self._told:
             self._told.add(line)
             warn(line)
+
+
+def _require_fit(value: float, limit: float, what: str, remedy: str) -> None:
+    if not abs(value) < limit:
+        raise RunError(
+            f"aggregation.secure: {what} is not finite, or beyond the limit of {limit:.3g}; {remedy}"
+        )
 
 
 def _add(first: Notice, second: Notice) -> Notice:

@@ -30,6 +30,7 @@ SECURE_PARTS = (
     Part("aggregation.gossip_steps", "1", breaks=_NOT_ONLY_SUMS, because={T.ONLY_SUMS: Reason.DEFINITION}),
     Part("aggregation.round_deadline_air_s", breaks=_NOT_ONLY_SUMS),
     Part("codec.kind != float32", "float32", breaks=_NOT_ONLY_SUMS, because=_NOT_IMPLEMENTED),
+    Part("transport.kind = nccl", "zmq or gloo", breaks=_NOT_ONLY_SUMS, because=_NOT_IMPLEMENTED),
     Part("training.local_steps = adaptive", "a number", breaks=_NOT_ONLY_SUMS),  # frames announce losses
 )
 

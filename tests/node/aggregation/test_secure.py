@@ -1,16 +1,19 @@
 """Secure sums give the results of plain means, and refuse what they cannot hide."""
 
 import math
+import re
 import tomllib
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 import torch
 
 from hearsay import join
+from hearsay.callbacks.base import BaseCallback
 from hearsay.cli.init.table import table_experiment
 from hearsay.planning.plan import make_plan
-from node.aggregation.secure.ledger import SumLedger
+from node.aggregation.secure.ledger import SumLedger, digest_of
 from node.aggregation.secure.masks import NO_SHARE, Masks, add_shares, largest_value, mean_of
 from node.averager import Averager
 from node.commands.describe import describe
@@ -76,6 +79,7 @@ def test_the_ledger_outlasts_a_process_and_a_cut_line(tmp_path):
         {"aggregation": {"correction": "outer", "outer_nesterov": True}},
         {"aggregation": {"correction": "quasi_global"}},
         {"aggregation": {"final_average": True}, "validation": {"fraction": 0.3}},
+        {"training": {"local_wall_s": 1000}},
         {"privacy": {"noise_multiplier": 1.0}, "training": {"batch_size": 8}},
     ],
     ids=lambda changes: "-".join(key for section in changes.values() for key in section),
@@ -181,9 +185,57 @@ def test_a_script_sends_no_sketch_of_weights_that_it_has_loaded():
     assert all(b'"loaded":[]' in record for record in records)
 
 
-@pytest.mark.parametrize("value", [math.nan, math.inf, -1e9])
-@pytest.mark.parametrize("place", ["model", "mean"])
-def test_a_value_that_does_not_fit_is_an_error(place, value):
+def test_means_of_large_numbers_equal_plain_ones():
+    """The squared errors of prices, summed over the validation rows, are far beyond one integer."""
+    numbers = [
+        (4e13, -2.5e12, 0.125),
+        (3.8e26, 3.8e26, 3.8e26),
+        (2.0**27, -(2.0**27) - 1, 1e9),
+        (-0.1, 0.2, 0.3),
+    ]
+    _, _, means = run_scripts(SECURE, lambda peer, _, device: [peer.mean(one[device]) for one in numbers])
+    assert means[0] == means[1] == means[2]
+    assert means[0] == pytest.approx([sum(one) / 3 for one in numbers], rel=1e-14, abs=2.0**-32)
+
+
+def test_loaded_weights_are_not_averaged_again_over_other_devices():
+    def load(peer, model, device):
+        model[0].weight.data.fill_(device)
+        peer.average(exact=True)
+        first = model[0].weight[0, 0].item()
+        model.load_state_dict(seeded_mlp(device).state_dict())
+        if device == 0:  # as if a fourth device had taken part in an earlier attempt
+            sums = peer._rounds._averager.collective
+            peer._rounds._model.gather_(trained=False)
+            sums.ledger.admit(digest_of(sums.x), 2, range(4), are_all=True)
+        peer.average(exact=True)
+        return first, torch.equal(model[0].weight, seeded_mlp(device)[0].weight)
+
+    run, _, results = run_scripts(SECURE, load)
+    assert results == dict.fromkeys(range(3), (1.0, True))
+    assert any("averaged with those of other devices before" in line for line in all_warnings(run))
+
+
+def test_the_ledger_is_on_the_disk_before_an_update_is_masked(tmp_path, monkeypatch):
+    flushed = []
+    monkeypatch.setattr("os.fsync", lambda _: flushed.append((tmp_path / "sums.txt").read_text()))
+    SumLedger.open(tmp_path).admit("a", 4, [0, 1, 2], are_all=False)
+    assert flushed == ["\na 4 0,1,2"]
+
+
+def test_a_callback_goes_on_comparing_metrics_after_a_mean_without_a_result():
+    means = iter([0.0, 0.9, math.nan, 0.0, 0.7])
+    callback = BaseCallback()
+    callback.peer = SimpleNamespace(mean=lambda _: next(means))
+    callback._agrees = True
+    assert [callback._agree({"loss": 0.5})["loss"] for _ in range(3)] == [0.9, 0.9, 0.7]
+
+
+@pytest.mark.parametrize("factor", [math.nan, math.inf, -1.01])
+@pytest.mark.parametrize(("place", "limit"), [("model", 3.58e8), ("mean", 4.13e26)])
+def test_a_value_that_does_not_fit_is_an_error(place, limit, factor):
+    value = factor * limit
+
     def finish(peer, model, _device):
         if place == "mean":
             peer.mean(value)
@@ -191,7 +243,7 @@ def test_a_value_that_does_not_fit_is_an_error(place, value):
         peer.step()
         peer.step()
 
-    with pytest.raises(RunError, match=r"is not finite, or beyond the limit of 3.58e\+08"):
+    with pytest.raises(RunError, match=re.escape(f"is not finite, or beyond the limit of {limit:.3g}")):
         run_scripts(SECURE, finish)
 
 
@@ -232,6 +284,7 @@ def test_no_code_path_can_send_plain_values(monkeypatch, send):
         ("graph.kind", "random_pairs"),
         ("graph.sleep_share", 0.1),
         ("policy.kind", "random"),
+        ("transport.kind", "nccl"),
         ("budget.joules", 5),
         ("training.local_steps", 0),
         ("training.local_steps", "adaptive"),
