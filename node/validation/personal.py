@@ -7,6 +7,7 @@ import json
 from collections.abc import Callable
 from copy import copy
 from dataclasses import replace
+from importlib import import_module
 from math import ceil, inf
 from pathlib import Path
 from typing import NamedTuple
@@ -59,6 +60,8 @@ class PersonalModels:
         self._task = task
         self._schema = schema
         self._initial = model.copy_state()
+        # An import sends no heartbeats. During the verdict, a busy host would count as lost.
+        import_module("sklearn.linear_model")
         section = welcome.experiment.task
         self.scorer = VerdictScores(share, section, share.test, share.test_groups)
         self._chooser = None

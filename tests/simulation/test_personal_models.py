@@ -1,6 +1,7 @@
 """Sites whose own model is better than the common one, from the run to each use of that model."""
 
 import json
+import sys
 import warnings
 
 import numpy as np
@@ -169,6 +170,18 @@ def test_the_groups_of_a_table_reach_the_test(tmp_path, monkeypatch):
     x = share.validation.whole().x
     assert (len(share.validation_groups), len(share.test_groups)) == (len(x), len(share.test))
     assert 3 <= len(set(share.validation_groups)) <= 5
+
+
+def test_a_verdict_is_not_silent_for_a_slow_import(tmp_path, monkeypatch):
+    found = []
+    judge = PersonalModels.judge
+    library = "sklearn.linear_model"
+    monkeypatch.delitem(sys.modules, library, raising=False)
+    monkeypatch.setattr(
+        PersonalModels, "judge", lambda *args: found.append(library in sys.modules) or judge(*args)
+    )
+    plants(tmp_path).run(**SETTINGS | {"rounds": 1})
+    assert set(found) == {True}
 
 
 def test_the_untrained_model_never_stands_for_training_alone(tmp_path, monkeypatch):
