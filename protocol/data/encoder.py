@@ -6,10 +6,13 @@ from typing import Annotated
 from pydantic import FailFast
 
 from protocol.data.record import Record
-from protocol.data.spelling import listed, shown
+from protocol.data.spelling import list_name, listed, shown
+from protocol.experiment.sections.learning import Data
 
 NUM_HASHES = 4096
 """The features of a hashed text."""
+SAMPLES = "x"
+"""The name of the columns that arrays or images give."""
 
 
 class EncoderUse(Record):
@@ -36,6 +39,11 @@ def described(use: EncoderUse | None) -> str:
     return f"{shown(use.kind)}{version}, with {use.size:,} features of {samples}"
 
 
+def is_encoded(column: str, data: Data) -> bool:
+    """Return whether a column is one feature of an encoder's vector."""
+    return data.has_encoder and column.endswith("]") and list_name(column) in (SAMPLES, *data.text_columns)
+
+
 class Advice(Record):
     """What the samples of a table are, as far as that decides its encoder."""
 
@@ -44,3 +52,8 @@ class Advice(Record):
     """The columns of free text."""
     has_features: bool = True
     """Whether any column gives features without an encoder."""
+
+    @property
+    def sole_text(self) -> str:
+        """The column of free text, if it is the only input."""
+        return self.texts[0] if len(self.texts) == 1 and not self.has_features else ""

@@ -7,12 +7,9 @@ import numpy as np
 from node.learning.encoders.encoder import Vectors
 from node.learning.tables.values import Values, encode
 from protocol.data.columns import Column, ColumnCounts
-from protocol.data.encoder import EncoderUse
+from protocol.data.encoder import SAMPLES, EncoderUse
 from protocol.data.spelling import list_name
 from protocol.partition import Indices
-
-SAMPLES = "x"
-"""The name of the columns that arrays or images give."""
 
 
 def count_vectors(vectors: Mapping[str, Vectors], use: EncoderUse, rows: Indices) -> list[ColumnCounts]:

@@ -8,14 +8,14 @@ import numpy as np
 from node.learning.data.arrays import ArrayReader
 from node.learning.data.image_reader import decoded
 from node.learning.data.reader import Array, Found, Reader, Scan, fingerprint
-from node.learning.encoders.columns import SAMPLES, count_vectors, joined, other_columns, scaled_vectors
+from node.learning.encoders.columns import count_vectors, joined, other_columns, scaled_vectors
 from node.learning.encoders.encoder import Encoder, Samples, Vectors
 from node.learning.inputs import Inputs
 from node.learning.pretrained.texts import count_truncated, max_tokens
 from node.learning.tables.store import as_array, cached
 from node.learning.tables.table import Table
 from protocol.data.columns import Column, ColumnCounts
-from protocol.data.encoder import EncoderUse
+from protocol.data.encoder import SAMPLES, EncoderUse
 from protocol.data.labels import LabelKind
 from protocol.data.pixels import PixelEncoding
 from protocol.data.schema import SampleForm
