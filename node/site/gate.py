@@ -11,6 +11,7 @@ from typing import TypeVar
 from node.host.run_folder import sees_run_folder
 from node.site.record import DisclosureRecord
 from node.site.secure import without_own_losses
+from protocol.data.spelling import listed
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import loaded_components
@@ -244,6 +245,13 @@ def cautions(experiment: Experiment, device: int, policy: SitePolicy | None) -> 
         lines.append("[[attack]] makes other sites attackers; a site policy can forbid that")
     if experiment.fault:
         lines.append("[[fault]] makes sites fail on purpose; a site policy can forbid that")
+    data = experiment.data
+    has_texts = data.kind == "table" and not data.file.lower().endswith(".npz")
+    if has_texts and data.has_encoder and not (policy and policy.columns):
+        lines.append(
+            f"the model learns from the texts in {listed(data.text_columns)}, and its weights can reveal "
+            "their words; the columns of a site policy can forbid that"
+        )
     if policy and experiment.has_script and (policy.files or policy.columns or policy.min_count > 1):
         lines.append("files, columns and min_count of a site policy do not cover what a script reads or logs")
     return lines

@@ -162,6 +162,8 @@ def describe_statistics(summary: DataSummary, label_columns: Sequence[str]) -> s
             kinds["mean and variance"].append(column.name)
         else:
             kinds["no values"].append(column.name)
+    if summary.encoder:  # its vectors have hundreds of features
+        kinds["mean and variance"] = list(dict.fromkeys(map(list_name, kinds["mean and variance"])))
     parts = ["sample counts"]
     if summary.labels.values:
         labels = listed(label_columns) or "the labels"

@@ -9,7 +9,7 @@ from typing import Annotated, Literal, TypeAlias
 
 from pydantic import FailFast, Field, FiniteFloat, NonNegativeInt, PositiveInt
 
-from protocol.data.encoder import NUM_HASHES
+from protocol.data.encoder import NUM_HASHES, is_encoded
 from protocol.data.precision import Moments, needs_float64, pooled
 from protocol.data.record import Record
 from protocol.data.spelling import (
@@ -35,6 +35,8 @@ MIN_CYCLES = 1.5
 """The periods of a cycle that a log must span. With fewer, the cycle only tells a model when a row was."""
 LARGE_NUMBER = 10
 UNIT_FACTOR = 5
+MIN_UNLIKE_FEATURES = 3
+"""Another unit changes several features of an encoder. Fewer may differ just as the sites' classes do."""
 CENTRED_STANDARD_ERRORS = 2.5
 FIXED_DATES = {"fill": 18262.0, "mean": 18262.0, "deviation": 10 * DAYS_PER_YEAR}
 """Scaling of dates that needs no statistics: decades since 1 January 2020."""
@@ -174,7 +176,7 @@ def agree_on_columns(
     return (
         columns,
         list(_notes(pairs, data, is_fixed=is_fixed)),
-        [*_warnings(pairs, devices), *_unscaled(pairs if is_fixed else ())],
+        [*_warnings(pairs, data, devices), *_unscaled(pairs if is_fixed else ())],
     )
 
 
@@ -365,6 +367,7 @@ def _notes(
     }
     for kind, title in titles.items():
         of_kind = [column for column, _ in pairs if column.kind == kind and column.has_trend]
+        of_kind = [column for column in of_kind if not is_encoded(column.name, data)]
         if names := [one.name + (f" ({one.num_features})" if one.categories else "") for one in of_kind]:
             yield f"{title}: {listed(names)}"
     for column in (column for column, _ in pairs if not column.has_trend):
@@ -437,7 +440,7 @@ def _size(counts: ColumnCounts) -> float:
 
 
 def _warnings(
-    pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]], devices: Sequence[int]
+    pairs: Sequence[tuple[Column, Sequence[ColumnCounts]]], data: Data, devices: Sequence[int]
 ) -> Iterator[str]:
     unused, rare, merged, empty = [], [], [], []
     for column, counts in pairs:
@@ -456,6 +459,9 @@ def _warnings(
                 rare.append(f"{column.name} ({number - texts.total():,} cells)")
             if len({name_key(text, match_case=True) for text in texts}) > column.num_features:
                 merged.append(column.name)
+    features = [counts for column, counts in pairs if is_encoded(column.name, data)]
+    if sum(bool(are_unlike(one) or _unlike_scales(one, devices)) for one in features) < MIN_UNLIKE_FEATURES:
+        pairs = [(column, counts) for column, counts in pairs if not is_encoded(column.name, data)]
     if unlike := [column.name for column, counts in pairs if are_unlike(counts)]:
         yield f"the devices' values do not overlap in: {listed(unlike)}; check their units and spellings"
     overlapping = [counts for column, counts in pairs if column.name not in unlike]
