@@ -46,6 +46,7 @@ from protocol.data.class_weights import (
     decision_offsets,
     with_balanced_weights,
 )
+from protocol.data.dictionary import DeclaredData
 from protocol.data.identifiers import without_identifiers
 from protocol.data.labels import LabelKind, add_counts
 from protocol.data.pixels import agree_on_pixels
@@ -390,7 +391,7 @@ def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
         )
         unlike += unlike_columns(columns, found.test.count_columns(rows.test))
     withheld: list[str] = []
-    if site is not None:
+    if site is not None and not isinstance(data, DeclaredData):  # with a dictionary, no counts are sent
         columns, withheld = without_identifiers(columns, data)
     integers, unscaled = None, list[str]()
     if (
