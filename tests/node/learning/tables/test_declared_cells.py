@@ -144,6 +144,12 @@ def test_a_date_that_advances_with_a_log_may_leave_its_range(site):
         site(rows, [*FIELDS, *dates])
 
 
+def test_declared_categories_are_not_taken_for_identifiers(site):
+    wards = [f"ward {k}" for k in range(20)]
+    rows = [row | {"ward": wards[k % 20]} for k, row in enumerate(patients(0))]
+    assert site(rows, [AGE, WARD | {"constraints": {"enum": wards}}, LABEL])[1].warnings == ()
+
+
 def test_a_few_odd_labels_are_left_out(site):
     opened, schema = site(changed("label", lambda _: "unclear", 2))
     assert len(opened.found.samples) == 58
