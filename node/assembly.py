@@ -261,10 +261,7 @@ def _create_agent(participant: Participant, learner: _Learner) -> Agent:
             experiment, device, session.coordinator, learner.model, trainer, averager.membership.wait
         )
     if private := learner.private:
-        allowance = learner.allowance
-        privacy = allowance.restrict(private.privacy) if allowance else private.privacy
-        known = allowance.known if allowance else None
-        agent.privacy = PrivacyLedger(privacy, private, participant.files, device, known)
+        agent.privacy = PrivacyLedger(private.privacy, private, participant.files, device, learner.allowance)
     if session.place.worker and not has_custom_exchange(experiment):
         agent.exchanging = without_globals
     return agent

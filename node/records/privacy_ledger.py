@@ -7,6 +7,7 @@ result. So this record is no part of them, and never goes back.
 from node.control.run_files import RunFiles
 from node.learning.privacy.accountant import Accountant
 from node.learning.privacy.steps import PrivateSteps
+from node.site.privacy_limits import Allowance
 from protocol.errors import RunError
 from protocol.experiment.sections.privacy import Privacy
 from protocol.host.storage.run_files import privacy_file
@@ -22,11 +23,13 @@ class PrivacyLedger:
         steps: PrivateSteps,
         files: RunFiles,
         device: int,
-        known: PrivacySpent | None = None,
+        allowance: Allowance | None = None,
     ) -> None:
-        """known: what a site's own records say of this run, whose files may have been moved aside since."""
+        """Take a site's limit from its allowance, and any steps whose files have been moved aside."""
         self._privacy = privacy
         self._steps, self._files, self._name = steps, files, privacy_file(device)
+        self._allowance = allowance
+        known = allowance.known if allowance else None
         self._spent = known or PrivacySpent(steps=0, epsilon=0)
 
     def spend(self, round_: int, wanted: int) -> int:
@@ -39,7 +42,10 @@ class PrivacyLedger:
             before = read_privacy_spent(file, self._name)
         if before.steps > self._spent.steps:
             self._spent = before
-        accountant = Accountant(self._privacy, self._steps.rate, self._spent)
+        privacy = self._privacy
+        if self._allowance:
+            privacy = privacy.model_copy(update={"max_epsilon": min(privacy.budget, self._allowance.limit())})
+        accountant = Accountant(privacy, self._steps.rate, self._spent)
         granted = accountant.allowed_steps(wanted)
         ended = round_ if granted < wanted and before.ended_in_round is None else before.ended_in_round
         self._spent = PrivacySpent(

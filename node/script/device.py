@@ -36,6 +36,7 @@ from node.script.rounds import ScriptRounds
 from node.script.shard_record import Position, shard_record
 from node.script.start_terms import start_terms, store_processor_
 from node.script.weights import checked_size, device_weight
+from node.site.verdict import judge_script
 from protocol.errors import EXIT_CANNOT_JOIN, BadInput, EndedAlone, HearsayError, PolicyRefusal
 from protocol.experiment.cycles import with_flops
 from protocol.experiment.experiment import Experiment
@@ -177,7 +178,8 @@ def _run_script(
             participant.transport.break_off()
         if isinstance(ending, KeyboardInterrupt):
             terminated.set()  # the user does not want to wait for the others
-        done = participant.finish(rounds.rounds_done, has_finished=not is_stopped)
+        judge = partial(judge_script, place.folder if place.is_site else None)
+        done = participant.finish(rounds.rounds_done, has_finished=not is_stopped, judge=judge)
     if not is_stopped:
         require_exchange(done, place.folder)
     if ending is not None:

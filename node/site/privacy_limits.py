@@ -11,7 +11,6 @@ from protocol.data.epsilon_caveats import MARK, epsilon_caveats
 from protocol.data.schema import Schema
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.sections.privacy import Privacy
 from protocol.experiment.site_policy.policy import SitePolicy, refusal
 from protocol.host.notes import say
 from protocol.stored.privacy_spent import PrivacySpent
@@ -25,24 +24,37 @@ class Allowance:
     """What a site plans to spend in a private run, and what it may."""
 
     planned: PrivacySpent
-    limit: float
-    """The largest epsilon that the policy leaves for this run, which repeated steps must not exceed."""
-    of_other_runs: float
-    """The sum of the epsilons of the other runs in the site folder."""
+    policy: SitePolicy
+    folder: Path | None
+    site: Site
+    others: dict[str, RunPrivacy]
+    """The other runs in the site folder, when the site joined."""
     known: PrivacySpent | None
     """What the site has spent in this run before."""
 
-    def restrict(self, privacy: Privacy) -> Privacy:
-        """Return the settings of a device with the budget of the policy, if that is smaller."""
-        return privacy.model_copy(update={"max_epsilon": min(privacy.max_epsilon, self.limit)})
+    def limit(self) -> float:
+        """Return the largest epsilon that the policy now leaves for this run; raises PolicyRefusal.
+
+        The records are read again, since another run may have used the folder while this one waited.
+        """
+        if self.policy.max_total_epsilon == inf:
+            return self.policy.max_epsilon
+        others = _read_runs(self.folder, self.policy)
+        others.pop(self.site.folder_name, None)
+        if any(run.is_unbounded for run in others.values()):
+            return 0.0
+        return min(self.policy.max_epsilon, self.policy.max_total_epsilon - _total(others))
 
     def describe(self, delta: float, *, has_caveats: bool) -> str:
         """Return a line with the planned epsilon."""
         line = f"epsilon {self.planned.epsilon:.4g}{f' ({MARK})' * has_caveats} per row at delta {delta:g}"
         for phase in self.planned.phases:
             line += f", from {phase.steps:,} steps with noise multiplier {phase.noise_multiplier:.4g}"
-        if self.of_other_runs:
-            line += f"; other runs in this folder have spent {self.of_other_runs:.4g}"
+        if self.known and self.known.steps:
+            line += f"; it has spent {self.known.epsilon:.4g} already, and repeated steps count again"
+        if spent := _total(self.others):
+            line += f"; other runs in this folder have spent {spent:.4g}"
+            line += f" ({MARK})" * (not all(run.is_guaranteed for run in self.others.values()))
         return line
 
     def announce(
@@ -72,9 +84,10 @@ def check_epsilon(
     spends = f"the run would spend {planned.epsilon:.4g}"
     if planned.epsilon > policy.max_epsilon:
         raise refusal("max_epsilon", f"epsilon must be at most {policy.max_epsilon:g}", spends)
-    runs = _read_runs(folder, policy) if folder else {}
-    own = runs.pop(Site(run_id=welcome.run_id, device=welcome.device).folder_name, None)
-    spent = fsum(run.spent.epsilon for run in runs.values())
+    runs = _read_runs(folder, policy)
+    site = Site(run_id=welcome.run_id, device=welcome.device)
+    own = runs.pop(site.folder_name, None)
+    spent = _total(runs)
     total = policy.max_total_epsilon
     if total < inf and (unbounded := [name for name, run in runs.items() if run.is_unbounded]):
         private = f"see {unbounded[0]} in {folder}; remove the rule, or use a new folder for other rows"
@@ -82,13 +95,17 @@ def check_epsilon(
     if planned.epsilon > total - spent:
         private = f"{spends}, and other runs in {folder} have spent {spent:.4g}"
         raise refusal("max_total_epsilon", f"the epsilons of all runs must sum to at most {total:g}", private)
-    return Allowance(planned, min(policy.max_epsilon, total - spent), spent, own.spent if own else None)
+    return Allowance(planned, policy, folder, site, runs, own.spent if own else None)
 
 
-def _read_runs(folder: Path, policy: SitePolicy) -> dict[str, RunPrivacy]:
+def _total(runs: dict[str, RunPrivacy]) -> float:
+    return fsum(run.spent.epsilon for run in runs.values())
+
+
+def _read_runs(folder: Path | None, policy: SitePolicy) -> dict[str, RunPrivacy]:
     """Return the runs of a folder. A damaged record stops only a site whose policy needs the total."""
     try:
-        return privacy_of_runs(folder)
+        return privacy_of_runs(folder) if folder else {}
     except BadInput as error:
         if policy.max_total_epsilon < inf:
             raise refusal("max_total_epsilon", "the record of a run cannot be read", str(error)) from error

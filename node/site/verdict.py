@@ -2,10 +2,13 @@
 
 from dataclasses import dataclass
 from math import inf
+from pathlib import Path
 
 import torch
 
 from node.learning.scoring import Scorer, is_clearly_positive
+from protocol.data.stored import DATA
+from protocol.stored.site_models import model_in_use, snapshots
 from protocol.wire.class_counts import beats_majority
 
 MIN_ROWS = 10
@@ -19,6 +22,13 @@ class Verdict:
     """Whether it is no better than a constant."""
     why_held: str = ""
     """Why the old model stays in use; empty if it does not."""
+
+
+def judge_script(folder: Path | None) -> Verdict:
+    """Return the verdict on a script's new model, of which Hearsay does not know what it predicts."""
+    if folder and snapshots(folder) and (model_in_use(folder) / DATA).exists():  # a script stores no schema
+        return Verdict(why_held="it is that of a script, and may predict something else than the old one")
+    return Verdict()
 
 
 class Predictions:

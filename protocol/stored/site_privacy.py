@@ -31,6 +31,12 @@ class RunPrivacy:
     settings: Privacy
     spent: PrivacySpent
     caveats: tuple[str, ...] = (_UNRECORDED,)
+    is_evaluation: bool = False
+
+    @property
+    def is_guaranteed(self) -> bool:
+        """Whether the run is private, and has spent nothing under a caveat."""
+        return self.settings.is_on and not (self.spent.steps and self.caveats)
 
     @property
     def is_unbounded(self) -> bool:
@@ -63,7 +69,8 @@ def privacy_of_runs(folder: Path) -> dict[str, RunPrivacy]:
     for record in sorted((folder / DISCLOSURES).glob("*-device-*")):
         if _has_started(record) and (run := _begin(record / RECORD_SETTINGS)):
             runs[record.name] = run
-            if run.settings.is_on:
+            # An evaluation with the ID of a private run replaces its settings, but not what it has spent.
+            if run.settings.is_on or run.is_evaluation:
                 _add_totals_(run, record / RECORD_TOTALS)
     for place in (*earlier_runs(folder), folder):
         site = read_site(place)
@@ -71,7 +78,7 @@ def privacy_of_runs(folder: Path) -> dict[str, RunPrivacy]:
             runs[site.folder_name] = run
             own = read_privacy_spent(place / privacy_file(site.device))
             run.spent = max(run.spent, own, key=lambda one: one.steps)
-    return runs
+    return {name: run for name, run in runs.items() if run.spent.steps or not run.is_evaluation}
 
 
 def privacy_status(folder: Path) -> PrivacyStatus | None:
@@ -89,7 +96,7 @@ def privacy_status(folder: Path) -> PrivacyStatus | None:
         num_runs=len(spending),
         total_epsilon=fsum(run.spent.epsilon for run in spending),
         total_delta=fsum(run.settings.delta for run in spending),
-        is_total_guaranteed=len(private) == len(runs) and not any(run.caveats for run in spending),
+        is_total_guaranteed=all(run.is_guaranteed for run in runs.values()),
     )
 
 
@@ -103,13 +110,12 @@ def _has_started(record: Path) -> bool:
 
 
 def _begin(settings: Path) -> RunPrivacy | None:
-    """Return a run without any step, from a file with its settings; None if it only evaluates."""
+    """Return a run without any step, from a file with its settings; None if that is missing."""
 
-    def parse(content: bytes) -> RunPrivacy | None:
+    def parse(content: bytes) -> RunPrivacy:
         table = tomllib.loads(content.decode())
-        if table.get("rounds") == 0:
-            return None
-        return RunPrivacy(Privacy.model_validate(table.get("privacy", {})), PrivacySpent(steps=0, epsilon=0))
+        privacy = Privacy.model_validate(table.get("privacy", {}))
+        return RunPrivacy(privacy, PrivacySpent(steps=0, epsilon=0), is_evaluation=table.get("rounds") == 0)
 
     return read_stored(settings, parse, _REMEDY)
 

@@ -15,8 +15,11 @@ from node.records.privacy_ledger import PrivacyLedger
 from protocol.errors import RunError
 from protocol.host.storage.run_files import privacy_file
 from protocol.stored.privacy_spent import read_privacy_spent
+from protocol.stored.site import DISCLOSURES, RECORD_SETTINGS
+from protocol.stored.site_privacy import privacy_of_runs
 from tests.simulation.hospitals import Hospitals, patients
 from tests.simulation.plan import COORDINATOR
+from tests.support.dictionaries import write_dictionary
 
 FULL_BATCHES = {"batch_size": 512}
 """Their accounting has a closed form, and takes no time."""
@@ -101,7 +104,8 @@ def test_a_run_that_starts_again_stays_within_the_policy(hospitals, monkeypatch,
     shutil.copy(hospitals.homes[0] / "site-0.csv", hospitals.hub)
     hospitals.set_policy(**{rule: 1.5})
     for _ in range(2):
-        assert hospitals.run(has_coordinator=False, **private(noise_multiplier=10)).exit_codes == [0, 0]
+        fleet = hospitals.run(has_coordinator=False, **private(noise_multiplier=10))
+        assert fleet.exit_codes == [0, 0]
         spent = read_privacy_spent(hospitals.folders[0] / privacy_file(0))
         monkeypatch.setattr("tests.simulation.hospitals.invite", lambda *_, **__: None)  # the same run again
         for folder in hospitals.folders:
@@ -110,7 +114,50 @@ def test_a_run_that_starts_again_stays_within_the_policy(hospitals, monkeypatch,
             for file in folder.glob("device-*"):
                 file.unlink()
     assert 10 < spent.steps < 20
+    assert "already, and repeated steps count again" in fleet.output(0)
     assert read_health(hospitals.folders[0]).privacy.total_epsilon == spent.epsilon <= 1.5
+
+
+def test_the_total_counts_a_run_that_has_used_the_folder_while_the_site_waited(hospitals, monkeypatch):
+    hospitals.run("other", **private(epsilon=2))
+    folder = hospitals.folders[0]
+    aside = folder.rename(folder.with_name("aside"))
+    spend = PrivacyLedger.spend
+
+    def spend_after_the_other_run(ledger, round_, wanted):
+        shutil.copytree(aside / DISCLOSURES, folder / DISCLOSURES, dirs_exist_ok=True)
+        return spend(ledger, round_, wanted)
+
+    monkeypatch.setattr(PrivacyLedger, "spend", spend_after_the_other_run)
+    hospitals.set_policy(max_total_epsilon=4.5)
+    shutil.rmtree(hospitals.folders[1])
+    assert hospitals.run(**private(epsilon=3)).exit_codes == [0, 0]
+    assert 4 < read_health(folder).privacy.total_epsilon <= 4.5
+
+
+def test_an_evaluation_spends_nothing_and_erases_nothing(hospitals):
+    fields = [
+        {"name": "age", "type": "number", "constraints": {"minimum": 0, "maximum": 120}},
+        {"name": "outcome", "type": "string", "constraints": {"enum": ["ill", "well"]}},
+    ]
+    settings = private(epsilon=8, test_scores="local")
+    for name in ("first", "second"):
+        dictionary = write_dictionary(hospitals.hub / f"{name}.json", fields, public=name == "second")
+        settings["data"] = {"schema_from": dictionary.name, "ignore": []}
+        fleet = hospitals.run(name, **settings)
+        (hospitals.hub / "first.json").unlink(missing_ok=True)
+    folder = hospitals.folders[0]
+    assert read_health(folder).held_model is None
+    assert re.search(r"spends epsilon [\d.]+ per row.* have spent [\d.]+ \(no guarantee\)", fleet.output(0))
+    runs = privacy_of_runs(folder)
+    evaluation = hospitals.run(rounds=0, model={"start_from": "second"}, **settings)
+    assert evaluation.exit_codes == [0, 0]
+    assert privacy_of_runs(folder) == runs
+    # As if it had had the ID of a run whose files the size limit has deleted.
+    shutil.rmtree(folder / "earlier")
+    [evaluated] = folder.glob(f"{DISCLOSURES}/run-*/{RECORD_SETTINGS}")
+    shutil.copy(evaluated, next(folder.glob(f"{DISCLOSURES}/first-*")))
+    assert [run.spent for run in privacy_of_runs(folder).values()] == [run.spent for run in runs.values()]
 
 
 @pytest.mark.parametrize("earlier", [{}, private(epsilon=1, secret=False)], ids=["plain", "seeded"])

@@ -293,6 +293,20 @@ def test_a_model_that_predicts_something_else_waits_for_approval(hospitals, sett
     assert run_in_use(hospitals) == "second"
 
 
+def test_the_model_of_a_script_replaces_only_that_of_a_script(hospitals):
+    class InTheSameFolders(Scripts):
+        def site_folder(self, device):
+            return hospitals.folders[device]
+
+    hospitals.run("first")
+    for num_snapshots in (1, 3):
+        with InTheSameFolders.run(Plan("scripts", seed=num_snapshots, settings={"devices": 2})):
+            assert len(snapshots(hospitals.folders[0])) == num_snapshots
+        if num_snapshots == 1:
+            assert "that of a script" in read_health(hospitals.folders[0]).held_model.reason
+            assert approve(hospitals) == 0
+
+
 @pytest.mark.parametrize("has_coordinator", [True, False])
 def test_a_site_folder_remembers_its_policy(hospitals, has_coordinator):
     shutil.copy(hospitals.homes[0] / "site-0.csv", hospitals.hub)
