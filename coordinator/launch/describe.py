@@ -65,7 +65,7 @@ def advise(experiment: Experiment) -> Advice:
 
 def describe_present(experiment: Experiment) -> Description:
     """Return the result of `describe` from the data of those sites whose files are on this host."""
-    return _read(Description, "--describe-present", experiment, DESCRIBE_WALL_S)
+    return _read(Description, "--describe-present", experiment, _reading_wall_s(experiment))
 
 
 def draft_dictionary(experiment: Experiment) -> tuple[str, list[str]]:

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, field
+from pathlib import Path
 
 from coordinator.launch.describe import advise
 from protocol.data.spelling import as_setting, listed, shown
@@ -48,8 +49,10 @@ def choose_encoder(table: Table, overrides: Sequence[str]) -> EncoderChoice:
     """Return what suits the samples of a first experiment, unless the overrides decide; raises BadInput."""
     pairs = (one.partition("=") for one in overrides)
     given = dict(dotted_items({key.strip(): parse_value(text) for key, _, text in pairs}))
-    if given.keys() & {KEY, "data.encoder_model", "model.name"} or given.get("model.kind") == "pretrained":
+    if "model.name" in given or given.get("model.kind") == "pretrained":
         return EncoderChoice()
+    if given.keys() & {KEY, "data.encoder_model"}:
+        return EncoderChoice() if "data.text" in given else _with_sole_text(_experiment(table, overrides))
     if "model.start_from" in given:
         return _of_earlier_run(
             table, [one for one in overrides if one.strip().startswith("model.start_from")]
@@ -59,7 +62,7 @@ def choose_encoder(table: Table, overrides: Sequence[str]) -> EncoderChoice:
     experiment = _experiment(table, overrides)
     if experiment.data.kind == "image_folder" and "model.kind" not in given:
         return EncoderChoice(notes=(_RECOMMENDATION.format("with few images", FOR_IMAGES),))
-    if experiment.data.kind != "table" or experiment.has_script:
+    if experiment.data.kind != "table" or experiment.has_script or experiment.data.schema_from:
         return EncoderChoice()
     advice = advise(experiment)
     if advice.are_signals and experiment.model.kind in ("mlp", "tabular"):
@@ -68,10 +71,8 @@ def choose_encoder(table: Table, overrides: Sequence[str]) -> EncoderChoice:
             "for the raw values, add --set data.encoder=none"
         )
         return EncoderChoice({KEY: "signal"}, notes=(note,))
-    if len(advice.texts) == 1 and not advice.has_features:
-        return _for_texts(
-            {"data.text": advice.texts[0]}, f"column {shown(advice.texts[0])}, the only input, "
-        )
+    if text := advice.sole_text:
+        return _for_texts({"data.text": text}, f"column {shown(text)}, the only input, ")
     if not advice.texts:
         return EncoderChoice()
     remedy = f"set data.text = {as_setting(advice.texts[:2])}"
@@ -79,6 +80,21 @@ def choose_encoder(table: Table, overrides: Sequence[str]) -> EncoderChoice:
         raise BadInput(f"{experiment.data.file}: has only texts, in {listed(advice.texts)}; {remedy}")
     note = f"note: free text is left out, since a model can reveal its words; to learn from it, {remedy}"
     return EncoderChoice(notes=(note,))
+
+
+def make_encoder_relative_(data: Table, folder: Path) -> None:
+    """Name the files of an encoder in the experiment's folder so that containers find them, too."""
+    for name in ("encoder", "encoder_model"):
+        if isinstance(path := data.get(name), str) and Path(path).is_relative_to(folder):
+            data[name] = Path(path).relative_to(folder).as_posix()
+
+
+def _with_sole_text(experiment: Experiment) -> EncoderChoice:
+    """Return the column for an encoder that the user has named, if a text is the only input."""
+    data = experiment.data
+    takes_texts = data.kind == "table" and data.encoder not in ("none", "signal")
+    text = advise(experiment).sole_text if takes_texts and not data.file.lower().endswith(".npz") else ""
+    return EncoderChoice(fixed={"data.text": text} if text else {})
 
 
 def _for_texts(fixed: Table, subject: str = "data.text ") -> EncoderChoice:

@@ -1,5 +1,7 @@
 """Lists rare classes that all sites have, which each site alone would withhold as identifiers."""
 
+import re
+
 from protocol.data.identifiers import (
     FREQUENT_CATEGORY_ROWS,
     MAX_RARE_CLASSES,
@@ -10,14 +12,17 @@ from protocol.data.schema import IDENTICAL_SITES
 from protocol.experiment.experiment import Experiment
 from protocol.wire.node_calls import Description
 
-NOTE = "note: every site has all classes, so they are no identifiers of a site, and data.classes lists them"
+NOTE = (
+    "note: every site has all classes, so data.classes lists them, and sites send their counts; if they name "
+    "persons, remove that list before you share the experiment"
+)
 
 
 def shared_classes(experiment: Experiment, described: Description) -> list[str]:
     """Return the value for `data.classes`; empty if none is needed, or if listing them might disclose one.
 
-    This host has read them, and each site has all of them. Sites may number their persons alike, though, so
-    no name may have a digit.
+    This host has read them, and each site has all of them. Sites may number their persons alike or share
+    them, though. So no name may have a digit, and most need a word in lower case, unlike proper names.
     """
     data = experiment.data
     names = [one for one in described.classes if isinstance(one, str) and not any(map(str.isdigit, one))]
@@ -31,6 +36,8 @@ def shared_classes(experiment: Experiment, described: Description) -> list[str]:
     ):
         return []
     if not all(len(sizes) == len(names) and all(sizes) for sizes in sites):
+        return []
+    if 2 * sum(any(map(str.islower, re.split(r"[\W_]", name))) for name in names) <= len(names):
         return []
     if any(is_named_like_identifier(column, names) for column in data.label_columns or ["label"]):
         return []

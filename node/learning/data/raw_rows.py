@@ -18,7 +18,7 @@ from node.learning.data.kinds.custom import as_items, in_order
 from node.learning.data.kinds.image_folder import SUFFIXES, files_below
 from node.learning.data.kinds.leaf import leaf_samples, read_leaf
 from node.learning.data.reader import Array, as_numpy, form_of
-from node.learning.encoders.columns import SAMPLES, joined, other_columns, scaled_vectors
+from node.learning.encoders.columns import joined, other_columns, scaled_vectors
 from node.learning.encoders.encoder import Encoder, Samples
 from node.learning.encoders.reader import truncation_warning as encoder_truncation
 from node.learning.images.catalogue import IMAGE_SETS
@@ -31,7 +31,8 @@ from node.learning.pretrained.texts import count_truncated, tokenise, truncation
 from node.learning.tables.table import encode_rows, texts_of_rows
 from node.learning.task import EVALUATION_BATCH
 from protocol.components.loader import change_folder
-from protocol.data.encoder import described
+from protocol.data.columns import Column
+from protocol.data.encoder import SAMPLES, described
 from protocol.data.schema import SampleForm, Schema
 from protocol.data.spelling import shown
 from protocol.errors import BadInput
@@ -150,7 +151,7 @@ def read_for_encoder(rows: Item, data: Data, schema: Schema, folder: str) -> Raw
         as_read = schema.model_copy(update={"form": SampleForm(shape=use.sample_shape)})
         raw = _images(rows, data, as_read, image_format(model).fit if model else None)
     else:
-        inputs = {SAMPLES: Samples.of_array(_arrays(rows, use.sample_shape), WHERE)}
+        inputs = {SAMPLES: Samples.of_array(_arrays(rows, use.sample_shape, data), WHERE)}
     images = (Samples.of_array(batch.numpy(), WHERE) for batch in raw.batches)
     encode = partial(_encoded_in, folder, encoder)
     if data.kind == "image_folder":
@@ -187,16 +188,30 @@ def _texts(rows: Item, data: Data, *, may_be_plain: bool) -> list[list[str]]:
     return [[row[k] for row in by_row] for k in range(len(data.text_columns))]
 
 
-def _arrays(rows: Item, shape: tuple[int, ...]) -> Array:
+def _arrays(rows: Item, shape: tuple[int, ...], data: Data) -> Array:
     """Return samples of one shape from a file or from memory."""
     remedy = f"give a list or array of samples of shape {shape}"
+    if len(shape) == 1 and isinstance(rows, Path) and rows.suffix.lower() not in (".npy", ".npz"):
+        return _matrix_in(rows, shape[0], data)
     try:
+        if not isinstance(rows, Path) and not hasattr(rows, "shape"):
+            items = as_items(rows, WHERE)
+            form = SampleForm(shape=shape)
+            rows = [as_numpy(_without_label(items[k], form)) for k in range(len(items))]
         x = _array_in(rows) if isinstance(rows, Path) else as_numpy(rows)
     except (TypeError, ValueError) as error:
         raise BadInput(f"{WHERE}: are not one array; {remedy}") from error
     if x.dtype.kind not in "biuf" or not x.ndim or (x.shape[1:] or (1,)) != shape:
         raise BadInput(f"{WHERE}: are {x.dtype} of the shape {x.shape}; {remedy}")
     return x
+
+
+def _matrix_in(file: Path, width: int, data: Data) -> Array:
+    """Return a table without a header as it is. Missing cells stay NaN, which the encoder refuses."""
+    from node.learning.tables.cells import numbered_names  # it loads Arrow
+
+    columns = [Column(name=name, kind="numbers", fill=np.nan) for name in numbered_names(width)]
+    return encode_rows(file, columns, data)[0]
 
 
 def _fit_of(model: Model, data: Data, form: SampleForm) -> Fit | None:

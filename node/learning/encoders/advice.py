@@ -2,7 +2,9 @@
 
 from collections.abc import Iterator
 from contextlib import suppress
+from itertools import chain
 from math import prod
+from os.path import lexists
 from statistics import median
 
 import numpy as np
@@ -30,21 +32,26 @@ UNSPACED = "\u0e00"
 
 
 def advise(experiment: Experiment) -> Advice:
-    """Inspect the table of the first device; one that cannot be read gets no advice."""
+    """Inspect the table of the first device on this host; one that cannot be read gets no advice."""
     data = experiment.data
-    file = of_device(data.file, 0)
-    with suppress(BadInput):  # reading it for the run explains the error
-        # With an encoder, the matrix of an npz file stays whole.
-        is_array = file.lower().endswith(".npz")
-        table = read_table(
-            file, data.model_copy(update={"encoder": "signal" if is_array else "none"}), numeric_labels=False
-        )
+    files = dict.fromkeys(of_device(data.file, device) for device in range(experiment.devices))
+    # With an encoder, the matrix of an npz file stays whole.
+    data = data.model_copy(update={"encoder": "signal" if data.file.lower().endswith(".npz") else "none"})
+    tables = (read_table(file, data, numeric_labels=False) for file in files if lexists(file))
+    with suppress(BadInput, StopIteration):  # reading it for the run explains the error
+        table = next(tables)
         if table.samples is not None:
-            return Advice(are_signals=_are_signals(table.samples, table.labels))
+            # The gaps of a matrix are filled if it is read as a table, whereas the encoder refuses them.
+            has_gaps = table.samples.ndim == 2 and any(map(_has_gaps, chain([table], tables)))
+            return Advice(are_signals=not has_gaps and _are_signals(table.samples, table.labels))
         counts = table.count(slice(None))
         unused = [one for one in counts if _is_unused(one)]
         return Advice(texts=tuple(_prose(table, unused)), has_features=len(unused) < len(counts))
     return Advice()
+
+
+def _has_gaps(table: Table) -> bool:
+    return table.samples is None or not np.isfinite(table.samples).all()
 
 
 def _is_unused(column: ColumnCounts) -> bool:

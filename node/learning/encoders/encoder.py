@@ -89,7 +89,7 @@ class Encoder:
         """Return the vectors, which one process of a host computes; identity: a hash of the samples."""
         data = self.data
         code = [file.read_bytes() for file in sorted(Path(__file__).parent.glob("*.py"))]
-        parts: list[object] = [code, data.kind, data.encoder, self.version, identity]
+        parts: list[object] = [code, data.kind, data.encoder, data.encoder_image_size, self.version, identity]
         if is_custom(data.encoder):
             # Its result also stands for files that the function reads, such as weights.
             parts += [code_hash({KEY: data.encoder}), repr(data.options), self._probe(samples)]

@@ -19,7 +19,7 @@ def save_encoder(data: Data, schema: Schema, folder: Path) -> None:
         return
     description = schema.encoder.model_dump(mode="json")
     if model := data.pretrained_encoder:
-        description["model"] = model.name
+        description |= {"model": model.name, "image_size": model.image_size}
     elif is_custom(data.encoder):
         description |= {"function": short(data.encoder), "options": thaw(data.options)}
         if file := file_of(data.encoder):
@@ -31,4 +31,5 @@ def save_encoder(data: Data, schema: Schema, folder: Path) -> None:
         shutil.copyfile(Path(__file__).with_name(f"{data.encoder}.py"), folder / "encoder.py")
     description["columns"] = [one.model_dump(mode="json") for one in schema.columns if one.num_features]
     description["classes"] = list(schema.labels.classes)
+    description["label_offsets"] = list(schema.labels.offsets)
     (folder / DESCRIPTION).write_text(json.dumps(description, indent=2), encoding="utf-8")

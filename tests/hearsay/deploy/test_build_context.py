@@ -142,6 +142,12 @@ def test_devices_mount_only_their_pretrained_model(tmp_path):
         f"{hub}/blobs/weights": (str(store / "weights"), True),
     }
     assert 'model.revision="123"' in shlex.split(found["coordinator"]["command"])
+    data = {"kind": "table", "file": str(tmp_path / "project/t.csv"), "encoder": "pretrained"}
+    data["encoder_model"] = "owner/net@main"
+    wanted = experiment(**ALIKE, data=data, model={"kind": "tabular"})
+    encoded = services(wanted, ComposeInput(tmp_path / "project/e.toml"), survey)
+    assert mounts(found["node"]).items() <= mounts(encoded["node"]).items()
+    assert 'data.encoder_model="owner/net@123"' in shlex.split(encoded["coordinator"]["command"])
 
 
 def test_scripts_mount_the_caches_that_exist_but_no_token(source, tmp_path, monkeypatch):

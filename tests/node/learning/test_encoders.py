@@ -17,18 +17,23 @@ from node.commands.describe import describe
 from node.learning.data.datasets import forget_data, open_all
 from node.learning.encoders import hashing, signal
 from node.learning.encoders.advice import advise
+from node.learning.encoders.exported import save_encoder
 from node.learning.model.model_file import save_model
 from node.learning.trained import build_untrained
+from node.site.gate import cautions
 from node.site.statistics import describe_statistics, released_summary
+from protocol.data.columns import ColumnCounts, agree_on_columns
 from protocol.data.encoder import NUM_HASHES
 from protocol.data.stored import DATA, StoredData
 from protocol.errors import BadInput, PolicyRefusal
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.toml_file import dump, files_of_devices, load
+from protocol.experiment.sections.learning import Data
 from protocol.experiment.site_policy.checks import check_model, check_settings, with_allowed_columns
 from protocol.experiment.site_policy.policy import SitePolicy
 from tests.support.pretrained import tiny_bert, tiny_for_images
 from tests.support.rehearsal import rehearse
+from tests.support.runs import parameters
 
 FILE = Path("experiment.toml")
 FUNCTIONS = """
@@ -226,6 +231,61 @@ def test_init_uses_text_beside_other_columns_only_on_request(init):
     assert opened(experiment)[1].form.shape == (2 * NUM_HASHES,)
 
 
+def test_the_recommended_setting_finds_a_sole_text(init, models):
+    for setting in f"data.encoder_model={models['bert']}", "data.encoder=hashing", "data.encoder=own:lengths":
+        assert init("texts-0.csv", setting)[0].data.text == "body"
+        with pytest.raises(BadInput, match="no such column"):
+            init("tickets-0.csv", setting)
+
+
+def test_init_names_the_files_of_an_encoder_as_containers_find_them(init, folder):
+    tiny_for_images(folder / "vit", "vit")
+    for name, value, written in ("encoder", "own:colours", "own.py:colours"), ("encoder_model", "vit", "vit"):
+        init("images", f"data.{name}={value}")
+        assert tomllib.loads(FILE.read_text())["data"][name] == written
+
+
+def test_a_matrix_stays_a_table_if_it_has_gaps_or_a_schema(init, folder):
+    x, y = vibrations()
+    np.savez("m-0.npz", x=x[:, 0], y=y)
+    stored_run(init("m-0.npz", "data.encoder=none")[0], folder / "run")
+    assert not init("m-0.npz", f"data.schema_from={folder / 'run' / DATA}")[0].data.has_encoder
+    x[5, 0, 5] = np.nan
+    np.savez("m-1.npz", x=x[:, 0], y=y)
+    assert not init("m-{device}.npz")[0].data.has_encoder
+
+
+def test_init_inspects_the_site_that_this_host_has(init):
+    experiment, _ = init("windows-{device}.npz")
+    Path("windows-0.npz").unlink()
+    assert advise(experiment).are_signals
+
+
+def test_encoded_arrays_are_predicted_from_the_same_rows_as_raw_ones(init, folder):
+    x, y = vibrations()
+    run, expected = stored_run(init("windows-0.npz")[0], folder / "windows")
+    pairs = torch.utils.data.TensorDataset(torch.tensor(x), torch.tensor(y))
+    np.testing.assert_allclose(run.predict_proba(pairs), expected, atol=1e-4)
+    np.savez("matrix.npz", x=x[:, 0], y=y)
+    run, expected = stored_run(init("matrix.npz")[0], folder / "matrix")
+    np.savetxt("rows.csv", x[:, 0], delimiter=",")
+    np.testing.assert_allclose(run.predict_proba("rows.csv"), expected, atol=1e-4)
+    pd.DataFrame(x[:, 0]).mask(lambda frame: frame > 1.5).to_csv("gaps.csv", index=False, header=False)
+    with pytest.raises(BadInput, match="not finite"):
+        run.predict("gaps.csv")
+
+
+def test_a_later_run_starts_from_an_encoded_model(init, folder):
+    stored_run(init("windows-{device}.npz")[0], folder / "run")
+    init("windows-{device}.npz", f"model.start_from={folder / 'run'}", "validation.verdict=false")
+    later = load(FILE, ["rounds=1", "training.learning_rate=1e-9", "runtime.clock=virtual"])
+    found = rehearse(later).parameters
+    saved = parameters(folder / "run")
+    assert found.keys() == saved.keys()
+    for name in saved:
+        np.testing.assert_allclose(found[name], saved[name], atol=1e-6)
+
+
 def test_init_recommends_a_pretrained_encoder_that_also_works_later(init, models):
     for name, model in ("images", models["vit"]), ("texts-0.csv", models["bert"]):
         experiment, said = init(name)
@@ -326,6 +386,47 @@ def test_vectors_are_computed_once_unless_the_encoder_changes(init, folder, monk
     assert opened(experiment)[1].columns[0].mean == pytest.approx(3 * before)
 
 
+def test_another_crop_of_the_same_size_gets_its_own_vectors(init, folder):
+    tiny_for_images(folder / "vit", "vit")  # its processor squeezes an image, and a size crops it
+    experiments = [init("images", "data.encoder_model=vit", f"data.encoder_image_size={n}") for n in (0, 16)]
+    squeezed, cropped = (opened(one)[1].columns[0].mean for one, _ in experiments)
+    assert squeezed != cropped
+
+
+def test_an_export_has_the_offsets_of_large_labels(init, folder):
+    x, y = vibrations()
+    np.savez("large.npz", x=x, y=1e9 + y + np.linspace(0, 1, len(y)))
+    experiment, _ = init("large.npz")
+    schema = open_all(experiment, "numbers")[1]
+    save_encoder(experiment.data, schema, folder)
+    assert json.loads(Path("encoder.json").read_text())["label_offsets"] == [pytest.approx(1e9)]
+
+
+def test_messages_do_not_list_the_features_of_a_vector(init):
+    (data, _), schema = opened(init("windows-{device}.npz")[0])
+    assert not any("x[" in line for line in schema.notes)
+    assert describe_statistics(data.summary, []).endswith("mean and variance of x")
+
+
+@pytest.mark.parametrize(("num_scaled", "warns"), [(1, False), (5, True)])
+def test_one_feature_of_a_vector_does_not_suggest_another_unit(num_scaled, warns):
+    def site(factor):
+        squares = [100 * factor**2] * num_scaled + [100] * (20 - num_scaled)
+        return [
+            ColumnCounts(name=f"x[{k}]", kind="numbers", num_filled=100, squares=one)
+            for k, one in enumerate(squares)
+        ]
+
+    warnings = agree_on_columns([site(1), site(10)], Data(kind="table", encoder="signal"))[2]
+    assert any("differ in scale" in line for line in warnings) == warns
+
+
+def test_a_site_is_told_that_its_texts_are_used(init):
+    [line] = cautions(init("tickets-{device}.csv", "data.text=body")[0], 0, None)
+    assert "texts in body" in line
+    assert not cautions(init("windows-{device}.npz", "data.encoder=own:spread")[0], 0, None)
+
+
 def test_hashed_texts_send_no_statistics(init):
     data = opened(init("tickets-{device}.csv", "data.text=body")[0])[0][0]
     summary = released_summary(data, None)
@@ -414,7 +515,9 @@ WORDS = [f"topic_{letter}" for letter in "abcdefghijklmnopqrstuvwxyz"]
         (WORDS, WORDS, "y", True),
         (WORDS, WORDS[1:], "y", False),
         (WORDS, WORDS, "patient", False),
-        (*[[f"P{k}" for k in range(26)]] * 2, "y", False),
+        (*[[f"p{k}" for k in range(26)]] * 2, "y", False),
+        (*[[f"Anna {one[-1].upper()}ell" for one in WORDS]] * 2, "speaker", False),
+        (*[[f"王{chr(0x4E00 + k)}" for k in range(26)]] * 2, "speaker", False),
     ],
 )
 def test_init_lists_rare_classes_only_if_every_site_has_them(folder, first, second, column, are_listed):
