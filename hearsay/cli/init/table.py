@@ -11,7 +11,7 @@ from pathlib import Path
 import tomli_w
 
 from hearsay.cli.init import recipes, shared_classes
-from hearsay.cli.init.encoder import choose_encoder
+from hearsay.cli.init.encoder import choose_encoder, make_encoder_relative_
 from hearsay.cli.init.held_out_rows import choose_split, date_overrides, split_notes
 from hearsay.cli.init.new_defaults import gains_by_mean_model, with_recipe_list
 from hearsay.cli.init.private import add_guarantee_, has_private_recipe, privacy_notes
@@ -96,6 +96,8 @@ def table_experiment(file: Path, label: str, overrides: Sequence[str], folder: P
     data, base = table["data"], Path(os.path.realpath(folder))
     if isinstance(data, dict) and data.get("file") == str(path) and path.is_relative_to(base.parent):
         data["file"] = os.path.relpath(path, base)  # so that both can be moved together
+    if isinstance(data, dict):
+        make_encoder_relative_(data, base)
     text = with_recipe_list(tomli_w.dumps(table), experiment.recipe)
     return text, "\n".join([f"{file}: {_found(experiment, described)}", *notes])
 
