@@ -54,7 +54,7 @@ OVERRIDES = {
     "device=cuda": "resources.gpus",
     "aggregation=tree": "did you mean aggregation.kind?",
     "radio=wifi": 'radio.profile = "wifi"',
-    "privacy=true": "such as privacy.noise_multiplier",
+    "privacy=true": "such as privacy.epsilon",
     "resources.gpus=0,1": "[0, 1]",
     "strategy=fedavg": "did you mean 'method'?",
     "fraction-fit=0.5": "did you mean 'aggregation.participation'?",

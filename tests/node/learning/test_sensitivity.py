@@ -103,7 +103,7 @@ def test_samples_have_the_gradients_that_they_have_alone(kind):
     losses = torch.stack([task.loss(plain, one) for one in singles if one.y >= 0])
     (losses.sum() / NUM_SAMPLES).backward()
     steps = private_steps(experiment, module, NUM_SAMPLES, 0)
-    steps._privacy = steps._privacy.model_copy(update={"noise_multiplier": 0.0})
+    steps.privacy = steps.privacy.model_copy(update={"noise_multiplier": 0.0})
     torch.testing.assert_close(steps.set_gradients(task, steps.draw(task, samples)), losses.detach().mean())
     torch.testing.assert_close([p.grad for p in module.parameters()], [p.grad for p in plain.parameters()])
 
