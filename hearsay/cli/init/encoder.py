@@ -86,7 +86,7 @@ def make_encoder_relative_(data: Table, folder: Path) -> None:
     """Name the files of an encoder in the experiment's folder so that containers find them, too."""
     for name in ("encoder", "encoder_model"):
         if isinstance(path := data.get(name), str) and Path(path).is_relative_to(folder):
-            data[name] = Path(path).relative_to(folder).as_posix()
+            data[name] = f"./{Path(path).relative_to(folder)}"  # which no model of the hub is called
 
 
 def _with_sole_text(experiment: Experiment) -> EncoderChoice:

@@ -242,7 +242,7 @@ def test_init_names_the_files_of_an_encoder_as_containers_find_them(init, folder
     tiny_for_images(folder / "vit", "vit")
     for name, value, written in ("encoder", "own:colours", "own.py:colours"), ("encoder_model", "vit", "vit"):
         init("images", f"data.{name}={value}")
-        assert tomllib.loads(FILE.read_text())["data"][name] == written
+        assert tomllib.loads(FILE.read_text())["data"][name] == f"./{written}"
 
 
 def test_a_matrix_stays_a_table_if_it_has_gaps_or_a_schema(init, folder):
