@@ -65,6 +65,7 @@ nav:  # docs/site_files.py adds the pages of decisions/, and makes study.md of e
           - encoders.md
           - sensors.md
           - sites.md
+          - consortium.md
           - dictionary.md
           - models.md
           - language.md

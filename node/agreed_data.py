@@ -12,6 +12,7 @@ from node.learning.global_state.device_globals import separate_variables
 from node.learning.task import Task
 from node.site.privacy_limits import check_epsilon
 from node.site.statistics import (
+    check_dictionary,
     check_schema,
     describe_statistics,
     has_own_dictionary_table,
@@ -50,6 +51,8 @@ def load_agreed_data(session: Session[Supervisor], welcome: Welcome, task: Task)
     decoded = with_dictionary(as_decoded(experiment, before), welcome.start_schema)
     data = open_data(decoded, task.label_kind, device, encodes_pixels=encodes_pixels)
     summary = data.summary
+    if session.place.policy:
+        check_dictionary(session.place.policy, data)
     if has_own_test(summary) and evaluates_mean(experiment):  # only a device knows this of a user's function
         raise BadInput(OWN_TEST_SETS)
     if session.place.policy and summary.is_local:  # a site that refuses sends no statistics

@@ -7,7 +7,7 @@ from pathlib import Path
 import tomli_w
 
 from hearsay.dry_run.preview import Preview
-from node.site.statistics import has_own_table, with_min_count
+from node.site.statistics import has_own_dictionary_table, has_own_table, with_min_count
 from protocol.data.spelling import list_name, listed, shown
 from protocol.errors import PolicyRefusal
 from protocol.experiment.site_policy.checks import file_hash, restricted_features
@@ -26,9 +26,11 @@ def draft_policy(preview: Preview, folder: Path) -> str:
     experiment = preview.experiment
     code = {relative(file): file_hash(file) for file in preview.code}
     note = f"\n# Note: {reason}." if (reason := why_refused(preview)) else ""
+    has_dictionary = preview.data is not None and has_own_dictionary_table(preview.data)
     rules = [
         ("files", list(map(relative, preview.files.values())), "The files and folders that may be read."),
         ("columns", _columns(preview), "The columns that may be used. Remove any that identify a person."),
+        ("needs_dictionary", has_dictionary or None, "Without a data dictionary, statistics would leave."),
         ("min_count", _min_count(preview), f"The fewest rows behind a category, class, mean or score.{note}"),
         ("messages", "local", 'With "coordinator", the texts of errors and warnings leave the site.'),
         ("adopt", "auto", 'With "manual", each new model waits for hearsay approve.'),

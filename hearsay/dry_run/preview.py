@@ -8,6 +8,7 @@ from node.learning.tasks import create_task
 from node.site.gate import check_experiment
 from node.site.privacy_limits import Allowance, check_epsilon
 from node.site.statistics import (
+    check_dictionary,
     check_schema,
     released_summary,
     require_enough_rows,
@@ -85,6 +86,8 @@ class Preview:
         experiment = with_dictionary(as_decoded(self.experiment, welcome.data_before), welcome.start_schema)
         min_count = self.policy.min_count if self.policy else 1
         self.data = open_data(experiment, create_task(experiment.task).label_kind, welcome.device)
+        if self.policy:
+            check_dictionary(self.policy, self.data)
         if self.policy and welcome.start_schema:
             check_schema(self.policy, self.data, welcome.start_schema)
         if not self.has_coordinator:

@@ -133,6 +133,12 @@ def require_enough_rows(summary: DataSummary, min_count: int) -> None:
         raise refusal("min_count", f"the site has fewer than {min_count} training rows")
 
 
+def check_dictionary(policy: SitePolicy, data: DeviceData) -> None:
+    """Raise PolicyRefusal if a policy needs a data dictionary, and the data are not read by one."""
+    if policy.needs_dictionary and not isinstance(data.experiment.data, DeclaredData):
+        raise refusal("needs_dictionary", "data.schema_from must name a data dictionary")
+
+
 def check_schema(policy: SitePolicy, data: DeviceData, schema: Schema) -> None:
     """Raise PolicyRefusal if a schema needs a column that is not listed, or lacks a withheld class."""
     if policy.columns is not None:

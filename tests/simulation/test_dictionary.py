@@ -68,6 +68,20 @@ def test_another_unit_is_named_only_at_its_site(hospitals, options):
         assert "does not fit the data dictionary" in fleet.output(COORDINATOR)
 
 
+@pytest.mark.parametrize("options", [{}, {"dry_run": True}])
+def test_a_policy_can_need_a_dictionary(hospitals, options):
+    hospitals.set_policy(needs_dictionary=True)
+    fleet = hospitals.run(options=options)
+    assert "rule needs_dictionary" in fleet.output(0)
+    assert not re.findall(rb"\bage\b|north", b"\n".join(fleet.sent[0]))
+
+
+def test_a_drafted_policy_needs_the_dictionary_and_accepts_it(hospitals):
+    hospitals.run("dry", data=DECLARED, options={"dry_run": True, "write_policy": True})
+    assert "rule needs_dictionary" in hospitals.run("without").output(0)
+    assert hospitals.run("with", data=DECLARED).exit_codes == [0, 0]
+
+
 def test_a_policy_must_list_the_declared_columns(hospitals):
     hospitals.set_policy(files=["."], columns=["age", "outcome"], min_count=5)
     assert "the model needs ward" in hospitals.run("all", data=DECLARED).output(0)

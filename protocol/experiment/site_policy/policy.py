@@ -25,6 +25,8 @@ class SitePolicy(BaseModel):
     """The files and folders that may be read; None allows all."""
     columns: list[_Name] | None = Field(default=None, description='a list of names, such as ["age"]')
     """The columns of a table that may be used; None allows all."""
+    needs_dictionary: bool = Field(default=False, description="true or false")
+    """Whether a table may be read only by a data dictionary, so that none of its statistics leave."""
     components: dict[str, Annotated[str, Field(pattern=r"^sha256:[0-9a-fA-F]{64}$")]] = Field(
         default={},
         description='quoted file names with the output of sha256sum, as in "net.py" = "sha256:..."',

@@ -51,6 +51,25 @@ def test_the_tail_of_a_skewed_column_is_not_far():
     assert warning(x) == warning(x[[x.max(1).argmax()]]) == ""
 
 
+@pytest.mark.parametrize(
+    ("mean", "values", "warns"),
+    [
+        (6, (6 + 2 * USUAL[:, 0]) / 1000, True),
+        (6, (6 + 2 * USUAL[:, 0]) / 6, True),
+        (6, (6 + 2 * USUAL[:10, 0]) / 1000, False),  # too few to tell
+        (6, 6 + USUAL[:, 0] / 100, False),  # one quiet hour
+        (6, USUAL[:, 0], False),  # a cold week
+        (1, abs(USUAL[:, 0]) / 100, False),  # a dry week
+    ],
+)
+def test_numbers_that_have_shrunk_are_named(mean, values, warns):
+    column = Column(name="load", kind="numbers", mean=mean, fill=mean, deviation=2)
+    far = FarRows(Schema.model_construct(columns=[column], num_train=900), {})
+    for batch in torch.tensor((values - mean) / 2).float().unsqueeze(1).split(16):
+        far.add(batch)
+    assert ("training: load;" in "".join(far.warnings())) == warns
+
+
 def test_unscaled_numbers_have_no_distance():
     assert warning(1000 * USUAL, deviation=1) == ""
 
