@@ -138,8 +138,9 @@ class PersonalModels:
         """Train without exchanges, and return the model with the lowest validation loss."""
         task = self._task
         if OUTPUTS in scaling and isinstance(task, Regression) and task.deviations is not None:
+            deviations = task.deviations * scaling[OUTPUTS][1].to(task.deviations)
             task = copy(task)
-            task.deviations = task.deviations * scaling[OUTPUTS][1].to(task.deviations)
+            task.deviations = deviations
         module = self._model.module
         self._model.load_state_dict(start)
         with with_own_scaling(module, scaling):

@@ -53,7 +53,7 @@ def ridge_predictions(
         return None
     weights = None
     if task.kind == "classification":
-        classes, indices, sizes = targets[:, 0].unique(return_inverse=True, return_counts=True)
+        classes, indices, sizes = torch.unique(targets[:, 0], return_inverse=True, return_counts=True)
         targets = one_hot(indices).double()
         if task.favours_rare_classes:
             weights = (sizes.double().mean() / sizes[indices]).numpy()
@@ -62,7 +62,7 @@ def ridge_predictions(
     outputs = torch.cat([features(one) @ slopes.T for one, _ in share.test.in_batches()])
     outputs += torch.tensor(model.intercept_)
     if task.kind == "classification":
-        return classes[outputs.argmax(1, keepdim=True)]
+        return torch.take(classes, outputs.argmax(1, keepdim=True))
     return (outputs > 0.5).double() if task.kind == "multilabel" else outputs
 
 

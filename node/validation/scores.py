@@ -140,7 +140,7 @@ class VerdictScores:
     def undecided(self) -> Finding:
         """The finding if no difference is clear."""
         effective_rows = (1 / self._weights.square().sum()).round()
-        has_few_groups = self._groups is not None and len(self._groups.unique()) < MIN_GROUPS
+        has_few_groups = self._groups is not None and len(torch.unique(self._groups)) < MIN_GROUPS
         return (
             "too few rows to tell" if effective_rows < MIN_ROWS or has_few_groups else "no clear difference"
         )

@@ -181,7 +181,8 @@ def _text(value: object) -> str:
 
 def _categories(field: _Field, missing: Sequence[str]) -> dict[str, object]:
     """Return the entries of a declaration of categories; nothing if the field has none."""
-    values = field.categories if field.constraints.enum is None else field.constraints.enum
+    values: Sequence[object] | None = field.constraints.enum
+    values = field.categories if values is None else values
     spellings = []
     if field.type == "boolean":
         values = ["false", "true"]

@@ -18,7 +18,8 @@ MIN_CHECKPOINTS_SHARE = 0.005
 PERIOD_TITLE = "From round to round, with evaluations and checkpoints"
 PREDICTION_NOTE = (
     "The link is lossless, and computing takes as long as on this host. Another codec also computes longer, "
-    "and each change may affect the loss."
+    "and each change may affect the loss. Overlap only as many steps as an exchange lasts on your devices, "
+    "and with DiLoCo also set aggregation.outer_momentum = 0.7."
 )
 
 

@@ -55,7 +55,7 @@ def period_of(run: History, experiment: Experiment, rounds: int) -> Period:
         wall_s += (factor - 1) * fmean(report.stages_wall_s.checkpoint for report in reports)
 
     trained = [report for report in reports if report.local_steps] or reports
-    num_steps = fmean(report.local_steps for report in trained)
+    num_steps = fmean(report.local_steps or 0 for report in trained)
     return Period(wall_s, evaluation_s, num_steps, fmean(report.stages_wall_s.train for report in trained))
 
 

@@ -78,7 +78,10 @@ def choose_encoder(table: Table, overrides: Sequence[str]) -> EncoderChoice:
     remedy = f"set data.text = {as_setting(advice.texts[:2])}"
     if not advice.has_features:
         raise BadInput(f"{experiment.data.file}: has only texts, in {listed(advice.texts)}; {remedy}")
-    note = f"note: free text is left out, since a model can reveal its words; to learn from it, {remedy}"
+    note = (
+        "note: free text is left out, since a model can reveal its words; to learn from it, run init again, "
+        f"and {remedy}"
+    )
     return EncoderChoice(notes=(note,))
 
 

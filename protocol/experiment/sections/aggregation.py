@@ -160,7 +160,7 @@ class Aggregation(Section):
     quasi_global_momentum: Annotated[float, Field(gt=0, lt=1), When("correction = quasi_global")] = 0.9
     """Momentum beta, which makes steps 1 / (1 - beta) times as long."""
     outer_momentum: Annotated[float, Field(ge=0, lt=1), When("correction = outer")] = 0.5
-    """Momentum mu of the outer optimiser."""
+    """Momentum mu of the outer optimiser. The method `diloco` sets 0.9; with overlap, use about 0.7."""
     outer_rate: Annotated[
         float, Field(gt=0, allow_inf_nan=False), When("correction = outer or method = sparseloco")
     ] = 0.7

@@ -223,7 +223,7 @@ def test_init_encodes_only_arrays_that_gain_by_it(init, case):
 def test_init_uses_text_beside_other_columns_only_on_request(init):
     experiment, said = init("tickets-0.csv")
     assert not experiment.data.has_encoder
-    assert 'to learn from it, set data.text = ["body"]' in said
+    assert 'run init again, and set data.text = ["body"]' in said
     tickets().assign(priority=tickets(1)["body"]).to_csv("two.csv", index=False)
     with pytest.raises(BadInput, match=r'has only texts.*data.text = \["body", "priority"\]'):
         init("two.csv")
