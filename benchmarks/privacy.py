@@ -37,7 +37,7 @@ def private_scores(table: Table, epsilon: float, seeds: Sequence[int]) -> Iterat
             rows.to_csv(folder / f"site-{site}.csv", index=False)
         options = [f"--dictionary={DICTIONARIES / table.name}.json", f"--set=privacy.epsilon={epsilon}"]
         init = [
-            Path(sys.executable).with_name("hearsay"),
+            str(Path(sys.executable).with_name("hearsay")),
             "init",
             "--data=site-{device}.csv",
             "--label=target",

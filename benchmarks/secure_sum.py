@@ -79,7 +79,7 @@ def secure_mean(models: NDArray[np.float32]) -> NDArray[np.float32]:
         root, *others = (own.hide(x[bucket], counts=True) for own, x in zip(masks, models, strict=True))
         total = reduce(add_shares, map(_sent, others), root)
         results[:, bucket] = _sent(mean_of(total, num_sites, np.dtype("<f4"))).view("<f4")
-    return results[-1]
+    return np.asarray(results[-1], np.float32)
 
 
 def _sent(values: Bytes) -> Bytes:

@@ -72,6 +72,8 @@ class Averager:
     heartbeats: Heartbeats
     outages: OutageWatch | None = None
     """Only a site has one."""
+    secure: SecureAggregator | None = None
+    """The aggregator again, if it takes secure sums."""
     resync: Resync | None = None
     scaffold: Scaffold | None = None
     timer: StepTimer | None = None
@@ -173,11 +175,6 @@ class Averager:
         if self.corrector.start is None and self.part.values is self.model.x:
             return self.aggregator.start
         return self.corrector.start
-
-    @property
-    def secure(self) -> SecureAggregator | None:
-        """The aggregator, if it takes secure sums."""
-        return self.aggregator if isinstance(self.aggregator, SecureAggregator) else None
 
     def _donated_model(self) -> TensorBytes:
         """Return what a neighbour gets that has restarted."""
@@ -347,7 +344,7 @@ def create_averager(
     watch = Stopwatch()
     planner = Planner(experiment, radio, start.cost_estimate)
     scaffold = create_scaffold(experiment, device, model.parameters, num_samples=num_samples, weight=weight)
-    aggregator, peers, membership, create = create_aggregator(
+    aggregator, peers, membership, create, secure = create_aggregator(
         welcome,
         start,
         transport,
@@ -374,8 +371,8 @@ def create_averager(
         share = weight_in_mean(experiment, device, start.num_samples) if device < num_servers else 0
     outage = Outage(experiment, device) if is_site else None
     collective: Collective
-    if isinstance(aggregator, SecureAggregator):
-        collective = aggregator.sums
+    if secure:
+        collective = secure.sums
     else:
         reducer = Reducer(experiment, start.ranked_edges, peers, membership, control)
         collective = Collective(experiment, device, reducer, radio, model.x, share, outage)
@@ -386,6 +383,7 @@ def create_averager(
         part=part,
         aggregator=aggregator,
         create_aggregator=create,
+        secure=secure,
         corrector=corrector,
         collective=collective,
         scaffold=scaffold,

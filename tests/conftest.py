@@ -20,7 +20,7 @@ from hypothesis import HealthCheck, settings
 from node.host.cache import folder_named_by
 from node.learning.tables import store
 from protocol.experiment.files.toml_file import load
-from protocol.host.notes import note, take_warnings
+from protocol.host.notes import name_program, note, take_warnings
 from protocol.wire.node_calls import Description
 from tests.support import ROOT
 from tests.support.forked_python import write_program
@@ -108,7 +108,8 @@ def state_home(tmp_path_factory):
 
 @pytest.fixture(autouse=True)
 def unseen_notes():
-    """Forget printed notes and unreported warnings, or output would depend on earlier tests."""
+    """Forget notes, warnings and the program's name, or output would depend on earlier tests."""
+    name_program("node")
     note.cache_clear()
     while take_warnings():
         pass

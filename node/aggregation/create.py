@@ -73,6 +73,8 @@ class Connected(NamedTuple):
     membership: Membership
     create: Callable[[], Aggregator]
     """Returns another aggregator for the first round, whose codecs and methods start from the present x."""
+    secure: SecureAggregator | None = None
+    """The aggregator again, if it takes secure sums."""
 
     @classmethod
     def of(cls, create: Callable[[], Aggregator], peers: Peers[Inbox], membership: Membership) -> "Connected":
@@ -175,7 +177,7 @@ class _Builder:
             min_sites=min(terms.min_sites or experiment.devices, experiment.devices),
             ledger=SumLedger.open(terms.record_folder),
         )
-        return Connected.of(lambda: aggregator, peers, membership)
+        return Connected(aggregator, peers, membership, lambda: aggregator, secure=aggregator)
 
     def server(self, num_parameters: int, scaffold: Scaffold | None, weight: float) -> Connected:
         """Return the role of a server or a client."""

@@ -132,11 +132,16 @@ def assert_tells_chance_from_a_bad_link(page):
         links.planned_loss = [0.02, 0];
         const others = {has_radio: true, slowest: {device: null, text: ""}};
         drawAnswers({curves: {}, score: {name: "s"}, devices: [], links, ...others});
-        return document.querySelector("#worst-link").dataset.tone;
+        const card = document.querySelector("#worst-link");  // read at once, since a live page redraws it
+        const texts = [".verdict", ".reason"].map((one) => card.querySelector(one).innerText);
+        return [card.dataset.tone, ...texts];
     }"""
-    assert [page.evaluate(judge, worst) for worst in (0.005, 0.08, 0.25)] == ["good", "", "warn"]
-    assert shown(page, "#worst-link .verdict") == "None worse than predicted"
-    reason = shown(page, "#worst-link .reason")
+    tones, verdicts, reasons = zip(
+        *(page.evaluate(judge, worst) for worst in (0.005, 0.08, 0.25)), strict=True
+    )
+    assert tones == ("good", "", "warn")
+    assert verdicts[-1] == "None worse than predicted"
+    reason = reasons[-1]
     assert re.findall(r"\d+", reason)[:3] == ["1", "2", "25"]
     assert "not significant" in reason
 
@@ -335,7 +340,7 @@ def test_verdicts(browser, shell, whole_run, tmp_path):
     with open_page(browser, (tmp_path / "page.html").as_uri()) as page:
         shown(page, "#verdicts tbody tr")
         alone = [one["scores"]["accuracy"]["alone"] for one in run.summary["verdicts"].values()]
-        assert list(map(float, cells(page, "verdicts", 7))) == pytest.approx(alone, abs=0.001)
+        assert list(map(float, cells(page, "verdicts", 8))) == pytest.approx(alone, abs=0.001)
 
 
 def test_one_file_compares_runs_and_keeps_text_as_text(browser, shell, whole_run, tmp_path):

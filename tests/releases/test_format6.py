@@ -75,7 +75,9 @@ def test_resumed_run_returns_to_the_best_round_of_its_checkpoint(commands, study
     finish(commands.start("resume", folder / "interrupted", "--no-figure"))
     assert_resumed(folder)
     assert hearsay.load(folder / "interrupted").summary.best_round == 1
-    assert_predicts(folder / "interrupted", folder / "personal-1.csv", device=1)
+    assert_predicts(folder / "interrupted", folder / "probabilities.csv", common=True)
+    # The resumed run makes a new verdict, whose `alone` has the site's own scaling.
+    assert hearsay.load(folder / "interrupted").summary.models_in_use[1] == "alone"
 
 
 @pytest.mark.processes

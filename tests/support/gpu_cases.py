@@ -43,6 +43,7 @@ CASES = {
     "aggregation.kind=tree aggregation.epoch_rounds=1 training.device_weights=samples",
     "compressed tree": "devices=3 data.kind=parts:items model.kind=parts:model method=diloco "
     "codec.kind=rotated aggregation.epoch_rounds=1",
+    "secure sums": f"{VECTORS} devices=3 aggregation.secure=true radio.kind=ideal runtime.site_files=local",
     "tree over nccl": f"{VECTORS} method=diloco aggregation.epoch_rounds=1 transport.kind=nccl",
     "buckets over nccl": f"{VECTORS} radio.kind=ideal transport.kind=nccl transport.bucket_bytes=4096",
     "server in buckets": f"{VECTORS} method=fedavgm radio.kind=ideal transport.kind=nccl "

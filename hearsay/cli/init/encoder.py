@@ -123,4 +123,15 @@ def _of_earlier_run(table: Table, overrides: Sequence[str]) -> EncoderChoice:
 
 
 def _experiment(table: Table, overrides: Sequence[str]) -> Experiment:
+    """Return the experiment before its task is known; some settings need a regression. Raises BadInput."""
+    try:
+        return _with_overrides(table, overrides)
+    except BadInput as for_classes:
+        try:
+            return _with_overrides(table | {"task": {"kind": "regression"}}, overrides)
+        except BadInput:
+            raise for_classes from None
+
+
+def _with_overrides(table: Table, overrides: Sequence[str]) -> Experiment:
     return with_overrides(deepcopy(table), overrides, source="--set", tell=lambda _: None)

@@ -174,7 +174,7 @@ class SecureSums(Collective):
             return total._replace(values=mean_of(total.values, len(roll.keys), dtype))
 
         result = roll.notice
-        for number, bucket in enumerate(values.split(bucket_values(self._bucket_bytes))):
+        for number, bucket in enumerate(torch.split(values, bucket_values(self._bucket_bytes))):
             if is_withheld:
                 share = NO_SHARE
             elif is_member:
