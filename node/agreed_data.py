@@ -108,7 +108,7 @@ def _summary_to_send(session: Session[Supervisor], data: DeviceData) -> DataSumm
         if is_remote:
             for line in data.summary.warnings:
                 say(f"warning: {line}")
-        else:  # whoever has started the run has all its tables
+        else:  # in a local run, all tables belong to the same user
             summary = summary.model_copy(update={"warnings": data.summary.warnings})
     if is_remote and experiment.data.is_users and sends_summary(experiment, data.device, summary):
         for line in summary.warnings:

@@ -176,7 +176,7 @@ def test_a_verdict_is_not_silent_for_a_slow_import(tmp_path, monkeypatch):
     found = []
     judge = PersonalModels.judge
     library = "sklearn.linear_model"
-    monkeypatch.delitem(sys.modules, library, raising=False)
+    monkeypatch.delitem(sys.modules, library, raising=False)  # an earlier test may have imported it
     monkeypatch.setattr(
         PersonalModels, "judge", lambda *args: found.append(library in sys.modules) or judge(*args)
     )

@@ -51,7 +51,7 @@ class _Sets:
     test: Indices
     data: Data
     is_split_here: bool
-    """Whether Hearsay drew the test set, so that a setting can mend it."""
+    """Whether Hearsay drew the test set, so that a setting can correct it."""
 
     @classmethod
     def of(cls, found: Found, rows: Split, data: Data, wanted: LabelKind) -> "_Sets | None":
