@@ -120,7 +120,7 @@ picture: $(VENV)/dev.installed
 	$(BIN)/python -m tests.tools.page_picture runs/picture docs/figures/dashboard.png 5
 
 docs: $(VENV)/docs.installed
-	$(BIN)/python -m docs.reference
+	$(BIN)/python -m docgen.reference
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build
 	@echo 'To read the site: $(BIN)/python -m http.server --directory site'
 

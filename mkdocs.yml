@@ -23,10 +23,7 @@ theme:
 
 plugins:
   - search
-hooks: [docs/site_files.py, docs/formulas.py]
-exclude_docs: |
-  *.py
-  __pycache__/
+hooks: [docgen/site_files.py, docgen/formulas.py]
 extra_css: [site.css]
 validation:
   omitted_files: warn
@@ -35,7 +32,7 @@ validation:
   anchors: warn
 
 markdown_extensions:
-  - pymdownx.arithmatex:  # finds the formulas that docs/formulas.py typesets
+  - pymdownx.arithmatex:  # finds the formulas that docgen/formulas.py typesets
       {generic: true, inline_syntax: [dollar], block_syntax: [dollar]}
   - pymdownx.highlight: {pygments_lang_class: true}
   - pymdownx.superfences
@@ -43,7 +40,7 @@ markdown_extensions:
       permalink: true
       slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}  # anchors as on GitHub
 
-nav:  # docs/site_files.py adds the pages of decisions/, and makes study.md of examples/study.ipynb
+nav:  # docgen/site_files.py adds the pages of decisions/, and makes study.md of examples/study.ipynb
   - Getting started:
       - Overview: README.md
       - install.md

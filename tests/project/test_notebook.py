@@ -8,7 +8,7 @@ import nbformat
 import pytest
 from nbclient import NotebookClient
 
-from docs import notebook
+from docgen import notebook
 
 BOOK = nbformat.read(notebook.FILE, as_version=4)
 STALE = f"run `{notebook.COMMAND}`, and check the notebook's conclusion"

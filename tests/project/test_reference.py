@@ -9,7 +9,7 @@ import pytest
 from typer.main import get_command
 
 import hearsay
-from docs import api, reference
+from docgen import api, reference
 from hearsay.cli.app import app
 from protocol.experiment.base.section import Section
 from protocol.experiment.experiment import Experiment
@@ -87,5 +87,5 @@ def test_each_option_stands_in_the_section_of_its_command():
 @pytest.mark.processes
 def test_generator_needs_no_torch():
     """`make docs` does not install it, and `python -m node` loads it only after parsing its options."""
-    code = "import sys; sys.modules['torch'] = None; from docs import reference; reference.pages()"
+    code = "import sys; sys.modules['torch'] = None; from docgen import reference; reference.pages()"
     subprocess.run([sys.executable, "-c", code], cwd=ROOT, check=True)

@@ -10,7 +10,7 @@ import pytest
 from markdown import markdown
 from mkdocs.config import load_config
 
-from docs import formulas
+from docgen import formulas
 from tests.support import ROOT
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 from typer.main import get_command
 
-from docs.help_text import as_markdown, bullets
+from docgen.help_text import as_markdown, bullets
 from hearsay.cli.app import app
 from node.__main__ import create_parser
 

@@ -110,7 +110,7 @@ def _docstring(found: griffe.Object) -> Iterator[str | list[str]]:
             case "raises":
                 yield " ".join(f"Raises `{one.annotation}`: {one.description}" for one in section.value)
             case kind:
-                raise ValueError(f"{found.path}: docs/api.py cannot show a section of the kind {kind}")
+                raise ValueError(f"{found.path}: docgen/api.py cannot show a section of the kind {kind}")
 
 
 def _signature(found: griffe.Object) -> str:

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 
-from docs.help_text import as_comparison, bullets
+from docgen.help_text import as_comparison, bullets
 from protocol.errors import BadInput
 from protocol.experiment.base.condition import Wanted, comparison
 from protocol.experiment.base.trait import Trait

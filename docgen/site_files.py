@@ -6,7 +6,7 @@ from pathlib import Path
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files, InclusionLevel
 
-from docs import notebook
+from docgen import notebook
 
 NOTEBOOK_PAGE = "study.md"
 

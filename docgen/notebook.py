@@ -1,4 +1,4 @@
-"""The example notebook: `python -m docs.notebook` runs it and saves its outputs."""
+"""The example notebook: `python -m docgen.notebook` runs it and saves its outputs."""
 
 import json
 import re
@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, TypeAlias
 
 FILE = Path(__file__).parents[1] / "examples" / "study.ipynb"
-COMMAND = "python -m docs.notebook"
+COMMAND = "python -m docgen.notebook"
 Json: TypeAlias = dict[str, Any]
 
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, NamedTuple, TypeAlias, get_args
 
-from docs.help_text import as_markdown, bullets
+from docgen.help_text import as_markdown, bullets
 from protocol.experiment.base.condition import Condition, When, alternatives, in_sentences
 from protocol.experiment.base.custom_component import CUSTOM
 from protocol.experiment.base.section import Section
