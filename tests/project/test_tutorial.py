@@ -33,7 +33,7 @@ def test_tutorial(tmp_path, monkeypatch, commands):
         if language != "sh":
             Path(text.split()[1]).write_text(text)  # its name is in the first line, a comment
             continue
-        for line in text.splitlines():
+        for line in text.replace("\\\n", "").splitlines():
             if line.startswith("hearsay "):
                 # Each figure takes seconds: that of `hearsay plot` is enough here.
                 options = ["--no-figure"] * line.startswith("hearsay run")

@@ -129,9 +129,8 @@ def test_own_profile_with_a_fault(loaded, tmp_path, text, error):
 
 
 def test_own_profile_of_the_manual(loaded, tmp_path):
-    (text,) = re.findall(
-        r"```text\n(.+?)```", (ROOT / "docs/profiles.md").read_text(encoding="utf-8"), re.DOTALL
-    )
+    page = (ROOT / "docs/rules/radio.md").read_text(encoding="utf-8")
+    (text,) = re.findall(r"```text\n(based_on.+?)```", page, re.DOTALL)
     (tmp_path / "my.toml").write_text(text, encoding="utf-8")
     assert loaded("[radio]\nprofile = 'my.toml'").radio.phy.max_payload_bytes == 61
     assert loaded("[radio]\nprofile = 'my.toml'\npath_loss = 'free_space'").radio.carrier_hz == 868e6
