@@ -154,10 +154,11 @@ def _section(section: Section, folder: Path) -> Iterator[Block]:
         yield Paragraph("**No run of this comparison was finished.**")
     else:
         yield Picture(_picture(folder, comparison), shown.caption)
-        yield Table(
-            head=("claim", "verdict", "measurement"),
-            rows=[(verdict.claim, verdict.outcome, verdict.finding) for verdict in shown.verdicts],
-        )
+        if shown.verdicts:
+            yield Table(
+                head=("claim", "verdict", "measurement"),
+                rows=[(verdict.claim, verdict.outcome, verdict.finding) for verdict in shown.verdicts],
+            )
         for note in shown.notes:
             yield Paragraph(note)
         yield shown.table

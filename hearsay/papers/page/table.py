@@ -25,7 +25,13 @@ def print_page(reproduced: Reproduced, page: Path, console: Console) -> None:
         table.add_column(name)
     for comparison, claim, outcome, finding in claims.rows:
         table.add_row(comparison, claim, Text(outcome, STYLES[outcome]), finding)
-    console.print(table)
+    console.print(table if claims.rows else table.title, highlight=False)
+    for section in reproduced.sections:
+        if section.shown is not None and not section.shown.verdicts:  # its measurements are its result
+            results = Table(*section.shown.table.head, title=section.comparison.title, title_justify="left")
+            for row in section.shown.table.rows:
+                results.add_row(*row)
+            console.print(results, markup=False)
     for name, reason in islice(reproduced.failures.items(), 10):
         line = f"FAILED: {name}: {reason}"
         console.print(line, soft_wrap=True, highlight=False, markup=False)

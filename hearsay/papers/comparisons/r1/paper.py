@@ -1,6 +1,8 @@
 """The page of DeepSeek-R1: its comparisons, with their sizes and seeds."""
 
 from hearsay.papers.comparison import EXPERIMENTS, Comparison, fresh_seeds
+from hearsay.papers.comparisons.r1.arms import HARD
+from hearsay.papers.comparisons.r1.radio import chain_over_radio
 from hearsay.papers.comparisons.r1.stages import stages_on_sums
 from hearsay.papers.comparisons.r1.zero import reinforcement_from_zero
 from hearsay.papers.paper import Paper
@@ -10,10 +12,14 @@ ZERO, STAGES = (EXPERIMENTS.parents[1] / name for name in ("r1-zero.toml", "deep
 
 def _quick() -> tuple[Comparison, ...]:
     short = {"rounds": 4, "data.max_test_samples": 32}
-    easy = {"data.terms": 3, "data.max_test_samples": 100}
+    three_terms = {"data.terms": 3, "data.max_test_samples": 100}
     return (
         reinforcement_from_zero(ZERO, short, learning_rates=(0.002,), seeds=fresh_seeds(2)),
-        stages_on_sums(STAGES, easy, scale=0.2, has_pilot=False, seeds=fresh_seeds(2)),
+        stages_on_sums(STAGES, three_terms, scale=0.2, has_pilot=False, seeds=fresh_seeds(2)),
+        stages_on_sums(
+            STAGES, three_terms, scale=0.2, has_pilot=False, seeds=fresh_seeds(2), difficulty=HARD
+        ),
+        chain_over_radio(STAGES, three_terms, scale=0.2, seeds=fresh_seeds(1)),
     )
 
 
@@ -21,6 +27,8 @@ def _full() -> tuple[Comparison, ...]:
     return (
         reinforcement_from_zero(ZERO, {}, learning_rates=(0.001, 0.002), seeds=fresh_seeds(3)),
         stages_on_sums(STAGES, {}, scale=1, has_pilot=True, seeds=fresh_seeds(8)),
+        stages_on_sums(STAGES, {}, scale=1, has_pilot=True, seeds=fresh_seeds(8), difficulty=HARD),
+        chain_over_radio(STAGES, {}, scale=1, seeds=fresh_seeds(1)),
     )
 
 

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 from functools import partial
-from math import ceil
 from pathlib import Path
 
 from matplotlib.axes import Axes
@@ -11,7 +10,6 @@ from matplotlib.figure import Figure
 import hearsay
 from hearsay.papers.comparison import (
     PILOT_SEEDS,
-    Arm,
     Comparison,
     Measured,
     Pilot,
@@ -20,80 +18,55 @@ from hearsay.papers.comparison import (
     Shown,
     accuracy,
 )
+from hearsay.papers.comparisons.r1.arms import (
+    ARMS,
+    BASE,
+    COLD,
+    COLD_GRPO,
+    DISTILLED,
+    EASY,
+    GRPO,
+    ONE_DEVICE,
+    SHORT,
+    SMALL_GRPO,
+    Difficulty,
+    stage_arms,
+)
 from hearsay.papers.curves import Curve, draw_curves, dress, legend, panels
 from hearsay.papers.verdicts import LEAST_GAIN, Case, Verdict, judge
 from hearsay.settings import Settings
 
-SHORT, BASE, COLD = "short answers only", "pre-training", "cold start"
-GRPO, COLD_GRPO = "GRPO", "cold start and GRPO"
-SMALL, DISTILLED, SMALL_GRPO = "small, pre-training", "small, distilled", "small, GRPO"
-ARMS = (SHORT, BASE, COLD, GRPO, COLD_GRPO, SMALL, DISTILLED, SMALL_GRPO)
-EQUAL_COMPUTING = (
-    ((BASE, COLD), (SHORT,)),
-    ((COLD, COLD_GRPO), (GRPO,)),
-    ((DISTILLED,), (SMALL_GRPO,)),
-)
-"""The stages of a method, and those of its control, whose rounds are chosen to compute as much."""
-COMMON: Settings = {
-    "devices": 1,  # the claims are not about communication
-    "aggregation.kind": "none",
-    "transport.kind": "memory",
-    "task.reward": "number",  # unlike `sums`, it gives nothing for the format
-    "training.evaluate_every": 0,
+EQUAL_COMPUTING = {
+    "written steps": ((BASE, COLD), (SHORT,)),
+    "the cold start": ((COLD, COLD_GRPO), (GRPO,)),
+    "distillation": ((DISTILLED,), (SMALL_GRPO,)),
 }
+"""The stages of each method, and those of its control, whose rounds are chosen to compute as much."""
 FORWARDS_PER_STEP = 3
-GRPO_RATES, DISTILLATION_RATES = (1e-4, 3e-5, 3e-4), (1.5e-3, 5e-4, 5e-3)
-"""The first of each is used without a pilot."""
 
 
 def stages_on_sums(
-    file: Path, settings: Settings, *, scale: float, has_pilot: bool, seeds: Sequence[int]
+    file: Path,
+    settings: Settings,
+    *,
+    scale: float,
+    has_pilot: bool,
+    seeds: Sequence[int],
+    difficulty: Difficulty = EASY,
 ) -> Comparison:
     """Compare chains of the stages in a file; scale: factor on all rounds, and on the teacher's problems."""
-
-    def scaled(number: int) -> int:
-        return ceil(scale * number)
-
-    def arm(name: str, stage: str, rounds: int, changes: Settings, rates: Sequence[float] = ()) -> Arm:
-        own = {**common, "stage": stage, "rounds": scaled(rounds), **changes}
-        tried = sorted(rates) if has_pilot else rates[:1]
-        return Arm.tuned(name, own, [{"training.learning_rate": rate} for rate in tried])
-
-    common = {**COMMON, **settings}
-    small, watched = {"model.size": "pocket"}, {"training.evaluate_every": scaled(5)}
-    warm = {"training.warmup_steps": scaled(20)}
-    # With batches of 24, as on each of the example's devices, a single device often fails to learn the steps.
-    first = {**warm, "training.batch_size": 64}
-    worked = {
-        "data.shown": 1.0,
-        "data.max_samples": 200,
-        "training.learning_rate": 5e-4,
-        "training.warmup_steps": 0,
-    }
-    taught = {**warm, "data.max_samples": scaled(1500)}
+    arms = stage_arms(difficulty, {**ONE_DEVICE, **settings}, scale=scale, has_pilot=has_pilot)
     return Comparison(
-        name="stages",
-        title="Growing reasoning, cold start and distillation",
-        text="One device trains a small DeepSeek-V3 on sums such as `4+1+4-9+5=`. In "
-        "pre-training, 40 % of the solutions show the running totals. The cold start fine-tunes that model "
-        "on 200 of its problems, all with running totals. The reward of GRPO is 1 if the last number of a "
+        name=difficulty.name,
+        title=difficulty.title,
+        text=f"One device trains a small DeepSeek-V3 on sums such as `4+1+4-9+5=`. {difficulty.text} "
+        "The reward of GRPO is 1 if the last number of a "
         "completion is the answer, whatever its format. A pre-trained dense model of half the size then "
         "learns either from the correct completions of the model with cold start and GRPO, or by GRPO.",
         file=file,
-        arms=(
-            arm(SHORT, "cold-start", 163, {**first, "data.shown": 0.0}),
-            arm(BASE, "cold-start", 160, first),
-            arm(COLD, "cold-start", 7, worked).after(BASE),
-            arm(GRPO, "reinforcement", 40, watched, GRPO_RATES).after(BASE),
-            arm(COLD_GRPO, "reinforcement", 35, watched, GRPO_RATES).after(COLD),
-            arm(SMALL, "cold-start", 160, {**first, **small}),
-            arm(DISTILLED, "student", 50, taught, DISTILLATION_RATES)
-            .after(SMALL)
-            .after(COLD_GRPO, "task.teacher"),
-            arm(SMALL_GRPO, "reinforcement", 40, small, GRPO_RATES).after(SMALL),
-        ),
+        arms=arms,
         seeds=tuple(seeds),
-        show=_show,
+        show=partial(_show, [arm.name for arm in arms]),
         pilot=Pilot(PILOT_SEEDS, "accuracy", accuracy),
     )
 
@@ -114,18 +87,18 @@ def gflop(measured: Measured, run: Run) -> float | None:
     return flops / 1e9
 
 
-def computing_ratios(measured: Measured) -> list[float]:
+def computing_ratios(measured: Measured) -> dict[str, float]:
     """Return the operations of each control over those of its method, if all their stages have runs."""
     found = {arm: measured.estimate(arm, partial(gflop, measured)) for arm in ARMS}
     means = {arm: one.mean for arm, one in found.items() if one}
-    return [
-        sum(means[arm] for arm in control) / sum(means[arm] for arm in method)
-        for method, control in EQUAL_COMPUTING
+    return {
+        name: sum(means[arm] for arm in control) / sum(means[arm] for arm in method)
+        for name, (method, control) in EQUAL_COMPUTING.items()
         if means.keys() >= {*method, *control}
-    ]
+    }
 
 
-def _show(measured: Measured) -> Shown:
+def _show(arms: Sequence[str], measured: Measured) -> Shown:
     def gains(claim: str, arm: str, other: str, quantity: Quantity = accuracy) -> Verdict:
         label = "accuracy gained" if quantity is accuracy else "bytes gained"
         return judge(claim, [Case(label, measured.differences(arm, other, quantity), low=LEAST_GAIN)])
@@ -135,23 +108,28 @@ def _show(measured: Measured) -> Shown:
         "completion length [bytes]": _length,
         "computing of this stage [GFLOP]": partial(gflop, measured),
     }
-    ratios = ", ".join(f"{ratio:.2f}" for ratio in computing_ratios(measured))
+    verdicts = [
+        gains("A reward for the result alone makes completions longer", GRPO, BASE, _length),
+        gains("It makes them more accurate", GRPO, BASE),
+        gains("GRPO ends more accurate after a cold start than after pre-training", COLD_GRPO, GRPO),
+        gains("Distillation beats GRPO on the small model", DISTILLED, SMALL_GRPO),
+    ]
+    if SHORT in arms:
+        claim = "Written steps are more accurate than training on short answers only"
+        verdicts.insert(0, gains(claim, COLD, SHORT))
+    ratios = "".join(
+        f" The control for {name} computes {ratio:.2f} times as much as that method."
+        for name, ratio in computing_ratios(measured).items()
+    )
     return Shown(
         figure=_figure(measured),
         caption="Greedy completions of the test problems, with 95 % intervals over seeds.",
-        table=measured.table(ARMS, columns),
-        verdicts=(
-            gains("Written steps are more accurate than training on short answers only", COLD, SHORT),
-            gains("A reward for the result alone makes completions longer", GRPO, BASE, _length),
-            gains("It makes them more accurate", GRPO, BASE),
-            gains("GRPO ends more accurate after a cold start than after pre-training", COLD_GRPO, GRPO),
-            gains("Distillation beats GRPO on the small model", DISTILLED, SMALL_GRPO),
-        ),
+        table=measured.table(arms, columns),
+        verdicts=tuple(verdicts),
         notes=(
             "Computing is the number of samples of a run times the operations that PyTorch counts for one. A "
             "forward pass, as for drawing a completion, counts a third. Distillation includes the "
-            "teacher's completions, but not the three stages that trained the teacher. The controls for "
-            f"written steps, cold start and distillation compute {ratios} times as much as these methods.",
+            f"teacher's completions, but not the three stages that trained the teacher.{ratios}",
             "The model has seen written steps in pre-training. GRPO selects them, and does not invent them.",
         ),
     )
