@@ -9,6 +9,10 @@ find "$packages/fontTools" \( -name "*.c" -o -name "*.so" \) -delete  # each is 
 rm -rf "$packages/torch/include"
 find "$packages/numpy" "$packages/scipy" "$packages/matplotlib" -type f -regex '.*\.\(pyi\|pyx\|pxd\|h\|a\)' -delete
 rm -rf "$packages/matplotlib/mpl-data/sample_data"
+# Of these hundreds of modules, a traceback imports one.
+rm -rf "$packages/pygments/lexers/__pycache__"
+# Only devices decode images, and Pillow works without this format.
+[ -d "$packages/torch" ] || rm -f "$packages"/PIL/_avif.*.so "$packages"/pillow.libs/libavif*
 
 # Of imagecodecs, only the codecs of PNG and of the usual TIFF files stay, with the libraries that they load.
 if [ -d "$packages/imagecodecs.libs" ]; then
