@@ -12,7 +12,7 @@ import hearsay
 INTRODUCTION = """\
 # Python API
 
-This page describes every public name of the package `hearsay`. [Python and notebooks](python.md),
+This page describes every public name of the package `hearsay`. [Studies in Python](studies.md),
 [your own training script](scripts.md) and [custom components](components.md) show them in use."""
 SECTIONS = {
     "Running experiments": "run run_all compare sweep plan load_experiment resume Experiment",
@@ -56,18 +56,19 @@ def find(name: str) -> griffe.Object:
     """Return the object of a name of SECTIONS."""
     if name == "testing":
         return _module("hearsay.testing")
-    return _module((hearsay._MODULES | RECEIVED)[name])[name]
+    found: griffe.Object = _module((hearsay._MODULES | RECEIVED)[name])[name]
+    return found
 
 
 def members(found: griffe.Object) -> list[griffe.Object]:
     """Return the attributes and functions of a class or module that the page shows."""
     names = () if found.is_function else found.functions if found.is_module else found.members
-    return [found.members[name] for name in _MEMBERS.get(found.name, names) if not name.startswith("_")]
+    return [found.get_member(name) for name in _MEMBERS.get(found.name, names) if not name.startswith("_")]
 
 
 def parameters(found: griffe.Object) -> list[griffe.Parameter]:
     """Return the parameters of a function or a constructor that the page shows."""
-    if found.is_module or found.is_attribute or found.name in _NOT_CONSTRUCTED:
+    if not isinstance(found, griffe.Function | griffe.Class) or found.name in _NOT_CONSTRUCTED:
         return []
     return [one for one in found.parameters if one.name != "self"]
 
@@ -85,7 +86,7 @@ def _entry(found: griffe.Object) -> Iterator[str]:
         yield f"```py\n{_signature(found)}\n```"
     for part in _docstring(found):
         yield from [part] if isinstance(part, str) else part
-    if attributes := [one for one in members(found) if one.is_attribute]:
+    if attributes := [one for one in members(found) if isinstance(one, griffe.Attribute)]:
         is_built_of_them = "dataclass" in found.labels and found.name not in _NOT_CONSTRUCTED
         yield "Arguments and attributes:" if is_built_of_them else "Attributes:"
         yield from (_attribute(one, with_default=found.name not in _NOT_CONSTRUCTED) for one in attributes)
@@ -98,6 +99,7 @@ def _entry(found: griffe.Object) -> Iterator[str]:
 
 def _docstring(found: griffe.Object) -> Iterator[str | list[str]]:
     """Yield the sections of a docstring; that of the arguments is a list."""
+    assert found.docstring, found.path
     for section in found.docstring.parsed:
         match section.kind.value:
             case "text":
@@ -114,17 +116,18 @@ def _docstring(found: griffe.Object) -> Iterator[str | list[str]]:
 
 
 def _signature(found: griffe.Object) -> str:
-    words, kinds = [], griffe.ParameterKind
+    words: list[str] = []
+    kinds = griffe.ParameterKind
     for one in parameters(found):
         if one.kind is kinds.keyword_only and not any(word.startswith("*") for word in words):
             words.append("*")
-        if stars := {kinds.var_positional: "*", kinds.var_keyword: "**"}.get(one.kind):
+        if stars := one.kind and {kinds.var_positional: "*", kinds.var_keyword: "**"}.get(one.kind):
             words.append(f"{stars}{one.name}")
         else:
             words.append(
                 one.name if one.default is None else f"{one.name}={_value(one.default, found.module)}"
             )
-    returns = f" -> {found.returns}" if found.is_function and _type(found.returns) else ""
+    returns = f" -> {found.returns}" if isinstance(found, griffe.Function) and _type(found.returns) else ""
     return f"{found.name}({', '.join(words)}){returns}"
 
 
@@ -132,7 +135,7 @@ def _value(expression: object, module: griffe.Module) -> str:
     """Return a default as code, with the value of a constant in place of its name."""
     if not (name := str(expression)).isupper():
         return name
-    constant = module.members[name]
+    constant = module.get_member(name)
     if constant.is_alias:
         return _value(name, _module(constant.target_path.rpartition(".")[0]))
     return str(constant.value)
@@ -146,6 +149,7 @@ def _type(annotation: object) -> str:
 
 
 def _attribute(found: griffe.Attribute, *, with_default: bool) -> str:
+    assert found.docstring, found.path
     has_default = with_default and "class-attribute" in found.labels and isinstance(found.value, str)
     return _item(
         f"{found.name}={found.value}" if has_default else found.name, found.annotation, found.docstring.value

@@ -1,19 +1,11 @@
 """The contents of combinations.md, which follow from the table of traits."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
+from typing import cast
 
-from docgen.help_text import as_comparison, bullets
+from docgen.help_text import table
 from protocol.errors import BadInput
-from protocol.experiment.base.condition import Wanted, comparison
-from protocol.experiment.base.trait import Trait
-from protocol.experiment.checks.part import Part
-from protocol.experiment.checks.traits import (
-    BROKEN_BY,
-    DECISIONS,
-    INVITED_PEERS,
-    PARTS,
-    WITHOUT_COORDINATOR,
-)
+from protocol.experiment.files.custom_options import Table
 from protocol.experiment.files.inactive import Settings, nested
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.standalone import require_standalone
@@ -21,85 +13,96 @@ from protocol.experiment.standalone import require_standalone
 INTRODUCTION = """\
 # Supported combinations
 
-This page shows which features work together. Hearsay refuses other combinations before a run starts, and
-names both settings, the reason and a remedy. A setting must also [have an effect](settings.md), and some
-limits depend on the graph, the data or the launcher; `hearsay plan` checks an experiment.
-A [script](scripts.md) replaces the built-in trainer, so budgets and most settings of data, model, task and
-training do not apply.
+This table shows which features work in which kind of run. ✓ means that Hearsay accepts the pair, with
+defaults for all other settings, and a dot that it refuses it."""
+NOTES = """\
+The first six columns are [kinds of aggregation](methods.md): *async* is asynchronous gossip, *FedBuff* an
+asynchronous server, and *clusters* a hierarchy of servers. The others are the [analog radio](radio.md),
+[your own script](scripts.md), and a run [without a coordinator](networks.md). A script replaces the built-in
+trainer, so most settings of data, model, task and training do not apply to it.
 
-## Overview
+## Check an experiment
 
-Each feature was validated in each of these modes, with defaults for all other settings: {modes}."""
-REQUIREMENTS = """\
-## All requirements
+Two features can also exclude each other, and some limits depend on the graph, the data or the launcher.
+`hearsay plan` checks an experiment without running it. A refusal names both settings, the reason and a
+remedy. Each setting must also [have an effect](settings.md).
 
-Each entry names a requirement, the settings that need it, and after *excludes* those that break it. Search
-this page for a setting. One without a value stands for any value but its default, and `|` means "or".
-
-The headings give the reason, unless a setting has its own in parentheses; the first of two counts.
-*No proof of convergence* is only a warning, and `training.allow_divergence` accepts what *can diverge*.
-`radio.cast` and `radio.symmetric` take the needed value for difference compression and asynchronous gossip,
-unless you set them."""
+- A combination that only lacks a proof of convergence runs with a warning.
+- One that can diverge is refused, unless you set `training.allow_divergence`.
+- Difference compression and asynchronous gossip give `radio.cast` and `radio.symmetric` the values that they
+  need, unless you set them."""
 _SERVER = {"aggregation.kind": "server"}
 MODES: Mapping[str, Settings] = {
     "gossip": {"aggregation.kind": "gossip"},
-    "async gossip": {"aggregation.kind": "gossip", "aggregation.staleness_rounds": 2},
+    "async": {"aggregation.kind": "gossip", "aggregation.staleness_rounds": 2},
     "tree": {"aggregation.kind": "tree"},
     "server": _SERVER,
     "FedBuff": _SERVER | {"aggregation.staleness_rounds": 2},
     "clusters": _SERVER | {"aggregation.clusters": 2},
-    "analog radio": {"radio.kind": "analog"},
+    "analog": {"radio.kind": "analog"},
     "script": {"training.loop": "script"},
-    "no coordinator": {},
+    "no coord.": {},
 }
-FEATURES: Mapping[str, Settings] = {
-    "[Exact diffusion](aggregation.md)": {"aggregation.correction": "exact_diffusion"},
-    "[Gradient tracking](aggregation.md)": {"aggregation.method": "gradient_tracking"},
-    "[Push-sum](aggregation.md)": {"aggregation.method": "push_sum"},
-    "[Outer optimiser](aggregation.md)": {"aggregation.correction": "outer"},
-    "[SCAFFOLD](aggregation.md#scaffold)": _SERVER | {"aggregation.correction": "scaffold"},
-    "[Robust rules](robustness.md)": {"aggregation.rule": "median"},
-    "[Malicious updates](robustness.md)": {"attack": [{"kind": "sign_flip", "devices": [3]}]},
-    "[Quantisation](compression.md)": {"codec.kind": "int8"},
-    "[Difference compression](compression.md)": {"codec.kind": "rotated"},
-    "[Parameters in turns](compression.md)": {"codec.parameters": "turns"},
-    "[Time-varying graphs](topology.md)": {"graph.kind": "random_pairs"},
-    "[Sleeping devices](topology.md)": {"graph.sleep_share": 0.2},
-    "[Analog radio](radio.md)": MODES["analog radio"],
-    "[Random access](access.md)": {"radio.access": "csma"},
-    "[Simulated deadlines](aggregation.md)": {"aggregation.round_deadline_air_s": 1},
-    "[Wall-clock deadlines](networks.md)": {"runtime.round_deadline_wall_s": 1},
-    "[Timed rounds](scripts.md#timed-rounds)": {"training.local_wall_s": 1},
-    "[Overlapped exchanges](slow-links.md#train-during-the-exchange)": {"aggregation.overlap_steps": 1},
-    "[Policies](policies.md)": {"policy.kind": "random"},
-    "[Budgets](budgets.md)": {"budget.joules": 100},
-    "[Adaptive local steps](budgets.md)": {"training.local_steps": "adaptive", "budget.joules": 100},
-    "[Differential privacy](privacy.md)": {"privacy.noise_multiplier": 1},
-    "[Evaluating the averaged model](studies.md)": {"training.evaluate": "mean"},
-    "[Scripts](scripts.md)": MODES["script"],
-    "[Workers](workers.md)": {"resources.devices_per_process": 2},
-    "[Late devices](fleet.md)": {"runtime.start_devices": 2},
-    "[No coordinator](no-coordinator.md)": {},
+FEATURES: Mapping[str, Mapping[str, Settings]] = {
+    "[Methods](methods.md)": {
+        "Exact diffusion": {"aggregation.correction": "exact_diffusion"},
+        "Gradient tracking": {"aggregation.method": "gradient_tracking"},
+        "Push-sum": {"aggregation.method": "push_sum"},
+        "Outer optimiser": {"aggregation.correction": "outer"},
+        "SCAFFOLD": _SERVER | {"aggregation.correction": "scaffold"},
+    },
+    "[Compression](compression.md)": {
+        "Quantisation": {"codec.kind": "int8"},
+        "Coded differences": {"codec.kind": "rotated"},
+        "Sending in turns": {"codec.parameters": "turns"},
+    },
+    "[Radio](radio.md) and [topology](topology.md)": {
+        "Analog radio": MODES["analog"],
+        "Random access": {"radio.access": "csma"},
+        "Changing graphs": {"graph.kind": "random_pairs"},
+        "Sleeping devices": {"graph.sleep_share": 0.2},
+    },
+    "[Budgets and policies](budgets.md)": {
+        "Budgets": {"budget.joules": 100},
+        "Adaptive steps": {"training.local_steps": "adaptive", "budget.joules": 100},
+        "Policies": {"policy.kind": "random"},
+    },
+    "Round deadlines": {
+        "Simulated time": {"aggregation.round_deadline_air_s": 1},
+        "Wall-clock time": {"runtime.round_deadline_wall_s": 1},
+    },
+    "[Attacks](failures.md) and [privacy](privacy.md)": {
+        "Robust rules": {"aggregation.rule": "median"},
+        "Malicious updates": {"attack": [{"kind": "sign_flip", "devices": [3]}]},
+        "DP-SGD": {"privacy.noise_multiplier": 1},
+    },
+    "[Scripts](scripts.md) and [slow links](slow-links.md)": {
+        "Your own script": MODES["script"],
+        "Timed rounds": {"training.local_wall_s": 1},
+        "Overlap": {"aggregation.overlap_steps": 1},
+    },
+    "[Evaluation](studies.md)": {"Averaged model": {"training.evaluate": "mean"}},
+    "[Workers](speed.md) and [sites](fleet.md)": {
+        "Workers": {"resources.devices_per_process": 2},
+        "Late devices": {"runtime.start_devices": 2},
+        "No coordinator": {},
+    },
 }
+"""The rows by group. With names of up to 17 characters, the table fits a terminal."""
 
 
 def blocks() -> Iterator[str]:
     """Yield the paragraphs of the page."""
-    yield INTRODUCTION.format(modes=", ".join(MODES))
-    yield bullets(f"{name}: {_modes_of(feature)}." for name, feature in FEATURES.items())
-    yield REQUIREMENTS
-    for reason in dict.fromkeys(trait.reason for trait in Trait):
-        yield f"### {reason.value.capitalize()}"
-        yield from (_requirement(trait) for trait in Trait if trait.reason is reason)
+    yield INTRODUCTION
+    yield table(["feature", *MODES], _rows())
+    yield NOTES
 
 
-def _modes_of(feature: Settings) -> str:
-    """Name the modes in which a feature works, or the others if those are fewer."""
-    working = [name for name, mode in MODES.items() if _is_valid(feature, mode)]
-    others = [name for name in MODES if name not in working]
-    if len(working) < len(others):
-        return f"only {', '.join(working)}"
-    return f"all but {', '.join(others)}" if others else "all"
+def _rows() -> Iterator[list[str]]:
+    for group, features in FEATURES.items():
+        yield [f"**{group}**", *[""] * len(MODES)]
+        for name, feature in features.items():
+            yield [name, *("✓" if _is_valid(feature, mode) else "·" for mode in MODES.values())]
 
 
 def _is_valid(feature: Settings, mode: Settings) -> bool:
@@ -107,49 +110,9 @@ def _is_valid(feature: Settings, mode: Settings) -> bool:
     if any(mode.get(key, value) != value for key, value in feature.items()):
         return False
     try:
-        experiment = with_overrides(nested({**feature, **mode}), [], source="")
+        experiment = with_overrides(cast(Table, nested({**feature, **mode})), [], source="")
         if not (feature and mode):
             require_standalone(experiment)
     except BadInput:
         return False
     return True
-
-
-def _requirement(trait: Trait) -> str:
-    """Describe a trait, with what needs it and what breaks it."""
-    needing = _labels([part for part in PARTS if trait in part.needs], trait)
-    if decisions := [f"`{name}`" for name, needs in DECISIONS.items() if trait in needs]:
-        needing.append(f"a policy that chooses {' or '.join(decisions)}")
-    breaking = _labels(BROKEN_BY[trait], trait)
-    if trait in INVITED_PEERS:
-        breaking.append(
-            f"{'a run' if trait in WITHOUT_COORDINATOR else 'invited sites'} without a coordinator"
-        )
-    return (
-        f"**{trait.text[0].upper()}{trait.text[1:]}**: {'; '.join(needing)}. "
-        f"***Excludes*** {'; '.join(breaking) or 'a custom method that declares otherwise'}."
-    )
-
-
-def _labels(parts: Iterable[Part], trait: Trait) -> list[str]:
-    """Describe parts in Markdown. Those that differ only in the value of their setting share a label."""
-    merged: dict[tuple[str, str, str], Wanted | None] = {}
-    for part in parts:
-        first, *others = part.when.split(" and ")
-        words = [part.only.text] if part.only else []
-        if others:
-            words.append("if " + " and ".join(_code(*_parse(one)) for one in others))
-        if (reason := part.because.get(trait, trait.reason)) is not trait.reason:
-            words.append(f"({reason.value})")
-        key, wanted = _parse(first)
-        place = (key, "" if isinstance(wanted, tuple) else first, " ".join(words))
-        merged[place] = merged.get(place, ()) + wanted if isinstance(wanted, tuple) else wanted
-    return [f"{_code(key, wanted)} {rest}".strip() for (key, _, rest), wanted in merged.items()]
-
-
-def _parse(text: str) -> tuple[str, Wanted | None]:
-    return comparison(text) if " " in text else (text, None)
-
-
-def _code(key: str, wanted: Wanted | None) -> str:
-    return f"`{key}`" if wanted is None else as_comparison(key, wanted)

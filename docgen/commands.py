@@ -29,7 +29,9 @@ def blocks() -> Iterator[str]:
     commands = list(_commands("hearsay", root))
     panels: dict[str, list[str]] = {}
     for name, _ in commands:
-        panels.setdefault(root.commands[name.split()[1]].rich_help_panel, []).append(_link(name))
+        outermost = root.commands[name.split()[1]]
+        assert isinstance(outermost, TyperCommand | TyperGroup)
+        panels.setdefault(str(outermost.rich_help_panel), []).append(_link(name))
     yield INTRODUCTION
     yield bullets(f"{panel}: {', '.join(links)}" for panel, links in panels.items())
     for name, command in commands:

@@ -4,12 +4,13 @@
 import re
 from html import unescape
 
-from math_core import LatexError, LatexToMathML
+from math_core import LatexError
 from mkdocs.plugins import get_plugin_logger
 from mkdocs.structure.pages import Page
 
+from hearsay.cli.docs.formulas import as_mathml
+
 _FORMULA = re.compile(r'<(span|div) class="arithmatex">\\[(\[](.*?)\\[)\]]</\1>', re.DOTALL)
-_CONVERTER = LatexToMathML(allow_unreliable_rendering=True, fancy_error=False)  # the first: for \widetilde
 
 
 def on_page_content(html: str, page: Page, **_: object) -> str:
@@ -18,10 +19,8 @@ def on_page_content(html: str, page: Page, **_: object) -> str:
 
     def typeset(formula: re.Match[str]) -> str:
         tag, latex = formula[1], unescape(formula[2]).strip()
-        if r"\tag" in latex and not latex.startswith(r"\begin{align}"):  # GitHub needs no environment
-            latex = rf"\begin{{equation}}{latex}\end{{equation}}"
         try:
-            mathml = _CONVERTER.convert_with_local_state(latex, displaystyle=tag == "div")
+            mathml = as_mathml(latex, display=tag == "div")
         except LatexError as error:
             warn(f"{page.file.src_uri}: cannot typeset {latex}: {error}")
             return formula[0]

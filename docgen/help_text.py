@@ -1,10 +1,7 @@
-"""Converts help texts and conditions to Markdown."""
+"""Converts help texts to Markdown."""
 
 import re
 from collections.abc import Iterable
-
-from protocol.experiment.base.condition import Not, Wanted
-from protocol.experiment.base.custom_component import CUSTOM
 
 
 def as_markdown(text: str) -> str:
@@ -22,8 +19,6 @@ def bullets(items: Iterable[str]) -> str:
     return "\n".join("- " + item.replace("\n", "\n    ") for item in items)
 
 
-def as_comparison(key: str, wanted: Wanted) -> str:
-    """Return a comparison as code, such as `kind=tree|ring` or `clusters≠1`."""
-    sign, values = ("≠", wanted.values) if isinstance(wanted, Not) else ("=", wanted)
-    words = ("custom" if one == CUSTOM else '""' if one == "" else str(one).lower() for one in values)
-    return f"`{key}{sign}{'|'.join(words)}`"
+def table(header: list[str], rows: Iterable[list[str]]) -> str:
+    """Return a table in Markdown."""
+    return "\n".join(f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *rows))

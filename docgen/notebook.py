@@ -24,7 +24,7 @@ def refresh() -> None:
     import nbformat  # the site is built without these two
     from nbclient import NotebookClient
 
-    book = nbformat.read(FILE, as_version=4)
+    book = nbformat.read(FILE, as_version=4)  # type: ignore[no-untyped-call]
     metadata = {**book.metadata, "hearsay": {"code_sha256": code_digest(book)}}
     with TemporaryDirectory() as folder:
         NotebookClient(book, record_timing=False, resources={"metadata": {"path": folder}}).execute()
@@ -32,7 +32,7 @@ def refresh() -> None:
     for cell in book.cells:
         if cell.cell_type == "code":
             cell.outputs = [output for output in cell.outputs if _is_result(output)]
-    nbformat.write(book, FILE)
+    nbformat.write(book, FILE)  # type: ignore[no-untyped-call]
 
 
 def _is_result(output: Json) -> bool:

@@ -3,24 +3,63 @@
 import json
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, NamedTuple, TypeAlias, get_args
 
-from docgen.help_text import as_markdown, bullets
-from protocol.experiment.base.condition import Condition, When, alternatives, in_sentences
+from docgen.help_text import as_markdown, bullets, table
+from hearsay.cli.docs.conditions import describe
+from protocol.experiment.base.condition import Condition, When, alternatives
 from protocol.experiment.base.custom_component import CUSTOM
 from protocol.experiment.base.section import Section
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.fields import all_fields
 from protocol.experiment.files.toml_file import schema
 
 Schema: TypeAlias = dict[str, Any]
 
-INTRODUCTION = f"""\
+INTRODUCTION = """\
 # Settings
 
-This page lists every setting of an [experiment file](experiment.md) as `name=default`. The setting
-`radio.snr_db` is written as `snr_db` in the section `[radio]`, or as `--set radio.snr_db=10`.
-In a terminal, `hearsay docs snr_db` explains it.
+This page lists the settings of an [experiment file](experiment.md): first the usual ones, and then all by
+section. The setting `graph.kind` is written as `kind` in the section `[graph]`, or as
+`--set graph.kind=complete`. In a terminal, `hearsay docs graph.kind` explains it.
+
+## The usual settings
+
+Most experiments need only these. A default holds where the file has no value, and `hearsay init` writes its
+own choice for some."""
+USUAL = {
+    "devices": "Number of devices",
+    "rounds": "Number of rounds",
+    "seed": "Seed of all random numbers",
+    "method": "A named method, such as `dpsgd`, `fedavg` or `two_bits`",
+    "data.kind": "Data set, such as `cifar10`, or your own `table` or `image_folder`",
+    "data.file": "Path of your own data",
+    "data.label": "Column of the labels in a table",
+    "data.partition": "Split over the devices; `dirichlet` is non-IID",
+    "data.dirichlet_alpha": "Smaller values make that split more skewed",
+    "model.kind": "Architecture, such as `mlp`, `resnet20` or your `FILE:FUNCTION`",
+    "model.start_from": "A trained model to start from",
+    "training.local_steps": "Steps between two exchanges",
+    "training.batch_size": "Samples per step",
+    "training.learning_rate": "Learning rate",
+    "training.optimiser": "`sgd`, `adamw` or your own",
+    "training.evaluate_every": "Rounds between two evaluations",
+    "graph.kind": "Topology, such as `ring`, `complete` or `geometric`",
+    "aggregation.kind": "How models are averaged, such as by `gossip`, a `tree` or a `server`",
+    "codec.kind": "Compression, such as `int8` or `top_k`",
+    "radio.kind": "`digital`, `analog`, or `ideal` for links without errors",
+    "radio.profile": "A real radio, such as `ble`, `wifi` or `lora`",
+    "radio.tx_power_dbm": "Transmit power",
+    "radio.fading": "Fading, such as `rayleigh` or `rician`",
+    "radio.packet_loss": "A given probability of packet loss",
+    "budget.joules": "Energy budget of each device",
+}
+"""The settings that `hearsay init`, the examples and the guides use most, each with its purpose."""
+NOTATION = f"""\
+## Notation
+
+The sections below list every setting as `name=default`.
 
 - Parentheses give the accepted values, unless the default and the description show them. A range includes
   both ends. A setting whose default is an integer takes only integers.
@@ -47,9 +86,17 @@ def blocks() -> Iterator[str]:
     """Yield the paragraphs of the page."""
     found = json.loads(schema())
     yield INTRODUCTION
+    yield table(["setting", "default", "purpose"], map(_usual, USUAL))
+    yield NOTATION
     yield "## Top level"
     yield "These settings precede the first section of the file."
     yield from _section("", Experiment, found, found["$defs"])
+
+
+def _usual(key: str) -> list[str]:
+    default = all_fields()[key].default if key in all_fields() else None
+    link = f"[`{key}`](#{key.rpartition('.')[0] or 'top-level'})"
+    return [link, "none" if default in (None, "") else f"`{_literal(default)}`", USUAL[key]]
 
 
 def _section(prefix: str, model: type[Section], section: Schema, definitions: Schema) -> Iterator[str]:
@@ -71,8 +118,10 @@ def _section(prefix: str, model: type[Section], section: Schema, definitions: Sc
             text = as_markdown(setting["description"].removesuffix(when.help(name) if when else ""))
             if unit := _UNITS.get(name.rpartition("_")[2]):  # which the name has
                 text = re.sub(rf",? in {unit}(?=[.,])", "", text, count=1)
-            entries.append(_entry(f"{head}: {text}", when))
-    yield from (item.replace(":\n", ":\n\n", 1) for item in _grouped(entries))  # paragraphs, with lists
+            entries.append(_entry(f"{head}: {text}", when, prefix))
+    yield from (
+        item.replace(":\n", ":\n\n", 1) for item in _grouped(entries, prefix)
+    )  # paragraphs, with lists
     yield from subsections
 
 
@@ -98,13 +147,20 @@ def _head(name: str, setting: Schema, *, required: bool) -> str:
     return f"{head} ({'; '.join(notes)})" if notes else head
 
 
-def _entry(text: str, when: When | None) -> Entry:
+def _entry(text: str, when: When | None, prefix: str) -> Entry:
     if when and when.also:  # an exception to all conditions, which therefore stay with it
-        return Entry(f"{text} {in_sentences(when.conditions())} {when.exception()}", [])
+        return Entry(_with_conditions(text, when.conditions(), prefix, when.exception()), [])
     return Entry(text, list(when.conditions()) if when else [])
 
 
-def _grouped(entries: list[Entry]) -> Iterator[str]:
+def _with_conditions(text: str, conditions: Sequence[Condition], prefix: str, exception: str = "") -> str:
+    sentence, cases = describe(conditions, prefix)
+    if cases:
+        return f"{text} {sentence}\n{bullets(cases)}\n\n{exception}".rstrip()
+    return f"{text} {sentence} {exception}".rstrip()
+
+
+def _grouped(entries: list[Entry], prefix: str) -> Iterator[str]:
     """Yield the text of each setting. Those that share a condition form a list below it."""
     while entries:
         counts = Counter(alternatives(one) for entry in entries for one in entry.conditions)
@@ -116,10 +172,10 @@ def _grouped(entries: list[Entry]) -> Iterator[str]:
             for entry in entries:
                 others = [one for one in entry.conditions if alternatives(one) != shared]
                 (rest if others == entry.conditions else inner).append(Entry(entry.text, others))
-            yield f"These settings apply only if {shared}:\n{bullets(_grouped(inner))}"
+            yield f"These settings apply only if {shared}:\n{bullets(_grouped(inner, prefix))}"
             entries = rest
         else:
-            yield f"{text} {in_sentences(conditions)}" if conditions else text
+            yield _with_conditions(text, conditions, prefix) if conditions else text
             entries = entries[1:]
 
 

@@ -1,12 +1,14 @@
-"""Hook of mkdocs: adds the decisions, the notebook, and the linked files outside docs/ to the site."""
+"""Hook of mkdocs: adds the navigation, the notebook, and the linked files outside docs/ to the site."""
 
 import re
 from pathlib import Path
 
 from mkdocs.config.defaults import MkDocsConfig
 from mkdocs.structure.files import File, Files, InclusionLevel
+from mkdocs.structure.pages import Page
 
 from docgen import notebook
+from hearsay.cli.docs.contents import FOR_DEVELOPERS, PARTS, REFERENCE
 
 NOTEBOOK_PAGE = "study.md"
 
@@ -20,12 +22,15 @@ class TextFile(File):
 
 
 def on_files(files: Files, config: MkDocsConfig) -> Files:
-    """Extend config.nav and the files of the site."""
+    """Set config.nav, and extend the files of the site."""
     docs = Path(config.docs_dir)
     pages = files.documentation_pages()
-    decisions = sorted(page.src_uri for page in pages if page.src_uri.startswith("decisions/"))
-    decisions.sort(key=lambda name: not name.endswith("README.md"))
-    config.nav = [*(config.nav or ()), {"Decisions": decisions}]
+    parts: dict[str, list[object]] = {title: [f"{name}.md" for name in PARTS[title]] for title in PARTS}
+    parts[REFERENCE].append({"Example notebook": NOTEBOOK_PAGE})
+    config.nav = [{title: entries} for title, entries in parts.items()]
+    for page in pages:
+        if page.src_uri.startswith(FOR_DEVELOPERS):
+            page.inclusion = InclusionLevel.NOT_IN_NAV  # they are built, since guides link to them
     files.append(File.generated(config, NOTEBOOK_PAGE, content=notebook.as_markdown()))
     links = {
         (docs / page.src_uri).parent.joinpath(link).resolve()
@@ -42,8 +47,10 @@ def on_files(files: Files, config: MkDocsConfig) -> Files:
     return files
 
 
-def on_page_markdown(markdown: str, **_: object) -> str:
-    """Let links to the notebook lead to its page."""
+def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
+    """Let links to the notebook lead to its page, and keep the pages for developers out of the search."""
+    if page.file.src_uri.startswith(FOR_DEVELOPERS):
+        page.meta.update(search={"exclude": True}, hide=["navigation"])
     return markdown.replace(f"../examples/{notebook.FILE.name})", f"{NOTEBOOK_PAGE})")
 
 

@@ -27,7 +27,7 @@ SMALLER = {
 """Further options for the costliest commands, by page and command."""
 ONE_WORKER = "--set=resources.devices_per_process=64"
 """Starting a device in its own process costs more than its two rounds, and the results are the same."""
-OWN_PROCESSES = ("components", "failures", "fleet", "install", "scripts", "sites", "workers")
+OWN_PROCESSES = ("components", "failures", "fleet", "install", "scripts", "speed", "tables")
 """The pages whose subject depends on processes; their runs have as many as a reader's."""
 NO_SWEEP_FIGURE = "from unittest.mock import patch; patch('hearsay.sweeps.analysis.figure.draw').start()"
 SCRIPT = "import os, runpy, sys; sys.path.insert(0, os.getcwd()); runpy.run_path({!r}, run_name='__main__')"

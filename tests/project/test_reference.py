@@ -13,6 +13,7 @@ from docgen import api, reference
 from hearsay.cli.app import app
 from protocol.experiment.base.section import Section
 from protocol.experiment.experiment import Experiment
+from protocol.experiment.files.descriptions import choices
 from tests.support import ROOT
 
 API_NAMES = " ".join(api.SECTIONS.values()).split()
@@ -52,26 +53,39 @@ def declared_conditions(model, prefix=""):
             yield from declared_conditions(inner[0], f"{prefix}{name}.")
         elif name != "options":
             conditions = when.conditions() if (when := model.when(name)) else ()
-            yield prefix + name, sorted(sorted(one) for one in conditions)
+            yield prefix + name, [sorted(one) for one in conditions]
 
 
 def test_each_setting_stands_below_exactly_its_conditions():
     """The page states a shared condition once, and nests the settings below it."""
-    shown, above = {}, []
-    for line in filter(None, page("settings.md").splitlines()):
+    shown, in_cases, above = {}, {}, []
+    for line in filter(None, page("settings.md").partition("## Top level")[2].splitlines()):
         marker = re.match(" *- |", line)[0]
         above, text = above[: (len(marker) + 2) // 4], line.removeprefix(marker)
         if text.startswith("These settings apply only if "):
             above.append(text)
         elif name := re.match(r"\*\*`([\w.]+)", text):
             own = text.partition(" It applies only if ")[2].partition(" The value ")[0]
-            first, *further = own.split(" In addition, ")
-            separate = re.split(r", (?:and )?(?=`[\w.]+` is )", first) if first else []
-            shown[name[1]] = sorted(
-                sorted(re.findall(r"`([\w.]+)` (?:is|must) ", one)) for one in (*above, *separate, *further)
-            )
-    declared = dict(declared_conditions(Experiment))
-    assert {name: shown.get(name) for name in declared} == declared
+            separate = re.split(r", (?:and )?(?=`[\w.]+` is )", own)
+            shown[name[1]] = list(filter(None, map(compared, (*above, *separate))))
+        elif marker:  # one of the cases of the last setting
+            in_cases.setdefault(list(shown)[-1], set()).update(compared(text))
+    for name, declared in declared_conditions(Experiment):
+        for condition in shown[name]:
+            assert condition in declared, name
+            declared.remove(condition)
+        assert in_cases.get(name, set()) == {key for condition in declared for key in condition}, name
+
+
+def compared(text):
+    return sorted(re.findall(r"`([\w.]+)` is ", text))
+
+
+def test_settings_begin_with_the_25_usual_ones():
+    usual = re.findall(r"^\| \[`([\w.]+)`.*\| (.+) \|$", page("settings.md").split("\n## ")[1], re.MULTILINE)
+    assert len(usual) == 25
+    for key, purpose in usual:
+        assert set(re.findall(r"`(\w+)`", purpose)) <= set(choices(key)), key
 
 
 def test_each_option_stands_in_the_section_of_its_command():

@@ -1,5 +1,6 @@
 """The documentation as a site: `make docs` builds it without internet."""
 
+import json
 import os
 import re
 import subprocess
@@ -11,6 +12,7 @@ from markdown import markdown
 from mkdocs.config import load_config
 
 from docgen import formulas
+from hearsay.cli.docs.contents import FOR_DEVELOPERS, PARTS
 from tests.support import ROOT
 
 
@@ -66,6 +68,16 @@ def test_site_has_no_broken_link_and_loads_nothing_from_other_hosts(tmp_path):
     pages = {path: path.read_text() for path in tmp_path.rglob("*.html")}
     assert tmp_path / "tutorial.html" in pages
     assert all(part in pages[tmp_path / "study.html"] for part in ("<table>", 'src="data:image/png'))
+    tabs = re.findall(
+        r'href="(\S+)\.html" class="md-tabs__link">\s*(.+?)\s*</a>', pages[tmp_path / "index.html"]
+    )
+    assert tabs == [(names[0].replace("README", "index"), title) for title, names in PARTS.items()]
+    assert tmp_path / "developers/benchmarks.html" in pages
+    searched = [
+        one["location"] for one in json.loads((tmp_path / "search/search_index.json").read_text())["docs"]
+    ]
+    assert "tutorial.html" in searched
+    assert not [one for one in searched if one.startswith(FOR_DEVELOPERS)]
     for path, page in pages.items():
         text = re.sub(r"<(code|script)\b.*?</\1>", "", page, flags=re.DOTALL)
         assert not re.search(r"\$[^$<]*[\\_^][^$<]*\$|\$\$", text), (

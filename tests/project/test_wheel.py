@@ -70,7 +70,8 @@ def test_example_with_a_wheel(tmp_path):
     files = python("-c", BUNDLED).splitlines()
     assert len(files) > len(examples()) + 1
     assert all(file.startswith(str(installed)) and os.path.isfile(file) for file in files)  # noqa: PTH113
-    assert python("-P", "-m", "coordinator", "docs", "fleet") == (ROOT / "docs/fleet.md").read_text("utf-8")
+    page = python("-P", "-m", "coordinator", "docs", "fleet", "--markdown")
+    assert page == (ROOT / "docs/fleet.md").read_text("utf-8")
     assert not list(installed.glob("hearsay/bundled/docs/*.py"))
     python("-P", "-m", "coordinator", "init", "--example", "notebook")
     assert (mine / "study.ipynb").read_bytes() == (ROOT / "examples/study.ipynb").read_bytes()

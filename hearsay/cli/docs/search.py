@@ -2,12 +2,14 @@
 
 import re
 import sqlite3
-import textwrap
 from collections.abc import Iterator, Mapping
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
+from hearsay.cli.docs.formulas import as_text
+from hearsay.cli.docs.page import FORMULA
+from hearsay.cli.docs.wrapping import wrap
 from protocol.errors import HearsayError
 from protocol.host.bundled import DOCS
 
@@ -22,7 +24,6 @@ _REFERENCE_WEIGHT = 0.7
 _FILLER_WORDS = {"a", "an", "can", "do", "does", "how", "i", "is", "my", "the", "to", "use", "what", "why"}
 _MAX_WORDS = 20
 """SQLite takes minutes for a pasted text."""
-_WIDTH = 96
 
 
 class Hit(NamedTuple):
@@ -32,9 +33,10 @@ class Hit(NamedTuple):
     heading: str
     excerpt: str
 
-    def __str__(self) -> str:
-        excerpt = textwrap.fill(self.excerpt, _WIDTH, initial_indent=" " * 6, subsequent_indent=" " * 6)
-        return f"  hearsay docs {self.page}    ({self.heading})\n{excerpt}".rstrip()
+    def lines(self, width: int) -> list[str]:
+        """Return the command that prints the page, followed by the excerpt."""
+        command = wrap(f"hearsay docs {self.page}    ({self.heading})", width, "  ", "    ")
+        return command + wrap(self.excerpt, width, " " * 6)
 
 
 def search(query: str, pages: Mapping[str, Path], limit: int) -> list[Hit]:
@@ -77,12 +79,17 @@ def _sections(page: str, file: Path) -> Iterator[tuple[str, str, str, str]]:
         elif not is_code and re.match("#+ ", line):
             sections.append((_plain(line.lstrip("#")), []))
         elif sections:
-            sections[-1][1].append(line)
+            sections[-1][1].append(f"`{line.replace('`', '')}`" if is_code else line)
     for number, (heading, lines) in enumerate(sections):
         body = _plain(" ".join(lines))
         yield (page, heading, "", body) if number == 0 else (page, "", heading, body)
 
 
 def _plain(markdown: str) -> str:
+    markdown = re.sub(  # code keeps its dollar signs and backslashes
+        rf"{FORMULA.pattern}|`[^`]*`|\\([*\[\]|])",
+        lambda found: as_text(latex) if (latex := found[1] or found[2]) else found[3] or found[0],
+        markdown,
+    )
     without_links = re.sub(r"!?\[([^\]]*)\]\([^)]*\)", r"\1", markdown)
     return " ".join(re.sub(r"<!--.*?-->|<br>|\*\*|`|(\|[:-]+)+", "", without_links).split())

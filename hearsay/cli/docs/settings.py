@@ -1,37 +1,35 @@
 """Explains settings in the terminal, by their help texts."""
 
 import json
-import textwrap
 from collections.abc import Sequence
 
+from hearsay.cli.docs.conditions import describe, when_of
+from hearsay.cli.docs.wrapping import MAX_WIDTH, labelled, wrap
 from protocol.experiment.base.custom_component import CUSTOM, PART_KEYS
 from protocol.experiment.files.descriptions import choices, description, summary
 from protocol.experiment.files.fields import all_fields, limits_of, settings_of
 
-_WIDTH = 96
 _MAX_IN_FULL = 3
 """More settings of one name, such as `kind`, get a line each."""
 
 
-def explain_settings(keys: Sequence[str]) -> str:
+def explain_settings(keys: Sequence[str], width: int = MAX_WIDTH) -> str:
     """Return the help on some settings or sections."""
     if len(keys) > _MAX_IN_FULL:
-        return _overview(keys)
-    return "\n\n".join(_section(key) if settings_of(key) else _setting(key) for key in keys)
+        return _overview(keys, width)
+    return "\n\n".join(_section(key, width) if settings_of(key) else _setting(key, width) for key in keys)
 
 
-def _section(key: str) -> str:
-    return "\n".join([f"[{key}]", *_paragraphs(description(key)), _overview(settings_of(key))])
+def _section(key: str, width: int) -> str:
+    return "\n".join([f"[{key}]", *wrap(description(key), width, "  "), _overview(settings_of(key), width)])
 
 
-def _overview(keys: Sequence[str]) -> str:
-    width = max(map(len, keys))
-    room = _WIDTH - width - 4
-    lines = [f"  {key:{width}}  {textwrap.shorten(summary(key), room, placeholder=' ...')}" for key in keys]
-    return "\n".join([*lines, f"`hearsay docs {keys[0]}` explains one of them."])
+def _overview(keys: Sequence[str], width: int) -> str:
+    lines = labelled([(key, summary(key)) for key in keys], width)
+    return "\n".join([*lines, *wrap(f"`hearsay docs {keys[0]}` explains one of them.", width)])
 
 
-def _setting(key: str) -> str:
+def _setting(key: str, width: int) -> str:
     field = all_fields().get(key)
     values = choices(key)
     if key in PART_KEYS:
@@ -50,16 +48,20 @@ def _setting(key: str) -> str:
         usage = f"Write {name} = VALUE under [[{section}]]."
     else:
         usage = f"Write {name} = VALUE under [{section}], or --set {key}=VALUE."
-    return "\n".join([key, *_paragraphs(description(key), " ".join(facts), usage)])
+    lines = wrap(key, width) + _description(key, width)
+    return "\n".join(lines + wrap(" ".join(facts), width, "  ") + wrap(usage, width, "  "))
 
 
 def _as_toml(value: object) -> str:
     return json.dumps(value).replace("Infinity", "inf")
 
 
-def _paragraphs(*texts: str) -> list[str]:
-    return [
-        textwrap.fill(text, _WIDTH, initial_indent="  ", subsequent_indent="  ", break_on_hyphens=False)
-        for text in texts
-        if text
-    ]
+def _description(key: str, width: int) -> list[str]:
+    if (when := when_of(key)) is None:
+        return wrap(description(key), width, "  ")
+    name = key.rpartition(".")[2]
+    sentence, cases = describe(when.conditions(), key.removesuffix(name))
+    lines = wrap(description(key).removesuffix(when.help(name)) + sentence, width, "  ")
+    for case in cases:
+        lines += wrap(case, width, "  • ")
+    return lines + wrap(when.exception(), width, "  ")

@@ -51,16 +51,7 @@ def test_flags_show_no_value(words):
     ["rules/deployment", "rules/deployment.md", "docs/rules/deployment.md", "../rules/deployment.md#a"],
 )
 def test_docs_prints_a_page_by_its_name_or_link(name):
-    assert CliRunner().invoke(app, ["docs", name]).stdout == (ROOT / "docs/rules/deployment.md").read_text(
-        "utf-8"
-    )
-
-
-def test_docs_lists_the_pages_for_users():
-    listed = CliRunner().invoke(app, ["docs"]).stdout
-    assert re.search("^settings +Settings$", listed, re.MULTILINE)
-    assert "decisions/" not in listed
-    assert listed.endswith(f"{ROOT / 'docs'}\n")
+    assert invoke("docs", name, "--markdown").stdout == (ROOT / "docs/rules/deployment.md").read_text("utf-8")
 
 
 @pytest.mark.parametrize(

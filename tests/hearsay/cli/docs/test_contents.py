@@ -1,0 +1,55 @@
+"""The list of pages, and the topics that `hearsay docs` has ever had."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from hearsay.cli.docs.contents import FOR_DEVELOPERS, FORMER_PAGES, PARTS, REFERENCE
+from protocol.host.bundled import DOCS
+from tests.support.cli import invoke
+
+PAGES = {file.relative_to(DOCS).with_suffix("").as_posix() for file in DOCS.rglob("*.md")}
+LISTED = [name for names in PARTS.values() for name in names]
+
+
+def test_each_page_for_users_is_in_one_part():
+    assert sorted(LISTED) == sorted(name for name in PAGES if not name.startswith(FOR_DEVELOPERS))
+
+
+def test_there_are_at_most_30_guides():
+    assert len({name for name in PAGES if "/" not in name} - {"README", "theory", *PARTS[REFERENCE]}) <= 30
+
+
+def test_pages_are_listed_by_purpose():
+    shown = invoke("docs").stdout
+    assert re.findall(r"^  (\S+)", shown, re.MULTILINE) == LISTED
+    assert "\nContainers\n  docker " in shown
+    assert re.search("^  settings +Settings$", shown, re.MULTILINE)
+    assert shown.replace("\n", "").endswith(str(DOCS))
+
+
+def test_every_former_topic_has_a_page():
+    """topics.txt has the pages of all versions since 0.5, which introduced the command."""
+    topics = Path(__file__).with_name("topics.txt").read_text(encoding="utf-8").split()
+    assert {FORMER_PAGES.get(topic, topic) for topic in topics} <= PAGES
+    assert not PAGES & FORMER_PAGES.keys()
+
+
+@pytest.mark.parametrize("form", ["{}", "docs/{}.md", "{}.md#anchor"])
+def test_former_topic_prints_its_successor(form):
+    for former, page in FORMER_PAGES.items():
+        result = invoke("docs", form.format(former), "--markdown")
+        assert result.stdout == (DOCS / f"{page}.md").read_text(encoding="utf-8")
+        assert f"`hearsay docs {page}`" in result.stderr
+
+
+def test_pages_for_developers_are_printed_but_not_searched():
+    assert invoke("docs", "developers/architecture").stdout.startswith("Architecture\n====")
+    assert "developers/" not in invoke("docs", "architecture").stdout
+
+
+def test_markdown_needs_a_page():
+    result = invoke("docs", "learning_rate", "--markdown")
+    assert (result.exit_code, result.stdout) == (2, "")
+    assert "--markdown: needs the name of a page" in result.stderr
