@@ -25,8 +25,6 @@ COMMON: Settings = {
 }
 LARGE_BATCHES: Settings = {"training.batch_size": 64}
 """With batches of 24, as on each of the example's devices, a single device often fails to learn the steps."""
-GRPO_RATES = (1e-4, 3e-5, 3e-4)
-"""The first is used without a pilot."""
 
 
 @dataclass(frozen=True)
@@ -43,8 +41,9 @@ class Difficulty:
     cold_start: Settings
     distillation: Settings
     num_teacher_problems: int
+    grpo_rates: tuple[float, ...]
     distillation_rates: tuple[float, ...]
-    """The first is used without a pilot."""
+    """The learning rates that a pilot tries. Without a pilot, the first of each list is used."""
     evaluate_every: int
     """The rounds between the points on the curves of GRPO."""
 
@@ -68,6 +67,7 @@ EASY = Difficulty(
     cold_start={"data.max_samples": 200, "training.learning_rate": 5e-4, "training.warmup_steps": 0},
     distillation={},
     num_teacher_problems=1500,
+    grpo_rates=(1e-4, 3e-5, 3e-4),
     distillation_rates=(1.5e-3, 5e-4, 5e-3),
     evaluate_every=5,
 )
@@ -81,6 +81,7 @@ HARD = Difficulty(
     cold_start=LARGE_BATCHES,
     distillation=LARGE_BATCHES,
     num_teacher_problems=3000,
+    grpo_rates=(3e-5, 1e-5, 1e-4),
     distillation_rates=(5e-3, 1.5e-3, 1.5e-2),
     evaluate_every=10,
 )
@@ -117,11 +118,11 @@ def stage_arms(
     arms = (
         arm(BASE, "cold-start", first),
         arm(COLD, "cold-start", worked).after(BASE),
-        arm(GRPO, "reinforcement", watched, GRPO_RATES).after(BASE),
-        arm(COLD_GRPO, "reinforcement", watched, GRPO_RATES).after(COLD),
+        arm(GRPO, "reinforcement", watched, difficulty.grpo_rates).after(BASE),
+        arm(COLD_GRPO, "reinforcement", watched, difficulty.grpo_rates).after(COLD),
         arm(SMALL, "cold-start", {**first, **small}),
         student.after(SMALL).after(COLD_GRPO, "task.teacher"),
-        arm(SMALL_GRPO, "reinforcement", small, GRPO_RATES).after(SMALL),
+        arm(SMALL_GRPO, "reinforcement", small, difficulty.grpo_rates).after(SMALL),
     )
     if SHORT not in difficulty.rounds:
         return arms
