@@ -14,7 +14,7 @@ INTRODUCTION = """\
 # Supported combinations
 
 This table shows which features work in which kind of run. ✓ means that Hearsay accepts the pair, with
-defaults for all other settings, and a dot that it refuses it."""
+defaults for the settings that neither needs, and a dot that it refuses it."""
 NOTES = """\
 The first six columns are [kinds of aggregation](methods.md): *async* is asynchronous gossip, *FedBuff* an
 asynchronous server, and *clusters* a hierarchy of servers. The others are the [analog radio](radio.md),
@@ -75,13 +75,17 @@ FEATURES: Mapping[str, Mapping[str, Settings]] = {
         "Robust rules": {"aggregation.rule": "median"},
         "Malicious updates": {"attack": [{"kind": "sign_flip", "devices": [3]}]},
         "DP-SGD": {"privacy.noise_multiplier": 1},
+        "Secure sums": {"aggregation.secure": True, "radio.kind": "ideal", "runtime.site_files": "local"},
     },
     "[Scripts](scripts.md) and [slow links](slow-links.md)": {
         "Your own script": MODES["script"],
         "Timed rounds": {"training.local_wall_s": 1},
         "Overlap": {"aggregation.overlap_steps": 1},
     },
-    "[Evaluation](studies.md)": {"Averaged model": {"training.evaluate": "mean"}},
+    "[Evaluation](studies.md) and [validation](tables.md)": {
+        "Averaged model": {"training.evaluate": "mean"},
+        "Validation": {"validation.fraction": 0.2},
+    },
     "[Workers](speed.md) and [sites](fleet.md)": {
         "Workers": {"resources.devices_per_process": 2},
         "Late devices": {"runtime.start_devices": 2},
