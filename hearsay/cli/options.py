@@ -12,6 +12,12 @@ def _experiment_file(path: Path) -> Path:
     return experiment_file(Path(path))
 
 
+def is_given(context: typer.Context, option: str) -> bool:
+    """Say whether the command line has an option, even with its default value."""
+    source = context.get_parameter_source(option)
+    return source is not None and source.name == "COMMANDLINE"
+
+
 File = Annotated[
     Path,
     typer.Argument(

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from hearsay.cli.exits import EXIT_SIGNAL, report_errors
-from hearsay.cli.options import AsJson, File, Overrides
+from hearsay.cli.options import AsJson, File, Overrides, is_given
 from protocol.errors import BadInput
 from protocol.host.notes import note
 
@@ -16,8 +16,17 @@ if TYPE_CHECKING:
 
 
 def plan(
+    context: typer.Context,
     file: File,
     overrides: Overrides = None,
+    details: Annotated[
+        bool,
+        typer.Option(
+            "--details",
+            help="Also print the local steps and costs of each device, the costs of other aggregation "
+            "schemes and radio profiles, the convergence bounds, the links and the data partition.",
+        ),
+    ] = False,
     from_run: Annotated[
         Path | None,
         typer.Option(
@@ -43,8 +52,9 @@ def plan(
         str | None,
         typer.Option(
             metavar="NAMES",
-            help="Radio profiles to compare, as in ble,ble_2m,my-radio.toml; or `all`, or `none` (default: "
-            "ieee802154,ble,wifi,lora for up to 32 devices with a digital radio).",
+            help="Radio profiles to compare, as in ble,ble_2m,my-radio.toml; or `all`, or `none` (default "
+            "with --details, --json or --battery-wh: ieee802154,ble,wifi,lora for up to 32 devices with a "
+            "digital radio).",
             rich_help_panel="Radio profiles",
             show_default=False,
         ),
@@ -78,9 +88,8 @@ def plan(
 ) -> None:
     """Predict the energy, time and packet loss of a run without running it.
 
-    The totals come first, followed by the local steps and costs of each device, the cost of alternative
-    aggregation schemes and radio profiles, the convergence bounds, the links and the data partition. Times
-    and energies are simulated, at expected costs.
+    Prints these totals, what limits the run and any warnings, followed by a table of the model, the network
+    and the radio. Times and energies are simulated, at expected costs.
 
     Example: hearsay plan experiment.toml --set radio.tx_power_dbm=5
     """
@@ -88,12 +97,13 @@ def plan(
         from coordinator.control.interrupt import Interrupt
         from coordinator.network.traces.measured import measured_of
         from coordinator.network.traces.text.names import numbering
+        from hearsay.planning.answer import answer_lines
         from hearsay.planning.calibration import (
             parse_calibration_rounds,
             run_calibration,
             with_constants_from,
         )
-        from hearsay.planning.overview import plan_tables
+        from hearsay.planning.overview import brief_tables, plan_tables
         from hearsay.planning.profiles import parse_battery_wh, plan_with_profiles, profiles_named
         from hearsay.terminal.console import open_console
         from protocol.errors import Interrupted
@@ -117,6 +127,8 @@ def plan(
             raise BadInput(f"--rounds {rounds}: applies only to scripts; use --set rounds={rounds}")
         if from_run is not None and calibrate is not None:
             raise BadInput("--from, --calibrate: both set the constants of the bounds; use one of them")
+        if profiles is None and not (details or as_json or is_given(context, "battery_wh")):
+            profiles = "none"
         names, capacity_wh = profiles_named(profiles, experiment), parse_battery_wh(battery_wh)
         console = open_console(stderr=as_json)
         if from_run is not None:
@@ -136,7 +148,9 @@ def plan(
         if as_json:
             typer.echo(made.model_dump_json())
         else:
-            console.print(*plan_tables(made), sep="\n")
+            shows_bounds = from_run is not None or calibrate is not None
+            tables = ["", *plan_tables(made)] if details else brief_tables(made, shows_bounds=shows_bounds)
+            console.print(*answer_lines(made), *tables, sep="\n", highlight=False)
         if measured := measured_of(experiment):
             note(f"note: devices of the trace: {numbering(measured.names)}")
         load(file, overrides or (), shows_method=True)  # last, so that an error is the only line

@@ -21,10 +21,9 @@ def plan_tables(plan: PlanFields) -> list[RenderableType]:
 
     They leave out what does not apply, such as the SNRs and the airtime of an ideal radio.
     """
-    warnings = dict.fromkeys((*plan.data_warnings, *plan.epsilon_caveats, *plan.warnings))
     return [
-        _totals_table(plan),
-        *map(Text, data_lines(plan.data_notes, list(warnings))),
+        _overview_table(plan, _totals(plan)),
+        *_notes(plan),
         work_table(plan.run, has_costs=plan.is_simulated),
         *([_hardware_table(plan)] if plan.is_simulated and len(set(plan.hardware)) > 1 else []),
         *(aggregation_parts(plan.aggregation, has_costs=plan.has_radio) if plan.aggregation else ()),
@@ -35,7 +34,26 @@ def plan_tables(plan: PlanFields) -> list[RenderableType]:
     ]
 
 
-def _totals_table(plan: PlanFields) -> Table:
+def brief_tables(plan: PlanFields, *, shows_bounds: bool) -> list[RenderableType]:
+    """Return what follows the answer without --details: warnings, one table, and any compared profiles.
+
+    shows_bounds: whether to add the convergence bounds, and the local steps that follow from them.
+    """
+    parts: list[RenderableType] = [*_notes(plan), Text(), _overview_table(plan, {})]
+    if plan.profiles:
+        parts.append(profiles_table(plan.profiles))
+    if shows_bounds:
+        parts.append(work_table(plan.run, has_costs=plan.is_simulated))
+        parts += theory_parts(plan.theory, has_radio=plan.has_radio) if plan.theory else ()
+    return [*parts, Text("--details shows all tables, such as those of devices, links and data.")]
+
+
+def _notes(plan: PlanFields) -> list[Text]:
+    warnings = dict.fromkeys((*plan.data_warnings, *plan.epsilon_caveats, *plan.warnings))
+    return [Text(line) for line in data_lines(plan.data_notes, list(warnings))]
+
+
+def _totals(plan: PlanFields) -> dict[str, str]:
     lossy = "uplinks only" if plan.has_lossless_downlink else "links"
     totals = {}
     if plan.is_simulated:
@@ -54,6 +72,10 @@ def _totals_table(plan: PlanFields) -> Table:
         totals["packets lost to collisions"] = f"{plan.collided:.2%}"
     if plan.epsilon is not None:
         totals["epsilon, at most"] = f"{plan.epsilon:.4g}" + f" ({MARK})" * bool(plan.epsilon_caveats)
+    return totals
+
+
+def _overview_table(plan: PlanFields, totals: dict[str, str]) -> Table:
     training = {
         "devices": f"{plan.devices}",
         "rounds": f"{plan.rounds}",

@@ -68,7 +68,7 @@ class Plan(PlanFields):
         return f"<Plan {self.name}: {self.devices} devices, {self.rounds} rounds{shown}>"
 
     def __str__(self) -> str:
-        """Return the tables that `hearsay plan` prints."""
+        """Return the tables that `hearsay plan --details` prints."""
         return as_text(plan_tables(self))
 
     def _repr_html_(self) -> str:

@@ -1,0 +1,73 @@
+"""The first lines of `hearsay plan`: the time, energy and packet loss of a run, and what limits it."""
+
+from collections.abc import Iterator
+
+from hearsay.planning.plan_fields import PlanFields
+from hearsay.planning.work import LIMITS
+from protocol.data.epsilon_caveats import MARK
+
+_UNITS_S = {"days": 86_400, "h": 3600, "min": 60}
+
+
+def answer_lines(plan: PlanFields) -> Iterator[str]:
+    """Yield a sentence for each prediction that applies to the run."""
+    run = plan.run
+    if plan.is_simulated:
+        per_round = _duration(_round_s(plan))
+        yield f"The run takes {_duration(run.air_s)} of simulated time, {per_round} per round."
+        most_j = max(work.joules for work in run.devices)
+        yield f"It uses {run.joules:.4g} J in total, and up to {most_j:.3g} J per device."
+    else:
+        yield "Time and energy are not simulated; `hearsay bench latency FILE` measures the time."
+    if plan.has_radio:
+        yield from _losses(plan)
+    yield from _limits(plan)
+    if plan.epsilon is not None:
+        caveat = f" ({MARK})" if plan.epsilon_caveats else ""
+        yield f"Epsilon is at most {plan.epsilon:.4g}{caveat}."
+
+
+def _losses(plan: PlanFields) -> Iterator[str]:
+    links = "uplinks" if plan.has_lossless_downlink else "links"
+    mean = plan.packet_loss_mean
+    worst = max(max(link.packet_loss) for link in plan.links)
+    yield f"The {links} lose {mean:.2%} of their packets on average, and the worst {worst:.2%}."
+    if plan.packet_loss_after_attempts is not None:
+        yield f"After retransmissions, {plan.packet_loss_after_attempts:.2%} remain lost."
+    if plan.packet_loss_either_direction is not None:
+        yield f"Gossip omits the {plan.packet_loss_either_direction:.2%} that are lost in either direction."
+    if plan.collided is not None:
+        yield f"In addition, collisions destroy {plan.collided:.2%} of the packets."
+
+
+def _limits(plan: PlanFields) -> Iterator[str]:
+    run = plan.run
+    if plan.has_radio and plan.aggregation and run.air_s:
+        # An exchange that overlaps others may be longer than a round.
+        share = min(plan.aggregation.air_s / _round_s(plan), 1)
+        if share >= 0.5:
+            yield f"The radio limits the speed: communication takes {share:.0%} of a round."
+        else:
+            yield f"Computation limits the speed: communication takes {share:.0%} of a round."
+    if run.bottleneck is not None:
+        yield f"The bottleneck is device {run.bottleneck} ({run.bottleneck_reason})."
+    stops = [
+        (work.rounds, k, LIMITS[work.stopped_by]) for k, work in enumerate(run.devices) if work.stopped_by
+    ]
+    if stops:
+        rounds, device, budget = min(stops)
+        yield (
+            f"Budgets stop {len(stops)} of {plan.devices} devices early; device {device} runs out of "
+            f"{budget} after {rounds} of {plan.rounds} rounds."
+        )
+
+
+def _round_s(plan: PlanFields) -> float:
+    return plan.run.air_s / max(plan.run.rounds_taken(plan.rounds))
+
+
+def _duration(seconds: float) -> str:
+    for unit, unit_s in _UNITS_S.items():
+        if seconds >= 2 * unit_s:
+            return f"{seconds / unit_s:,.1f} {unit}"
+    return f"{seconds:.3g} s"
