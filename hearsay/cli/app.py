@@ -32,7 +32,7 @@ from hearsay.cli.run import resume, run, stop
 from hearsay.cli.schema import schema
 from hearsay.cli.script_command import WithScript
 from hearsay.cli.sweep import sweep
-from hearsay.cli.usage import WithSettings
+from hearsay.cli.usage import WithRemedies
 
 app = typer.Typer(
     cls=RootGroup,
@@ -48,31 +48,31 @@ app = typer.Typer(
 )
 _RUN, _STUDY, _MODELS = "Run experiments", "Analyse results", "Use trained models"
 _DEPLOY, _TOOLS = "Deploy on sites and clusters", "Tools"
-app.command(rich_help_panel=_RUN)(init)
-app.command(cls=WithSettings, rich_help_panel=_RUN)(plan)
-app.command(cls=WithSettings, rich_help_panel=_RUN)(run)
+app.command(cls=WithRemedies, rich_help_panel=_RUN)(init)
+app.command(cls=WithRemedies, rich_help_panel=_RUN)(plan)
+app.command(cls=WithRemedies, rich_help_panel=_RUN)(run)
 # Extra arguments are accepted, so that a script's command without `--` gets a helpful error.
 app.command(cls=WithScript, context_settings={"allow_extra_args": True}, rich_help_panel=_RUN)(launch)
 app.command(cls=WithScript, rich_help_panel=_RUN)(sweep)
-app.command(rich_help_panel=_RUN)(resume)
-app.command(rich_help_panel=_RUN)(stop)
-app.command(rich_help_panel=_STUDY)(serve)
-app.command(rich_help_panel=_STUDY)(report)
-app.command(rich_help_panel=_STUDY)(plot)
-app.command(rich_help_panel=_STUDY)(export)
-app.command(rich_help_panel=_MODELS)(predict)
-app.command(rich_help_panel=_MODELS)(generate)
-app.command(cls=WithSettings, rich_help_panel=_DEPLOY)(invite)
-app.command(rich_help_panel=_DEPLOY)(join)
-app.command(rich_help_panel=_DEPLOY)(relay)
-app.command(rich_help_panel=_DEPLOY)(status)
-app.command(rich_help_panel=_DEPLOY)(approve)
+app.command(cls=WithRemedies, rich_help_panel=_RUN)(resume)
+app.command(cls=WithRemedies, rich_help_panel=_RUN)(stop)
+app.command(cls=WithRemedies, rich_help_panel=_STUDY)(serve)
+app.command(cls=WithRemedies, rich_help_panel=_STUDY)(report)
+app.command(cls=WithRemedies, rich_help_panel=_STUDY)(plot)
+app.command(cls=WithRemedies, rich_help_panel=_STUDY)(export)
+app.command(cls=WithRemedies, rich_help_panel=_MODELS)(predict)
+app.command(cls=WithRemedies, rich_help_panel=_MODELS)(generate)
+app.command(cls=WithRemedies, rich_help_panel=_DEPLOY)(invite)
+app.command(cls=WithRemedies, rich_help_panel=_DEPLOY)(join)
+app.command(cls=WithRemedies, rich_help_panel=_DEPLOY)(relay)
+app.command(cls=WithRemedies, rich_help_panel=_DEPLOY)(status)
+app.command(cls=WithRemedies, rich_help_panel=_DEPLOY)(approve)
 app.add_typer(render, name="render", rich_help_panel=_DEPLOY)
 app.command(context_settings={"allow_extra_args": True}, rich_help_panel=_TOOLS)(docs)
-app.command(rich_help_panel=_TOOLS)(doctor)
-app.command(rich_help_panel=_TOOLS)(link)
-app.command(rich_help_panel=_TOOLS)(reproduce)
-app.command(rich_help_panel=_TOOLS)(schema)
+app.command(cls=WithRemedies, rich_help_panel=_TOOLS)(doctor)
+app.command(cls=WithRemedies, rich_help_panel=_TOOLS)(link)
+app.command(cls=WithRemedies, rich_help_panel=_TOOLS)(reproduce)
+app.command(cls=WithRemedies, rich_help_panel=_TOOLS)(schema)
 app.add_typer(bench, name="bench", rich_help_panel=_TOOLS)
 
 

@@ -11,7 +11,7 @@ from hearsay.cli.options import AsJson, Figure, File, Overrides
 from hearsay.cli.results.serve import Port
 from hearsay.cli.run import Live, Out, print_outcome, serving_page
 from hearsay.cli.script_command import NEEDS_DASHES, command_after_dashes
-from hearsay.cli.usage import script_command
+from hearsay.cli.usage import parse_baselines, script_command
 from protocol.errors import BadInput
 
 
@@ -66,6 +66,7 @@ def launch(
         if command is None or context.args:
             raise BadInput(_explain_missing_dashes(file, context.args))
         experiment = load_for_script(file, overrides or ())
+        baselines = parse_baselines(compare, file, command)
         launcher = ScriptLauncher(
             UserScript.of(command), insecure, terminal=lambda: sys.stderr if as_json else sys.stdout
         )
@@ -78,7 +79,7 @@ def launch(
             summary = run_and_compare(
                 experiment,
                 out,
-                [name for name in compare.split(",") if name],
+                baselines,
                 watch=lambda title, variant: LiveView(console, variant, title),
                 interrupt=interrupt,
                 launcher=launcher,

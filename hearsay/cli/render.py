@@ -21,7 +21,7 @@ from hearsay.cli.fleet.join import (
 )
 from hearsay.cli.options import File, Metrics, Overrides
 from hearsay.cli.script_command import WithScript, command_after_dashes
-from hearsay.cli.usage import WithSettings
+from hearsay.cli.usage import WithRemedies
 
 COMPOSE_NAMES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
 """The files that Compose finds without an option."""
@@ -105,7 +105,7 @@ def compose(
             note(f"wrote {out}; start it with: docker compose{option} up")
 
 
-@render.command(cls=WithSettings)
+@render.command(cls=WithRemedies)
 def slurm(file: File, overrides: Overrides = None, out: Out = None, force: Force = False) -> None:
     """Write a Slurm job script for sbatch, with one task per device or worker.
 
@@ -126,7 +126,7 @@ def slurm(file: File, overrides: Overrides = None, out: Out = None, force: Force
         write_output(render_slurm(experiment, survey(experiment), file, overrides or ()), out)
 
 
-@render.command(cls=WithSettings)
+@render.command(cls=WithRemedies)
 def kubernetes(
     file: File,
     overrides: Overrides = None,
@@ -171,7 +171,7 @@ def kubernetes(
         write_output(render_kubernetes(experiment, survey(experiment), cluster, cores=given), out)
 
 
-@render.command()
+@render.command(cls=WithRemedies)
 def systemd(
     invitation: Annotated[
         Path, typer.Argument(metavar="INVITATION", help="This site's invitation; with --relay, relay.key.")

@@ -4,7 +4,8 @@ from typing import Any
 
 from typer.core import TyperGroup
 
-from hearsay.cli.usage import UsageError, refuse, remedy_for_command
+from hearsay.cli.unknown_commands import explain_command
+from hearsay.cli.usage import UsageError, refuse
 
 
 class RootGroup(TyperGroup):
@@ -18,13 +19,9 @@ class RootGroup(TyperGroup):
             for parameter in command.get_params(ctx):
                 if getattr(parameter, "is_flag", False):
                     parameter.metavar = ""
+        if line := explain_command(self.commands, args):
+            refuse(line)
         return super().parse_args(ctx, args)
-
-    def resolve_command(self, ctx: Any, args: list[str]) -> Any:  # noqa: ANN401
-        """Find the command; end with one line if it is that of another tool, or a file."""
-        if args[0] not in self.commands and (remedy := remedy_for_command(args[0])):
-            refuse(f"{args[0]}: no such command; {remedy}")
-        return super().resolve_command(ctx, args)
 
     def invoke(self, ctx: Any) -> Any:  # noqa: ANN401
         """Run the command, and show its example if an argument or a required option is missing."""

@@ -14,6 +14,7 @@ from hearsay.cli.exits import EXIT_SIGNAL, report_errors
 from hearsay.cli.html_report import HTML_REPORT, write_html_report
 from hearsay.cli.options import AsJson, Figure, File, Metrics, Overrides
 from hearsay.cli.results.serve import Port
+from hearsay.cli.usage import parse_baselines
 from protocol.errors import BadInput, RunError
 from protocol.host.network.addresses import MAX_PORT
 
@@ -183,6 +184,7 @@ def run(
     ):
         stages = load_stages(file, overrides or ())
         experiment = next(iter(stages.values())) if stages else load(file, overrides or ())
+        baselines = parse_baselines(compare, file)
         if listen and launcher != "local":
             raise BadInput(f"--launcher {launcher}: starts all devices itself; leave out --listen")
         starter: Launcher = (
@@ -249,7 +251,7 @@ def run(
                 return run_and_compare(
                     experiment,
                     out,
-                    [name for name in compare.split(",") if name],
+                    baselines,
                     watch=lambda title, variant: LiveView(console, variant, title),
                     interrupt=interrupt,
                     launcher=starter,

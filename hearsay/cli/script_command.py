@@ -8,13 +8,13 @@ from typing import Any
 import typer
 from typer.core import TyperOption
 
-from hearsay.cli.usage import WithSettings, script_command
+from hearsay.cli.usage import WithRemedies, script_command
 
 _KEY = "hearsay.command"
 NEEDS_DASHES = "the script's command must follow two dashes"
 
 
-class WithScript(WithSettings):
+class WithScript(WithRemedies):
     """A command that does not parse the words after `--`: they may look like its own arguments."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401  # typer hides the type

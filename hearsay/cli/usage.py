@@ -1,8 +1,10 @@
-"""Remedies for command lines that the parser refuses, such as those of torchrun and Flower."""
+"""Remedies for options and arguments that the parser refuses, such as those of torchrun and Flower."""
 
+import re
 import shlex
 from collections.abc import Sequence
 from itertools import takewhile
+from pathlib import Path
 from typing import Any
 
 import typer
@@ -14,31 +16,35 @@ from protocol.errors import BadInput
 UsageError: Any = typer.BadParameter.__base__
 """The base class of the parser's errors; typer does not export it."""
 
-_COMMANDS = {
-    "train simulate start fit": "hearsay run experiment.toml",
-    "new create": "hearsay init",
-    "help": "hearsay --help, or hearsay docs",
-    "version": "hearsay --version",
-    "dashboard ui ls list": "hearsay serve runs",
-    "benchmark": "hearsay bench",
-    "eval evaluate": "hearsay report or hearsay predict",
+LOGS = "each device has a log in the folder `logs` of its run"
+_SYNONYMS = {
+    "--compose": "containers docker",
+    "--details": "all v verbose",
+    "--example": "framework template",
+    "--jobs": "j parallel workers",
+    "--live": "dashboard stream ui watch",
+    "--out": "log_dir logdir o out_dir outdir output output_dir save_dir",
+    "--port": "p",
+    "--processor gpu": "cuda gpu gpus num_gpus",
 }
-"""Commands of other tools -> what to use here."""
+"""Option that some commands have -> its names in other tools."""
 _OPTIONS = {
-    "config config_file file experiment": "name the experiment file without an option",
-    "run_config override": "use --set KEY=VALUE, once for each setting",
+    "c config config_file f file experiment": "name the experiment file without an option",
+    "e run_config override": "use --set KEY=VALUE, once for each setting",
     "dry_run": "hearsay plan checks an experiment and predicts its cost",
-    "verbose debug log_level": "each device has a log in the run folder, and --live shows the dashboard",
+    "v verbose debug log_level": LOGS,
     "seeds": "use hearsay sweep FILE seed=1:3",
+    "d detach docker compose": "for containers, use hearsay render compose FILE; see `hearsay docs docker`",
+    "scale": "use --set devices=N",
     "device gpu gpus num_gpus cuda": 'use --set resources.gpus=all, none, or "resources.gpus=[0, 1]"',
     "nnodes node_rank master_addr master_port rdzv_endpoint rdzv_backend standalone": "for several hosts, "
     "or to start a script with torchrun itself, see `hearsay docs scripts`",
 }
-"""Options of other tools -> remedy."""
+"""Options of other tools -> remedy, for commands that read an experiment."""
 
 
-class WithSettings(TyperCommand):
-    """A command that reads an experiment, and recognises settings that are not written as --set KEY=VALUE."""
+class WithRemedies(TyperCommand):
+    """A command that recognises options of other tools, and settings that lack their --set."""
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:  # noqa: ANN401  # typer hides the type
         """Parse the arguments; end with one line if a mistake has a known remedy."""
@@ -49,16 +55,58 @@ class WithSettings(TyperCommand):
                 refuse(line)
             raise
 
+    def own_option(self, option: str, value: str | None) -> list[str]:
+        """Return the words with which this command expresses an option that it lacks; empty if unknown."""
+        from protocol.experiment.files.suggestions import settings_meant
+
+        name = _name_of(option)
+        meant = [(own, value) for own, names in _SYNONYMS.items() if name in names.split()]
+        if self.name != "plan":  # its --rounds is not the setting
+            for key, fitting in settings_meant(name, value).items():
+                meant.append((f"--{key.rpartition('.')[2].replace('_', '-')}", fitting))
+        for own, text in meant:
+            if parameter := self._option(own.split()[0]):
+                return own.split() if " " in own or parameter.is_flag else [own, text or "VALUE"]
+        return []
+
+    def _option(self, option: str) -> Any:  # noqa: ANN401
+        return next((one for one in self.params if option in one.opts), None)
+
     def _explain(self, ctx: Any, args: list[str], error: Exception) -> str:  # noqa: ANN401
         if option := getattr(error, "option_name", ""):
             is_known = any(option in one.opts for one in self.get_params(ctx))
-            remedy = "" if is_known else _remedy_for_option(option, args)
+            # The parser reports only the first letter of an option such as -np.
+            if not option.startswith("--"):
+                option = next((w for w in args if re.fullmatch(rf"{re.escape(option)}[a-z_-]*", w)), option)
+            remedy = "" if is_known else self._remedy_for_option(option, args)
             return remedy and f"{option}: no such option; {remedy}"
-        if isinstance(error, typer.BadParameter):
+        if isinstance(error, typer.BadParameter) or not self._option("--set"):
             return ""
         _, surplus, _ = self.make_parser(ctx).parse_args(list(args))
         remedy = _remedy_for_surplus(surplus, args) if surplus else ""
         return remedy and f"{shlex.join(surplus)}: not expected here; {remedy}"
+
+    def _remedy_for_option(self, option: str, args: Sequence[str]) -> str:
+        from protocol.experiment.checks.script import why_replaced
+
+        name = _name_of(option)
+        value = value_of(option, args)
+        if own := self.own_option(option, value):
+            return f"use {shlex.join(own)}"
+        overrides = _overrides(name, value)
+        if self.name == "resume" and (overrides or name == "set"):
+            return "a run keeps its settings, and only --rounds N extends it"
+        if not self._option("--set"):
+            return ""
+        if remedy := next((remedy for names, remedy in _OPTIONS.items() if name in names.split()), ""):
+            return "" if self.name == "init" and "--set" not in remedy else remedy  # it takes no file
+        if not overrides:
+            return ""
+        if self.name == "launch" and all(why_replaced(one.partition("=")[0]) for one in overrides):
+            return f"the script decides this; its options come last, as in -- python train.py {option} ..."
+        prefix = "" if self.name == "sweep" and "," in (value or "") else "--set "
+        remedy = "use " + " or ".join(prefix + shlex.quote(one) for one in overrides)
+        return f"with an experiment file, {remedy}" if self.name in ("doctor", "latency") else remedy
 
 
 def refuse(line: str) -> None:
@@ -67,48 +115,64 @@ def refuse(line: str) -> None:
         raise BadInput(line)
 
 
-def remedy_for_command(word: str) -> str:
-    """Return what to use in place of an unknown command; empty if that is not known."""
-    from protocol.experiment.files.finding import script_in_place_of_experiment
+def parse_baselines(compare: str, file: Path, script: Sequence[str] = ()) -> list[str]:
+    """Return the names in --compare; raises BadInput for methods, which a sweep compares."""
+    from coordinator.run import CONDITIONS
+    from protocol.experiment.files.methods import METHODS
 
-    if word.endswith(".py"):
-        return script_in_place_of_experiment(word)
-    if word.endswith(".toml"):
-        return f"use hearsay run {shlex.quote(word)}"
-    return next((f"use {command}" for words, command in _COMMANDS.items() if word in words.split()), "")
-
-
-def _remedy_for_option(option: str, args: Sequence[str]) -> str:
-    from protocol.experiment.files.suggestions import value_settings_called
-
-    name = option.lstrip("-").replace("-", "_")
-    if remedy := next((remedy for names, remedy in _OPTIONS.items() if name in names.split()), ""):
-        return remedy
-    keys = value_settings_called(name)
-    if not keys:
-        return ""
-    value = _value_of(option, args)
-    return "use " + " or ".join(f"--set {shlex.quote(f'{key}={value}')}" for key in keys)
+    names = [name for name in compare.split(",") if name]
+    methods = [name for name in map(str.lower, names) if name in METHODS and name not in CONDITIONS]
+    if len(methods) == 1:
+        methods.insert(0, "fedavg" if methods == ["dpsgd"] else "dpsgd")
+    if methods:
+        sweep = [str(file), f"method={','.join(methods)}", *(["--", *script] if script else [])]
+        raise BadInput(
+            f"--compare {compare}: takes baselines such as isolated; to compare methods, use hearsay sweep "
+            f"{shlex.join(sweep)}"
+        )
+    return names
 
 
-def _value_of(option: str, args: Sequence[str]) -> str:
-    """Return the value that follows an option, or a placeholder."""
+def value_of(option: str, args: Sequence[str]) -> str | None:
+    """Return the value that follows an option, if there is one."""
     for word, following in zip(args, [*args[1:], "--"], strict=True):
         if word.startswith(f"{option}="):
             return word.partition("=")[2]
         if word == option and not following.startswith("--"):
             return following
-    return "VALUE"
+    return None
+
+
+def _name_of(option: str) -> str:
+    return option.lstrip("-").replace("-", "_")
+
+
+def _overrides(name: str, value: str | None) -> list[str]:
+    """Return each KEY=VALUE that a name and its value may stand for."""
+    from protocol.experiment.files.methods import METHODS
+    from protocol.experiment.files.suggestions import settings_meant
+
+    meant = settings_meant(name, value)
+    if value and value.lower() in METHODS and "method" in meant:
+        meant = {"method": value.lower()}
+    return [f"{key}={fitting or 'VALUE'}" for key, fitting in meant.items()]
+
+
+def _with_set(word: str) -> str:
+    """Return the --set for NAME=VALUE, with the full name of the setting if that is clear."""
+    name, _, value = word.partition("=")
+    meant = _overrides(name, value)
+    return f"--set {shlex.quote(meant[0] if len(meant) == 1 else word)}"
 
 
 def _remedy_for_surplus(surplus: Sequence[str], args: Sequence[str]) -> str:
     if any(word.endswith(".py") for word in surplus):
         return f"start a script with hearsay launch FILE -- {script_command(surplus)}"
     if all("=" in word for word in surplus):
-        return "each setting needs its own --set: " + " ".join(f"--set {shlex.quote(w)}" for w in surplus)
+        return "each setting needs its own --set: " + " ".join(map(_with_set, surplus))
     before = list(takewhile(lambda word: word != surplus[0], args))
     if before[-2:-1] == ["--set"] and "=" not in before[-1]:
-        return f"write --set {shlex.quote(f'{before[-1]}={surplus[-1]}')}"
+        return f"write {_with_set(f'{before[-1]}={surplus[-1]}')}"
     if "--set" in before:
         return 'quote a value that has spaces, as in --set "model.hidden=[64, 64]"'
     return ""

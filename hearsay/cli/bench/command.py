@@ -8,8 +8,9 @@ from typing import Annotated
 import typer
 
 from hearsay.cli.exits import EXIT_SIGNAL, report_errors
-from hearsay.cli.options import AsJson, Overrides
+from hearsay.cli.options import AsJson, Overrides, is_given
 from hearsay.cli.script_command import WithScript, command_after_dashes
+from hearsay.cli.usage import WithRemedies
 
 bench = typer.Typer(help="Benchmark rounds on this host, and compare benchmarks.", no_args_is_help=True)
 
@@ -195,7 +196,7 @@ def latency(
         if quick:
             defaults = defaults | _QUICK_COUNTS
         options = Options(devices, params, transport, radio, rounds, repeats, compose, method, processor)
-        left_out = {name: value for name, value in defaults.items() if not _is_given(context, name)}
+        left_out = {name: value for name, value in defaults.items() if not is_given(context, name)}
         options = Options(**(vars(options) | left_out))
         if listen and "," in options.devices:
             raise BadInput(f"--devices {devices}: name only the number of devices that join at --listen")
@@ -233,12 +234,7 @@ def latency(
             raise typer.Exit(EXIT_SIGNAL + interrupt.number)
 
 
-def _is_given(context: typer.Context, option: str) -> bool:
-    source = context.get_parameter_source(option)
-    return source is not None and source.name == "COMMANDLINE"
-
-
-@bench.command()
+@bench.command(cls=WithRemedies)
 def compare(
     a: Annotated[Path, typer.Argument(metavar="A.json", help="The bench.json of a measurement.")],
     b: Annotated[

@@ -19,6 +19,7 @@ from protocol.experiment.files.inactive import flat, inactive, value_of
 from protocol.experiment.files.overrides import with_overrides
 from protocol.experiment.files.profiles.catalogue import KEY as PROFILE
 from protocol.experiment.files.resolve import parse
+from protocol.experiment.files.suggestions import choice_meant
 from protocol.experiment.files.toml_file import load
 from protocol.radio.hardware import hardware
 from protocol.radio.link_budget import mean_snr_db
@@ -214,7 +215,8 @@ def _fading(text: str) -> Fading:
     """Parse none, rayleigh, rician:K or nakagami:M; the radio's keys define the ranges of K and M."""
     kind, colon, shape = text.partition(":")
     if kind not in FADINGS:
-        raise BadInput(f"--fading {text}: unknown fading; {nearest(kind, FADINGS)}")
+        hint = nearest(choice_meant("radio.fading", kind) or kind, FADINGS)
+        raise BadInput(f"--fading {text}: unknown fading; {hint}")
     radio: Table = {"fading": kind}
     if kind in SHAPES:
         key, name, example = SHAPES[kind]

@@ -13,8 +13,8 @@ def plot(
         list[Path],
         typer.Argument(
             metavar="DIR...",
-            help="Folders of runs and sweeps. For a part of a sweep, name run folders in its `points` "
-            "folder.",
+            help="Folders of runs and sweeps, or a folder that holds them. For a part of a sweep, name run "
+            "folders in its `points` folder.",
         ),
     ],
     out: Annotated[
@@ -71,6 +71,7 @@ def plot(
     with report_errors():
         from hearsay.sweeps.analysis.curves import BANDS, X_COLUMNS, read_curves
         from hearsay.sweeps.analysis.curves_figure import FORMATS, SIZES_IN, caption, draw
+        from hearsay.sweeps.analysis.frames import runs_in
         from protocol.errors import BadInput, nearest
         from protocol.experiment.files.fields import all_fields
 
@@ -82,7 +83,7 @@ def plot(
                 raise BadInput(f"{option} {value}: {nearest(value, known)}")
         if form not in FORMATS:
             raise BadInput(f"--out {out}: end its name in .pdf, .svg or .png")
-        found = read_curves(folders, x=x, y=y, band=band)
+        found = read_curves([run for folder in folders for run in runs_in(folder)], x=x, y=y, band=band)
         out.parent.mkdir(parents=True, exist_ok=True)
         draw(found, out, width=width, log_x=log_x)
         typer.echo(f"{out}: {caption(found)}")

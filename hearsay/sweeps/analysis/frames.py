@@ -10,6 +10,7 @@ from typing import TypeAlias
 import pandas as pd
 from pydantic import JsonValue
 
+from coordinator.results.folder.run_folder import has_run
 from coordinator.results.history import frames
 from coordinator.results.history.history import History, history
 from coordinator.results.log.event_log import read_events
@@ -72,6 +73,17 @@ def read_runs(folders: Sequence[Path]) -> Iterator[ComparedRun]:
     for folder, axes in runs.items():
         own = {**settings[folder], **axes}
         yield ComparedRun(history(read_events(folder)), {key: _cell(own.get(key)) for key in keys})
+
+
+def runs_in(folder: Path) -> list[Path]:
+    """Return the runs and sweeps directly in a folder; the folder itself if it is one, or has none."""
+    if _has_results(folder):
+        return [folder]
+    return [one for one in sorted(folder.glob("[!.]*")) if one.is_dir() and _has_results(one)] or [folder]
+
+
+def _has_results(folder: Path) -> bool:
+    return (folder / RECORD).is_file() or has_run(last_stage(folder))
 
 
 def _runs(folder: Path) -> Iterator[tuple[Path, Settings]]:

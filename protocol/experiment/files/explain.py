@@ -92,7 +92,7 @@ def _one_line(fault: ErrorDetails, *, suggests: bool) -> str:
     loc = _named(fault["loc"])
     where = ".".join(str(part) for part in loc)
     if fault["type"] == "extra_forbidden":
-        hint = f": {_suggest_key(loc)}" if suggests else ""
+        hint = f": {_suggest_key(loc, fault['input'])}" if suggests else ""
         return f"unknown setting {_shown(where)}{hint}"
     key = _dotted(loc)
     value = fault["input"]
@@ -141,9 +141,9 @@ def _choices(fault: ErrorDetails, key: str) -> str:
     return str(words)
 
 
-def _suggest_key(location: tuple[int | str, ...]) -> str:
+def _suggest_key(location: tuple[int | str, ...], value: object) -> str:
     known = _section_at(location[:-1]).model_fields.keys() - {"options"}
-    return suggest_key(_dotted(location[:-1]), str(location[-1]), known)
+    return suggest_key(_dotted(location[:-1]), str(location[-1]), known, value)
 
 
 def _with_hint(line: str, hint: str) -> str:

@@ -1,5 +1,6 @@
 """Finds the experiment file that a user has named, and explains a path that names something else."""
 
+import re
 from os.path import isdir, isfile
 from pathlib import Path
 
@@ -42,12 +43,16 @@ def _why_not_experiment(path: Path) -> str:
     if isdir(path):  # noqa: PTH112
         if experiment_file(path) != path:
             return f"is a folder; name {path / FILE}"
+        if file := min((one for one in path.glob("*.toml") if one.stem != "pyproject"), default=None):
+            return f"is a folder without {FILE}; name an experiment file, such as {file}"
         return f"is a folder without {FILE}; name an experiment file, or write one with hearsay init {path}"
     if path.suffix == ".py":
         return f"is not an experiment; {script_in_place_of_experiment(path)}"
     if not isfile(path):  # noqa: PTH113
         if isfile(f"{path}.toml"):  # noqa: PTH113
             return f"no such file; did you mean {path}.toml?"
+        if re.match(r"[\w.]+=", str(path)) and path.suffix != ".toml":
+            return f"no such file; a setting needs --set, as in {FILE} --set KEY=VALUE"
         return "no such file; `hearsay init` writes one" if path == Path(FILE) else ""
     if path.suffix in (".yaml", ".yml", ".json"):
         return "is not TOML, the format of experiments; `hearsay init` writes an example"

@@ -3,6 +3,9 @@
 import re
 from collections.abc import Collection, Iterable
 from difflib import get_close_matches
+from typing import Any
+
+from pydantic import TypeAdapter, ValidationError
 
 from protocol.experiment.base.custom_component import CUSTOM, PART_KEYS
 from protocol.experiment.files.fields import all_fields, choices_of, settings_of
@@ -17,15 +20,21 @@ _COMMON_NAMES = {
     "data.file": "data_dir data_path path root",
     "data.kind": "dataset",
     "data.partition": "partitioner",
-    "devices": "clients n_clients nodes nproc nproc_per_node num_clients num_devices num_nodes "
-    "num_partitions num_supernodes world_size",
+    "devices": "clients n n_clients nodes np nproc nproc_per_node num_clients num_devices num_nodes "
+    "num_partitions num_supernodes num_users replicas users world_size",
     "graph": "topology",
     "method": "algorithm server strategy",
+    "radio": "channel channel_model wireless",
     "radio.ber": "bit_error_probability bit_error_rate",
+    "radio.carrier_hz": "carrier_frequency frequency",
     "radio.max_attempts": "max_retries",
+    "radio.noise_density_dbm_hz": "n0",
     "radio.packet_loss": "bler drop_probability drop_rate loss_rate packet_error_rate per",
+    "radio.path_loss": "pathloss",
+    "radio.path_loss_exponent": "path_loss pathloss",
+    "radio.tx_power_dbm": "power transmit_power",
     "resources.gpus": "accelerator cuda gpu num_gpus",
-    "rounds": "epochs max_epochs num_epochs num_rounds num_server_rounds",
+    "rounds": "communication_rounds epochs iterations max_epochs num_epochs num_rounds num_server_rounds",
     "task.kind": "criterion loss_fn",
     "training": "train trainer",
     "training.adamw_betas": "betas",
@@ -43,7 +52,11 @@ _COMMON_NAMES = {
 _AMBIGUOUS_NAMES = ("alpha", "mu", "path", "root")
 """Those of these names that mean something else in each section."""
 _COMMON_VALUES = {
+    "16qam": "qam16",
+    "256qam": "qam256",
+    "64qam": "qam64",
     "adam": "adamw",
+    "aircomp": "analog",
     "all_reduce": "ring",
     "allreduce": "ring",
     "awgn": "none",
@@ -56,7 +69,27 @@ _COMMON_VALUES = {
     "fully_connected": "complete",
     "non_iid": "dirichlet",
     "noniid": "dirichlet",
+    "ota": "analog",
+    "over_the_air": "analog",
+    "rice": "rician",
+    "topk": "top_k",
 }
+_SWITCHES = {
+    "awgn": ("radio.fading", "none"),
+    "iid": ("data.partition", "iid"),
+    "non_iid": ("data.partition", "dirichlet"),
+    "rayleigh": ("radio.fading", "rayleigh"),
+    "tensorboard": ("log.sinks", '["tensorboard"]'),
+    "wandb": ("log.sinks", '["wandb"]'),
+}
+"""Switch of other tools -> the setting and its value."""
+_DERIVED = {
+    "delay latency": "a delay follows from the airtime, and so from radio.bandwidth_hz; for a real network, "
+    "use hearsay bench latency --link 100mbit,40ms",
+    "distance distance_m": "distances follow from the positions of devices; set graph.area_m",
+    "ebn0 ebno eb_n0 esn0 noise_power sinr": "set radio.snr_db, the mean SNR per symbol",
+}
+"""Quantities of a radio that are no settings -> remedy."""
 _RADIOS = {"ble": "ble", "bluetooth": "ble", "ieee802154": "ieee802154", "zigbee": "ieee802154"}
 _RADIOS |= {"lora": "lora", "wi_fi": "wifi", "wifi": "wifi"}
 """Name of a real radio -> its profile."""
@@ -83,7 +116,69 @@ def value_settings_called(name: str) -> list[str]:
     return keys if len(keys) <= 2 else []
 
 
-def suggest_key(section: str, name: str, known: Collection[str]) -> str:
+def settings_meant(name: str, value: str | None) -> dict[str, str | None]:
+    """Return the one or two settings that a name stands for, each with the value as that setting spells it.
+
+    The value decides between similar names: `snr` is radio.snr_db for 5, but radio.snr for `given`.
+    """
+    word = _normalised(name)
+    if word in _SWITCHES and str(value).lower() not in ("0", "false"):
+        return dict([_SWITCHES[word]])
+    keys = value_settings_called(word)
+    if value is None:
+        return dict.fromkeys(keys)
+    if re.fullmatch(rf"{NUMBER}([,:]{NUMBER})*", value):
+        with_unit = [key for key in all_fields() if re.search(rf"(^|\.){re.escape(word)}_(dbm?|hz|m)$", key)]
+        by_other_name = [key for key, names in _COMMON_NAMES.items() if word in names.split()]
+        for found in (keys, with_unit, by_other_name):
+            if numeric := [key for key in found if _takes_numbers(key)]:
+                return dict.fromkeys(numeric, value)
+    if keys == ["radio.kind"]:
+        if profile := _RADIOS.get(_normalised(value)):
+            return {"radio.profile": profile}
+        if _is_fading(value):
+            keys = ["radio.fading"]
+    keys = [key for key in keys if choice_meant(key, value)] or keys
+    return {key: choice_meant(key, value) or value for key in keys}
+
+
+def choice_meant(key: str, value: str) -> str:
+    """Return the word of a setting for which a value is another spelling or name; empty if there is none."""
+    choices = choices_of(all_fields()[key].annotation) if key in all_fields() else []
+    word = _normalised(value)
+    return next((one for one in (word, _COMMON_VALUES.get(word, word)) if one in choices), "")
+
+
+def _is_fading(value: str) -> bool:
+    return value != "none" and bool(choice_meant("radio.fading", value))
+
+
+def _takes_numbers(key: str) -> bool:
+    if key in PRESETS:
+        return False
+    annotation: Any = all_fields()[key].annotation
+    try:
+        TypeAdapter(annotation).validate_python(1)
+    except ValidationError:
+        return False
+    return True
+
+
+def _suggest_by_value(section: str, word: str, value: object) -> str:
+    """Return a hint for an unknown name whose value leaves one setting, in this section or below it."""
+    meant = settings_meant(word, str(value)) if isinstance(value, str | int | float) else {}
+    if len(meant) != 1:
+        return ""
+    [(key, fitting)] = meant.items()
+    if section and not key.startswith(f"{section}."):
+        return ""
+    if fitting == str(value):
+        return f"did you mean {_seen_from(section, key)}?"
+    written = fitting if str(fitting).startswith("[") else f'"{fitting}"'
+    return f"did you mean {key} = {written}?"
+
+
+def suggest_key(section: str, name: str, known: Collection[str], value: object) -> str:
     """Return a hint for an unknown name in a section, which is empty at the top level."""
     if not section:
         known = {*known, "method", "stage"}
@@ -95,6 +190,11 @@ def suggest_key(section: str, name: str, known: Collection[str]) -> str:
     for meant in (word, f"{word}s"):
         if meant in known and meant != name:
             return f"did you mean {meant!r}?"
+    if hint := _suggest_by_value(section, word, value):
+        return hint
+    for names, remedy in _DERIVED.items():
+        if section in ("", "radio") and word in names.split():
+            return remedy
     keys = settings_called(word)
     if not section:  # as [train], which is also the short name of model.train
         keys = [key for key in known if word in _COMMON_NAMES.get(key, "").split()] or keys
@@ -128,14 +228,13 @@ def suggest_for_section(section: str, value: object) -> str:
 
 def suggest_choice(key: str, value: object) -> str:
     """Return a hint for a value that is none of the words which a setting accepts; it may be empty."""
-    if key == "radio.snr" and isinstance(value, int | float):
-        return "did you mean radio.snr_db?"
+    if isinstance(value, int | float):
+        numeric = [one for one in settings_meant(key.rpartition(".")[2], str(value)) if _takes_numbers(one)]
+        if numeric and key not in numeric and numeric[0].startswith(key):
+            return f"did you mean {numeric[0]}?"
     if not isinstance(value, str) or key not in all_fields():
         return ""
-    choices = choices_of(all_fields()[key].annotation)
-    word = _normalised(value)
-    word = _COMMON_VALUES.get(word, word)
-    if word in choices:
+    if word := choice_meant(key, value):
         return f"did you mean {word!r}?"
     if other := _other_setting(key, value):
         return other
@@ -184,6 +283,8 @@ def _other_setting(key: str, value: str) -> str:
         return 'named methods, such as method = "fedavg", are set outside of any section'
     if key == "radio.kind" and word in _RADIOS:
         return f'real radios are set by radio.profile = "{_RADIOS[word]}"'
+    if key == "radio.kind" and _is_fading(value):
+        return f'this channel is set by radio.fading = "{choice_meant("radio.fading", value)}"'
     if key == "data.kind" and word.endswith((".csv", ".parquet", ".xlsx", ".npz")):
         return f'for a table, set data.kind = "table" and data.file = {value!r}'
     return ""

@@ -42,7 +42,12 @@ COMMAND_LINES = {
     "launch experiment.toml python train.py --epochs 3": f"{LAUNCH} --epochs 3",
     "launch experiment.toml torchrun train.py --lr 3": "experiment.toml -- torchrun train.py --lr 3",
     "launch experiment.toml python -u train.py": "experiment.toml -- python -u train.py",
-    "launch experiment.toml --set model.kind=a.py --lr 3": "use --set training.learning_rate=3",
+    "launch experiment.toml --set model.kind=a.py --nodes 3": "use --set devices=3",
+    "launch experiment.toml --lr 3 -- python train.py": "-- python train.py --lr",
+    "run rounds=3": "a setting needs --set",
+    "--set rounds=3 run experiment.toml": "options must follow the command",
+    "resume runs/first --set seed=1": "a run keeps its settings",
+    "link --fading awgn": "did you mean 'none'?",
     "bench latency --quick python train.py": "hearsay bench latency --quick -- python train.py",
     "bench latency --processor cuda": "did you mean 'gpu'?",
     "launch --nproc_per_node=4 train.py": "use --set devices=4",
@@ -143,7 +148,7 @@ def test_unclosed_list_is_not_taken_for_a_repeated_setting():
 
 @pytest.mark.parametrize(
     ("line", "shown"),
-    [("run", "Example: hearsay run"), ("run experiment.toml --output x", "--out"), ("run x --out", "--out")],
+    [("run", "Example: hearsay run"), ("run experiment.toml --outt x", "--out"), ("run x --out", "--out")],
 )
 def test_other_errors_come_from_the_parser(line, shown):
     done = invoke(*line.split())

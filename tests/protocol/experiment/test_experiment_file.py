@@ -51,7 +51,7 @@ def test_empty_file_is_default_experiment(write):
             "unknown setting 'graph.rounds': did you mean 'rounds', outside of any section?",
         ),
         ("[graph]\ntopology = 'star'", "unknown setting 'graph.topology': did you mean 'kind'?"),
-        ("topology = 'star'", "unknown setting 'topology': did you mean 'graph'?"),
+        ("topology = 'star'", "unknown setting 'topology': did you mean 'graph.kind'?"),
         ("[model]\nmodel = 'cnn'", "unknown setting 'model.model': did you mean 'kind'?"),
         ("[transport]\nscheme = 'zmq'", "unknown setting 'transport.scheme': did you mean 'kind'?"),
         ("[codec]\nscheme = 'int8'", "unknown setting 'codec.scheme': did you mean 'kind'?"),

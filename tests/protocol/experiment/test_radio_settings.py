@@ -70,7 +70,7 @@ BAD_VALUES = {
         "reference_loss_db": ("-1", "must be >= 0 and <= 200 dB"),
         "carrier_hz": ("999999", "must be >= 1e+06 and <= 1e+12 Hz"),
         "shadowing_std_db": ("31", "must be >= 0 and <= 30 dB"),
-        "fading": ("'rice'", "expected 'none', 'rayleigh', 'rician' or 'nakagami'"),
+        "fading": ("'rice'", "expected 'none', 'rayleigh', 'rician' or 'nakagami'; did you mean 'rician'?"),
         "rician_k": ("-1", "must be >= 0 and <= 10000"),
         "nakagami_m": ("0.4", "must be >= 0.5 and <= 1000"),
         "coherence_packets": ("-1", "must be >= 0"),

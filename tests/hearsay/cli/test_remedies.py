@@ -1,0 +1,157 @@
+"""The command, option or setting that a refusal suggests is itself accepted."""
+
+import re
+import shlex
+import shutil
+from pathlib import Path
+
+import pytest
+from typer.main import get_command
+
+from hearsay.cli.app import app
+from hearsay.cli.unknown_commands import COMMANDS
+from protocol.experiment.files.fields import all_fields
+from protocol.experiment.files.suggestions import settings_meant
+from protocol.experiment.files.toml_file import load
+from tests.support import ROOT
+from tests.support.cli import invoke
+
+RUN = "run experiment.toml"
+OPTIONS = [
+    (RUN, "--snr 5", "--set radio.snr_db=5"),
+    (RUN, "--snr -5", "--set radio.snr_db=-5"),
+    (RUN, "--snr given", "--set radio.snr=given"),
+    (RUN, "--channel awgn", "--set radio.fading=none"),
+    (RUN, "--channel analog", "--set radio.kind=analog"),
+    (RUN, "--radio zigbee", "--set radio.profile=ieee802154"),
+    (RUN, "--bandwidth 2e6", "--set radio.bandwidth_hz=2e6"),
+    (RUN, "--modulation 16QAM", "--set radio.modulation=qam16"),
+    (RUN, "--strategy FedAvg", "--set method=fedavg"),
+    (RUN, "--optimizer adam", "--set training.optimiser=adamw"),
+    (RUN, "--iid", "--set data.partition=iid"),
+    (RUN, "--wandb", "--set 'log.sinks=[\"wandb\"]'"),
+    (RUN, "-np 4", "--set devices=4"),
+    (RUN, "-o first", "--out first"),
+    (RUN, "--output first", "--out first"),
+    (RUN, "--stream", "--live"),
+    (RUN, "snr=5 lr=0.1", "--set radio.snr_db=5 --set training.learning_rate=0.1"),
+    ("plan experiment.toml", "-v", "--details"),
+    ("plan experiment.toml", "--num-rounds 3", "--set rounds=3"),
+    ("sweep experiment.toml", "--snr 0,5", "radio.snr_db=0,5"),
+    ("init", "--clients 4", "--set devices=4"),
+    ("init", "--template script", "--example script"),
+    ("resume runs/first", "--epochs 3", "--rounds 3"),
+    ("plot runs", "-o a.pdf", "--out a.pdf"),
+    ("link", "--snr 5", "--snr-db 5"),
+    ("link", "--channel awgn", "--fading none"),
+    ("bench latency", "--nodes 4", "--devices 4"),
+    ("bench latency", "--gpus 2", "--processor gpu"),
+]
+LINES = {
+    "bench --nodes 4 --quick": "bench latency --devices 4 --quick",
+    "bench --quick latency --nodes=4": "bench latency --quick --devices 4",
+    "render experiment.toml -o compose.yaml": "render compose experiment.toml --out compose.yaml",
+    "render k8s": "render kubernetes experiment.toml",
+    f"{RUN} --compare FedAvg": "sweep experiment.toml method=dpsgd,fedavg",
+    "launch experiment.toml --compare fedavg -- python a.py": "sweep experiment.toml method=dpsgd,fedavg -- "
+    "python a.py",
+}
+SETTINGS = {
+    "snr=5": "radio.snr_db=5",
+    "channel=awgn": "radio.fading=none",
+    "channel=rician": "radio.fading=rician",
+    "radio.channel=awgn": "radio.fading=none",
+    "radio.kind=awgn": "radio.fading=none",
+    "awgn=true": "radio.fading=none",
+    "power=10": "radio.tx_power_dbm=10",
+    "pathloss=3.5": "radio.path_loss_exponent=3.5",
+    "pathloss=free_space": "radio.path_loss=free_space",
+    "topology=complete": "graph.kind=complete",
+    "compression=fp16": "codec.kind=float16",
+    "sinr=3": "radio.snr_db=3",
+    "distance=50": "graph.area_m=50",
+}
+
+
+@pytest.fixture(autouse=True)
+def project(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("experiment.toml").write_text("devices = 3\n")
+
+
+@pytest.fixture(scope="module")
+def accept():
+    """Return a function that parses a command line and loads its settings, without running it."""
+    root = get_command(app)
+
+    def parse(line):
+        command, words = root, shlex.split(line)
+        if words[0] == "docs" or words[-1] in ("--help", "--version"):
+            assert invoke(*words).exit_code == 0
+            return
+        while hasattr(command, "commands"):
+            command = command.commands[words.pop(0)]
+        overrides = command.make_context(command.name, list(words)).params.get("overrides")
+        load(Path("experiment.toml"), overrides or ())
+        if command.name == "sweep":
+            key, _, values = words[1].partition("=")
+            for value in values.split(","):
+                load(Path("experiment.toml"), [f"{key}={value}"], for_script="--" in words)
+
+    return parse
+
+
+def refusal(line):
+    done = invoke(*shlex.split(line))
+    assert (done.exit_code, done.stdout) == (2, "")
+    [message] = done.stderr.splitlines()
+    return message
+
+
+@pytest.mark.parametrize(("command", "typed", "meant"), OPTIONS)
+def test_options(accept, command, typed, meant):
+    assert refusal(f"{command} {typed}").endswith((f"use {meant}", f": {meant}"))
+    accept(f"{command} {meant}")
+
+
+@pytest.mark.parametrize("line", LINES)
+def test_whole_lines(accept, line):
+    assert refusal(line).endswith(f"use hearsay {LINES[line]}")
+    accept(LINES[line])
+
+
+@pytest.mark.parametrize("word", [words.split()[0] for words in COMMANDS])
+def test_commands(accept, word):
+    suggested = re.findall(r"hearsay (.+?)(?:[,;] |$)", refusal(word))
+    assert suggested
+    for line in suggested:
+        accept(line)
+
+
+@pytest.mark.parametrize("typed", SETTINGS)
+def test_settings(accept, typed):
+    key, _, value = SETTINGS[typed].partition("=")
+    hint = rf"{key}\b" if typed.endswith(f"={value}") else f'{key} = "{value}"'
+    assert re.search(hint, refusal(f"{RUN} --set {typed}"))
+    accept(f"{RUN} --set {SETTINGS[typed]}")
+
+
+def test_full_names_keep_their_meaning():
+    for key in all_fields():
+        assert all(one.startswith(key) for one in settings_meant(key, "1")), key
+
+
+def test_folder_with_another_experiment():
+    Path("experiment.toml").rename("study.toml")
+    assert refusal("run .").endswith("such as study.toml")
+
+
+def test_plot_takes_a_folder_of_runs(monkeypatch):
+    drawn = []
+    monkeypatch.setattr(
+        "hearsay.sweeps.analysis.curves_figure.draw", lambda found, *_, **__: drawn.append(found)
+    )
+    for name in ("run", "tree", "bench"):
+        shutil.copytree(ROOT / "tests/releases/stored/format1" / name, Path("runs", name))
+    assert invoke("plot", "runs", "--out", "a.pdf").exit_code == 0
+    assert len(drawn[0].curves) == 2
