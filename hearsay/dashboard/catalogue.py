@@ -7,8 +7,6 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from pydantic_core import to_json
-
 from coordinator.results.folder.run_folder import COMPARE, SUMMARY
 from coordinator.results.log.parts import EVENTS, PARTS
 from hearsay.dashboard.run_files import (
@@ -20,6 +18,7 @@ from hearsay.dashboard.run_files import (
     read_status,
     read_stored_summary,
 )
+from hearsay.dashboard.settings import OMITTED, setting_text, without_credentials
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.inactive import flat
@@ -141,9 +140,9 @@ def _order(folder: Path) -> tuple[int, Path]:
 def _settings(experiment: Experiment) -> dict[str, str]:
     """Return all settings as text, except those that change no result."""
     return {
-        key: as_text(value) if isinstance(value, str) else to_json(value, fallback=str).decode()
+        key: setting_text(without_credentials(key, value))
         for key, value in flat(experiment).items()
-        if key not in ("name", "folder", "recipe")
+        if key not in OMITTED
     }
 
 

@@ -19,6 +19,7 @@ from hearsay.dashboard.bad_links import find_bad_links, has_collisions
 from hearsay.dashboard.follower import Follower
 from hearsay.dashboard.run_files import read_sample, read_stored_summary
 from hearsay.dashboard.run_record import RunRecord
+from hearsay.dashboard.settings import setting_rows
 from hearsay.dashboard.slowest import Slowest, find_slowest
 from hearsay.dashboard.stage_times import STAGES, Figures
 from hearsay.dashboard.timeline import Span, ratio
@@ -54,6 +55,7 @@ def run_document(id_: str, follower: Follower) -> Object:
         "reading": follower.reading,
         "rounds": 0,
         "rounds_planned": experiment.planned_rounds if experiment else None,
+        "settings": setting_rows(experiment) if experiment else (),
         "score": Score(),
         "valid": None,
         "invalid_reason": "",

@@ -529,3 +529,15 @@ def test_of_many_devices_the_notable_ones_stand_out(browser, serve, whole_run, t
         page.locator("#all-rows").press("Enter")
         shown(page, "#all-rows", "busiest")
         assert len(cells(page, "timeline", 1)) == len(cells(page, "energy", 1)) == 100
+
+
+def test_settings(browser, tmp_path):
+    data = {"kind": "table", "file": "rows.csv", "label": MARKUP}
+    write_run(tmp_path, [STARTED, *rounds_of([0])], data=data)
+    write_html(tmp_path, tmp_path / "page.html")
+    with open_page(browser, (tmp_path / "page.html").as_uri()) as page:
+        assert shown(page, "#changed-settings li") == "devices = 3 (default: 8)"
+        assert MARKUP in shown(page, "#changed-settings li", "data.label")
+        assert not page.locator("#default-settings").is_visible()
+        page.locator("#settings summary").click()
+        assert page.locator("#default-settings").get_by_text("rounds = 30").is_visible()

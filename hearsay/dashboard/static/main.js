@@ -11,6 +11,7 @@ import { drawLinks } from "./links.js";
 import { drawMap } from "./map.js";
 import { drawHeader, drawNotes, drawTotals } from "./overview.js";
 import { chooseRuns, drawRuns, withShortLabels } from "./runs.js";
+import { drawSettings } from "./settings.js";
 import { openSource } from "./source.js";
 import { drawSweep, withStatus } from "./sweep.js";
 import { drawTimeline } from "./timeline.js";
@@ -133,6 +134,7 @@ function draw() {
   drawAnswers(run);
   drawTotals(run);
   drawNotes(run);
+  drawSettings(run);
   drawRuns(known.index, shown, compared, choose);
 
   // The browser may share its processors with the devices, so the costly parts pause between two drawings.

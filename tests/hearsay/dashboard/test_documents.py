@@ -38,6 +38,9 @@ def test_earlier_releases_have_the_numbers_of_their_summaries(tmp_path):
         assert {key: run["summary"][key] for key in EQUAL} == {key: stored[key] for key in EQUAL}
         assert (run["status"], run["valid"]) == (stored["how"], stored["valid"])
         assert [device["joules"]["total"] for device in run["devices"]] == stored["joules_per_device"]
+        settings = {row["name"]: row["value"] for row in run["settings"]}
+        assert settings["devices"] == str(len(run["devices"]))
+        assert not any(value.startswith("/") for value in settings.values())
         assert sum(run["links"]["packets"]) == stored["packets_sent"]
         last = {"bytes_sent": loss["bytes"][-1], "joules": loss["joules"][-1], "air_s": loss["air_s"][-1]}
         assert last == pytest.approx({key: stored[key] for key in last}, rel=1e-5)  # six digits are sent

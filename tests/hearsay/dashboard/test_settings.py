@@ -1,0 +1,38 @@
+"""The settings that the dashboard shows of a run."""
+
+import json
+
+from hearsay.dashboard.html_file import embedded
+from tests.support.logs import STARTED
+from tests.support.pages import shown, write_run
+
+
+def test_changed_settings_come_first(tmp_path):
+    write_run(tmp_path, [STARTED], radio={"kind": "ideal"})
+    devices, radio, *others = shown(tmp_path)["settings"]
+    assert devices == {"name": "devices", "value": "3", "default": "8", "is_changed": True}
+    assert (radio["name"], radio["value"], radio["default"]) == ("radio.kind", "ideal", "digital")
+    assert not any(row["is_changed"] for row in others)
+    assert {row["name"] for row in others} & {"rounds", "radio.fading"} == {"rounds"}
+
+
+def test_files_lose_their_folders(tmp_path):
+    write_run(tmp_path, [STARTED], data={"kind": "table", "file": "/home/ann/rows.csv", "label": "y"})
+    text = embedded(tmp_path)
+    assert b'"rows.csv"' in text
+    assert b"/home/ann" not in text
+
+
+def test_no_secrets(tmp_path):
+    for name in "ab":
+        write_run(tmp_path / name, [STARTED])
+        (tmp_path / name / "net.py").write_text("def build(api_key, store, pin, layers): ...")
+        (tmp_path / name / "experiment.toml").write_text(
+            f'devices = 3\n[model]\nkind = "net:build"\napi_key = "sesame-{name}"\n'
+            f'store = ["db://ann:sesame@host"]\npin = 90210\nlayers = {ord(name)}\n'
+        )
+    text = embedded(tmp_path)
+    assert b"sesame" not in text
+    assert b"90210" not in text
+    values = {row["name"]: row["value"] for row in json.loads(text)["runs"]["a"]["settings"]}
+    assert (values["model.api_key"], values["model.layers"]) == ("(hidden)", "97")
