@@ -37,7 +37,7 @@ Metrics = Annotated[
     str,
     typer.Option(
         metavar="[HOST:]PORT",
-        help="Serve Prometheus metrics, on 127.0.0.1 unless HOST is given. See `hearsay docs monitoring`.",
+        help="Serve Prometheus metrics, on 127.0.0.1 unless HOST is given. See `hearsay docs fleet`.",
     ),
 ]
 AsJson = Annotated[

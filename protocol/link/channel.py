@@ -67,7 +67,7 @@ def frame_layout(experiment: Experiment, num_values: int, num_statistics: int = 
         raise BadInput(
             f"model: {num_values:,} parameters need a frame of {layout.payload_bytes:,} bytes, which must be "
             f'below {MAX_PAYLOAD_BYTES:,}; use buckets, as with radio.kind = "ideal" and method = "dpsgd" '
-            "(`hearsay docs large-models`), or a smaller model or codec.kind"
+            "(`hearsay docs gpus`), or a smaller model or codec.kind"
         )
     return layout
 

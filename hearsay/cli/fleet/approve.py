@@ -19,7 +19,7 @@ def approve(
     """Put a model that a site has held back into use.
 
     A site holds a model back if its policy says so, or if the model is useless and the old one is not. See
-    `hearsay docs site-models`.
+    `hearsay docs site-policy`.
 
     Example: hearsay approve model
     """

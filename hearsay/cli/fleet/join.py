@@ -50,7 +50,7 @@ Keepalive: TypeAlias = Annotated[
         min=0,
         max=3600,
         help="For metered links: runtime.keepalive_wall_s of a relay, or of a site that waits for its "
-        "coordinator. See `hearsay docs metered`.",
+        "coordinator. See `hearsay docs networks`.",
     ),
 ]
 SitePolicyFile: TypeAlias = Annotated[

@@ -21,7 +21,7 @@ def status(
     """Show the state of a site or coordinator, its neighbours, its model, its epsilon and its last error.
 
     The exit code is 0 if it is healthy, 1 if it is not, and 2 for any other folder. See
-    `hearsay docs monitoring`.
+    `hearsay docs fleet`.
 
     Example: hearsay status site --json
     """

@@ -1,5 +1,5 @@
 """The settings that `hearsay init --data` chooses for a model, its training and the network."""
-# See docs/validation.md for how well they do.
+# See docs/tables.md for how well they do.
 
 from collections.abc import Sequence
 from copy import deepcopy

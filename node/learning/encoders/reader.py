@@ -85,7 +85,7 @@ def encode_table(raw: Reader, table: Table, data: Data) -> EncodedReader:
     if data.encoder == "signal":
         raise BadInput(
             f"data.encoder = signal: {table.file} has no array x; save windows with numpy.savez, as in "
-            "`hearsay docs sensors`"
+            "`hearsay docs encoders`"
         )
     columns, rest = table.split_texts()
     by_name = {

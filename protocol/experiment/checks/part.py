@@ -17,7 +17,7 @@ _DEFAULTS = UncheckedExperiment()
 
 
 class Case(NamedTuple):
-    """A condition that comparisons cannot express, with its words for the manual."""
+    """A condition that comparisons cannot express, with a description."""
 
     text: str
     holds: Callable[[UncheckedExperiment], bool]

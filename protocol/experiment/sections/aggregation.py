@@ -88,7 +88,7 @@ class Codec(Section):
 
 
 class Aggregation(Section):
-    """How the devices average their parameters; see `hearsay docs aggregation`."""
+    """How the devices average their parameters; see `hearsay docs methods`."""
 
     kind: Literal["gossip", "tree", "ring", "auto", "server", "none"] = "gossip"
     """Aggregation scheme. `gossip`: each device mixes with its neighbours. `tree`, `ring`: all-reduce of the
@@ -97,7 +97,7 @@ class Aggregation(Section):
     secure: bool = False
     """Whether devices learn the parameters of others only as sums over at least three devices (secure
     aggregation). Each round then ends with the exact mean, which passes along a spanning tree of the graph,
-    and waits for all devices; see `hearsay docs secure-aggregation`."""
+    and waits for all devices; see `hearsay docs privacy`."""
     participation: Annotated[float, Field(gt=0, le=1), When("kind = server or policy.kind != none")] = 1.0
     """Fraction of the devices chosen per round, at least one. With `staleness_rounds` all train, and it sizes
     the server's buffer."""
@@ -139,7 +139,7 @@ class Aggregation(Section):
         When("kind = gossip|server", "radio.kind = digital|ideal"),
     ] = "weighted_mean"
     """Rule that combines a device's parameters with its neighbours', or a server's updates. `weighted_mean`
-    uses the mixing matrix. The other built-in rules are Byzantine-robust; see `hearsay docs robustness`."""
+    uses the mixing matrix. The other built-in rules are Byzantine-robust; see `hearsay docs failures`."""
     tolerated: Annotated[int, Field(ge=0, lt=MAX_DEVICES), When(IS_ROBUST)] = 1
     """Number f of Byzantine neighbours or clients that a robust rule tolerates."""
     correction: OrCustom[CorrectionName] = "auto"

@@ -16,7 +16,7 @@ STRENGTHS = {"sign_flip": 4.0, "noise": 20.0, "alie": 1.5, "ipm": 0.5}
 
 
 class Attack(Section):
-    """Byzantine devices, which attack in every round; see `hearsay docs robustness`.
+    """Byzantine devices, which attack in every round; see `hearsay docs failures`.
 
     Results cover only the honest devices.
     """

@@ -1,4 +1,4 @@
-"""Settings of random access; docs/access.md has the model."""
+"""Settings of random access; docs/radio.md has the model."""
 
 from typing import Annotated, TypeAlias
 
@@ -49,7 +49,8 @@ class Contention(Section):
     """Further backoffs on a busy channel before IEEE 802.15.4 drops the packet."""
     sensing_snr_db: Annotated[Threshold, When("radio.sensing = power", "radio.access = csma")] = "auto"
     """Carrier-sense threshold: the total received power, in dB above the noise, from which the channel is
-    busy. It is also busy while a packet is received. `auto` follows the radio (see `hearsay docs access`)."""
+    busy. It is also busy while a packet is received. `auto` follows the radio; see
+    `hearsay docs rules/radio`."""
     detection_snr_db: Annotated[Threshold, When("radio.sensing = power")] = "auto"
     """Lowest SNR in dB at which a receiver detects a packet. `auto` follows the radio."""
     capture_db: Annotated[Threshold, When("radio.sensing = power")] = "auto"

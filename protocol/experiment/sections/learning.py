@@ -120,7 +120,7 @@ class Data(Section):
     """All classes, including those that only later sites or rows have. If empty, the classes are those
     present at the start."""
     schema_from: Annotated[str, When("kind = table")] = ""
-    """A data dictionary (see `hearsay docs dictionary`), or `data.json` of an earlier run. It fixes the
+    """A data dictionary (see `hearsay docs consortium`), or `data.json` of an earlier run. It fixes the
     columns, categories, classes and scaling. If empty, those of `model.start_from` are kept, or the first
     devices agree on them."""
     allow_new_rows: bool = False
@@ -255,7 +255,7 @@ class Data(Section):
 
 
 class Model(Section):
-    """The neural network that every device trains; see `hearsay docs models`."""
+    """The neural network that every device trains; see `hearsay docs data`."""
 
     kind: OrCustom[
         Literal["cnn", "mlp", "tabular", "resnet20", "vit", "vector", "deepseek", "pretrained"]

@@ -1,4 +1,4 @@
-"""Section `radio.phy` of an experiment: the packets of a real radio. docs/profiles.md has the equations."""
+"""Section `radio.phy` of an experiment: the packets of a real radio. docs/radio.md has the equations."""
 
 from typing import Annotated, Literal
 
@@ -13,7 +13,7 @@ CODE_RATE_TOLERANCE = 0.005
 
 
 class PhySection(Section):
-    """The physical layer of a real radio, which `radio.profile` sets; see `hearsay docs profiles`."""
+    """The physical layer of a real radio, which `radio.profile` sets; see `hearsay docs radio`."""
 
     kind: Annotated[
         Literal["textbook", "oqpsk", "gfsk", "ofdm", "chirp"],

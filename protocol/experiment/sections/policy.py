@@ -10,7 +10,7 @@ from protocol.experiment.base.section import Section
 
 
 class PolicySection(Section):
-    """Who trains and sends in each round, with what power, band and bits; see `hearsay docs policies`."""
+    """Who trains and sends in each round, with what power, band and bits; see `hearsay docs budgets`."""
 
     kind: OrCustom[Literal["none", "random", "round_robin", "best_channel", "proportional_fair"]] = "none"
     """The policy, which turns a `hearsay.RoundState` into a `hearsay.Decision`. `none` keeps the configured

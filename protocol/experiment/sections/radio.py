@@ -65,7 +65,7 @@ class Analog(Section):
 
 
 class Radio(Section):
-    """The channel, the packets and medium access; see `hearsay docs radio` and `hearsay docs access`."""
+    """The channel, the packets and medium access; see `hearsay docs radio`."""
 
     kind: Annotated[Literal["ideal", "digital", "analog"], When("aggregation.kind != none")] = "digital"
     """Radio model. `ideal`: no losses, no airtime and no radio energy. `digital`: modulated packets with bit

@@ -50,7 +50,7 @@ class Runtime(Section):
     is lost."""
     keepalive_wall_s: Annotated[int, Field(ge=0, le=3600)] = 0
     """For metered links: seconds between TCP keepalives, heartbeats and, at most, attempts to reconnect. 0
-    means every few seconds. Failures are noticed later; see `hearsay docs metered`."""
+    means every few seconds. Failures are noticed later; see `hearsay docs networks`."""
     outage_wall_s: Annotated[float, Field(ge=0)] = 600.0
     """Seconds that a site waits, once per outage, before it continues without any neighbour. Only devices
     with an invitation or `--folder` wait. With `aggregation.secure`, all devices wait so long for a missing

@@ -1,4 +1,4 @@
-"""The section of an experiment about measured networks; see docs/traces.md."""
+"""The section of an experiment about measured networks; see docs/topology.md."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ TRACE_KINDS = {
 
 
 class Trace(Section):
-    """A measured network that the run replays; see `hearsay docs traces`."""
+    """A measured network that the run replays; see `hearsay docs topology`."""
 
     links: Annotated[str, When("graph.kind = trace")] = ""
     """Link trace in the k7 format, with delivery ratios over time. It implies `graph.kind = "trace"` and

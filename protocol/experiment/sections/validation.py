@@ -8,7 +8,7 @@ from protocol.experiment.base.section import Section
 
 
 class Validation(Section):
-    """Early stopping and the choice of the final model; see `hearsay docs validation`."""
+    """Early stopping and the choice of the final model; see `hearsay docs tables`."""
 
     fraction: Annotated[float, Field(ge=0, le=0.5)] = 0.0
     """Share of validation data. Fraction of each device's training samples, or of their groups, that is held

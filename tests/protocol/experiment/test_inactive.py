@@ -517,7 +517,7 @@ def test_conditions_are_declared_and_not_written_into_the_help():
 def test_help_ends_with_the_declared_conditions():
     found = dict(helps(Experiment()))
     assert found["aggregation.rule"].endswith(
-        "`hearsay docs robustness`. It applies only if `kind` is `gossip` or `server`, and `radio.kind` is "
+        "`hearsay docs failures`. It applies only if `kind` is `gossip` or `server`, and `radio.kind` is "
         "`digital` or `ideal`."
     )
     assert found["aggregation.participation"].endswith("is `server`, or if `policy.kind` is not `none`.")

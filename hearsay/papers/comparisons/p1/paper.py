@@ -134,7 +134,7 @@ PAPER = Paper(
     derived="Only the abstract and public summaries of the paper were available. "
     "Cost model, bound, rules for local steps, multicast tree, normalised updates and all "
     "settings on this page were derived or chosen for this project (`hearsay docs theory`, "
-    "`hearsay docs aggregation`); they are not the authors' theorems or settings. No number here comes "
+    "`hearsay docs methods`); they are not the authors' theorems or settings. No number here comes "
     "from the paper or is compared with one from it: the limits in the claims are this project's.",
     scale="Reduced to what two cores can run: 2,000 test images, and for CIFAR-10 a vision transformer of "
     "114,122 parameters. Accuracies are those of early training, below what these data sets allow; the "

@@ -160,7 +160,7 @@ def digital_against_analog(
 def _digital(
     base: hearsay.Experiment, num_parameters: int, bits: int, num_merged: int, step: float
 ) -> Settings:
-    """Return a codec, and the rate at which its slot equals num_merged analog ones (docs/access.md)."""
+    """Return a codec, and the rate at which its slot equals num_merged analog ones (docs/radio.md)."""
     coded = hearsay.load_experiment(base, {**RADIOS[DIGITAL], "codec.bits": bits})
     layout = frame_layout(coded, num_parameters)
     analog_symbols = num_parameters / 2 + 3 * (HEADER_BITS + NORM_BITS)

@@ -66,7 +66,7 @@ class _Folder:
         if not images and any(file.suffix.lower() in SOUNDS for file in files):
             raise BadInput(
                 f"{path}: has sound files, which Hearsay does not decode; cut them into equal windows, "
-                "and save these in an npz file, as in `hearsay docs sensors`"
+                "and save these in an npz file, as in `hearsay docs encoders`"
             )
         if not images:
             raise BadInput(f"{path}: has no subfolder with images; sort them by class, as in cat/1.jpg")

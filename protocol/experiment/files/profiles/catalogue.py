@@ -23,7 +23,7 @@ SUFFIX = ".toml"
 DEFINING = ("radio.phy", "radio.bandwidth_hz", "radio.modulation", "radio.code_rate")
 """What makes it this radio, whatever its power and its surroundings."""
 HELP = (
-    f"A preset of the settings of a real radio (see `hearsay docs profiles`): {', '.join(FAMILIES)}, "
+    f"A preset of the settings of a real radio (see `hearsay docs radio`): {', '.join(FAMILIES)}, "
     f"a variant such as ble_2m, or a custom profile FILE{SUFFIX}. {PAPER} has the idealised costs of papers."
 )
 
