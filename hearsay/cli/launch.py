@@ -66,7 +66,7 @@ def launch(
         if command is None or context.args:
             raise BadInput(_explain_missing_dashes(file, context.args))
         experiment = load_for_script(file, overrides or ())
-        baselines = parse_baselines(compare, file, command)
+        baselines = parse_baselines(compare, file, overrides or (), command)
         launcher = ScriptLauncher(
             UserScript.of(command), insecure, terminal=lambda: sys.stderr if as_json else sys.stdout
         )

@@ -150,7 +150,8 @@ def plan(
         else:
             shows_bounds = from_run is not None or calibrate is not None
             tables = ["", *plan_tables(made)] if details else brief_tables(made, shows_bounds=shows_bounds)
-            console.print(*answer_lines(made), *tables, sep="\n", highlight=False)
+            answer = answer_lines(made, retransmits=experiment.radio.attempts > 1)
+            console.print(*answer, *tables, sep="\n", highlight=False)
         if measured := measured_of(experiment):
             note(f"note: devices of the trace: {numbering(measured.names)}")
         load(file, overrides or (), shows_method=True)  # last, so that an error is the only line

@@ -184,7 +184,7 @@ def run(
     ):
         stages = load_stages(file, overrides or ())
         experiment = next(iter(stages.values())) if stages else load(file, overrides or ())
-        baselines = parse_baselines(compare, file)
+        baselines = parse_baselines(compare, file, overrides or ())
         if listen and launcher != "local":
             raise BadInput(f"--launcher {launcher}: starts all devices itself; leave out --listen")
         starter: Launcher = (

@@ -91,6 +91,6 @@ def _with_own_options(command: WithRemedies, args: list[str]) -> list[str]:
         is_unknown = option.startswith("-") and option not in known
         own = command.own_option(option, value) if is_unknown else []
         words += own or args[:1]
-        takes_next = len(own) > 1 and value is not None and option == args[0]
+        takes_next = len(own) > 1 and value is not None and option == args[0] and not value.endswith(".toml")
         args = args[2:] if takes_next else args[1:]
     return [*words, *args]

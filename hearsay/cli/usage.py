@@ -115,7 +115,9 @@ def refuse(line: str) -> None:
         raise BadInput(line)
 
 
-def parse_baselines(compare: str, file: Path, script: Sequence[str] = ()) -> list[str]:
+def parse_baselines(
+    compare: str, file: Path, overrides: Sequence[str], script: Sequence[str] = ()
+) -> list[str]:
     """Return the names in --compare; raises BadInput for methods, which a sweep compares."""
     from coordinator.run import CONDITIONS
     from protocol.experiment.files.methods import METHODS
@@ -125,7 +127,8 @@ def parse_baselines(compare: str, file: Path, script: Sequence[str] = ()) -> lis
     if len(methods) == 1:
         methods.insert(0, "fedavg" if methods == ["dpsgd"] else "dpsgd")
     if methods:
-        sweep = [str(file), f"method={','.join(methods)}", *(["--", *script] if script else [])]
+        settings = [word for override in overrides for word in ("--set", override)]
+        sweep = [str(file), f"method={','.join(methods)}", *settings, *(["--", *script] if script else [])]
         raise BadInput(
             f"--compare {compare}: takes baselines such as isolated; to compare methods, use hearsay sweep "
             f"{shlex.join(sweep)}"
@@ -152,6 +155,10 @@ def _overrides(name: str, value: str | None) -> list[str]:
     from protocol.experiment.files.methods import METHODS
     from protocol.experiment.files.suggestions import settings_meant
 
+    if value and re.fullmatch(r"[\w-]+(,[\w-]+)+", value):  # the values of a sweep
+        pairs = [one.split("=") for item in value.split(",") for one in _overrides(name, item)]
+        if len({key for key, _ in pairs}) == 1:
+            return [f"{pairs[0][0]}={','.join(item for _, item in pairs)}"]
     meant = settings_meant(name, value)
     if value and value.lower() in METHODS and "method" in meant:
         meant = {"method": value.lower()}

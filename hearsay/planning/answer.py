@@ -9,7 +9,7 @@ from protocol.data.epsilon_caveats import MARK
 _UNITS_S = {"days": 86_400, "h": 3600, "min": 60}
 
 
-def answer_lines(plan: PlanFields) -> Iterator[str]:
+def answer_lines(plan: PlanFields, *, retransmits: bool = False) -> Iterator[str]:
     """Yield a sentence for each prediction that applies to the run."""
     run = plan.run
     if plan.is_simulated:
@@ -20,20 +20,22 @@ def answer_lines(plan: PlanFields) -> Iterator[str]:
     else:
         yield "Time and energy are not simulated; `hearsay bench latency FILE` measures the time."
     if plan.has_radio:
-        yield from _losses(plan)
+        yield from _losses(plan, retransmits=retransmits)
     yield from _limits(plan)
     if plan.epsilon is not None:
         caveat = f" ({MARK})" if plan.epsilon_caveats else ""
         yield f"Epsilon is at most {plan.epsilon:.4g}{caveat}."
 
 
-def _losses(plan: PlanFields) -> Iterator[str]:
+def _losses(plan: PlanFields, *, retransmits: bool) -> Iterator[str]:
     links = "uplinks" if plan.has_lossless_downlink else "links"
     mean = plan.packet_loss_mean
     worst = max(max(link.packet_loss) for link in plan.links)
     yield f"The {links} lose {mean:.2%} of their packets on average, and the worst {worst:.2%}."
     if plan.packet_loss_after_attempts is not None:
         yield f"After retransmissions, {plan.packet_loss_after_attempts:.2%} remain lost."
+    elif retransmits:
+        yield "These are the losses before retransmissions."
     if plan.packet_loss_either_direction is not None:
         yield f"Gossip omits the {plan.packet_loss_either_direction:.2%} that are lost in either direction."
     if plan.collided is not None:
@@ -45,7 +47,12 @@ def _limits(plan: PlanFields) -> Iterator[str]:
     if plan.has_radio and plan.aggregation and run.air_s:
         # An exchange that overlaps others may be longer than a round.
         share = min(plan.aggregation.air_s / _round_s(plan), 1)
-        if share >= 0.5:
+        compute_s = max(
+            work.local_steps_mean * own.local_step_air_s
+            for work, own in zip(run.devices, plan.hardware, strict=True)
+        )
+        # With overlap, both may take most of a round.
+        if share >= 0.5 and plan.aggregation.air_s >= compute_s:
             yield f"The radio limits the speed: communication takes {share:.0%} of a round."
         else:
             yield f"Computation limits the speed: communication takes {share:.0%} of a round."

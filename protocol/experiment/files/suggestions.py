@@ -122,7 +122,7 @@ def settings_meant(name: str, value: str | None) -> dict[str, str | None]:
     The value decides between similar names: `snr` is radio.snr_db for 5, but radio.snr for `given`.
     """
     word = _normalised(name)
-    if word in _SWITCHES and str(value).lower() not in ("0", "false"):
+    if word in _SWITCHES and str(value).lower() not in ("0", "false", "no", "off"):
         return dict([_SWITCHES[word]])
     keys = value_settings_called(word)
     if value is None:

@@ -38,6 +38,8 @@ OPTIONS = [
     ("plan experiment.toml", "-v", "--details"),
     ("plan experiment.toml", "--num-rounds 3", "--set rounds=3"),
     ("sweep experiment.toml", "--snr 0,5", "radio.snr_db=0,5"),
+    ("sweep experiment.toml", "--channel awgn,rayleigh", "radio.fading=none,rayleigh"),
+    ("sweep experiment.toml", "--strategy FedAvg,dpsgd", "method=fedavg,dpsgd"),
     ("init", "--clients 4", "--set devices=4"),
     ("init", "--template script", "--example script"),
     ("resume runs/first", "--epochs 3", "--rounds 3"),
@@ -51,6 +53,8 @@ LINES = {
     "bench --nodes 4 --quick": "bench latency --devices 4 --quick",
     "bench --quick latency --nodes=4": "bench latency --quick --devices 4",
     "render experiment.toml -o compose.yaml": "render compose experiment.toml --out compose.yaml",
+    "bench --gpu experiment.toml": "bench latency --processor gpu experiment.toml",
+    f"{RUN} --set rounds=3 --compare fedavg": "sweep experiment.toml method=dpsgd,fedavg --set rounds=3",
     "render k8s": "render kubernetes experiment.toml",
     f"{RUN} --compare FedAvg": "sweep experiment.toml method=dpsgd,fedavg",
     "launch experiment.toml --compare fedavg -- python a.py": "sweep experiment.toml method=dpsgd,fedavg -- "
@@ -134,6 +138,11 @@ def test_settings(accept, typed):
     hint = rf"{key}\b" if typed.endswith(f"={value}") else f'{key} = "{value}"'
     assert re.search(hint, refusal(f"{RUN} --set {typed}"))
     accept(f"{RUN} --set {SETTINGS[typed]}")
+
+
+@pytest.mark.parametrize("value", ["0", "False", "no", "off"])
+def test_a_switch_that_is_off_is_not_turned_on(value):
+    assert settings_meant("iid", value) == {}
 
 
 def test_full_names_keep_their_meaning():

@@ -38,6 +38,23 @@ def test_share_of_communication(planned, setting, limit):
     assert f"{limit} limits the speed: communication takes {share:.0%} of a round." in answer_lines(plan)
 
 
+def test_a_hidden_exchange_is_no_limit(planned):
+    settings = ("training.local_steps=10", "aggregation.overlap_steps=9")
+    usual = planned(*settings)
+    own = usual.hardware[0]
+    cpu_hz = 0.8 * own.cpu_hz * 10 * own.local_step_air_s / usual.aggregation.air_s
+    plan = planned(*settings, f"device.cpu_hz={cpu_hz}")
+    assert plan.aggregation.air_s > plan.run.air_s / plan.rounds / 2
+    assert "Computation limits" in " ".join(answer_lines(plan))
+
+
+@pytest.mark.parametrize("attempts", [1, 4])
+def test_loss_is_that_of_one_attempt(planned, small, monkeypatch, attempts):
+    monkeypatch.setattr("hearsay.planning.profiles.describe", hearsay.planning.plan.describe)
+    text = invoke("plan", small, "--set", f"radio.max_attempts={attempts}").stdout
+    assert ("before retransmissions" in text) == (attempts > 1)
+
+
 def test_budget(planned):
     third_j = planned().run.devices[1].joules / 3
     text = " ".join(answer_lines(planned(f"budget.joules=[inf, {third_j}, inf, inf]")))
