@@ -13,7 +13,7 @@ def answer_lines(plan: PlanFields, *, retransmits: bool = False) -> Iterator[str
     """Yield a sentence for each prediction that applies to the run."""
     run = plan.run
     if plan.is_simulated:
-        per_round = _duration(_round_s(plan))
+        per_round = _duration(mean_round_air_s(plan))
         yield f"The run takes {_duration(run.air_s)} of simulated time, {per_round} per round."
         most_j = max(work.joules for work in run.devices)
         yield f"It uses {run.joules:.4g} J in total, and up to {most_j:.3g} J per device."
@@ -46,7 +46,7 @@ def _limits(plan: PlanFields) -> Iterator[str]:
     run = plan.run
     if plan.has_radio and plan.aggregation and run.air_s:
         # An exchange that overlaps others may be longer than a round.
-        share = min(plan.aggregation.air_s / _round_s(plan), 1)
+        share = min(plan.aggregation.air_s / mean_round_air_s(plan), 1)
         compute_s = max(
             work.local_steps_mean * own.local_step_air_s
             for work, own in zip(run.devices, plan.hardware, strict=True)
@@ -69,7 +69,8 @@ def _limits(plan: PlanFields) -> Iterator[str]:
         )
 
 
-def _round_s(plan: PlanFields) -> float:
+def mean_round_air_s(plan: PlanFields) -> float:
+    """Return the mean simulated time of the rounds that take place."""
     return plan.run.air_s / max(plan.run.rounds_taken(plan.rounds))
 
 

@@ -25,7 +25,9 @@ SiteRun: TypeAlias = Annotated[
 
 def choose_model(folder: Path, run_id: str) -> Path:
     """Return the folder with the model to use, and name the run of a site's model; raises BadInput."""
+    from coordinator.results.log.parts import EVENTS
     from protocol.experiment.files.stages import last_stage
+    from protocol.host.status import STATUS
     from protocol.host.storage.run_files import EXPERIMENT, parameters_file
     from protocol.stored.rank import require_whole_model
     from protocol.stored.site import SITE_LOG
@@ -65,7 +67,10 @@ def choose_model(folder: Path, run_id: str) -> Path:
         raise BadInput(
             f"{folder}: has folders of devices; run hearsay report on it, and name {folder}/merged"
         )
-    return last_stage(folder)
+    folder = last_stage(folder)
+    if (folder / STATUS).exists() and not (folder / EXPERIMENT).exists() and not (folder / EVENTS).exists():
+        raise BadInput(f"{folder}: has no model yet; hearsay status {folder} shows the state of its run")
+    return folder
 
 
 def named_device(context: typer.Context, device: int) -> int | None:

@@ -132,3 +132,9 @@ def test_the_limit_spares_models_that_a_prediction_or_a_restart_reads(tmp_path):
     choose_model(tmp_path, "a")
     take_part(tmp_path, "d", limit=1, start_from=tmp_path)
     assert kept(tmp_path) == "acd"
+
+
+def test_site_that_has_never_trained_has_no_model_yet(tmp_path):
+    (tmp_path / ".status.json").write_text("{}")
+    with pytest.raises(BadInput, match="has no model yet"):
+        choose_model(tmp_path, "")

@@ -54,7 +54,7 @@ def chain_over_radio(file: Path, settings: Settings, *, scale: float, seeds: Seq
         title="The whole chain over a lossy radio",
         text="Pre-training, the cold start, GRPO and distillation run on one device, and on four that gossip "
         "over a fading channel. Each of the four has a quarter of the problems and of the batch, so both "
-        f"chains train on equally many samples. Both use the learning rates of one device. {HARD.text}",
+        f"chains train on equally many samples. Both have the same fixed learning rates. {HARD.text}",
         file=file,
         arms=(*chain(ALONE, ONE_DEVICE), *together),
         seeds=tuple(seeds),
