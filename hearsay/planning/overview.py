@@ -8,6 +8,7 @@ from rich.text import Text
 
 from coordinator.results.summary.data_lines import data_lines
 from coordinator.results.summary.table_parts import add_columns_, add_groups_, or_dash
+from hearsay.planning.answer import mean_round_air_s
 from hearsay.planning.plan_fields import PlanFields
 from hearsay.planning.profile_costs import profiles_table
 from hearsay.planning.tables import MAX_DEVICES, aggregation_parts, left_out, theory_parts, work_table
@@ -57,10 +58,9 @@ def _totals(plan: PlanFields) -> dict[str, str]:
     lossy = "uplinks only" if plan.has_lossless_downlink else "links"
     totals = {}
     if plan.is_simulated:
-        round_air_s = plan.run.air_s / max(plan.run.rounds_taken(plan.rounds))
         totals["energy, all devices (J)"] = f"{plan.run.joules:.4g}"
         totals["simulated time (s)"] = f"{plan.run.air_s:,.2f}"
-        totals["simulated time per round (s)"] = f"{round_air_s:.4g}"
+        totals["simulated time per round (s)"] = f"{mean_round_air_s(plan):.4g}"
     if plan.has_radio:
         caveat = "" if plan.collided is None else ", without collisions"
         totals[f"packet loss, mean over {lossy}"] = or_dash(plan.packet_loss_mean, ".2%") + caveat
