@@ -9,6 +9,7 @@ import pytest
 import hearsay
 from hearsay.cli.results.trained import choose_model
 from node.host.addresses import interface_of
+from tests.support.preloaded import HEARSAY
 from tests.support.stored_study import (
     assert_reports_as_written,
     assert_resumed,
@@ -88,7 +89,7 @@ def test_sites_resume_with_their_invitations_and_use_the_new_model(commands, stu
 @pytest.mark.processes
 def test_invitations_without_a_coordinator_give_the_same_run(commands, study):
     folder = study / "peers"
-    finish(*join(commands, folder, "new"))
+    finish(*join(commands, folder, "new", HEARSAY))  # each site replaces its process, as for a user
     for name in ("site", "new"):
         finish(commands.start("report", f"{name}-0", f"{name}-1", "--out", name, cwd=folder))
         assert_same_models(folder / name, folder / "run")

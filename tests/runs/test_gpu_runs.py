@@ -20,7 +20,7 @@ from protocol.experiment.files.toml_file import load
 from protocol.experiment.horizon import depends_on_rounds
 from tests.support.gpu import NVIDIA_SMI, TRAINS
 from tests.support.gpu_cases import CASES, ROUNDS, TEACHER, VECTORS, write_files, write_models
-from tests.support.preloaded import HEARSAY, WARM_UP
+from tests.support.preloaded import HEARSAY, TRANSFORMERS, WARM_UP, preloading
 from tests.support.runs import Run, Shell, end_session, events, parameters
 
 ON_STAND_IN = """\
@@ -117,7 +117,8 @@ def stocked_shell(commands, tmp_path_factory):
     host = Host(commands, tmp_path_factory.mktemp("gpus"))
     write_models(host.folder)
     host.first += SHORT_SAMPLE + LIBRARIES
-    shell = Shell(host, host.folder)
+    with preloading(TRANSFORMERS):
+        shell = Shell(host, host.folder)
     train(host, shell, f"{TEACHER} resources.gpus=none").rename(host.folder / "teacher")
     yield host, shell
     end_session(shell.process)

@@ -14,6 +14,7 @@ from tests.support import group_script
 from tests.support.gpu_host import BACKEND, needs_gpus
 from tests.support.jobs import job_of, parallel
 from tests.support.peers import Peers
+from tests.support.preloaded import TRAINER
 from tests.support.site_jobs import IDEAL, compare_with_single_processes, finish, invite
 
 pytestmark = [pytest.mark.gpu, pytest.mark.processes]
@@ -177,7 +178,7 @@ def test_trainers_on_gpus_with_one_class_each_learn_both(peers, num_ranks):
     invite(peers, IDEAL)
     for site, main in zip(peers.sites, (train_by_transformers, train_by_lightning), strict=True):
         code = job_of(main, num_ranks, num_ranks, backend=BACKEND) if num_ranks > 1 else on_one_gpu(main)
-        site.start_python(code)
+        site.start_python(code, preload=TRAINER if main is train_by_transformers else "lightning")
     finish(*peers.sites)
     first, *others = (torch.load(file) for site in peers.sites for file in site.folder.glob("?.pt"))
     torch.testing.assert_close(others, [first] * (2 * num_ranks - 1))

@@ -14,6 +14,7 @@ from torch import nn
 import hearsay
 from tests.support.jobs import EXIT_CODES, job_of, parallel
 from tests.support.peers import Peers
+from tests.support.preloaded import TRAINER
 from tests.support.runs import RUN_WALL_S, wait_until
 from tests.support.site_jobs import IDEAL, call_of, finish, invite, state_of
 
@@ -220,12 +221,13 @@ def test_trainer_saves_ahead_of_the_run_and_returns_for_all_rounds(peers, train,
 
     invite(peers, IDEAL)
     steady, preempted = peers.sites
-    steady.start_python(call_of(train))
-    preempted.start_python(job(5))
+    library = TRAINER if train is by_transformers else "lightning"
+    steady.start_python(call_of(train), preload=library)
+    preempted.start_python(job(5), preload=library)
     finish(preempted)
     assert state_of(preempted) == "stopped"
     assert (preempted.folder / "out" / saved).exists(), preempted.output()
-    preempted.start_python(job())
+    preempted.start_python(job(), preload=library)
     assert_all_end_together(peers, 1 + num_ranks)
 
 

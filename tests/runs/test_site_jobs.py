@@ -22,6 +22,7 @@ import hearsay
 from tests.support import group_script
 from tests.support.jobs import EXIT_CODES, job_of, parallel
 from tests.support.peers import Peers
+from tests.support.preloaded import TRAINER
 from tests.support.runs import RUN_WALL_S, events, wait_until
 from tests.support.site_jobs import IDEAL, compare_with_single_processes, finish, invite
 
@@ -231,13 +232,12 @@ def fine_tune(device, dies_at):
 
 def test_trainer_is_killed_and_returns_with_more_ranks(peers):
     invite(peers, 'method = "sparseloco"' + IDEAL)
-    preload = "from transformers import LlamaForCausalLM, Trainer\n"
     steady, killed = peers.sites
-    steady.start_python(preload + job_of(fine_tune, 2, 0, None))
-    killed.start_python(preload + job_of(fine_tune, 2, 1, 21))
+    steady.start_python(job_of(fine_tune, 2, 0, None), preload=TRAINER)
+    killed.start_python(job_of(fine_tune, 2, 1, 21), preload=TRAINER)
     assert killed.process.wait(3 * RUN_WALL_S) == 1
     assert (killed.folder / "out/checkpoint-15/hearsay_peer.pt").exists(), killed.output()
-    killed.start_python(preload + job_of(fine_tune, 3, 1, None))
+    killed.start_python(job_of(fine_tune, 3, 1, None), preload=TRAINER)
     finish(steady, killed)
     assert killed.output().count("has 48 samples") == 2
     results = [torch.load(file) for site in peers.sites for file in site.folder.glob("?.pt")]
@@ -294,7 +294,7 @@ def with_library(name):
 def test_accelerate_and_lightning_are_sites(peers, strategy):
     invite(peers, 'method = "diloco"' + IDEAL)
     peers.sites[0].start_python(f"import accelerate\n{job_of(with_library, 2, 'accelerate')}")
-    peers.sites[1].start_python(f"import lightning\n{job_of(with_library, 2, strategy)}")
+    peers.sites[1].start_python(job_of(with_library, 2, strategy), preload="lightning")
     finish(*peers.sites)
     first, *others = (torch.load(file) for site in peers.sites for file in site.folder.glob("?.pt"))
     assert_close(others, [first] * 3)

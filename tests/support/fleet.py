@@ -14,6 +14,7 @@ from unittest.mock import patch
 from node.peers.frame_filter import FrameStatus
 from tests.support import hold
 from tests.support.hosts import Machine, Network
+from tests.support.preloaded import preloading
 from tests.support.runs import RUN_WALL_S, end_session, wait_until
 
 NO_EXEC = """\
@@ -59,11 +60,14 @@ class Member:
         """Start a command in the folder; its output is appended to `output.txt` there."""
         self.start_python(f"{OBSERVED if words[0] == 'join' else ''}\n{NO_EXEC}", *words)
 
-    def start_python(self, code, *words):
-        """Start Python code in the same way."""
+    def start_python(self, code, *words, preload=""):
+        """Start Python code in the same way; preload: a module for `preloading`."""
         enter = f"{self.machine.host.entry()}\nos.chdir({str(self.folder)!r})"
         output = "for number in (1, 2): os.dup2((file := open('output.txt', 'a')).fileno(), number)"
-        with patch.dict(os.environ, XDG_STATE_HOME=str(self.folder), TMPDIR=str(self.folder / "tmp")):
+        with (
+            preloading(preload),
+            patch.dict(os.environ, XDG_STATE_HOME=str(self.folder), TMPDIR=str(self.folder / "tmp")),
+        ):
             self.process = self._commands.python(f"{enter}\n{output}\n{code}", *words)
         self.machine.running.callback(end_session, self.process)
 

@@ -6,6 +6,7 @@ in the usual way, so that this way is tested, too (test_environment.py, test_lau
 """
 
 import ctypes
+import gc
 import json
 import multiprocessing.util
 import os
@@ -24,6 +25,7 @@ from multiprocessing import resource_tracker
 from multiprocessing.connection import wait
 from pathlib import Path
 from select import select
+from unittest.mock import patch
 
 import psutil
 import typer.main
@@ -53,7 +55,10 @@ PRELOAD = (
     "hearsay.terminal.live_view",
     "pandas",
     "scipy.signal",  # with scipy.stats, most of the time that a private device needs to import Opacus
+    "sklearn.linear_model",
+    "sklearn.datasets",
     "protocol.metrics",
+    "protocol.stored.remembered_policy",
     "hearsay.comparison",
     "node.device_options",
     "node.commands.describe",
@@ -64,7 +69,18 @@ WARM_UP = "from coordinator.launch.fork_server import warm_up; warm_up()"
 """Forks the server of devices while the process still has a single thread."""
 HEARSAY = "from coordinator.__main__ import main; main()"
 TRANSFORMERS = "node.learning.pretrained.preload"
+TRAINER = "transformers.trainer"
 NODE = "import runpy; runpy.run_module('node', run_name='__main__')"
+LIBRARY = "HEARSAY_TEST_LIBRARY"
+"""Names a further module that a command finds imported."""
+
+
+def preloading(module):
+    """Return a context whose commands start with a large library, which is imported once for all tests.
+
+    The import does not see the environment variables of a test. Other commands stay without the library.
+    """
+    return patch.dict(os.environ, {LIBRARY: module})
 
 
 class Commands:
@@ -89,10 +105,10 @@ class Commands:
     def run(self, *arguments, cwd=None, preload=""):
         """Run a `hearsay` command to its end, like subprocess.run.
 
-        preload: a module to import before the server of devices is forked, and so not in each device.
+        preload: a module for `preloading`.
         """
-        imports = f"import {preload}" if preload else ""
-        command = self.python(f"{imports}\n{WARM_UP}\n{HEARSAY}", *arguments, cwd=cwd)
+        with preloading(preload):
+            command = self.start(*arguments, cwd=cwd)
         output = command.communicate(RUN_WALL_S)
         return subprocess.CompletedProcess(arguments, command.returncode, *output)
 
@@ -175,8 +191,12 @@ class Command:
         self.send_signal(signal.SIGKILL)
 
 
-def serve(requests):
-    """Fork a command for each request, until stdin ends; return the request in the command."""
+def serve(requests, library=""):
+    """Fork a command for each request, until stdin ends; return the request in the command.
+
+    A request for another library than that of this server goes to a fork that imports it and serves, too.
+    """
+    servers = {}  # library -> socket
     running = {}  # descriptor that is readable at the end of a command -> its pid and its pipe for the status
     while True:
         ready = wait([requests, 0, *running])
@@ -186,24 +206,50 @@ def serve(requests):
         for end in running.keys() & ready:
             pid, status = running.pop(end)
             _tell(status, os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
-            os.close(status)
-            os.close(end)
+            _close([status, end])
         if requests not in ready:
             continue
         request, (*streams, status), _, _ = socket.recv_fds(requests, MAX_REQUEST_BYTES, 4)
+        descriptors = (*streams, status, *running, *(other for _, other in running.values()))
+        wanted = json.loads(request)[-1].get(LIBRARY, "")
+        if wanted != library:
+            if wanted not in servers:
+                servers[wanted], forwarded = socket.socketpair(type=socket.SOCK_DGRAM)
+                if not os.fork():
+                    _close(descriptors, requests, *servers.values())
+                    _load(wanted)
+                    return serve(forwarded, wanted)
+                forwarded.close()
+            socket.send_fds(servers[wanted], [request], [*streams, status])
+            _close([*streams, status])
+            continue
         pid = os.fork()
         if not pid:
             os.setsid()
             _tell(status, os.getpid())  # only now: a test may kill the session as soon as it has the number
             for number, descriptor in enumerate(streams):
                 os.dup2(descriptor, number)
-            for descriptor in (*streams, status, *running, *(other for _, other in running.values())):
-                os.close(descriptor)
-            requests.close()
+            _close(descriptors, requests, *servers.values())
             return json.loads(request)
-        for descriptor in streams:
-            os.close(descriptor)
+        _close(streams)
         running[watch_process(pid)] = pid, status
+
+
+def _close(descriptors, *sockets):
+    for descriptor in descriptors:
+        os.close(descriptor)
+    for one in sockets:
+        one.close()
+
+
+def _load(library):
+    os.environ["PYTORCH_NVML_BASED_CUDA_CHECK"] = "1"  # a question about GPUs must not start CUDA
+    gc.disable()
+    with suppress(Exception):  # the command fails at its own import, where its test sees the error
+        import_module(library)
+    gc.freeze()
+    gc.enable()
+    use_huge_pages()
 
 
 def _tell(status, number):

@@ -7,6 +7,7 @@ import numpy as np
 
 import hearsay
 from coordinator.results.outcome import report
+from tests.support.fleet import NO_EXEC
 from tests.support.runs import RUN_WALL_S, contents, end_session, events, parameters
 
 
@@ -32,9 +33,11 @@ def finish(*processes):
             end_session(process)
 
 
-def join(commands, folder, name="interrupted"):
+def join(commands, folder, name="interrupted", program=NO_EXEC):
     arguments = "join experiment.invitations/device-{0}.invitation --folder {1}-{0}"
-    return [commands.start(*arguments.format(device, name).split(), cwd=folder) for device in range(2)]
+    return [
+        commands.python(program, *arguments.format(device, name).split(), cwd=folder) for device in range(2)
+    ]
 
 
 def assert_same_models(folder, finished):
