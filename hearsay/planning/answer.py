@@ -51,8 +51,10 @@ def _limits(plan: PlanFields) -> Iterator[str]:
             work.local_steps_mean * own.local_step_air_s
             for work, own in zip(run.devices, plan.hardware, strict=True)
         )
+        if not compute_s:
+            yield "The plan counts no time for computing, so it cannot name the slower part."
         # With overlap, both may take most of a round.
-        if share >= 0.5 and plan.aggregation.air_s >= compute_s:
+        elif share >= 0.5 and plan.aggregation.air_s >= compute_s:
             yield f"The radio limits the speed: communication takes {share:.0%} of a round."
         else:
             yield f"Computation limits the speed: communication takes {share:.0%} of a round."

@@ -49,7 +49,7 @@ class ProcessGroup:
         self._nccl: Any = None
         if gpu is not None:
             if not hasattr(dist, "ProcessGroupNCCL"):
-                raise RuntimeError("this torch was built without nccl")
+                raise RuntimeError("this torch was built without nccl; set transport.kind = gloo or zmq")
             options = dist.ProcessGroupNCCL.Options()
             options._timeout = ENDLESS
             with _variable("TORCH_NCCL_BLOCKING_WAIT", "1"):  # or `wait` returns at once

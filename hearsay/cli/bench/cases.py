@@ -215,6 +215,11 @@ def choices(options: Options, *, min_devices: int) -> list[Choice]:
     devices = [""]
     if options.devices:
         texts = _several("devices", options.devices)
+        if too_few := [text for text in texts if text in map(str, range(1, min_devices))]:
+            raise BadInput(
+                f"--devices {too_few[0]}: expected a whole number from {min_devices} to {MAX_DEVICES:,} for "
+                "the built-in ring; for fewer, name an experiment file or a script"
+            )
         devices = [str(_whole("devices", text, min_devices, MAX_DEVICES)) for text in texts]
     if len(set(devices)) < len(devices):
         raise BadInput(f"--devices {options.devices}: list each number only once")

@@ -257,6 +257,10 @@ def test_all_transports_and_radios():
 BAD = {
     "not a number": ({"devices": "4,x"}, "--devices x: expected a whole number from 3 to 1,024"),
     "too few for a ring": ({"devices": "2"}, "--devices 2: expected a whole number from 3 to 1,024"),
+    "remedy for too few": (
+        {"devices": "4,2"},
+        "--devices 2: expected a whole number from 3 to 1,024 for the built-in ring; for fewer, name",
+    ),
     "an empty value": ({"devices": "4,,8"}, "--devices 4,,8: expected values separated by commas"),
     "a number twice": ({"devices": "4,4"}, "--devices 4,4: list each number"),
     "an unknown size": ({"params": "quikstart"}, "--params quikstart: expected a size such as 25M; did you"),

@@ -195,3 +195,12 @@ def test_compare_command(shell, tmp_path):
     assert not any(d["real"] for d in json.loads(stdout)["differences"])
     code, stdout, stderr = shell("bench", "compare", files[0], tmp_path / "none.json")
     assert (code, stdout, len(stderr.splitlines())) == (2, "", 1)
+
+
+def test_refusal_names_what_differs():
+    b = drawn_record(2)
+    cases = [
+        one.model_copy(update={"case": one.case.model_copy(update={"method": "diloco"})}) for one in b.cases
+    ]
+    with pytest.raises(BadInput, match=r"the other's --method$"):
+        compare_records(drawn_record(1), b.model_copy(update={"cases": tuple(cases)}), names=NAMES)

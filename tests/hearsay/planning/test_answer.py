@@ -70,3 +70,9 @@ def test_packet_loss(planned):
 def test_nothing_simulated(planned):
     [line] = answer_lines(planned("radio.kind=ideal", "runtime.clock=wall"))
     assert "not simulated" in line
+
+
+def test_no_limit_is_named_without_the_cost_of_computing(planned):
+    answer = " ".join(answer_lines(planned("device.cycles_per_sample=0")))
+    assert "no time for computing" in answer
+    assert "limits" not in answer

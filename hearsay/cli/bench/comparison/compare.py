@@ -67,11 +67,7 @@ def compare_records(a: BenchRecord, b: BenchRecord, *, names: tuple[str, str]) -
     cases_a, cases_b = ({record.case: record for record in one.cases} for one in (a, b))
     common = [case for case in cases_a if case in cases_b]
     if not common or a.is_built_in != b.is_built_in:
-        same = (
-            "--devices, --params, --transport, --radio, --method and --processor"
-            if a.is_built_in and b.is_built_in
-            else "script or file name, devices, transport, radio, --method and --processor"
-        )
+        same = _differing_options(a, b)
         raise BadInput(
             f"{name_b}: no case in common with {name_a}; measure one again with the other's {same}"
         )
@@ -168,3 +164,23 @@ def _where(a: CaseRecord, b: CaseRecord) -> str:
     stage = max(moved, key=lambda name: moved[name][0])
     _, before, after = moved[stage]
     return f"{stage}: {1e3 * before:.3g} to {1e3 * after:.3g} ms"
+
+
+def _differing_options(a: BenchRecord, b: BenchRecord) -> str:
+    """Name the options for which two records share no value, or all if only their combinations differ."""
+    if a.is_built_in != b.is_built_in:
+        return "script, experiment file or built-in cases"
+    options = {
+        "devices": "--devices",
+        "params": "--params" if a.is_built_in else "script or file name",
+        "transport": "--transport (--link uses tcp)",
+        "radio": "--radio",
+        "method": "--method" if a.is_built_in else "--method (change it with --set instead)",
+        "processor": "--processor",
+    }
+
+    def values(record: BenchRecord, field: str) -> set[object]:
+        return {getattr(one.case, field) for one in record.cases}
+
+    differing = [option for field, option in options.items() if not values(a, field) & values(b, field)]
+    return ", ".join(differing or options.values())
