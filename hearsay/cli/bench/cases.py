@@ -291,6 +291,9 @@ def settings(case: Case, rounds: int) -> Table:
     model: Table = {"kind": "cnn"}
     if not image:
         model = {"kind": "mlp", "norm": "none", "hidden": list(hidden_layers(case.params))}
+    radio: Table = {"kind": case.radio}
+    if case.radio != "ideal":  # a file may not have settings without effect
+        radio |= {"fading": "none", "snr": "given", "snr_db": SNR_DB}
     return {
         "name": "bench",
         "devices": case.devices,
@@ -301,7 +304,7 @@ def settings(case: Case, rounds: int) -> Table:
         "training": {"local_steps": 1, "evaluate_every": 0, "batch_size": 8 if image else 32},
         "aggregation": {"correction": "none"},  # as the baseline
         "graph": {"kind": "ring"},
-        "radio": {"kind": case.radio, "fading": "none", "snr": "given", "snr_db": SNR_DB},
+        "radio": radio,
         "transport": _TRANSPORTS[case.transport],
         "resources": {"gpus": "all" if case.needs_gpus else "none"},
         "runtime": {
