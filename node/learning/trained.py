@@ -165,6 +165,8 @@ def load_trained(experiment: Experiment, file: Path, schema: Schema | None = Non
     schema: None: that of the file's folder. Raises BadInput if the file cannot be read.
     """
     require_known_model(experiment, file.parent)
+    if not Path(experiment.folder).is_dir():  # the project has moved, and the run has copies of its code
+        experiment = experiment.model_copy(update={"folder": str(file.parent)})
     schema = schema or schema_of_run(experiment, file.parent)
     with chdir("."):  # returns to the current folder
         find_custom_components(experiment)

@@ -25,14 +25,12 @@ from protocol.data.stored import DATA, StoredData, read_data
 from protocol.errors import BadInput, Interrupted, RunError
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import custom_components
-from protocol.experiment.files.inactive import flat
 from protocol.experiment.files.stages import last_stage
 from protocol.experiment.files.toml_file import (
-    by_content,
     dump,
     files_copied,
     files_imported,
-    is_same,
+    find_difference,
     with_files,
 )
 from protocol.experiment.horizon import prevents_extension
@@ -369,16 +367,14 @@ def refuse_another(path: Path, experiment: Experiment) -> None:
     """Raise BadInput if a folder has the run of another experiment."""
     stored = stored_experiment(path)
     try:
-        has_same = is_same(stored, experiment)
+        difference = find_difference(stored, experiment)
     except OSError as error:
         raise BadInput(
             f"{error.filename}: cannot be read ({error.strerror}), so it cannot be compared with the run in "
             f"{path}; restore it"
         ) from error
-    if not has_same:
-        was, now = (flat(by_content(one)[0]) for one in (stored, experiment))
-        key = next((key for key in now if was[key] != now[key]), "a file")
-        raise BadInput(f"{path}: has the run of another experiment: {key} differs; name a new folder")
+    if difference:
+        raise BadInput(f"{path}: has the run of another experiment: {difference} differs; name a new folder")
 
 
 def has_run(path: Path) -> bool:

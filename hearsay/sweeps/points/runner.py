@@ -31,11 +31,12 @@ from coordinator.results.summary.differences import Compared
 from coordinator.results.summary.summary import Summary
 from coordinator.run import HERE, run
 from hearsay.sweeps.points.inputs import find_inputs, has_same_inputs, recorded
+from hearsay.sweeps.points.moved import with_current_paths
 from protocol.data.stored import DATA, read_data
 from protocol.errors import BadInput, HearsayError, Interrupted
 from protocol.experiment.base.site_files import of_device
 from protocol.experiment.experiment import Experiment
-from protocol.experiment.files.toml_file import is_same
+from protocol.experiment.files.toml_file import find_difference
 from protocol.host.extras import require_torch
 from protocol.host.notes import note as say_once
 from protocol.host.storage.run_files import EXPERIMENT
@@ -115,7 +116,10 @@ def run_all(
         check_format(point.folder)  # or a newer run would be taken for a damaged one, and replaced
         if interrupt.count and may_change(point.experiment):  # reading the data may take long
             continue
-        if not point.needs(one for _, one in to_do) and (summary := finished(point, data)):
+        if point.needs(one for _, one in to_do):
+            _say_why_repeated(point, "an initial model or a teacher is trained again")
+            to_do.append((number, point))
+        elif summary := finished(point, data):
             note(number, Result(summary, before=True))
         else:
             to_do.append((number, point))
@@ -151,19 +155,29 @@ def with_results(runs: Sequence[Compared], results: Mapping[int, Result]) -> lis
 
 
 def finished(point: Point, data: CurrentData) -> Summary | None:
-    """Return the summary of a point if an earlier call finished exactly this experiment, on the same data."""
+    """Return the summary of a point if an earlier call finished exactly this experiment, on the same data.
+
+    If the point has a run that cannot be kept, a note gives the reason.
+    """
     try:
         summary = read_summary(point.folder)
-        fits = is_same(stored_experiment(point.folder), point.experiment)
-        if point.script is not None and fits and not point.script.has_made(point.folder):
-            say_once(
-                f"{point.folder.parent}: the command or its files have changed, so finished points run again"
-            )
-            return None
-        fits = fits and has_same_inputs(point.inputs(), point.folder)
-        return _with_choices(summary, point) if fits and _has_same_data(point, data) else None
-    except (OSError, ValueError, HearsayError):
-        return None
+        stored = with_current_paths(stored_experiment(point.folder), point.experiment, point.folder)
+        if difference := find_difference(stored, point.experiment):
+            _say_why_repeated(point, f"{difference} has changed")
+        elif point.script is not None and not point.script.has_made(point.folder):
+            _say_why_repeated(point, "the command or its files have changed")
+        elif has_same_inputs(point.inputs(), point.folder) and _has_same_data(point, data):
+            return _with_choices(summary, point)
+    except (OSError, ValueError, HearsayError) as error:
+        cause = str(error).partition("\n")[0]
+        _say_why_repeated(point, f"a stored run or its inputs cannot be read ({cause})")
+    return None
+
+
+def _say_why_repeated(point: Point, reason: str) -> None:
+    """Say why the run of a point will be replaced, if it has one."""
+    if (point.folder / EXPERIMENT).exists():
+        say_once(f"{point.folder.parent}: {reason}, so finished points run again")
 
 
 def _with_choices(summary: Summary, point: Point) -> Summary:
@@ -181,11 +195,12 @@ def _has_same_data(point: Point, data: CurrentData) -> bool:
     if stored := read_data(point.folder):
         if data.find_change(point.experiment, stored) is None:
             return True
-        say_once(f"{point.folder.parent}: the data have changed, so finished points run again")
+        _say_why_repeated(point, "the data have changed")
         return False
     written = point.folder / SUMMARY  # without a hash, a newer file is the only sign of a change
     file = Path(of_device(point.experiment.data.file or written, 0))
     if file.stat().st_mtime_ns > written.stat().st_mtime_ns:
+        _say_why_repeated(point, "data.file is newer than the results")
         return False
     say_once(f"{point.folder.parent}: data were not compared for finished points that have no {DATA}")
     return True

@@ -21,7 +21,7 @@ from protocol.experiment.files.custom_options import (
     spread_options,
 )
 from protocol.experiment.files.finding import read_experiment
-from protocol.experiment.files.inactive import value_of, without_inactive
+from protocol.experiment.files.inactive import flat, value_of, without_inactive
 from protocol.experiment.files.overrides import PRETRAINED_KEYS, names_folder, with_overrides
 from protocol.experiment.files.profiles import catalogue
 from protocol.experiment.files.recipe import with_current_recipe
@@ -262,6 +262,18 @@ def is_same(stored: Experiment, wanted: Experiment) -> bool:
     """Say whether a run had an experiment, by content; runs of format 2 kept no copies of imported files."""
     (was, copies), (now, files) = by_content(stored), by_content(wanted)
     return was == now and copies.items() <= files.items()
+
+
+def find_difference(stored: Experiment, wanted: Experiment) -> str:
+    """Name the first setting or file in which a run differs from an experiment; empty if there is none."""
+    if is_same(stored, wanted):
+        return ""
+    was, copies = by_content(stored)
+    now, files = by_content(wanted)
+    before = flat(was)
+    settings = [key for key, value in flat(now).items() if before[key] != value]
+    contents = [f"the content of {key}" for key in copies if copies[key] != files.get(key)]
+    return next(iter(settings + contents), "a file")
 
 
 def _beside(experiment: TomlSource, key: str, file: str) -> str:

@@ -109,3 +109,4 @@ assert second(3) != before
     process = commands.start(program=program, cwd=small.parent)
     _, stderr = process.communicate(120)
     assert process.returncode == 0, stderr
+    assert "an initial model or a teacher is trained again" in stderr

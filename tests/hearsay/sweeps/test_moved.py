@@ -1,0 +1,113 @@
+"""Finished points are kept if their inputs have only moved; otherwise a note says why they run again."""
+
+import shutil
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from coordinator.launch.same_data import CurrentData
+from hearsay.sweeps.points import runner
+from hearsay.sweeps.points.axes import parse_axes
+from hearsay.sweeps.points.folder import SweepFolder
+from hearsay.sweeps.points.grid import lay_out_grid
+from hearsay.sweeps.points.inputs import recorded
+from hearsay.sweeps.points.record import base_of
+from node.learning import trained
+from protocol.experiment.files.toml_file import dump, load, with_values
+from protocol.stored.reading import stored_experiment
+from protocol.stored.version import write_format
+from tests.support.fake_runs import summary
+
+TABLE = 'kind = "table"\nfile = "rows.csv"'
+FUNCTION = 'kind = "net.py:rows"\nrows_path = "{folder}/rows.csv"'
+
+
+def project(folder, data=TABLE):
+    folder.mkdir()
+    (folder / "net.py").write_text("def build(): ...\ndef rows(rows_path): ...")
+    (folder / "rows.csv").write_text("rows")
+    (folder / "first.safetensors").write_text("weights")
+    model = 'kind = "net.py:build"\nstart_from = "first.safetensors"'
+    (folder / "e.toml").write_text(f"[model]\n{model}\n[data]\n{data.format(folder=folder)}")
+    return folder / "e.toml"
+
+
+@pytest.fixture(params=[TABLE, FUNCTION], ids=["table", "function"])
+def moved(request, tmp_path, monkeypatch):
+    """Return a point of the project `new`, which was finished in a project that no longer exists."""
+    old = tmp_path / "old"
+    run = tmp_path / "run"
+    point = runner.Point("", load(project(old, request.param)), run)
+    run.mkdir()
+    with recorded(point.inputs(), run, 0):
+        write_format(run)
+        shutil.copy(old / "net.py", run)
+        (run / "experiment.toml").write_text(dump(point.experiment).replace(f"{old}/net.py", "net.py"))
+        (run / "summary.json").write_text(summary().model_dump_json())
+        (run / "data.json").touch()
+    shutil.rmtree(old)
+    rows = tmp_path / "new/rows.csv"
+    monkeypatch.setattr(runner, "read_data", lambda _: "rows")
+    monkeypatch.setattr(CurrentData, "find_change", lambda *_: None if rows.read_text() == "rows" else 0)
+    return replace(point, experiment=load(project(tmp_path / "new", request.param)))
+
+
+def test_moved_point_is_kept(moved, capsys):
+    assert runner.finished(moved, CurrentData()).run_id == "r"
+    assert runner.finished(replace(moved, folder=moved.folder / "absent"), CurrentData()) is None
+    assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize(
+    ("file", "reason"),
+    [
+        ("new/net.py", ".kind has changed"),
+        ("new/first.safetensors", "the content of model.start_from has changed"),
+        ("new/rows.csv", "the data have changed"),
+        ("run/summary.json", "cannot be read"),
+    ],
+)
+def test_changed_file_is_named(moved, tmp_path, capsys, file, reason):
+    with (tmp_path / file).open("a") as stream:
+        stream.write("\nx = 1")
+    assert runner.finished(moved, CurrentData()) is None
+    assert reason in capsys.readouterr().err
+
+
+def test_changed_setting_is_named(moved, capsys):
+    point = replace(moved, experiment=with_values(moved.experiment, {"rounds": 7}))
+    assert runner.finished(point, CurrentData()) is None
+    assert "rounds has changed, so finished points run again" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("hashes", ["inputs.json", "data.json"])
+def test_paths_count_without_hashes(moved, capsys, hashes):
+    (moved.folder / hashes).unlink()
+    assert runner.finished(moved, CurrentData()) is None
+    assert "folder has changed" in capsys.readouterr().err
+
+
+def test_sweep_resumes_from_another_folder(tmp_path, monkeypatch):
+    old = lay_out_grid(project(tmp_path / "old"), [], parse_axes(["seed=1,2"]))
+    new = lay_out_grid(project(tmp_path / "new"), [], parse_axes(["seed=1,2"]))
+    record = SimpleNamespace(keys=old.keys, base=base_of(old), points=())
+    monkeypatch.setattr("hearsay.sweeps.points.folder.read_record", lambda _: record)
+    (tmp_path / "sweep.json").touch()
+    with SweepFolder.open(tmp_path, new) as folder:
+        assert folder.path == tmp_path
+
+
+def test_model_is_built_in_the_run_folder_if_the_project_is_gone(moved, monkeypatch):
+    module = SimpleNamespace(eval=lambda: None)
+    places = []
+
+    def build(*_):
+        places.append(Path.cwd())
+        return SimpleNamespace(module=module)
+
+    monkeypatch.setattr(trained, "build_untrained", build)
+    monkeypatch.setattr(trained, "load_model_", lambda *_: None)
+    trained.load_trained(stored_experiment(moved.folder), moved.folder / "device-0.safetensors", "schema")
+    assert places == [moved.folder]
