@@ -13,6 +13,7 @@ from rich.text import Text
 
 from coordinator.results.log.events import Event
 from coordinator.results.summary.data_lines import data_lines
+from coordinator.results.summary.table_parts import number_text
 from hearsay.sweeps.points.runner import Point, Result
 from hearsay.terminal.console import nonblocking_console
 from protocol.experiment.experiment import Experiment
@@ -142,6 +143,10 @@ class SweepView:
 def _in_short(result: Result) -> str:
     summary = result.summary
     assert summary is not None
-    score = "" if summary.score_mean is None else f"{summary.score.name} {summary.score_mean:.3f}, "
+    score = (
+        ""
+        if summary.score_mean is None
+        else f"{summary.score.name} {number_text(summary.score_mean, '.3f')}, "
+    )
     invalid = "" if summary.valid else f", INVALID: {summary.invalid_reason}"
     return f"{score}{summary.wall_s:.1f} s{invalid}"

@@ -9,11 +9,11 @@ from rich.text import Text
 
 from coordinator.results.summary.differences import shown as shown_choice
 from coordinator.results.summary.summary import Summary
-from coordinator.results.summary.table_parts import left_table, or_dash
+from coordinator.results.summary.table_parts import fitting_form, left_table, or_dash
 from hearsay.sweeps.analysis.quantities import COSTS, costs_to_target, interval_note, measured_quantities
 from hearsay.sweeps.points.folder import PICTURE, RECORD
 from hearsay.sweeps.points.grid import describe, label
-from hearsay.sweeps.points.intervals import interval_text
+from hearsay.sweeps.points.intervals import Estimate, interval_text
 from hearsay.sweeps.points.record import Cell, Numbers, PointRecord, SweepRecord
 from hearsay.sweeps.sweep import SweepResult
 from hearsay.terminal.wide_tables import fitted
@@ -71,7 +71,7 @@ def results_table(record: SweepRecord) -> Table:
             *(label(cell.settings[key]) for key in keys),
             *[_choices(cell)] * has_choices,
             _count(cell),
-            *(interval_text(cell.estimates.get(quantity.name), quantity.form) for quantity in shown),
+            *(_estimate_text(cell.estimates.get(quantity.name), quantity.form) for quantity in shown),
             *(interval_text(cell.estimates.get(name), ".4g") for name in costs),
         )
     return table
@@ -96,6 +96,10 @@ def runs_table(finished: Mapping[str, tuple[Summary, Numbers]], failed: Mapping[
         values += [(getattr(numbers, cost.name), cost.form) for cost in costs]
         table.add_row(name, *starmap(or_dash, values))
     return table
+
+
+def _estimate_text(found: Estimate | None, form: str) -> str:
+    return interval_text(found, fitting_form(found.mean, form) if found else form)
 
 
 def _captions(record: SweepRecord) -> list[str]:

@@ -19,6 +19,7 @@ from rich.text import Text
 from coordinator.results.history.run_state import DeviceState, RunState
 from coordinator.results.log.events import Ended, Event, Started
 from coordinator.results.summary.data_lines import data_lines
+from coordinator.results.summary.table_parts import number_text
 from hearsay.terminal.console import nonblocking_console
 from protocol.experiment.checks.attacks import attackers
 from protocol.experiment.experiment import Experiment
@@ -158,8 +159,12 @@ class LiveView:
         shown = [name for name in means if name == score or name not in hidden]
         shown = shown[:MAX_LOGGED] if self._experiment.has_script else shown
         of_mean = self._state.mean_model
-        averaged = f", {score} of the averaged model {of_mean[score]:.3f}" if score in of_mean else ""
-        return "".join(f", {name} {means[name]:.3f}" for name in shown) + averaged
+        averaged = (
+            f", {score} of the averaged model {number_text(of_mean[score], '.3f')}"
+            if score in of_mean
+            else ""
+        )
+        return "".join(f", {name} {number_text(means[name], '.3f')}" for name in shown) + averaged
 
     def _table(self) -> Table:
         rows, score = self._state.devices, self._state.score.name
@@ -171,8 +176,11 @@ class LiveView:
         columns = [
             ("device", [str(device) for device in range(len(shown))]),
             ("round", [str(row.round) for row in shown]),
-            ("loss", ["" if row.loss is None else f"{row.loss:.3f}" for row in shown]),
-            (score, [f"{row.metrics[score]:.3f}" if score in row.metrics else "" for row in shown]),
+            ("loss", ["" if row.loss is None else number_text(row.loss, ".3f") for row in shown]),
+            (
+                score,
+                [number_text(row.metrics[score], ".3f") if score in row.metrics else "" for row in shown],
+            ),
             ("packets lost", [_packets_lost(row) if counts_packets else "" for row in shown]),
             ("frames received", [_frames_received(row) for row in shown]),
         ]

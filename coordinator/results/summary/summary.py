@@ -21,6 +21,7 @@ from coordinator.results.summary.policy import policy_summary
 from coordinator.results.summary.reach import reach_of
 from coordinator.results.summary.stragglers import waiting_of
 from coordinator.results.summary.table import summary_parts
+from coordinator.results.summary.table_parts import number_text
 from coordinator.results.summary.unused_updates import num_used_updates
 from coordinator.results.summary.validity import (
     caveats_of_run,
@@ -50,8 +51,11 @@ class Summary(SummaryFields):
 
     def headline(self) -> str:
         """Return how the run ended and its score, in one line."""
-        score = "" if self.score_mean is None else f", {self.score.name} {self.score_mean:.3f}"
-        score += "" if self.mean_model_score is None else f", averaged model {self.mean_model_score:.3f}"
+        score = (
+            "" if self.score_mean is None else f", {self.score.name} {number_text(self.score_mean, '.3f')}"
+        )
+        if self.mean_model_score is not None:
+            score += f", averaged model {number_text(self.mean_model_score, '.3f')}"
         return f"{self.run_id}: {self.how} after {self.rounds} rounds{score}" + ", INVALID" * (not self.valid)
 
     def all_invalid_reasons(self) -> str:

@@ -239,7 +239,7 @@ def _status_rows(runs: Sequence[SummaryFields]) -> Rows:
         return lambda s: shown(s.choices.get(setting, "-"))
 
     rows: Rows = {
-        "results": lambda s: "valid" if s.valid else "INVALID",
+        "results": _validity,
         "rounds": lambda s: _rounds(s) + ("" if s.how == "finished" else f" ({s.how})"),
         "devices": lambda s: (
             f"{s.devices}"
@@ -257,6 +257,13 @@ def _status_rows(runs: Sequence[SummaryFields]) -> Rows:
         if len({s.choices[setting] for s in runs if setting in s.choices}) > 1:
             rows[f"{setting}, chosen"] = chosen(setting)
     return rows
+
+
+def _validity(summary: SummaryFields) -> str:
+    """Return the state of the results; beside a warning, "valid" would read as approval of the training."""
+    if not summary.valid:
+        return "INVALID"
+    return "see warnings" if summary.warnings else "valid"
 
 
 def _rounds(summary: SummaryFields) -> str:

@@ -1,5 +1,6 @@
 """Shared parts of the tables in a terminal: alignment, missing numbers, and rows grouped under headings."""
 
+import re
 from collections.abc import Container, Mapping, Sequence
 from functools import partial
 
@@ -7,14 +8,27 @@ from rich.table import Table
 
 HEADING = "bold"
 """Style of the row that names a group."""
+MAX_WITH_DECIMALS = 1e9
+"""Size from which a number, such as a diverging loss, gets an exponent instead of fixed decimals."""
 
 left_table = partial(Table, title_justify="left", caption_justify="left")
 """Creates a table whose title and caption are aligned to the left."""
 
 
+def fitting_form(value: float, form: str) -> str:
+    """Return the given format, or one with an exponent if the number is too large for its decimals."""
+    is_too_long = re.fullmatch(r"\.[1-9]f", form) and abs(value) >= MAX_WITH_DECIMALS
+    return ".4g" if is_too_long else form
+
+
+def number_text(value: float, form: str) -> str:
+    """Format a number that may be huge."""
+    return format(value, fitting_form(value, form))
+
+
 def or_dash(value: float | None, form: str = "") -> str:
     """Format a number; a missing one is a dash."""
-    return "-" if value is None else format(value, form)
+    return "-" if value is None else number_text(value, form)
 
 
 def with_values(cells: Mapping[str, Sequence[str]]) -> dict[str, Sequence[str]]:

@@ -353,6 +353,23 @@ def test_table_shows_validity():
     assert paced(100, 2).all_invalid_reasons() == ""
 
 
+def test_table_does_not_approve_results_with_a_warning():
+    summary = summary_of().model_copy(update={"warnings": ("the loss grows",)})
+    assert summary.valid
+    assert "results see warnings" in printed(summary)
+
+
+@pytest.mark.parametrize(
+    ("loss", "text"), [(2039620798985011.5, "2.04e+15"), (-3e9, "-3e+09"), (12.5, "12.5000")]
+)
+def test_huge_numbers_have_an_exponent(loss, text):
+    summary = summary_of().model_copy(
+        update={"loss_mean": loss, "score_mean": 2e15, "rounds_of_scripts": (1,)}
+    )
+    assert f"last training loss, mean {text}" in printed(summary)
+    assert summary.headline().endswith(" 2e+15")
+
+
 def test_table_shows_energy_and_simulated_time():
     lines = printed(summary_of(*COST))
     assert "simulated time (s) 12.00" in lines
