@@ -72,13 +72,23 @@ def _remedy_for_command(word: str) -> str:
 
 
 def _remedy_in_group(group: str, commands: Mapping[str, Any], args: Sequence[str]) -> str:
-    """Return the command line with the group's first command, unless another one is named."""
-    if not (args[0].startswith("-") or Path(args[0]).suffix == ".toml"):
+    """Return the command line with the command that is named, else one that fits, else the group's first."""
+    if not (args[0].startswith("-") or Path(args[0]).suffix in (".toml", ".json") or "/" in args[0]):
         remedy = _remedy_for_command(args[0])
         return remedy if f"hearsay {group} " in remedy else ""
-    name = next((word for word in args if word in commands), next(iter(commands)))
+    named = [word for word in args if word in commands]
+    fitting = [name for name, command in commands.items() if _fits(command, args)]
+    name = (named or fitting or list(commands))[0]
     words = _with_own_options(commands[name], [word for word in args if word != name])
     return f"use hearsay {group} {name} {shlex.join(words)}"
+
+
+def _fits(command: WithRemedies, args: Sequence[str]) -> bool:
+    """Say whether the words are a command's required arguments, with nothing else but its flags."""
+    flags = {option for one in command.params if getattr(one, "is_flag", False) for option in one.opts}
+    others = [word for word in args if word not in flags]
+    num_required = sum(one.required for one in command.params)
+    return len(others) == num_required and not any(word.startswith("-") for word in others)
 
 
 def _with_own_options(command: WithRemedies, args: list[str]) -> list[str]:

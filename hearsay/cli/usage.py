@@ -88,11 +88,15 @@ class WithRemedies(TyperCommand):
 
     def _remedy_for_option(self, option: str, args: Sequence[str]) -> str:
         from protocol.experiment.checks.script import why_replaced
+        from protocol.experiment.files.suggestions import remark_on
 
         name = _name_of(option)
         value = value_of(option, args)
+        if self.name != "init" and [word for word in args if word.endswith(".toml")] == [value]:
+            value = None  # it is the experiment file
+        remark = remark_on(name, value, "--set ")
         if own := self.own_option(option, value):
-            return f"use {shlex.join(own)}"
+            return f"use {shlex.join(own)}{remark}"
         overrides = _overrides(name, value)
         if self.name == "resume" and (overrides or name == "set"):
             return "a run keeps its settings, and only --rounds N extends it"
@@ -105,7 +109,7 @@ class WithRemedies(TyperCommand):
         if self.name == "launch" and all(why_replaced(one.partition("=")[0]) for one in overrides):
             return f"the script decides this; its options come last, as in -- python train.py {option} ..."
         prefix = "" if self.name == "sweep" and "," in (value or "") else "--set "
-        remedy = "use " + " or ".join(prefix + shlex.quote(one) for one in overrides)
+        remedy = "use " + " or ".join(prefix + shlex.quote(one) for one in overrides) + remark
         return f"with an experiment file, {remedy}" if self.name in ("doctor", "latency") else remedy
 
 
@@ -141,7 +145,7 @@ def value_of(option: str, args: Sequence[str]) -> str | None:
     for word, following in zip(args, [*args[1:], "--"], strict=True):
         if word.startswith(f"{option}="):
             return word.partition("=")[2]
-        if word == option and not following.startswith("--"):
+        if word == option and not re.fullmatch(r"--.*|-[a-zA-Z]{1,2}", following):
             return following
     return None
 
@@ -165,18 +169,25 @@ def _overrides(name: str, value: str | None) -> list[str]:
     return [f"{key}={fitting or 'VALUE'}" for key, fitting in meant.items()]
 
 
-def _with_set(word: str) -> str:
-    """Return the --set for NAME=VALUE, with the full name of the setting if that is clear."""
-    name, _, value = word.partition("=")
-    meant = _overrides(name, value)
-    return f"--set {shlex.quote(meant[0] if len(meant) == 1 else word)}"
+def _with_set(*words: str) -> str:
+    """Return the --set for each NAME=VALUE, with the full name of the setting if that is clear."""
+    from protocol.experiment.files.suggestions import remark_on
+
+    options = []
+    remarks = ""
+    for word in words:
+        name, _, value = word.partition("=")
+        meant = _overrides(name, value)
+        options.append(f"--set {shlex.quote(meant[0] if len(meant) == 1 else word)}")
+        remarks += remark_on(name, value, "--set ")
+    return " ".join(options) + remarks
 
 
 def _remedy_for_surplus(surplus: Sequence[str], args: Sequence[str]) -> str:
     if any(word.endswith(".py") for word in surplus):
         return f"start a script with hearsay launch FILE -- {script_command(surplus)}"
     if all("=" in word for word in surplus):
-        return "each setting needs its own --set: " + " ".join(map(_with_set, surplus))
+        return "each setting needs its own --set: " + _with_set(*surplus)
     before = list(takewhile(lambda word: word != surplus[0], args))
     if before[-2:-1] == ["--set"] and "=" not in before[-1]:
         return f"write {_with_set(f'{before[-1]}={surplus[-1]}')}"

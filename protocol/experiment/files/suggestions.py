@@ -3,6 +3,7 @@
 import re
 from collections.abc import Collection, Iterable
 from difflib import get_close_matches
+from math import log10
 from typing import Any
 
 from pydantic import TypeAdapter, ValidationError
@@ -32,7 +33,7 @@ _COMMON_NAMES = {
     "radio.packet_loss": "bler drop_probability drop_rate loss_rate packet_error_rate per",
     "radio.path_loss": "pathloss",
     "radio.path_loss_exponent": "path_loss pathloss",
-    "radio.tx_power_dbm": "power transmit_power",
+    "radio.tx_power_dbm": "power transmit_power tx_power",
     "resources.gpus": "accelerator cuda gpu num_gpus",
     "rounds": "communication_rounds epochs iterations max_epochs num_epochs num_rounds num_server_rounds",
     "task.kind": "criterion loss_fn",
@@ -83,6 +84,14 @@ _SWITCHES = {
     "wandb": ("log.sinks", '["wandb"]'),
 }
 """Switch of other tools -> the setting and its value."""
+_COMPANIONS = {
+    ("aggregation.secure", "true"): ("it", ("runtime.site_files=local", "radio.kind=ideal")),
+    ("codec.kind", "random_k"): ("gossip", ("aggregation.step=0.05",)),
+    ("codec.kind", "sparse_signs"): ("it", ("method=sparseloco",)),
+    ("codec.kind", "top_k"): ("gossip", ("aggregation.step=0.2",)),
+}
+"""Setting and value that the defaults rule out -> what then needs further settings, and these settings."""
+_POWER = "radio.tx_power_dbm"
 _DERIVED = {
     "delay latency": "a delay follows from the airtime, and so from radio.bandwidth_hz; for a real network, "
     "use hearsay bench latency --link 100mbit,40ms",
@@ -126,7 +135,9 @@ def settings_meant(name: str, value: str | None) -> dict[str, str | None]:
         return dict([_SWITCHES[word]])
     keys = value_settings_called(word)
     if value is None:
-        return dict.fromkeys(keys)
+        return {key: "true" if _is_switch(key) else None for key in keys}
+    if dbm := _watts_as_dbm(word, value):
+        return {_POWER: dbm}
     if re.fullmatch(rf"{NUMBER}([,:]{NUMBER})*", value):
         with_unit = [key for key in all_fields() if re.search(rf"(^|\.){re.escape(word)}_(dbm?|hz|m)$", key)]
         by_other_name = [key for key, names in _COMMON_NAMES.items() if word in names.split()]
@@ -140,6 +151,36 @@ def settings_meant(name: str, value: str | None) -> dict[str, str | None]:
             keys = ["radio.fading"]
     keys = [key for key in keys if choice_meant(key, value)] or keys
     return {key: choice_meant(key, value) or value for key in keys}
+
+
+def remark_on(name: str, value: str | None, prefix: str = "") -> str:
+    """Return a remark in brackets on the unit of a suggested setting, or on others that it needs, if any.
+
+    prefix: what comes before each further setting, such as `--set `.
+    """
+    if value and (dbm := _watts_as_dbm(_normalised(name), value)):
+        return f" (the unit is dBm, and {value} W is {dbm} dBm)"
+    for key, fitting in settings_meant(name, value).items():
+        if found := _COMPANIONS.get((key, str(fitting).lower())):
+            subject, settings = found
+            further = (" " if prefix else " and ").join(prefix + one for one in settings)
+            return f" ({subject} then also needs {further})"
+    return ""
+
+
+def _watts_as_dbm(word: str, value: str) -> str:
+    """Convert transmit powers that have no unit and look like watts; empty for any other name or value."""
+    is_power = word in _COMMON_NAMES[_POWER].split()
+    if not is_power or not re.fullmatch(rf"{NUMBER}(,{NUMBER})*", value):
+        return ""
+    powers_w = [float(one) for one in value.split(",")]
+    if not 0 < min(powers_w) < 1:
+        return ""
+    return ",".join(f"{10 * log10(1000 * one):.4g}" for one in powers_w)
+
+
+def _is_switch(key: str) -> bool:
+    return key in all_fields() and isinstance(all_fields()[key].default, bool)
 
 
 def choice_meant(key: str, value: str) -> str:
@@ -172,10 +213,11 @@ def _suggest_by_value(section: str, word: str, value: object) -> str:
     [(key, fitting)] = meant.items()
     if section and not key.startswith(f"{section}."):
         return ""
+    remark = remark_on(word, str(value))
     if fitting == str(value):
-        return f"did you mean {_seen_from(section, key)}?"
-    written = fitting if str(fitting).startswith("[") else f'"{fitting}"'
-    return f"did you mean {key} = {written}?"
+        return f"did you mean {_seen_from(section, key)}?{remark}"
+    written = fitting if re.fullmatch(rf"\[.*|{NUMBER}", str(fitting)) else f'"{fitting}"'
+    return f"did you mean {key} = {written}?{remark}"
 
 
 def suggest_key(section: str, name: str, known: Collection[str], value: object) -> str:
@@ -220,7 +262,10 @@ def suggest_for_section(section: str, value: object) -> str:
     if isinstance(value, list):
         return f"write [{section}] with single brackets" if value and isinstance(value[0], dict) else ""
     if isinstance(value, str) and f"{section}.kind" in all_fields():
-        return _other_setting(f"{section}.kind", value) or f"did you mean {section}.kind?"
+        key = f"{section}.kind"
+        word = choice_meant(key, value)
+        meant = key if word in ("", value) else f'{key} = "{word}"'
+        return _other_setting(key, value) or f"did you mean {meant}?{remark_on(key, value)}"
     if isinstance(value, bool) and (inner := settings_of(section)):
         return f"set one of them, such as {inner[0]}"
     return ""
@@ -235,7 +280,7 @@ def suggest_choice(key: str, value: object) -> str:
     if not isinstance(value, str) or key not in all_fields():
         return ""
     if word := choice_meant(key, value):
-        return f"did you mean {word!r}?"
+        return f"did you mean {word!r}?{remark_on(key, word)}"
     if other := _other_setting(key, value):
         return other
     if key in ("data.kind", "model.kind") or (key in PART_KEYS and "." in value):

@@ -30,6 +30,8 @@ OPTIONS = [
     (RUN, "--optimizer adam", "--set training.optimiser=adamw"),
     (RUN, "--iid", "--set data.partition=iid"),
     (RUN, "--wandb", "--set 'log.sinks=[\"wandb\"]'"),
+    (RUN, "--power 10", "--set radio.tx_power_dbm=10"),
+    (RUN, "--tx-power-dbm 0.1", "--set radio.tx_power_dbm=0.1"),
     (RUN, "-np 4", "--set devices=4"),
     (RUN, "-o first", "--out first"),
     (RUN, "--output first", "--out first"),
@@ -50,6 +52,10 @@ OPTIONS = [
     ("bench latency", "--gpus 2", "--processor gpu"),
 ]
 LINES = {
+    "bench --json A B": "bench compare --json A B",
+    "bench runs/a runs/b": "bench compare runs/a runs/b",
+    "bench --json experiment.toml": "bench latency --json experiment.toml",
+    "bench --devices 4": "bench latency --devices 4",
     "bench --nodes 4 --quick": "bench latency --devices 4 --quick",
     "bench --quick latency --nodes=4": "bench latency --quick --devices 4",
     "render experiment.toml -o compose.yaml": "render compose experiment.toml --out compose.yaml",
@@ -138,6 +144,41 @@ def test_settings(accept, typed):
     hint = rf"{key}\b" if typed.endswith(f"={value}") else f'{key} = "{value}"'
     assert re.search(hint, refusal(f"{RUN} --set {typed}"))
     accept(f"{RUN} --set {SETTINGS[typed]}")
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("--secure experiment.toml", "aggregation.secure=true"),
+        ("experiment.toml --secure", "aggregation.secure=true"),
+        ("experiment.toml --secure -o first", "aggregation.secure=true"),
+        ("experiment.toml --compression topk", "codec.kind=top_k"),
+        ("experiment.toml --compression random-k", "codec.kind=random_k"),
+        ("experiment.toml compression=sparse_signs", "codec.kind=sparse_signs"),
+    ],
+)
+def test_remedy_has_all_settings_that_it_needs(accept, typed, meant):
+    options = re.findall(r"--set [\w.=]+", refusal(f"run {typed}"))
+    assert options[0] == f"--set {meant}"
+    accept(" ".join([RUN, *options]))
+
+
+@pytest.mark.parametrize("name", ["compression", "codec", "codec.kind"])
+def test_top_k_comes_with_its_step(name):
+    assert re.search(r"top_k.\? .* needs aggregation.step=0.2\)$", refusal(f"{RUN} --set {name}=topk"))
+
+
+@pytest.mark.parametrize(
+    ("line", "remedy"),
+    [
+        (f"{RUN} --power 0.1", "--set radio.tx_power_dbm=20 (the unit is dBm, and 0.1 W is 20 dBm)"),
+        (f"{RUN} --set radio.tx_power=0.001", "radio.tx_power_dbm = 0? ("),
+        ("sweep experiment.toml --power 0.01,1", "use radio.tx_power_dbm=10,30 ("),
+        ("link --power 0.2", "--tx-power-dbm 23.01 ("),
+    ],
+)
+def test_watts_are_converted(line, remedy):
+    assert remedy in refusal(line)
 
 
 @pytest.mark.parametrize("value", ["0", "False", "no", "off"])
