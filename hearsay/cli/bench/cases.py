@@ -215,12 +215,8 @@ def choices(options: Options, *, min_devices: int) -> list[Choice]:
     devices = [""]
     if options.devices:
         texts = _several("devices", options.devices)
-        if too_few := [text for text in texts if text in map(str, range(1, min_devices))]:
-            raise BadInput(
-                f"--devices {too_few[0]}: expected a whole number from {min_devices} to {MAX_DEVICES:,} for "
-                "the built-in ring; for fewer, name an experiment file or a script"
-            )
-        devices = [str(_whole("devices", text, min_devices, MAX_DEVICES)) for text in texts]
+        hint = " for the built-in ring; for fewer, name an experiment file or a script"
+        devices = [str(_whole("devices", text, min_devices, MAX_DEVICES, if_few=hint)) for text in texts]
     if len(set(devices)) < len(devices):
         raise BadInput(f"--devices {options.devices}: list each number only once")
     transports = _chosen("transport", options.transport, TRANSPORTS)
@@ -335,11 +331,13 @@ def _chosen(option: str, text: str, known: Sequence[str]) -> list[str]:
     return words
 
 
-def _whole(option: str, text: str, least: int, most: int) -> int:
+def _whole(option: str, text: str, least: int, most: int, *, if_few: str = "") -> int:
+    """Parse a whole number in a range; if_few: the end of the message for a positive number below it."""
     try:
         number = int(text)
     except ValueError:
-        number = least - 1
+        number = -1
     if not least <= number <= most:
-        raise BadInput(f"--{option} {text}: expected a whole number from {least} to {most:,}")
+        hint = if_few if 0 < number < least else ""
+        raise BadInput(f"--{option} {text}: expected a whole number from {least} to {most:,}{hint}")
     return number

@@ -5,7 +5,6 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 from operator import attrgetter
-from typing import NamedTuple
 
 from protocol.components.loader import short
 from protocol.experiment.base.condition import Not, Wanted, comparison, is_wanted
@@ -14,13 +13,6 @@ from protocol.experiment.base.trait import Reason, Trait
 from protocol.experiment.unchecked import UncheckedExperiment
 
 _DEFAULTS = UncheckedExperiment()
-
-
-class Case(NamedTuple):
-    """A condition that comparisons cannot express, with a description."""
-
-    text: str
-    holds: Callable[[UncheckedExperiment], bool]
 
 
 @dataclass(frozen=True)
@@ -35,7 +27,8 @@ class Part:
     breaks: tuple[Trait, ...] = ()
     because: Mapping[Trait, Reason] = field(default_factory=dict)
     """The reason for each trait that it needs or breaks, if that is not the usual one."""
-    only: Case | None = None
+    only: Callable[[UncheckedExperiment], bool] | None = None
+    """A further condition, which comparisons cannot express."""
     remedy: str = ""
     """Advice that does not follow from `instead`."""
 
@@ -56,7 +49,7 @@ class Part:
         for read, wanted in self._tests:
             if not is_wanted(read(experiment), wanted):
                 return False
-        return self.only is None or self.only.holds(experiment)
+        return self.only is None or self.only(experiment)
 
     def setting(self, experiment: UncheckedExperiment) -> str:
         """Return the key with its value in an experiment."""

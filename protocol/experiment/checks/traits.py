@@ -14,7 +14,7 @@ from protocol.experiment.base.refusal import Refusal
 from protocol.experiment.base.site_files import is_per_device
 from protocol.experiment.base.trait import Reason, Trait
 from protocol.experiment.checks.changing import has_link_memories
-from protocol.experiment.checks.part import Case, Part
+from protocol.experiment.checks.part import Part
 from protocol.experiment.checks.secure import SECURE_PARTS
 from protocol.experiment.sections.aggregation import IS_ROBUST
 from protocol.experiment.sections.attacks import STRENGTHS
@@ -32,15 +32,22 @@ def _policy_rows(when: str) -> tuple[Part, Part]:
             breaks=(T.FIXED_LINKS, T.ALL_AWAKE, T.STEADY_SGD, T.NO_POLICY),
             because=_RATE_CHANGES,
         ),
-        Part(when, needs=(T.ONE_SERVER, T.FRESH_UPDATES, T.POLLING), breaks=(T.DRAWN_CLIENTS,), only=_SERVER),
+        Part(
+            when,
+            needs=(T.ONE_SERVER, T.FRESH_UPDATES, T.POLLING),
+            breaks=(T.DRAWN_CLIENTS,),
+            only=_has_server,
+        ),
     )
 
 
 def _budget(limit: str) -> Part:
-    is_finite = Case("", lambda e: limit in e.budget.limited)
     of_energy = (T.PEAK_POWER,) if limit == "joules" else ()
     return Part(
-        f"budget.{limit}", needs=(T.AIR_TIME, T.KNOWN_COST, *of_energy), breaks=(T.ALL_STAY,), only=is_finite
+        f"budget.{limit}",
+        needs=(T.AIR_TIME, T.KNOWN_COST, *of_energy),
+        breaks=(T.ALL_STAY,),
+        only=lambda e: limit in e.budget.limited,
     )
 
 
@@ -67,18 +74,42 @@ T = Trait
 _RATE_CHANGES = dict.fromkeys((T.STEADY_SGD, T.PLAIN_SGD), Reason.NO_PROOF)
 _ONLY_DIGITAL = {T.PACKETS: Reason.NOT_IMPLEMENTED}
 
-_SERVER = Case("with a server", lambda e: e.aggregation.kind == "server")
-_NO_SERVER = Case("without a server", lambda e: e.aggregation.kind != "server")
-_DIGITAL = Case("on a digital radio", lambda e: e.radio.kind == "digital")
-_ON_AIR = Case("", lambda e: e.radio.kind != "ideal")
-_GIVEN_RATE = Case("with a given error rate", lambda e: e.radio.snr == "none")
-_CHANGING = Case("", lambda e: e.links_change)
-_BY_ROUND = Case("with time-varying links", lambda e: e.graph.has_edges_by_round)
-_PER_LINK = Case(
-    "on changing links other than random pairs",
-    lambda e: has_link_memories(e) and e.graph.kind != "random_pairs",
-)
-_LATE = Case("below `devices`", lambda e: e.has_late_devices)
+
+def _has_server(experiment: UncheckedExperiment) -> bool:
+    return experiment.aggregation.kind == "server"
+
+
+def _has_no_server(experiment: UncheckedExperiment) -> bool:
+    return experiment.aggregation.kind != "server"
+
+
+def _is_digital(experiment: UncheckedExperiment) -> bool:
+    return experiment.radio.kind == "digital"
+
+
+def _is_on_air(experiment: UncheckedExperiment) -> bool:
+    return experiment.radio.kind != "ideal"
+
+
+def _has_given_error_rate(experiment: UncheckedExperiment) -> bool:
+    return experiment.radio.snr == "none"
+
+
+def _links_change(experiment: UncheckedExperiment) -> bool:
+    return experiment.links_change
+
+
+def _has_edges_by_round(experiment: UncheckedExperiment) -> bool:
+    return experiment.graph.has_edges_by_round
+
+
+def _has_memory_per_link(experiment: UncheckedExperiment) -> bool:
+    return has_link_memories(experiment) and experiment.graph.kind != "random_pairs"
+
+
+def _has_late_devices(experiment: UncheckedExperiment) -> bool:
+    return experiment.has_late_devices
+
 
 _DEADLINE = "aggregation.round_deadline_air_s"
 _WALL_DEADLINE = "runtime.round_deadline_wall_s"
@@ -130,7 +161,7 @@ PARTS: tuple[Part, ...] = (
         because=_ONLY_DIGITAL,
     ),
     Part("aggregation.kind = ring|auto", "tree", breaks=(T.MEMORIES,)),
-    Part("aggregation.staleness_rounds", "0", needs=(T.GOSSIP,), breaks=(T.SAME_ROUND,), only=_NO_SERVER),
+    Part("aggregation.staleness_rounds", "0", needs=(T.GOSSIP,), breaks=(T.SAME_ROUND,), only=_has_no_server),
     Part("aggregation.gossip_steps", "1", needs=(T.SAME_ROUND,), breaks=(T.ONE_EXCHANGE,)),
     Part(_DEADLINE, needs=(T.SAME_ROUND, T.ONE_SERVER, T.AIR_TIME)),
     # Without ACKs, only one end drops a late frame.
@@ -158,24 +189,24 @@ PARTS: tuple[Part, ...] = (
     ),
     Part("aggregation.kind = server", "tree", needs=(T.ALL_LINKS,)),
     Part("aggregation.kind != server", "server", breaks=(T.SERVER,)),
-    Part("aggregation.participation", breaks=(T.FIXED_STEPS,), only=_SERVER),
+    Part("aggregation.participation", breaks=(T.FIXED_STEPS,), only=_has_server),
     # The server would score and export local layers that nobody has trained.
     Part(
         "aggregation.server_trains = false",
         "true",
         needs=(T.ONE_MODEL,),
         because={T.ONE_MODEL: Reason.NOT_IMPLEMENTED},
-        only=_SERVER,
+        only=_has_server,
     ),
-    Part("aggregation.downlink = ideal", "radio", needs=(T.ONE_SERVER,), only=_SERVER),
+    Part("aggregation.downlink = ideal", "radio", needs=(T.ONE_SERVER,), only=_has_server),
     Part("aggregation.outer_adam", "false", needs=(T.SERVER,), because={T.SERVER: Reason.NOT_IMPLEMENTED}),
-    Part(_DEADLINE, needs=(T.PLAIN_UPLINKS, T.FRESH_UPDATES), breaks=(T.ONE_DEADLINE,), only=_SERVER),
+    Part(_DEADLINE, needs=(T.PLAIN_UPLINKS, T.FRESH_UPDATES), breaks=(T.ONE_DEADLINE,), only=_has_server),
     Part(
         "aggregation.staleness_rounds",
         "0",
         needs=(T.PLAIN_UPLINKS,),
         breaks=(T.FRESH_UPDATES,),
-        only=_SERVER,
+        only=_has_server,
     ),
     Part(
         "aggregation.clusters",
@@ -183,30 +214,30 @@ PARTS: tuple[Part, ...] = (
         needs=(T.PACKETS, T.FRESH_UPDATES, T.ALL_STAY),
         breaks=(T.ONE_SERVER,),
         because=_ONLY_DIGITAL,
-        only=_SERVER,
+        only=_has_server,
     ),
     # Graphs
-    Part("graph.kind", "star", needs=(T.ONE_SERVER,), only=_BY_ROUND),
+    Part("graph.kind", "star", needs=(T.ONE_SERVER,), only=_has_edges_by_round),
     Part(
         "graph.kind and aggregation.kind != server|none",
         "a static graph",
         breaks=(T.FIXED_LINKS,),
-        only=_BY_ROUND,
+        only=_has_edges_by_round,
     ),
     Part(
         f"graph.kind = {'|'.join(DIRECTED_KINDS)}",
         "random_pairs",
         breaks=(T.TWO_WAY, T.KEEPS_MEAN),
-        only=_CHANGING,
+        only=_links_change,
     ),
     Part(
         "graph.directed",
         "false",
         needs=(T.ONE_SERVER,),
         breaks=(T.TWO_WAY, T.KEEPS_MEAN, T.FIXED_LINKS),
-        only=Case("", lambda e: e.graph.is_custom and e.aggregation.kind != "none"),
+        only=lambda e: e.graph.is_custom and e.aggregation.kind != "none",
     ),
-    Part("graph.sleep_share", breaks=(T.FIXED_LINKS, T.ALL_AWAKE), only=_CHANGING),
+    Part("graph.sleep_share", breaks=(T.FIXED_LINKS, T.ALL_AWAKE), only=_links_change),
     Part("graph.sleep_share", breaks=(T.FIXED_STEPS,)),
     Part("graph.weights = uniform", "metropolis", needs=(T.REGULAR,)),
     Part(
@@ -214,13 +245,13 @@ PARTS: tuple[Part, ...] = (
         "metropolis or max_degree",
         needs=(T.FIXED_LINKS,),
         because={T.FIXED_LINKS: Reason.MATHEMATICS},
-        only=_CHANGING,
+        only=_links_change,
     ),
     Part("graph.kind = star and devices != 1|2", "ring", breaks=(T.REGULAR,)),
     Part("graph.kind != complete|ring", "complete", breaks=(T.COMPLETE,)),
     Part("graph.kind = ring and devices != 1|2|3", "complete", breaks=(T.COMPLETE,)),
     # Traces and mobility
-    Part("graph.kind = contacts|in_range", "a static graph", breaks=(T.LASTING_LINKS,), only=_CHANGING),
+    Part("graph.kind = contacts|in_range", "a static graph", breaks=(T.LASTING_LINKS,), only=_links_change),
     Part("graph.kind = trace", "star", needs=(T.ONE_SERVER,)),
     Part("trace.links and graph.kind = trace", breaks=(T.MOVING_LINKS,)),
     Part("trace.contacts and graph.kind = contacts", breaks=(T.MOVING_LINKS, T.POSITIONS)),
@@ -229,7 +260,7 @@ PARTS: tuple[Part, ...] = (
         "trace.presence = recorded and mobility.kind = trace",
         "always",
         breaks=(T.FIXED_LINKS, T.LASTING_LINKS),
-        only=_CHANGING,
+        only=_links_change,
     ),
     Part("mobility.kind", needs=(T.MOVING_LINKS,), breaks=(T.FIXED_POSITIONS,)),
     Part(
@@ -237,16 +268,16 @@ PARTS: tuple[Part, ...] = (
         "geometry",
         needs=(T.PACKETS,),
         breaks=(T.SNRS, T.SIMULATED_ERRORS, T.ALL_LINKS),
-        only=_ON_AIR,
+        only=_is_on_air,
     ),
     Part(
         "radio.snr = none",
         needs=(T.PACKETS,),
         breaks=(T.SNRS,),
-        only=_ON_AIR,
+        only=_is_on_air,
         remedy="use radio.snr_db instead of radio.packet_loss or radio.ber",
     ),
-    Part("radio.snr = geometry and aggregation.kind != none", "given", needs=(T.POSITIONS,), only=_ON_AIR),
+    Part("radio.snr = geometry and aggregation.kind != none", "given", needs=(T.POSITIONS,), only=_is_on_air),
     Part(
         "radio.snr != geometry and graph.kind != in_range and graph.changes = false",
         "geometry",
@@ -256,9 +287,11 @@ PARTS: tuple[Part, ...] = (
     # Policies
     *_policy_rows("policy.kind"),
     *_policy_rows("policy.power and policy.kind = none"),
-    Part("policy.kind = best_channel|proportional_fair", "random", needs=(T.SNRS,), only=_GIVEN_RATE),
-    Part("policy.power", "max", needs=(T.SNRS,), only=_GIVEN_RATE),
-    Part("policy.min_band_share", needs=(T.DIVISIBLE_BAND,), only=_DIGITAL),
+    Part(
+        "policy.kind = best_channel|proportional_fair", "random", needs=(T.SNRS,), only=_has_given_error_rate
+    ),
+    Part("policy.power", "max", needs=(T.SNRS,), only=_has_given_error_rate),
+    Part("policy.min_band_share", needs=(T.DIVISIBLE_BAND,), only=_is_digital),
     # Methods and rules
     *_rows("aggregation.method", METHOD_SPECS, "mixing").values(),
     Part("aggregation.rule = weighted_mean"),
@@ -281,7 +314,7 @@ PARTS: tuple[Part, ...] = (
         "aggregation.outer_momentum and aggregation.correction = outer",
         "0.5",
         needs=(T.NO_LAG,),
-        only=Case("above 0.5", lambda e: e.aggregation.outer_momentum > 0.5),
+        only=lambda e: e.aggregation.outer_momentum > 0.5,
     ),
     # Codecs
     Part("codec.kind = float32"),
@@ -290,14 +323,14 @@ PARTS: tuple[Part, ...] = (
     # Each place of a frame has a memory, which must be equal at both ends.
     Part(_FEEDBACK, "float32", needs=(T.PACKETS, T.MEMORIES, T.SAME_ROUND, T.WHOLE_MODEL, T.INTACT)),
     Part(_FEEDBACK, "float32", needs=(T.ONE_SERVER, T.TWO_WAY), breaks=(T.PLAIN_UPLINKS,)),
-    Part(_FEEDBACK, "float32", needs=(T.OWN_FRAMES,), only=_PER_LINK),
+    Part(_FEEDBACK, "float32", needs=(T.OWN_FRAMES,), only=_has_memory_per_link),
     # Each client has a memory of its own.
     Part(
         _FEEDBACK,
         "float32",
         needs=(T.MIXING, T.OWN_FRAMES),
         because={T.OWN_FRAMES: Reason.NOT_IMPLEMENTED},
-        only=_SERVER,
+        only=_has_server,
     ),
     Part(f"{_FEEDBACK} and {_GOSSIP}", "float32", needs=(T.ACKS,)),
     *_codec_rows(),
@@ -333,26 +366,26 @@ PARTS: tuple[Part, ...] = (
         because={T.GOSSIP: Reason.MATHEMATICS},
     ),
     Part("radio.analog.power_limit = mean and radio.kind = analog", "peak", breaks=(T.PEAK_POWER,)),
-    Part("radio.cast = broadcast", "unicast", breaks=(T.OWN_FRAMES,), only=_DIGITAL),
-    Part("radio.symmetric = true", "false", needs=(T.SAME_ROUND,), breaks=(T.ALL_PACKETS,), only=_DIGITAL),
-    Part("radio.symmetric = false", "true", breaks=(T.KEEPS_MEAN,), only=_DIGITAL),
+    Part("radio.cast = broadcast", "unicast", breaks=(T.OWN_FRAMES,), only=_is_digital),
+    Part("radio.symmetric = true", "false", needs=(T.SAME_ROUND,), breaks=(T.ALL_PACKETS,), only=_is_digital),
+    Part("radio.symmetric = false", "true", breaks=(T.KEEPS_MEAN,), only=_is_digital),
     Part(
         "radio.symmetric = false and radio.kind = digital",
         "true",
         breaks=(T.ACKS,),
-        only=Case("without retransmissions", lambda e: not e.radio.acknowledged),
+        only=lambda e: not e.radio.acknowledged,
     ),
     Part(
         "radio.bad_packets = accept",
         "erase",
         needs=(T.SAME_ROUND,),
         breaks=(T.KEEPS_MEAN, T.INTACT),
-        only=_DIGITAL,
+        only=_is_digital,
     ),
     Part(
         "radio.phy.kind != textbook",
         breaks=(T.TEXTBOOK, T.DIVISIBLE_BAND),
-        only=_ON_AIR,
+        only=_is_on_air,
         remedy="leave out radio.profile and radio.phy",
     ),
     Part("radio.rate = adaptive", "fixed", needs=(T.SNRS,), breaks=(T.ONE_CURVE,)),
@@ -369,12 +402,12 @@ PARTS: tuple[Part, ...] = (
         "tdma",
         needs=(T.ONE_SERVER, T.ALL_SEND, T.PACKETS, T.ONE_HOP, T.SAME_ROUND),
         breaks=(T.PLAIN_UPLINKS, T.POLLING, T.DIVISIBLE_BAND, T.ANY_LENGTH),
-        only=_ON_AIR,
+        only=_is_on_air,
     ),
     Part("radio.access = parallel", "tdma", breaks=(T.ONE_BAND,)),
     Part("radio.shared_bandwidth and radio.access = parallel", "false", needs=(T.DIVISIBLE_BAND,)),
     Part("radio.duty_cycle", "1", needs=(T.ONE_BAND,)),
-    Part("radio.duty_cycle", breaks=(T.POLLING,), only=_ON_AIR),
+    Part("radio.duty_cycle", breaks=(T.POLLING,), only=_is_on_air),
     # Data, models and tasks
     Part("model.kind = cnn|resnet20|vit", "mlp", needs=(T.IMAGES,)),
     Part("model.kind = tabular", "mlp", needs=(T.COLUMNS,)),
@@ -401,10 +434,7 @@ PARTS: tuple[Part, ...] = (
     Part(
         "data.file",
         breaks=(T.COMMON_TEST,),
-        only=Case(
-            "with a test set on each device",
-            lambda e: is_per_device(e.data.file) and is_per_device(e.data.test_file or e.data.file),
-        ),
+        only=lambda e: is_per_device(e.data.file) and is_per_device(e.data.test_file or e.data.file),
         remedy="name a common data.test_file",
     ),
     # Local training
@@ -459,7 +489,7 @@ PARTS: tuple[Part, ...] = (
     Part("training.proximal", "0", breaks=(T.STEP_SUMS,)),
     Part("training.local_epochs", needs=(T.STORED_SAMPLES,), remedy="use training.local_steps instead"),
     Part("training.device_weights = samples", "equal", breaks=(T.STEADY_SGD,)),
-    Part("training.device_weights = samples", "equal", needs=(T.FIXED_DATA,), only=_SERVER),
+    Part("training.device_weights = samples", "equal", needs=(T.FIXED_DATA,), only=_has_server),
     Part("training.device_weights = samples and training.loop = script", "equal", breaks=(T.LATE_START,)),
     Part("training.calibration_rounds", needs=(T.EQUALS, T.ALL_AWAKE, T.UPLOADS, T.FIXED_LOSS)),
     Part(
@@ -472,8 +502,8 @@ PARTS: tuple[Part, ...] = (
         "0",
         needs=(T.CURRENT_MODEL, T.SAME_ROUND, T.FRESH_UPDATES, T.ALL_AWAKE, T.TWO_WAY, T.LASTING_LINKS),
     ),
-    Part("aggregation.participation", breaks=(T.CURRENT_MODEL,), only=_SERVER),
-    Part(_DEADLINE, breaks=(T.CURRENT_MODEL,), only=_SERVER),
+    Part("aggregation.participation", breaks=(T.CURRENT_MODEL,), only=_has_server),
+    Part(_DEADLINE, breaks=(T.CURRENT_MODEL,), only=_has_server),
     Part("validation.verdict and validation.fraction", "false", needs=(T.PREDICTIONS, T.FIXED_STEPS)),
     Part("task.kind != classification|multilabel|regression", "classification", breaks=(T.PREDICTIONS,)),
     # Privacy
@@ -525,14 +555,14 @@ PARTS: tuple[Part, ...] = (
         needs=(T.ONE_SERVER, T.FRESH_UPDATES, T.DRAWN_CLIENTS, T.ONE_DEADLINE, *_EXACT_LINKS),
         breaks=(T.CURRENT_MODEL,),
         because=_ONLY_DIGITAL,
-        only=_SERVER,
+        only=_has_server,
     ),
-    Part("runtime.start_devices", needs=(T.LATE_START,), only=_LATE),
+    Part("runtime.start_devices", needs=(T.LATE_START,), only=_has_late_devices),
     Part(
         "runtime.start_devices and aggregation.kind = server",
         needs=(T.ONE_SERVER, T.DRAWN_CLIENTS, T.PACKETS),
         because=_ONLY_DIGITAL,
-        only=_LATE,
+        only=_has_late_devices,
     ),
     Part("runtime.site_files = local", breaks=(T.UPLOADS,)),
     Part("log.sinks", needs=(T.GATHERING,), remedy="leave out log.sinks, and use hearsay report"),
