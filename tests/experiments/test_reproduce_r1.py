@@ -87,6 +87,14 @@ def test_controls_compute_as_much_as_their_methods(difficulty):
     assert experiments[arms.BASE].data.shown == experiments[arms.SMALL].data.shown == difficulty.shown
 
 
+@pytest.mark.parametrize(("difficulty", "selects"), [(arms.EASY, True), (arms.HARD, False)])
+def test_only_the_easy_page_says_that_grpo_selects_the_steps(difficulty, selects):
+    comparison = stages.stages_on_sums(
+        STAGES, {}, scale=1, has_pilot=False, seeds=(1,), difficulty=difficulty
+    )
+    assert ("GRPO selects them" in " ".join(comparison.show(Measured(())).notes)) == selects
+
+
 def test_four_devices_share_the_samples_of_one_and_continue_their_own_chain():
     experiments = experiments_of(radio.chain_over_radio(STAGES, {}, scale=1, seeds=(1,)))
     for stage in radio.CHAIN:

@@ -34,6 +34,8 @@ class Difficulty:
     name: str
     title: str
     text: str
+    note: str
+    """What the page says below the results about the origin of the written steps."""
     shown: float
     """The share of the solutions in pre-training that show their steps."""
     rounds: Mapping[str, int]
@@ -53,6 +55,7 @@ EASY = Difficulty(
     title="Growing reasoning, cold start and distillation",
     text="In pre-training, 40 % of the solutions show the running totals. The cold start fine-tunes that "
     "model on 200 of its problems, all with running totals.",
+    note="The model has seen written steps in pre-training. GRPO selects them, and does not invent them.",
     shown=0.4,
     rounds={
         SHORT: 163,
@@ -76,6 +79,8 @@ HARD = Difficulty(
     title="Cold start and distillation when pre-training seldom shows the steps",
     text="In pre-training, only 5 % of the solutions show the running totals. The cold start has to teach "
     "them, so it fine-tunes that model on all of its problems, with running totals.",
+    note="The model has seldom seen written steps in pre-training. The cold start and distillation teach "
+    "them by supervision, which their controls do not get.",
     shown=0.05,
     rounds={BASE: 160, COLD: 60, GRPO: 133, COLD_GRPO: 20, SMALL: 160, DISTILLED: 70, SMALL_GRPO: 141},
     cold_start=LARGE_BATCHES,

@@ -66,7 +66,7 @@ def stages_on_sums(
         file=file,
         arms=arms,
         seeds=tuple(seeds),
-        show=partial(_show, [arm.name for arm in arms]),
+        show=partial(_show, [arm.name for arm in arms], difficulty.note),
         pilot=Pilot(PILOT_SEEDS, "accuracy", accuracy),
     )
 
@@ -98,7 +98,7 @@ def computing_ratios(measured: Measured) -> dict[str, float]:
     }
 
 
-def _show(arms: Sequence[str], measured: Measured) -> Shown:
+def _show(arms: Sequence[str], note: str, measured: Measured) -> Shown:
     def gains(claim: str, arm: str, other: str, quantity: Quantity = accuracy) -> Verdict:
         label = "accuracy gained" if quantity is accuracy else "bytes gained"
         return judge(claim, [Case(label, measured.differences(arm, other, quantity), low=LEAST_GAIN)])
@@ -130,7 +130,7 @@ def _show(arms: Sequence[str], measured: Measured) -> Shown:
             "Computing is the number of samples of a run times the operations that PyTorch counts for one. A "
             "forward pass, as for drawing a completion, counts a third. Distillation includes the "
             f"teacher's completions, but not the three stages that trained the teacher.{ratios}",
-            "The model has seen written steps in pre-training. GRPO selects them, and does not invent them.",
+            note,
         ),
     )
 
