@@ -109,5 +109,6 @@ def test_model_is_built_in_the_run_folder_if_the_project_is_gone(moved, monkeypa
 
     monkeypatch.setattr(trained, "build_untrained", build)
     monkeypatch.setattr(trained, "load_model_", lambda *_: None)
-    trained.load_trained(stored_experiment(moved.folder), moved.folder / "device-0.safetensors", "schema")
+    monkeypatch.setattr(trained, "schema_of_run", lambda *_: None)
+    trained.load_of_run(stored_experiment(moved.folder), moved.folder, 0)
     assert places == [moved.folder]
