@@ -260,10 +260,10 @@ def _status_rows(runs: Sequence[SummaryFields]) -> Rows:
 
 
 def _validity(summary: SummaryFields) -> str:
-    """Return the state of the results; beside a warning, "valid" would read as approval of the training."""
+    """Return the state of the results; beside a warning, "valid" alone would read as approval."""
     if not summary.valid:
         return "INVALID"
-    return "see warnings" if summary.warnings else "valid"
+    return "valid, see warnings" if summary.warnings else "valid"
 
 
 def _rounds(summary: SummaryFields) -> str:

@@ -356,7 +356,7 @@ def test_table_shows_validity():
 def test_table_does_not_approve_results_with_a_warning():
     summary = summary_of().model_copy(update={"warnings": ("the loss grows",)})
     assert summary.valid
-    assert "results see warnings" in printed(summary)
+    assert "results valid, see warnings" in printed(summary)
 
 
 @pytest.mark.parametrize(
