@@ -4,6 +4,7 @@
 # make test-slow  the tests that make test omits, except the long ones
 # make test-durations  the tests of test and test-slow, and records the slow ones; FILES=tests/node for only those
 # make test-long  the long tests: statistics of many runs, benchmarks, whole pages
+# make test-rest  test-slow and test-long in one call, which collects and imports only once
 # make test-gpu   the tests that need GPUs; two GPUs suffice for DDP, FSDP2 and nccl
 # make test-host-cuda  those of them that need no nccl, on GPUs that the CPU emulates; needs g++
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
@@ -30,7 +31,7 @@ RELEASE ?= e3ebda33
 PROGRAMS ?=
 # A file to which the times of all tests are appended; see tests/tools/durations.py.
 TEST_DURATIONS ?=
-# Options of pytest that select files for test-long.
+# Options of pytest that select files for test-long and test-rest.
 LONG_FILES ?=
 # One worker more than cores: tests that start processes often wait.
 TEST_WORKERS ?= $$(($$(nproc) + 1))
@@ -47,7 +48,7 @@ GPU_TESTS = -m gpu -rfEs $(shell grep -rlF --include='test_*.py' mark.gpu tests 
 PRINT_PACKAGES := import sysconfig; print(sysconfig.get_path("purelib"))
 PRINT_METHODS := from protocol.experiment.files.methods import METHODS; print(*METHODS, sep=",")
 
-.PHONY: demo test test-quick test-slow test-durations test-long test-gpu test-host-cuda test-versions check simulate chaos reproduce methods picture docs bench flower peers clean
+.PHONY: demo test test-quick test-slow test-durations test-long test-rest test-gpu test-host-cuda test-versions check simulate chaos reproduce methods picture docs bench flower peers clean
 
 demo: $(VENV)/node.installed
 	$(BIN)/hearsay run experiments/quickstart.toml
@@ -73,6 +74,9 @@ test-durations: $(VENV)/dev.installed
 
 test-long: $(VENV)/dev.installed
 	$(PYTEST) -m "$(LONG)" --numprocesses $(TEST_WORKERS) --dist worksteal --durations 20 $(LONG_FILES)
+
+test-rest: $(VENV)/dev.installed
+	$(TEST) -m "not long or ($(LONG))" --numprocesses $(TEST_WORKERS) --part=slow --part=long --durations 20 $(LONG_FILES)
 
 test-gpu: $(VENV)/dev.installed
 	$(PYTEST) $(GPU_TESTS)

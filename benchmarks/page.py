@@ -60,7 +60,8 @@ def main() -> None:
     parser.add_argument("--repeats", type=int, default=5, help="(default: %(default)s)")
     parser.add_argument("--wall-s", type=float, default=10, help="of a repeat in the real run (default: 10)")
     args = parser.parse_args()
-    program = os.environ.get("HEARSAY_CHROMIUM") or shutil.which("chromium")
+    installed = shutil.which("chromium") or shutil.which("chromium-headless-shell")
+    program = os.environ.get("HEARSAY_CHROMIUM") or installed
     if not program:
         raise SystemExit("no Chromium: install it, or set HEARSAY_CHROMIUM to its program")
     print(environment())

@@ -17,8 +17,7 @@ STAGES = [
     "computing",
     "containers",
     "readme",
-    "slow",
-    "long",
+    "rest",
     "gpu",
     "leftovers",
 ]
@@ -61,9 +60,9 @@ def timed(result):
         (
             [],
             STAGES,
-            ["check", "test-long", "box", "demo", "test", "test-slow", "test-long", "test-host-cuda"],
+            ["check", "test-rest", "box", "demo", "test", "test-rest", "test-host-cuda"],
         ),
-        (["slow"], ["programs", "install", "slow"], ["test-slow"]),
+        (["rest"], ["programs", "install", "rest"], ["test-rest"]),
         (["check"], ["install", "check"], ["check"]),
         (["gpu"], ["install", "gpu"], ["test-host-cuda"]),
         (["containers"], ["programs", "install", "containers"], ["box"]),
@@ -85,7 +84,7 @@ def test_failure_ends_the_run_with_its_code_and_output(ci, program, stage):
     assert result.stdout.endswith(", failed\n")
 
 
-@pytest.mark.parametrize("arguments", [["chek"], ["check", "long"], [""]])
+@pytest.mark.parametrize("arguments", [["chek"], ["check", "rest"], [""]])
 def test_unknown_stage_is_refused(ci, arguments):
     result = ci(*arguments)
     assert (result.returncode, result.stdout) == (2, "")

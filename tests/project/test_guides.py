@@ -15,6 +15,8 @@ from pathlib import Path
 import pytest
 
 from tests.support import ROOT
+from tests.support.fleet import NO_EXEC
+from tests.support.preloaded import HEARSAY
 from tests.support.runs import RUN_WALL_S
 
 FILE_NAME = re.compile(r"# ([\w./-]+\.(?:py|toml))\b")
@@ -66,7 +68,8 @@ def run_line(page, line, commands, monkeypatch):
             short.append(ONE_WORKER)
         short += SMALLER.get((page.stem, name), [])
         before = NO_SWEEP_FIGURE if name == "sweep" else ""
-        finish(commands.start(name, *words[:end], *short, *words[end:], before=before), line)
+        program = NO_EXEC if name in ("predict", "export", "generate") else HEARSAY
+        finish(commands.start(name, *words[:end], *short, *words[end:], before=before, program=program), line)
     elif script := re.fullmatch(r"python (\w+\.py)", line):
         finish(commands.start(program=SCRIPT.format(script[1])), line)
     else:

@@ -85,6 +85,7 @@ def test_stages_of_ci_run_and_measure_each_test_once_outside_a_repository(root):
     assert make(root, "test", "TEST_DURATIONS=times") == ["computes[0]", "smoke"]
     assert make(root, "test-slow", "TEST_DURATIONS=times") == ["computes[0.2]", "forks"]
     assert make(root, "test-long", "TEST_DURATIONS=times") == ["long"]
+    assert make(root, "test-rest") == ["computes[0.2]", "forks", "long"]
     assert read_record(root) == before
     (root / RECORD).unlink()
     run(root, sys.executable, "-m", "tests.tools.durations", "times")

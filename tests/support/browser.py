@@ -14,7 +14,7 @@ FLAGS = ("--disable-gpu", "--disable-quic")  # Playwright itself turns off updat
 
 def find_chromium():
     """Return the program that the variable names, even if it is absent, or else one in PATH, or None."""
-    found = map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))
+    found = map(shutil.which, ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"))
     return os.environ.get(VARIABLE) or next(filter(None, found), None)
 
 

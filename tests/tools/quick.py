@@ -1,9 +1,10 @@
-"""A pytest plugin that selects the tests of `make test-quick`, `make test` and `make test-slow`.
+"""A pytest plugin that selects the tests of `make test-quick`, `test`, `test-slow` and `test-rest`.
 
-Each test belongs to exactly one part:
+Each test belongs to the first part that fits it:
 
+- `long`, if it has that marker.
 - `quick`, if the record does not list it as slow, or if its file has changed. So a new test is always quick.
-- `smoke`, if it is not quick and has that marker.
+- `smoke`, if it has that marker.
 - `slow` otherwise.
 """
 
@@ -15,14 +16,13 @@ import pytest
 
 from tests.tools.durations import RECORD, file_of, read_record, recorded_name
 
+PARTS = ("long", "quick", "smoke", "slow")
 COPY_WALL_S = 60
 """Copying the project gives its files modification times that differ by less than this."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption(
-        "--part", action="append", choices=("quick", "smoke", "slow"), help="run this part; may be repeated"
-    )
+    parser.addoption("--part", action="append", choices=PARTS, help="run this part; may be repeated")
     parser.addoption(
         "--since", default="HEAD", metavar="COMMIT", help="tests in files that differ from COMMIT are quick"
     )
@@ -42,6 +42,8 @@ class Selector:
         self.slow = slow
 
     def part_of(self, item: pytest.Item) -> str:
+        if item.get_closest_marker("long"):
+            return "long"
         if recorded_name(item.nodeid) not in self.slow:
             return "quick"
         return "smoke" if item.get_closest_marker("smoke") else "slow"
