@@ -26,6 +26,7 @@ from protocol.experiment.checks.script import require_known_model
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import by_section, device_parts, options_of
 from protocol.experiment.sections.learning import TaskSection
+from protocol.host.bundled import PAPER_SETTINGS
 from protocol.host.notes import warn
 from protocol.host.storage import run_files
 from protocol.stored.earlier_run import ModelFiles, start_files
@@ -185,7 +186,8 @@ def load_of_run(experiment: Experiment, folder: Path, device: Which) -> nn.Modul
         return module
     if not 0 <= device < experiment.devices:
         raise BadInput(f"device {device}: {folder} has the devices 0 to {experiment.devices - 1}")
-    if not Path(experiment.folder).is_dir():  # the project has moved, and the run has copies of its code
+    if experiment.folder.endswith(PAPER_SETTINGS) and not Path(experiment.folder).is_dir():
+        # That installation is gone, and the models of the papers need only the run's copies of their code.
         experiment = experiment.model_copy(update={"folder": str(folder)})
     return load_trained(experiment, folder / run_files.parameters_file(device))
 

@@ -105,7 +105,7 @@ def _refuse_another(path: Path, there: SweepRecord, grid: SweepGrid) -> None:
             f"name a new folder"
         )
     was, now = flat_table(there.base), flat_table(base_of(grid))
-    for key in sorted((was.keys() & now.keys()) - {"folder"}):  # each point compares its own files
+    for key in sorted(was.keys() & now.keys()):
         if was[key] != now[key]:
             raise BadInput(
                 f"--out {path}: contains another sweep ({key} = {_shown(was[key])} there, "

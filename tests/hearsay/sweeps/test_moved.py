@@ -1,4 +1,4 @@
-"""Finished points are kept if their inputs have only moved; otherwise a note says why they run again."""
+"""Finished points are kept by another installation; otherwise a note says why they run again."""
 
 import shutil
 from dataclasses import replace
@@ -15,29 +15,34 @@ from hearsay.sweeps.points.grid import lay_out_grid
 from hearsay.sweeps.points.inputs import recorded
 from hearsay.sweeps.points.record import base_of
 from node.learning import trained
+from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import dump, load, with_values
+from protocol.host import bundled
 from protocol.stored.reading import stored_experiment
 from protocol.stored.version import write_format
 from tests.support.fake_runs import summary
 
+OLD = f"old/{bundled.PAPER_SETTINGS}"
+NEW = f"new/{bundled.PAPER_SETTINGS}"
 TABLE = 'kind = "table"\nfile = "rows.csv"'
 FUNCTION = 'kind = "net.py:rows"\nrows_path = "{folder}/rows.csv"'
 
 
 def project(folder, data=TABLE):
-    folder.mkdir()
+    folder.mkdir(parents=True)
     (folder / "net.py").write_text("def build(): ...\ndef rows(rows_path): ...")
     (folder / "rows.csv").write_text("rows")
-    (folder / "first.safetensors").write_text("weights")
-    model = 'kind = "net.py:build"\nstart_from = "first.safetensors"'
+    weights = folder.parents[3] / "first.safetensors"
+    weights.write_text("weights")
+    model = f'kind = "net.py:build"\nstart_from = "{weights}"'
     (folder / "e.toml").write_text(f"[model]\n{model}\n[data]\n{data.format(folder=folder)}")
     return folder / "e.toml"
 
 
 @pytest.fixture(params=[TABLE, FUNCTION], ids=["table", "function"])
 def moved(request, tmp_path, monkeypatch):
-    """Return a point of the project `new`, which was finished in a project that no longer exists."""
-    old = tmp_path / "old"
+    """Return a point of the installation `new`, which was finished by one that no longer exists."""
+    old = tmp_path / OLD
     run = tmp_path / "run"
     point = runner.Point("", load(project(old, request.param)), run)
     run.mkdir()
@@ -48,10 +53,11 @@ def moved(request, tmp_path, monkeypatch):
         (run / "summary.json").write_text(summary().model_dump_json())
         (run / "data.json").touch()
     shutil.rmtree(old)
-    rows = tmp_path / "new/rows.csv"
+    monkeypatch.setattr(bundled, "EXPERIMENTS", tmp_path / "new/experiments")
+    rows = tmp_path / NEW / "rows.csv"
     monkeypatch.setattr(runner, "read_data", lambda _: "rows")
     monkeypatch.setattr(CurrentData, "find_change", lambda *_: None if rows.read_text() == "rows" else 0)
-    return replace(point, experiment=load(project(tmp_path / "new", request.param)))
+    return replace(point, experiment=load(project(tmp_path / NEW, request.param)))
 
 
 def test_moved_point_is_kept(moved, capsys):
@@ -63,9 +69,9 @@ def test_moved_point_is_kept(moved, capsys):
 @pytest.mark.parametrize(
     ("file", "reason"),
     [
-        ("new/net.py", ".kind has changed"),
-        ("new/first.safetensors", "the content of model.start_from has changed"),
-        ("new/rows.csv", "the data have changed"),
+        (f"{NEW}/net.py", ".kind has changed"),
+        ("first.safetensors", "the content of model.start_from has changed"),
+        (f"{NEW}/rows.csv", "the data have changed"),
         ("run/summary.json", "cannot be read"),
     ],
 )
@@ -82,24 +88,29 @@ def test_changed_setting_is_named(moved, capsys):
     assert "rounds has changed, so finished points run again" in capsys.readouterr().err
 
 
-@pytest.mark.parametrize("hashes", ["inputs.json", "data.json"])
-def test_paths_count_without_hashes(moved, capsys, hashes):
-    (moved.folder / hashes).unlink()
+def test_paths_of_a_user_count(moved, monkeypatch, tmp_path, capsys):
+    monkeypatch.setattr(bundled, "EXPERIMENTS", tmp_path / "installed/experiments")
     assert runner.finished(moved, CurrentData()) is None
     assert "folder has changed" in capsys.readouterr().err
 
 
-def test_sweep_resumes_from_another_folder(tmp_path, monkeypatch):
-    old = lay_out_grid(project(tmp_path / "old"), [], parse_axes(["seed=1,2"]))
-    new = lay_out_grid(project(tmp_path / "new"), [], parse_axes(["seed=1,2"]))
+def test_paths_count_without_hashes(moved, capsys):
+    (moved.folder / "data.json").unlink()
+    assert runner.finished(moved, CurrentData()) is None
+    assert "folder has changed" in capsys.readouterr().err
+
+
+def test_sweep_of_another_project_is_refused(tmp_path, monkeypatch):
+    old = lay_out_grid(project(tmp_path / OLD), [], parse_axes(["seed=1,2"]))
+    new = lay_out_grid(project(tmp_path / NEW), [], parse_axes(["seed=1,2"]))
     record = SimpleNamespace(keys=old.keys, base=base_of(old), points=())
     monkeypatch.setattr("hearsay.sweeps.points.folder.read_record", lambda _: record)
     (tmp_path / "sweep.json").touch()
-    with SweepFolder.open(tmp_path, new) as folder:
-        assert folder.path == tmp_path
+    with pytest.raises(BadInput, match=r"another sweep \(folder"), SweepFolder.open(tmp_path, new):
+        pass
 
 
-def test_model_is_built_in_the_run_folder_if_the_project_is_gone(moved, monkeypatch):
+def test_model_is_built_in_the_run_folder_if_the_installation_is_gone(moved, monkeypatch):
     module = SimpleNamespace(eval=lambda: None)
     places = []
 
