@@ -106,9 +106,11 @@ def sentence(record: BenchRecord, made: Bench) -> str:
 
 
 def _period_notes(record: BenchRecord, made: Bench) -> list[str]:
-    """Return what the period and the projected time cannot include."""
+    """Return what the period and the projected time do and do not include."""
     experiments = made.request.experiments.values()
     notes = []
+    if record.planned_rounds:
+        notes.append("The projection includes the start-up and the end of the run.")
     if any(misses_checkpoints(one, record.rounds) for one in experiments):
         notes.append("No checkpoint was due in the measured rounds; raise --rounds to include one.")
     if record.planned_rounds and any(

@@ -86,6 +86,13 @@ def test_default_cases_have_a_line_each(printed):
     assert "p99" in printed(record, details=True)
 
 
+@pytest.mark.parametrize("rounds", [None, 20])
+def test_projection_names_the_start_up(printed, rounds):
+    record = make_record([make_case(CASES[0], [run_of({"train": 1.0})])], command=("python", "x"))
+    text = printed(record.model_copy(update={"planned_rounds": rounds}))
+    assert ("includes the start-up" in text) == bool(rounds)
+
+
 def test_own_names_stay_text(printed):
     case = Case(devices=2, params="[b]:x:.py", transport="zmq", radio="ideal")
     text = printed(make_record([make_case(case, [run_of({"checkpoint": 1.0})])], command=("python", "x")))
