@@ -28,7 +28,7 @@ def with_current_paths(stored: Experiment, wanted: Experiment, run_dir: Path) ->
     if was.keys() == now.keys() and all(_is_same(was[name], now[name]) for name in now):
         data = stored.data.model_copy(update={"options": wanted.data.options})
         stored = stored.model_copy(update={"data": data})
-    paths = {key: value_of(wanted, key) for key in PATH_KEYS}
+    paths = {key: str(value_of(wanted, key)) for key in PATH_KEYS}
     return with_values(
         stored, {key: path for key, path in paths.items() if _is_same(value_of(stored, key), path)}
     )

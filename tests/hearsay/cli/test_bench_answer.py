@@ -263,5 +263,6 @@ def test_period_and_predictions_are_printed_and_told_apart(printed):
     heading = "Predicted, not measured, for 1,000 Mbit/s and 0.5 ms one way"
     measured, _, predicted = " ".join(text.split()).partition(heading)
     assert "1,000 rounds" in measured
-    assert " 2000 500 25% 33.5 min Healthy on this host: training takes 66%" in measured
+    assert " 2000 500 25% 33.5 min The projection includes" in measured
+    assert "Healthy on this host: training takes 66%" in measured
     assert "unchanged 8000 2000 75% 2.2 h codec.kind=int8 4000 1000 50% 66.7 min" in predicted
