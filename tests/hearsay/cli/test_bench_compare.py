@@ -204,3 +204,17 @@ def test_refusal_names_what_differs():
     ]
     with pytest.raises(BadInput, match=r"the other's --method$"):
         compare_records(drawn_record(1), b.model_copy(update={"cases": tuple(cases)}), names=NAMES)
+
+
+@pytest.mark.parametrize(("std", "is_marked"), [(0.01, False), (0.2, True)])
+def test_verdict_without_a_baseline_is_marked_if_noisy(std, is_marked):
+    a, b = (
+        drawn_record(seed, std=std, slower={CASES[0]: factor}).model_copy(
+            update={"file": "e.toml", "sizes": ()}
+        )
+        for seed, factor in ((1, 1), (2, 1000))
+    )
+    console = Console(width=250, file=StringIO())
+    console.print(comparison_table(compare_records(a, b, names=NAMES)))
+    verdict = re.search("B is slower.*", console.file.getvalue())[0]
+    assert ("but NOISY" in verdict) == is_marked
