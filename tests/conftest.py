@@ -118,6 +118,15 @@ def unseen_notes():
 
 
 @pytest.fixture(autouse=True)
+def same_folder():
+    """Return to the current folder: a device enters that of its components, where later tests find them."""
+    descriptor = os.open(".", os.O_RDONLY)
+    yield
+    os.fchdir(descriptor)
+    os.close(descriptor)
+
+
+@pytest.fixture(autouse=True)
 def empty_table_cache(tmp_path_factory):
     """Keep tables out of the user's cache: each new entry makes it measure all the others."""
     folder = cache(partial(tmp_path_factory.mktemp, "tables"))
