@@ -269,12 +269,24 @@ def test_files_of_a_killed_node_leave_the_volume(images, cluster):
     assert len(before & files()) >= NODES - 1
 
 
+SLOW_MODEL = """
+import math, time, torch
+
+def build(sample_shape, num_classes):
+    model = torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(math.prod(sample_shape), num_classes))
+    model.register_forward_hook(lambda *_: time.sleep(0.25))
+    return model
+"""
+"""Its steps take the same time on any host, and leave the cores to other tests."""
+
+
 def test_node_reconnects_after_network_loss(images, cluster):
     if os.getuid() or shutil.which("nsenter") is None or shutil.which("iptables") is None:
         pytest.skip("needs root, nsenter and iptables to cut a container off")
     # TCP retries after up to 6.2 s: by then the other nodes must not have declared it lost (8 s), nor have
     # finished. A node that is behind skips training, and so catches up while the others train.
-    slow = ["rounds=45", "training.local_steps=100", *LONG[1:]]
+    (cluster.runs / "slow.py").write_text(SLOW_MODEL)
+    slow = ["rounds=45", "model.kind=/runs/slow.py:build", "training.local_steps=5", *LONG[1:]]
     assert cluster("up", "-d", settings=slow).returncode == 0
     folder = cluster.wait_for_round(3)
     [victim, *_] = cluster.containers().values()
