@@ -54,9 +54,10 @@ def test_planned_faults_happen(hearsay, small):
     assert summary["compare"]["faultless"]["frames_missing_wall"] == 0
     cut = {(0, 3), (3, 0), (1, 2), (2, 1)}
     assert [missing(run, round_) for round_ in (4, 5, 7)] == [set(), cut, cut]
-    refused = {name for report in run.events("report") for name in report["dropped"]}
-    assert "device 2: header checksum is wrong" in refused
-    assert {sender for sender, receiver in missing(run, 15) if receiver == 3} == {2}
+    refused = {(report["device"], name) for report in run.events("report") for name in report["dropped"]}
+    assert {one for one in refused if "checksum" in one[1]} == {(3, "device 2: header checksum is wrong")}
+    # The halves have their own pace during the partition, so one may still be rounds ahead of the other.
+    assert {link for link in missing(run, 15) - cut if link[1] == 3} == {(2, 3)}
     [died] = run.events("died")
     assert (died["device"], died["reason"], died["fault"]) == (0, "killed by SIGKILL", 3)
     met = {
