@@ -755,6 +755,13 @@ SHAPES = ((3, 2), (3, 1), (2, 1), (3, 2))
 """Columns and rows of panels on each of these pages."""
 
 
+@pytest.fixture
+def unloaded_pyplot(monkeypatch):
+    """Forget pyplot, which an earlier test may have imported, so that a new import can be detected."""
+    monkeypatch.delitem(sys.modules, "matplotlib.pyplot", raising=False)
+    monkeypatch.delitem(vars(mpl), "pyplot", raising=False)
+
+
 def global_settings():
     """Return matplotlib's global settings without the backend, since reading that one loads pyplot."""
     return {name: mpl.rcParams[name] for name in mpl.rcParams if name != "backend"}
@@ -763,7 +770,7 @@ def global_settings():
 @pytest.mark.parametrize(
     ("page", "columns", "rows"), [(page, *shape) for page, shape in zip(PAGES, SHAPES, strict=True)]
 )
-def test_pages(page, columns, rows):
+def test_pages(page, columns, rows, unloaded_pyplot):
     settings = global_settings()
     figure = draw_report(PAGES[page](), title="quickstart-20250101-120000-abcd")
     figure.draw_without_rendering()
@@ -781,7 +788,7 @@ def with_long_legends():
     return run_of(4, edges=edges, reports=reports, distances=[1.0], left={0: 1})
 
 
-def test_written_page_has_no_overlapping_titles(tmp_path, monkeypatch):
+def test_written_page_has_no_overlapping_titles(tmp_path, monkeypatch, unloaded_pyplot):
     settings, save = global_settings(), Mock(wraps=report_module.save_whole)
     monkeypatch.setattr(report_module, "save_whole", save)
     path = tmp_path / "report.png"
