@@ -63,6 +63,8 @@ def timed(result):
             ["check", "test-rest", "box", "demo", "test", "test-rest", "test-host-cuda"],
         ),
         (["rest"], ["programs", "install", "rest"], ["test-rest"]),
+        (["long"], ["programs", "install", "rest"], ["test-rest"]),
+        (["slow"], ["programs", "install", "rest"], ["test-rest"]),
         (["check"], ["install", "check"], ["check"]),
         (["gpu"], ["install", "gpu"], ["test-host-cuda"]),
         (["containers"], ["programs", "install", "containers"], ["box"]),
