@@ -211,6 +211,11 @@ class BenchRecord(Strict):
         }
 
     @property
+    def noisy_cases(self) -> list[CaseRecord]:
+        """The cases without a baseline whose median round varied too much between repeats."""
+        return [] if self.is_built_in else [case for case in self.cases if case.spread > MAX_BASELINE_SPREAD]
+
+    @property
     def noise_warnings(self) -> list[str]:
         """Warnings about times that varied too much between repeats."""
         said = []
@@ -221,12 +226,10 @@ class BenchRecord(Strict):
                 f"repeats ({worst.size}); above {MAX_BASELINE_SPREAD:.0%} the machine has other load, and "
                 f"differences of that size mean nothing"
             )
-        own = () if self.is_built_in else self.cases
         said += [
             f"NOISY: the median round varied by {case.spread:.0%} between repeats ({case.case}); "
             f"differences of that size mean nothing"
-            for case in own
-            if case.spread > MAX_BASELINE_SPREAD
+            for case in self.noisy_cases
         ]
         return said
 

@@ -218,3 +218,13 @@ def test_verdict_without_a_baseline_is_marked_if_noisy(std, is_marked):
     console.print(comparison_table(compare_records(a, b, names=NAMES)))
     verdict = re.search("B is slower.*", console.file.getvalue())[0]
     assert ("but NOISY" in verdict) == is_marked
+
+
+def test_noise_marks_only_the_times_of_its_case():
+    quiet = drawn_record(1, std=0.01).model_copy(update={"file": "e.toml", "sizes": ()})
+    noisy_case = drawn_record(2, std=0.5).cases[0]
+    mixed = quiet.model_copy(update={"cases": (noisy_case, *quiet.cases[1:])})
+    for records in ((quiet, mixed), (mixed, quiet)):
+        differences = compare_records(*records, names=NAMES).differences
+        marked = {(one.case, one.quantity) for one in differences if one.is_noisy}
+        assert marked == {(noisy_case.case, name) for name in ("round", "start-up", "processor")}

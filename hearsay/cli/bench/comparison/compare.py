@@ -30,6 +30,8 @@ class Difference(Strict):
     """Whether the difference is significant, corrected for the number of differences."""
     where: str = ""
     """The stage whose median changed most, if the quantity is the round and the difference is significant."""
+    is_noisy: bool = False
+    """Whether it is a time without a baseline, and the rounds of its case varied too much between repeats."""
 
 
 class Comparison(Strict):
@@ -82,6 +84,8 @@ def compare_records(a: BenchRecord, b: BenchRecord, *, names: tuple[str, str]) -
     pairs = {key: pair for key, pair in values.items() if key[0] in enough and all(pair)}
     ratios = ratios_of(pairs.values())
     verdicts = real([ratio.p for ratio in ratios])
+    # Without a baseline, a change of the load between the two measurements looks like a real difference.
+    noisy = {record.case for record in (*a.noisy_cases, *b.noisy_cases)}
     differences = [
         Difference(
             case=case,
@@ -91,6 +95,7 @@ def compare_records(a: BenchRecord, b: BenchRecord, *, names: tuple[str, str]) -
             **vars(ratio),
             real=verdict,
             where=_where(cases_a[case], cases_b[case]) if verdict and quantity == ROUND else "",
+            is_noisy=case in noisy and quantity != MEMORY,
         )
         for (case, quantity), ratio, verdict in zip(pairs, ratios, verdicts, strict=True)
     ]

@@ -16,8 +16,6 @@ def comparison_table(comparison: Comparison) -> Table:
     table.add_column("B / A", justify="right")
     table.add_column(f"{CONFIDENCE:.0%} interval")
     table.add_column("")
-    # Without a baseline, a change of the load between the two measurements looks like a real difference.
-    is_noisy = not comparison.has_baseline and any("NOISY: " in line for line in comparison.warnings)
     for found in comparison.differences:
         if found.quantity == ROUND or found.real:
             case = found.case
@@ -31,7 +29,7 @@ def comparison_table(comparison: Comparison) -> Table:
                 _amount(found, found.b),
                 f"{found.ratio:.3f}",
                 f"{found.low:.3f} to {found.high:.3f}",
-                _verdict(found, is_noisy=is_noisy),
+                _verdict(found),
             )
     table.caption = escape("\n".join(_captions(comparison)))
     return table
@@ -61,10 +59,10 @@ def _amount(found: Difference, value: float) -> str:
     return f"{value / 1e6:.1f} MB" if found.quantity == MEMORY else f"{1e3 * value:.4g} ms"
 
 
-def _verdict(found: Difference, *, is_noisy: bool) -> str:
+def _verdict(found: Difference) -> str:
     if not found.real:
         return "not significant"
     more, less = ("larger", "smaller") if found.quantity == MEMORY else ("slower", "faster")
     where = f" ({found.where})" if found.where else ""
-    doubt = ", but NOISY" if is_noisy and found.quantity != MEMORY else ""
+    doubt = ", but NOISY" if found.is_noisy else ""
     return f"B is {more if found.ratio > 1 else less}{where}{doubt}"
