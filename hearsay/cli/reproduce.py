@@ -83,7 +83,7 @@ def reproduce(
             command, quick, num_jobs, interrupted=interrupt.count > 0, machine=machine, is_part=bool(only)
         )
         page = write_page(found, reproduced, call, folder)
-        print_page(reproduced, page, open_console())
+        print_page(reproduced, page, open_console(), is_quick=quick)
         if interrupt.count:
             raise typer.Exit(EXIT_SIGNAL + interrupt.number)
         if reproduced.failures:

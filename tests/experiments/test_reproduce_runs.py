@@ -97,6 +97,7 @@ def test_page_of_the_first_paper(tiny, tmp_path):
     assert "Traceback" not in stderr
     assert code == 1  # the budget of two runs is below one round
     assert stdout.count("FAILED: adaptive-digits,poor,seed=") == 2
+    assert "its verdicts may differ from those of the full page" in " ".join(stdout.split())
     markdown = (tmp_path / "page" / "page.md").read_text()
     assert "**2 runs failed**" in markdown
     assert "budget.joules: device " in markdown

@@ -8,13 +8,13 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from hearsay.papers.page.page import claims_table
+from hearsay.papers.page.page import QUICK, claims_table
 from hearsay.papers.reproduce import Reproduced
 
 STYLES = {"supported": "green", "contradicted": "red", "inconclusive": "yellow"}
 
 
-def print_page(reproduced: Reproduced, page: Path, console: Console) -> None:
+def print_page(reproduced: Reproduced, page: Path, console: Console, *, is_quick: bool = False) -> None:
     """Print all claims, failed runs, the path of the page, and how to resume it if runs are missing."""
     console.width = max(console.width, 0 if console.is_terminal else 160)
     claims = claims_table(reproduced)
@@ -32,6 +32,8 @@ def print_page(reproduced: Reproduced, page: Path, console: Console) -> None:
             for row in section.shown.table.rows:
                 results.add_row(*row)
             console.print(results, markup=False)
+    if is_quick and reproduced.num_finished:
+        console.print(QUICK, highlight=False)
     for name, reason in islice(reproduced.failures.items(), 10):
         line = f"FAILED: {name}: {reason}"
         console.print(line, soft_wrap=True, highlight=False, markup=False)
