@@ -166,6 +166,9 @@ def load_trained(experiment: Experiment, file: Path, schema: Schema | None = Non
     schema: None: that of the file's folder. Raises BadInput if the file cannot be read.
     """
     require_known_model(experiment, file.parent)
+    if experiment.folder.endswith(PAPER_SETTINGS) and not Path(experiment.folder).is_dir():
+        # That installation is gone, and the models of the papers need only the run's copies of their code.
+        experiment = experiment.model_copy(update={"folder": str(file.parent)})
     schema = schema or schema_of_run(experiment, file.parent)
     with chdir("."):  # returns to the current folder
         find_custom_components(experiment)
@@ -186,9 +189,6 @@ def load_of_run(experiment: Experiment, folder: Path, device: Which) -> nn.Modul
         return module
     if not 0 <= device < experiment.devices:
         raise BadInput(f"device {device}: {folder} has the devices 0 to {experiment.devices - 1}")
-    if experiment.folder.endswith(PAPER_SETTINGS) and not Path(experiment.folder).is_dir():
-        # That installation is gone, and the models of the papers need only the run's copies of their code.
-        experiment = experiment.model_copy(update={"folder": str(folder)})
     return load_trained(experiment, folder / run_files.parameters_file(device))
 
 

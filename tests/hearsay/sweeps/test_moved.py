@@ -122,4 +122,5 @@ def test_model_is_built_in_the_run_folder_if_the_installation_is_gone(moved, mon
     monkeypatch.setattr(trained, "load_model_", lambda *_: None)
     monkeypatch.setattr(trained, "schema_of_run", lambda *_: None)
     trained.load_of_run(stored_experiment(moved.folder), moved.folder, 0)
-    assert places == [moved.folder]
+    trained.load_trained(stored_experiment(moved.folder), moved.folder / "device-0.safetensors")
+    assert places == [moved.folder] * 2
