@@ -110,7 +110,7 @@ def _period_notes(record: BenchRecord, made: Bench) -> list[str]:
     experiments = made.request.experiments.values()
     notes = []
     if record.planned_rounds:
-        notes.append("The projection includes the start-up and the end of the run.")
+        notes.append("The projection includes the start-up; the command and its report add a few seconds.")
     if any(misses_checkpoints(one, record.rounds) for one in experiments):
         notes.append("No checkpoint was due in the measured rounds; raise --rounds to include one.")
     if record.planned_rounds and any(
