@@ -13,7 +13,7 @@ from hearsay.papers.verdicts import Verdict
 from hearsay.settings import Settings
 from protocol.host import bundled
 
-EXPERIMENTS = bundled.EXPERIMENTS.parent / bundled.PAPER_SETTINGS
+EXPERIMENTS = bundled.EXPERIMENTS / "papers" / "settings"
 PILOT_SEEDS = (11, 12)
 FIRST_FRESH_SEED = 201
 

@@ -19,7 +19,13 @@ from node.learning.model.own_scaling import own_scaling_in
 from node.learning.personal_model import load_personal, note_on_choice
 from node.learning.pretrained.build import pinned
 from node.learning.supervised import with_offsets
-from node.learning.trained import Which, find_custom_components, load_of_run, schema_of_run
+from node.learning.trained import (
+    Which,
+    find_custom_components,
+    load_of_run,
+    schema_of_run,
+    with_existing_folder,
+)
 from protocol.data.class_weights import decision_offsets
 from protocol.data.schema import Schema
 from protocol.data.stored import with_decoding
@@ -63,6 +69,7 @@ def predict(
         note = note_on_choice(experiment, folder, device)
     model = personal.module if personal else load_of_run(experiment, folder, device)
     schema = schema_of_run(experiment, folder)
+    experiment = with_existing_folder(experiment, folder)
     offsets = personal.decision_offsets if personal else decision_offsets(experiment, schema)
     far = FarRows(schema, own_scaling_in(dict(model.named_buffers())))
     data = with_decoding(experiment.data, schema)

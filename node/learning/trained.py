@@ -1,5 +1,6 @@
 """Models of an experiment: built from their settings, and with parameters that devices have saved."""
 
+import os
 from collections.abc import Callable, Collection, Mapping
 from contextlib import chdir
 from pathlib import Path
@@ -26,8 +27,7 @@ from protocol.experiment.checks.script import require_known_model
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import by_section, device_parts, options_of
 from protocol.experiment.sections.learning import TaskSection
-from protocol.host.bundled import PAPER_SETTINGS
-from protocol.host.notes import warn
+from protocol.host.notes import note, warn
 from protocol.host.storage import run_files
 from protocol.stored.earlier_run import ModelFiles, start_files
 from protocol.stored.personalised import personalised_tensors, withheld_tensors
@@ -160,16 +160,26 @@ def schema_of_run(experiment: Experiment, folder: Path) -> Schema:
         return open_all(experiment, create_task(experiment.task).label_kind)[1]
 
 
+def with_existing_folder(experiment: Experiment, run_dir: Path) -> Experiment:
+    """Let the custom components of a stored run work in its run folder if this host lacks their own folder.
+
+    The run has copies of their code, so its model also works on another host, or if its project has moved.
+    """
+    if not device_parts(experiment) or os.access(experiment.folder or ".", os.X_OK):
+        return experiment
+    run_dir = run_dir.absolute()
+    note(f"note: cannot enter {experiment.folder}, so custom components look for their files in {run_dir}")
+    return experiment.model_copy(update={"folder": str(run_dir)})
+
+
 def load_trained(experiment: Experiment, file: Path, schema: Schema | None = None) -> nn.Module:
     """Return the model of an experiment with the parameters that a device saved, in evaluation mode.
 
     schema: None: that of the file's folder. Raises BadInput if the file cannot be read.
     """
     require_known_model(experiment, file.parent)
-    if experiment.folder.endswith(PAPER_SETTINGS) and not Path(experiment.folder).is_dir():
-        # That installation is gone, and the models of the papers need only the run's copies of their code.
-        experiment = experiment.model_copy(update={"folder": str(file.parent)})
     schema = schema or schema_of_run(experiment, file.parent)
+    experiment = with_existing_folder(experiment, file.parent)
     with chdir("."):  # returns to the current folder
         find_custom_components(experiment)
         model = build_untrained(experiment, schema)

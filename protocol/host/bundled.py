@@ -7,7 +7,5 @@ PACKAGES = Path(__file__).parents[2]
 _IN_WHEEL = PACKAGES / "hearsay" / "bundled"
 IS_CHECKOUT = not _IN_WHEEL.is_dir()
 EXPERIMENTS = (PACKAGES if IS_CHECKOUT else _IN_WHEEL) / "experiments"
-PAPER_SETTINGS = "experiments/papers/settings"
-"""The end of the path of the folder in which the comparisons of the papers work, in any installation."""
 EXAMPLES = EXPERIMENTS.with_name("examples")
 DOCS = EXPERIMENTS.with_name("docs")

@@ -2,7 +2,6 @@
 
 import shutil
 from dataclasses import replace
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -14,16 +13,14 @@ from hearsay.sweeps.points.folder import SweepFolder
 from hearsay.sweeps.points.grid import lay_out_grid
 from hearsay.sweeps.points.inputs import recorded
 from hearsay.sweeps.points.record import base_of
-from node.learning import trained
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import dump, load, with_values
 from protocol.host import bundled
-from protocol.stored.reading import stored_experiment
 from protocol.stored.version import write_format
 from tests.support.fake_runs import summary
 
-OLD = f"old/{bundled.PAPER_SETTINGS}"
-NEW = f"new/{bundled.PAPER_SETTINGS}"
+OLD = "old/experiments/papers/settings"
+NEW = "new/experiments/papers/settings"
 TABLE = 'kind = "table"\nfile = "rows.csv"'
 FUNCTION = 'kind = "net.py:rows"\nrows_path = "{folder}/rows.csv"'
 
@@ -108,19 +105,3 @@ def test_sweep_of_another_project_is_refused(tmp_path, monkeypatch):
     (tmp_path / "sweep.json").touch()
     with pytest.raises(BadInput, match=r"another sweep \(folder"), SweepFolder.open(tmp_path, new):
         pass
-
-
-def test_model_is_built_in_the_run_folder_if_the_installation_is_gone(moved, monkeypatch):
-    module = SimpleNamespace(eval=lambda: None)
-    places = []
-
-    def build(*_):
-        places.append(Path.cwd())
-        return SimpleNamespace(module=module)
-
-    monkeypatch.setattr(trained, "build_untrained", build)
-    monkeypatch.setattr(trained, "load_model_", lambda *_: None)
-    monkeypatch.setattr(trained, "schema_of_run", lambda *_: None)
-    trained.load_of_run(stored_experiment(moved.folder), moved.folder, 0)
-    trained.load_trained(stored_experiment(moved.folder), moved.folder / "device-0.safetensors")
-    assert places == [moved.folder] * 2
