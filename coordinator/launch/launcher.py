@@ -34,7 +34,6 @@ from protocol.host.loss import Loss
 from protocol.host.network.addresses import tcp_url
 from protocol.host.network.connections import Keys, derive_key_pairs
 from protocol.host.network.keys import JoinKey, key_file, read_secret
-from protocol.host.notes import note
 from protocol.host.system import raise_descriptor_limit
 from protocol.radio.packet_errors import PacketErrorTable
 from protocol.wire.messages.from_coordinator import GpuAssignment
@@ -128,7 +127,7 @@ class LocalLauncher:
             placement = without_gpus(experiment, seen)
         if any(gpu is not None for gpu in placement.gpus):
             if experiment.training.precision == "float32":
-                note(FASTER_PRECISIONS)
+                sys.stderr.write(f"hearsay: {FASTER_PRECISIONS}\n")
         elif sizes:
             require_memory(here, sizes)
         require_descriptors(here)

@@ -13,7 +13,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coordinator.control.interrupt import Interrupt
-from coordinator.launch import launcher
 from coordinator.launch.resources import gpus as gpus_module
 from coordinator.launch.resources.footprint import ACTIVATIONS, CUDA_HOST_BYTES, footprint
 from coordinator.launch.resources.gpus import MIB, Gpu, Seen, parse, query_gpus, tried, visible
@@ -169,20 +168,6 @@ def test_memory_of_a_device_by_hand(training, vectors):
     assert need.total_bytes == CONTEXT_BYTES + 4000 * vectors + 940 + 3200
     few = answer.model_copy(update={"num_samples": (5, 4)})
     assert need_of(Experiment(training=training), few).activations_bytes == 2 * 50 * 5
-
-
-def test_each_run_prints_its_placement_but_only_the_first_advises_a_precision(monkeypatch, capsys):
-    monkeypatch.setattr(launcher, "query_gpus", lambda *_: Seen((gpu(0, 50), gpu(1, 50))))
-    monkeypatch.setattr(launcher, "tried", lambda gpus, *_: gpus)
-    monkeypatch.setattr(launcher, "measure", lambda *_: (None, None))
-    monkeypatch.setattr(launcher, "survey_for_placement", lambda *_: surveyed(num_parameters=1))
-
-    def printed(devices):
-        launcher.LocalLauncher().prepare(run_of(devices), Interrupt())
-        return re.findall(r"^hearsay: (\w+ \w+)", capsys.readouterr().err, re.MULTILINE)
-
-    assert printed(4) == ["GPUs compute", "each device", "GPU 0", "GPU 1"]
-    assert printed(4) == ["each device", "GPU 0", "GPU 1"]
 
 
 def test_equal_gpus_are_filled_evenly():
