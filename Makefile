@@ -27,7 +27,7 @@ LONG ?= long
 SINCE ?= HEAD
 FILES ?=
 # The commit of the last release, with which make bench compares.
-RELEASE ?= e3ebda33
+RELEASE ?= aaff08b5
 PROGRAMS ?=
 # A file to which the times of all tests are appended; see tests/tools/durations.py.
 TEST_DURATIONS ?=

@@ -7,6 +7,7 @@
 5  likewise, among them the sources of each round. The reach of earlier runs is unknown.
 6  likewise. The state of a peer keeps the tensors that a new peer lacks beside its text.
 7  has further fields in checkpoints and run folders, which a reader of format 6 would ignore or refuse.
+8  is that of release 0.8. The number tells its results from those of 0.7, which are kept as written.
 """
 
 import json
@@ -15,7 +16,7 @@ from pathlib import Path
 from protocol.errors import BadInput
 from protocol.host.storage.files import atomic_file, read_stored
 
-FORMAT = 7
+FORMAT = 8
 FORMAT_FILE = "format.json"
 
 
