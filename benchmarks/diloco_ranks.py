@@ -28,7 +28,7 @@ from torch.nn.utils import parameters_to_vector
 import hearsay
 from benchmarks.loopback import is_isolated
 from node.bench.baseline import CLASSES, SIZES
-from node.learning.model.flat_model import build
+from node.workloads.models.build import build
 
 INNER_RATE = 1e-3
 OUTER_RATE = 0.7

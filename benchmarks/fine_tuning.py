@@ -13,10 +13,10 @@ from torch.nn.functional import cross_entropy
 
 import hearsay
 from benchmarks.runs import environment
-from node.learning.data.datasets import open_data
-from node.learning.images.catalogue import IMAGE_SETS
-from node.learning.images.store import open_images
-from node.learning.pretrained.library import library
+from node.workloads.data.datasets import open_data
+from node.workloads.images.catalogue import IMAGE_SETS
+from node.workloads.images.store import open_images
+from node.workloads.pretrained.library import library
 from protocol.experiment.experiment import Experiment
 
 FILE = Path(__file__).parent.parent / "experiments" / "cifar10-dinov2.toml"

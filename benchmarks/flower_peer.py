@@ -26,7 +26,7 @@ from flwr.server.strategy import FedAvg  # type: ignore[import-not-found]
 from benchmarks.flower_client import BATCH_SIZE, Learner
 from benchmarks.runs import HIDDEN
 from node.bench.baseline import CLASSES, SIZES
-from node.learning.model.flat_model import build
+from node.workloads.models.build import build
 
 ROUND_WALL_S = 120.0
 

@@ -12,12 +12,12 @@ from torch.nn.functional import cross_entropy
 
 from benchmarks.goals import Goal, judge
 from benchmarks.runs import environment
-from node.learning.data.datasets import open_all
-from node.learning.data.source import Share
-from node.learning.language.grpo import GroupRelativePolicy
-from node.learning.language.tasks import LanguageModelling
-from node.learning.model.flat_model import build
+from node.learning.source import Share
 from node.learning.training import Trainer
+from node.workloads.data.datasets import open_all
+from node.workloads.language.grpo import GroupRelativePolicy
+from node.workloads.language.tasks import LanguageModelling
+from node.workloads.models.build import build
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Data, Model, TaskSection, Training
 

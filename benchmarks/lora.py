@@ -9,11 +9,11 @@ import torch
 
 from benchmarks.goals import Goal, judge
 from benchmarks.runs import environment
-from node.learning.data.source import InMemory, Share
-from node.learning.language.tasks import LanguageModelling
-from node.learning.pretrained.build import build_pretrained
-from node.learning.pretrained.library import library
+from node.learning.source import InMemory, Share
 from node.learning.training import Trainer
+from node.workloads.language.tasks import LanguageModelling
+from node.workloads.pretrained.build import build_pretrained
+from node.workloads.pretrained.library import library
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Data, Model, TaskSection, Training
 

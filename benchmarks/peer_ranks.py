@@ -22,7 +22,8 @@ from torch.nn.functional import cross_entropy
 
 from benchmarks.loopback import is_isolated
 from node.bench.baseline import CLASSES, SIZES
-from node.learning.model.flat_model import FlatModel, build
+from node.learning.model.flat_model import FlatModel
+from node.workloads.models.build import build
 
 LEARNING_RATE = 1e-3
 ROUND_WALL_S = 120.0

@@ -26,7 +26,7 @@ import hearsay
 from benchmarks.goals import Goal, judge
 from coordinator.results.log.event_log import read_events
 from hearsay.settings import Settings
-from node.learning.language.text import fetch_shakespeare, python_documents, shakespeare
+from node.workloads.language.text import fetch_shakespeare, python_documents, shakespeare
 from protocol.wire.messages.from_device import Report
 from tests.support.hosts import Machine, Network
 

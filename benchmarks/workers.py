@@ -25,7 +25,7 @@ from benchmarks.goals import Goal, judge
 from benchmarks.runs import environment
 from benchmarks.side_by_side import cpu_s, family, stopped
 from coordinator.launch.describe import fetch
-from node.learning.images.files import data_folder
+from node.workloads.images.files import data_folder
 from protocol.experiment.files.toml_file import load
 
 SCRIPT = Path(__file__).with_name("hand_written.py")

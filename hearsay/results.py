@@ -40,8 +40,8 @@ if TYPE_CHECKING:
     from torch import nn
 
     from hearsay.sweeps.analysis.frames import Frames
-    from node.learning.data.reader import Array
-    from node.learning.prediction import Prediction
+    from node.workloads.data.reader import Array
+    from node.workloads.prediction import Prediction
 
 
 class Run:
@@ -130,7 +130,7 @@ class Run:
             BadInput: The run has no such model.
         """
         with needing_node():
-            from node.learning.trained import load_of_run
+            from node.workloads.trained import load_of_run
         return load_of_run(*self._find_model(device))
 
     @explaining_out_of_memory()
@@ -155,7 +155,7 @@ class Run:
             BadInput: The run has no such model, or the folder cannot be used.
         """
         with needing_node():
-            from node.learning.export import export_model
+            from node.workloads.export import export_model
         export_model(*self._find_model(device), Path(folder), model_format, personal=personal)
         return Path(folder)
 
@@ -201,7 +201,7 @@ class Run:
     @explaining_out_of_memory()
     def _predict(self, rows: object, device: int | str, *, common: bool) -> "Prediction":
         with needing_node():
-            from node.learning.prediction import predict
+            from node.workloads.prediction import predict
 
         experiment, folder, chosen = self._find_model(device)
         found = predict(experiment, folder, rows, chosen, common=common)

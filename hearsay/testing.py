@@ -39,12 +39,12 @@ from hearsay.policy_situations import PolicyTrial
 from hearsay.settings import Part, Source, overrides, source
 from node.aggregation.correction import custom_correction
 from node.aggregation.exchanged_part import custom_choice
-from node.learning.data.datasets import forget_data, open_data
 from node.learning.inputs import forward
-from node.learning.model.flat_model import build
 from node.learning.optimiser import Optimiser
 from node.learning.task import Samples, Task, as_numbers
-from node.learning.tasks import create_task
+from node.workloads.data.datasets import forget_data, open_data
+from node.workloads.models.build import build
+from node.workloads.tasks import create_task
 from protocol.components.loader import call
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load

@@ -170,7 +170,7 @@ def _run(args: argparse.Namespace) -> int:
             answer = ask(load(file))
         return _print(to_json(answer).decode())
     if args.advise is not None:
-        from node.learning.encoders.advice import advise
+        from node.workloads.encoders.advice import advise
 
         return _print(advise(load(args.advise)).model_dump_json())
     if args.survey is not None:
@@ -246,18 +246,18 @@ def exit_code_of(run: Callable[[], int], program: str) -> int:
 def _fetch(experiment: Experiment) -> int:
     """Download and unpack the experiment's image set, and its pretrained model, if it has them."""
     if network := experiment.pretrained_network:
-        from node.learning.pretrained.hub import locate
+        from node.workloads.pretrained.hub import locate
 
         locate(network)
     if not experiment.data.is_downloaded:
         return 0
     if experiment.data.kind == "shakespeare":
-        from node.learning.language.text import fetch_shakespeare
+        from node.workloads.language.text import fetch_shakespeare
 
         say(fetch_shakespeare())
         return 0
-    from node.learning.images.catalogue import IMAGE_SETS
-    from node.learning.images.fetch import fetch
+    from node.workloads.images.catalogue import IMAGE_SETS
+    from node.workloads.images.fetch import fetch
 
     for number in _ends(signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, signal.default_int_handler)
@@ -275,7 +275,7 @@ def _use_model(request: ExportRequest | GenerationRequest | PredictionRequest) -
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
         from node.commands.generate import generate  # imports torch, which takes seconds
         from node.commands.predict import write_prediction
-        from node.learning.export import export_model
+        from node.workloads.export import export_model
         from protocol.stored.reading import stored_experiment
 
         if isinstance(request, GenerationRequest):

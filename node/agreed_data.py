@@ -4,11 +4,8 @@ from dataclasses import dataclass
 
 from node.connecting import Session
 from node.control.supervisor import Startup, Supervisor
-from node.learning.data.datasets import DeviceData, open_data, require_fit
-from node.learning.data.flipped import as_attacked
-from node.learning.data.leakage import warn_of_leakage
-from node.learning.data.source import Share
 from node.learning.global_state.device_globals import separate_variables
+from node.learning.source import Share
 from node.learning.task import Task
 from node.site.privacy_limits import check_epsilon
 from node.site.statistics import (
@@ -23,6 +20,9 @@ from node.site.statistics import (
     with_min_count,
 )
 from node.validation.checks import check_validation
+from node.workloads.data.datasets import DeviceData, open_data, require_fit
+from node.workloads.data.flipped import as_attacked
+from node.workloads.data.leakage import warn_of_leakage
 from protocol.data.schema import DataSummary, Schema, agree
 from protocol.data.stored import as_decoded, with_dictionary
 from protocol.errors import BadInput

@@ -21,21 +21,16 @@ from node.custom_components import has_custom_exchange, try_averaging_parts
 from node.host.checkpoint import Stateful
 from node.host.processor import prepare_cuda, select_processor
 from node.host.turns import once, pass_turn, without_globals
-from node.learning.data.datasets import forget_data
-from node.learning.data.source import Share
 from node.learning.global_state.device_globals import require_own_tensors, separate_variables
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import FlatModel, as_begun
 from node.learning.model.passes import advance_with
 from node.learning.privacy.steps import PrivateSteps, private_steps
 from node.learning.slowdown import SlowdownMeter
+from node.learning.source import Share
 from node.learning.supervised import reports_progress
 from node.learning.task import Task
-from node.learning.tasks import create_task, introduce, score_of
-from node.learning.trained import build_model, build_untrained, find_custom_components
 from node.learning.training import HeadStart, Trainer
-from node.learning.trial import try_step
-from node.learning.unused_results import unused_results
 from node.learning.update_weights import averages_exactly
 from node.life_cycle import Participant, accept_run, require_exchange, take_part
 from node.peers.inbox import SyncInbox
@@ -48,6 +43,11 @@ from node.site.privacy_limits import Allowance, check_epsilon
 from node.site.verdict import Verdict
 from node.validation.best_round import BestRound
 from node.validation.personal import PersonalModels, remove_verdict
+from node.workloads.data.datasets import forget_data
+from node.workloads.tasks import create_task, introduce, score_of
+from node.workloads.trained import build_model, build_untrained, find_custom_components
+from node.workloads.trial import try_step
+from node.workloads.unused_results import unused_results
 from protocol.data.schema import Schema
 from protocol.data.stored import StoredData
 from protocol.errors import BadInput

@@ -17,8 +17,8 @@ os.environ["OMP_NUM_THREADS"] = "1"
 import pytest
 from hypothesis import HealthCheck, settings
 
+from node.host import array_cache
 from node.host.cache import folder_named_by
-from node.learning.tables import store
 from protocol.experiment.files.toml_file import load
 from protocol.host.notes import name_program, note, take_warnings
 from protocol.wire.node_calls import Description
@@ -131,7 +131,7 @@ def empty_table_cache(tmp_path_factory):
     """Keep tables out of the user's cache: each new entry makes it measure all the others."""
     folder = cache(partial(tmp_path_factory.mktemp, "tables"))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(store, "cache_folder", lambda: folder_named_by("HEARSAY_CACHE") or folder())
+        patch.setattr(array_cache, "cache_folder", lambda: folder_named_by("HEARSAY_CACHE") or folder())
         yield
 
 

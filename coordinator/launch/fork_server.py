@@ -65,7 +65,7 @@ def choose_imports(*experiments: Experiment) -> None:
     """Choose what the server imports if it has to be started."""
     tables = ["pandas"] if any(experiment.data.kind == "table" for experiment in experiments) else []
     is_pretrained = any(experiment.pretrained_network for experiment in experiments)
-    models = ["node.learning.pretrained.preload"] if is_pretrained else []
+    models = ["node.workloads.pretrained.preload"] if is_pretrained else []
     with process_lock:
         if models and _is_early.is_set():
             forkserver._forkserver._stop()  # type: ignore[attr-defined]

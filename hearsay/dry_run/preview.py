@@ -3,8 +3,6 @@
 from dataclasses import dataclass
 from pathlib import Path
 
-from node.learning.data.datasets import DeviceData, open_data
-from node.learning.tasks import create_task
 from node.site.gate import check_experiment
 from node.site.privacy_limits import Allowance, check_epsilon
 from node.site.statistics import (
@@ -15,6 +13,8 @@ from node.site.statistics import (
     sends_summary,
     with_min_count,
 )
+from node.workloads.data.datasets import DeviceData, open_data
+from node.workloads.tasks import create_task
 from protocol.data.schema import DataSummary
 from protocol.data.stored import as_decoded, with_dictionary
 from protocol.experiment.base.custom_component import is_custom

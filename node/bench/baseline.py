@@ -26,7 +26,7 @@ import zmq
 from torch.nn.functional import cross_entropy
 
 from node.bench.raw_transport import RawTransport
-from node.learning.model.flat_model import build
+from node.workloads.models.build import build
 from protocol.experiment.sections.learning import Model
 
 CLASSES = 10

@@ -10,13 +10,13 @@ from node.aggregation.exchanged_part import exchanged_part
 from node.aggregation.methods.custom import with_declared_method
 from node.assembly import prepare_custom_components
 from node.commands.survey import samples_of, samples_of_one_site
-from node.learning.data.datasets import DeviceData, forget_data, is_local, open_all, open_data
-from node.learning.data.split_advice import advise_split
 from node.learning.privacy.accountant import plan_privacy
-from node.learning.tasks import create_task, introduce, score_of
-from node.learning.trained import build_model
-from node.learning.trial import try_step
 from node.site.statistics import header_of, released_summary
+from node.workloads.data.datasets import DeviceData, forget_data, is_local, open_all, open_data
+from node.workloads.data.split_advice import advise_split
+from node.workloads.tasks import create_task, introduce, score_of
+from node.workloads.trained import build_model
+from node.workloads.trial import try_step
 from protocol.data.class_weights import with_balanced_weights
 from protocol.data.epsilon_caveats import epsilon_caveats
 from protocol.data.header import check_ignored
@@ -93,7 +93,7 @@ def describe_present(experiment: Experiment) -> Description:
 
 def draft_dictionary(experiment: Experiment) -> tuple[str, list[str]]:
     """Return a data dictionary for the table of an experiment, and notes on it; raises BadInput."""
-    from node.learning.tables import dictionary_draft  # it loads Arrow
+    from node.workloads.tables import dictionary_draft  # it loads Arrow
 
     return dictionary_draft.draft_dictionary(experiment)
 

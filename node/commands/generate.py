@@ -8,12 +8,12 @@ from pathlib import Path
 
 import torch
 
-from node.learning.language.decoding import END, as_text, decode, printable
-from node.learning.language.deepseek import UNLIMITED
-from node.learning.language.problems import MARK
-from node.learning.language.tasks import TEXT_TEMPERATURE
-from node.learning.language.token_policy import TokenPolicy, has_tokenizer
-from node.learning.trained import load_trained, schema_of_run
+from node.workloads.language.decoding import END, as_text, decode, printable
+from node.workloads.language.deepseek import UNLIMITED
+from node.workloads.language.problems import MARK
+from node.workloads.language.tasks import TEXT_TEMPERATURE
+from node.workloads.language.token_policy import TokenPolicy, has_tokenizer
+from node.workloads.trained import load_trained, schema_of_run
 from protocol.errors import BadInput
 from protocol.stored.reading import stored_experiment
 from protocol.wire.node_calls import GenerationRequest

@@ -7,7 +7,7 @@ from contextlib import redirect_stdout
 from pathlib import Path
 from typing import TextIO
 
-from node.learning.prediction import Prediction, predict
+from node.workloads.prediction import Prediction, predict
 from protocol.errors import BadInput
 from protocol.experiment.files.resolve import parse
 from protocol.host.storage.files import atomic_file

@@ -11,19 +11,20 @@ from torch.nn.attention import SDPBackend, sdpa_kernel
 
 from node.aggregation.methods.custom import with_declared_method
 from node.assembly import prepare_custom_components
-from node.learning.data.datasets import DeviceData, is_local, open_all, open_data
-from node.learning.images.catalogue import IMAGE_SETS, NUM_CLASSES, ImageSet, Part
-from node.learning.images.fetch import wanted
-from node.learning.images.files import data_folder, find, missing, read
-from node.learning.images.store import cached_parts
 from node.learning.inputs import Inputs, forward
-from node.learning.language.solutions import example_tokens
-from node.learning.model.flat_model import FlatModel, build
+from node.learning.model.flat_model import FlatModel
 from node.learning.model.modes import lone_sample
-from node.learning.pretrained.build import build_pretrained, nominal_sample
-from node.learning.pretrained.hub import locate
-from node.learning.tasks import create_task
-from node.learning.trained import build_untrained
+from node.workloads.data.datasets import DeviceData, is_local, open_all, open_data
+from node.workloads.images.catalogue import IMAGE_SETS, NUM_CLASSES, ImageSet, Part
+from node.workloads.images.fetch import wanted
+from node.workloads.images.files import data_folder, find, missing, read
+from node.workloads.images.store import cached_parts
+from node.workloads.language.solutions import example_tokens
+from node.workloads.models.build import build
+from node.workloads.pretrained.build import build_pretrained, nominal_sample
+from node.workloads.pretrained.hub import locate
+from node.workloads.tasks import create_task
+from node.workloads.trained import build_untrained
 from protocol.data.schema import Schema, agree
 from protocol.errors import BadInput
 from protocol.experiment.base.custom_component import is_custom

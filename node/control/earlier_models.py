@@ -10,7 +10,7 @@ from node.control.control import Control
 from node.control.run_files import RemoteFolder
 from node.host.process_info import ProcessInfo
 from node.host.site_folder import find_earlier_model
-from node.learning.trained import load_teacher, load_trained, require_whole_teacher, with_global_model_
+from node.workloads.trained import load_teacher, load_trained, require_whole_teacher, with_global_model_
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import device_parts

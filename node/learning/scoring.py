@@ -9,9 +9,9 @@ from collections.abc import Sequence
 import torch
 from torch import nn
 
-from node.learning.data.source import SampleSource
 from node.learning.inputs import forward
 from node.learning.model.modes import evaluating
+from node.learning.source import SampleSource
 from node.learning.supervised import with_offsets
 from protocol.data.labels import IGNORED
 from protocol.host.progress import report_progress

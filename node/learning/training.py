@@ -17,7 +17,6 @@ import torch
 from torch.nn.utils import clip_grad_norm_
 
 from node.learning.class_metrics import ClassMetrics
-from node.learning.data.source import InMemory, Share
 from node.learning.global_state.seeded import generator_states, seeded, set_generator_states
 from node.learning.gradients import add_bias_, add_proximal_, dense_gradient, replace_by_sam_
 from node.learning.model.flat_model import FlatModel
@@ -25,6 +24,7 @@ from node.learning.model.modes import evaluating, lone_sample, on_trial
 from node.learning.optimiser import Optimiser
 from node.learning.privacy.steps import PrivateBatch, PrivateSteps
 from node.learning.schedule import Schedule
+from node.learning.source import InMemory, Share
 from node.learning.step_timer import StepTimer
 from node.learning.supervised import Classification
 from node.learning.task import Samples, Task, as_numbers, overrides

@@ -14,10 +14,10 @@ from node.learning.model.flat_model import FlatModel
 from node.learning.model.frozen import Frozen
 from node.learning.model.names import WRAPPERS, parallel_wrappers, state_dict_names
 from node.learning.model.roles import Roles, find_roles, named_tensors
-from node.learning.pretrained.of_script import describe_pretrained
 from node.script.local_shards import is_sharded
 from node.script.optimiser_state import SECOND_MOMENTS, WEIGHTS, OptimiserState
 from node.script.snapshot import snapshot
+from node.workloads.pretrained.of_script import describe_pretrained
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Model
 from protocol.host.system import return_free_memory

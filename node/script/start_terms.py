@@ -4,11 +4,11 @@ from dataclasses import dataclass
 
 from node.connecting import Session
 from node.control.supervisor import Supervisor
-from node.learning.pretrained.processor_files import pack_processor
 from node.script.checks.meanings import OwnMeanings
 from node.script.model import ScriptModel
 from node.script.trainer_facts import trainer_facts
 from node.site.gate import Gate
+from node.workloads.pretrained.processor_files import pack_processor
 from protocol.experiment.participation import learners
 
 

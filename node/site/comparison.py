@@ -6,15 +6,15 @@ from pathlib import Path
 import torch
 
 from node.host.process_info import ProcessInfo
-from node.learning.data.datasets import forget_data, open_data
-from node.learning.data.source import SampleSource
 from node.learning.model.flat_model import FlatModel
-from node.learning.personal_model import Predictor, load_personal
 from node.learning.scoring import Scorer, predict_labels, read_labels
-from node.learning.tasks import create_task
-from node.learning.trained import load_of_run, schema_of_run
+from node.learning.source import SampleSource
 from node.site.statistics import check_schema
 from node.site.verdict import Predictions, Verdict
+from node.workloads.data.datasets import forget_data, open_data
+from node.workloads.personal_model import Predictor, load_personal
+from node.workloads.tasks import create_task
+from node.workloads.trained import load_of_run, schema_of_run
 from protocol.components.loader import locate_error
 from protocol.data.class_weights import decision_offsets
 from protocol.data.schema import Schema

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from node.learning.data.datasets import DeviceData
+from node.workloads.data.datasets import DeviceData
 from protocol.data.dictionary import DeclaredData
 from protocol.data.header import Header
 from protocol.data.identifiers import with_released_labels

@@ -16,12 +16,12 @@ import torch
 from safetensors import SafetensorError
 
 from node.host.checkpoint import State
-from node.learning.data.source import Share
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import FlatModel
 from node.learning.model.label_scaling import label_scaling
 from node.learning.model.model_file import save_model
 from node.learning.model.own_scaling import OUTPUTS, OwnScaling, with_own_scaling
+from node.learning.source import Share
 from node.learning.supervised import Regression
 from node.learning.task import Task
 from node.learning.training import Trainer

@@ -6,10 +6,10 @@ import numpy as np
 import torch
 from torch.nn.functional import one_hot
 
-from node.learning.data.source import SampleSource, Share
 from node.learning.inputs import Inputs
 from node.learning.model.own_scaling import OwnScaling, scale_inputs
 from node.learning.scoring import read_labels
+from node.learning.source import SampleSource, Share
 from protocol.data.labels import IGNORED
 from protocol.data.schema import SampleForm
 from protocol.experiment.sections.learning import TaskSection

@@ -7,10 +7,10 @@ from math import isfinite, sqrt
 import torch
 from torch import nn
 
-from node.learning.data.source import SampleSource, Share
 from node.learning.inputs import forward
 from node.learning.model.modes import evaluating
 from node.learning.scoring import Scorer, predict_labels, read_labels
+from node.learning.source import SampleSource, Share
 from node.validation.paired_test import is_clearly_better
 from protocol.data.class_weights import balancing_offsets
 from protocol.data.labels import IGNORED

@@ -4,9 +4,9 @@ from collections.abc import Sequence
 
 import torch
 
-from node.learning.data.source import SampleSource
 from node.learning.model.own_scaling import INPUTS, OUTPUTS, OwnScaling, numeric_features
 from node.learning.scoring import read_labels
+from node.learning.source import SampleSource
 from protocol.data.columns import Column
 from protocol.host.progress import report_progress
 

@@ -1,6 +1,15 @@
-"""The former names of modules that have moved, which the pickles and hashes of stored objects contain."""
+"""The former names of modules that have moved.
 
-from collections.abc import Mapping
+Stored runs contain them: in the pickles and hashes of objects, and in the imports of copied components.
+"""
+
+import sys
+from collections.abc import Mapping, Sequence
+from importlib import import_module
+from importlib.abc import Loader, MetaPathFinder
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
+from types import ModuleType
 
 MOVED = {
     "coordinator.calibration": "hearsay.planning.calibration",
@@ -14,14 +23,36 @@ MOVED = {
     "coordinator.sweep": "hearsay.sweeps",
     "coordinator.terminal": "hearsay.terminal",
     "node.aggregation.robust.lies": "node.aggregation.robust.attacks",
-    "node.learning.data.kinds.own": "node.learning.data.kinds.custom",
+    "node.learning.data": "node.workloads.data",
+    "node.learning.data.kinds.own": "node.workloads.data.kinds.custom",
+    "node.learning.data.source": "node.learning.source",
+    "node.learning.encoders": "node.workloads.encoders",
+    "node.learning.export": "node.workloads.export",
+    "node.learning.far_rows": "node.workloads.far_rows",
+    "node.learning.images": "node.workloads.images",
+    "node.learning.language": "node.workloads.language",
+    "node.learning.model.networks": "node.workloads.models.networks",
+    "node.learning.model.resnet": "node.workloads.models.resnet",
+    "node.learning.model.tabular": "node.workloads.models.tabular",
+    "node.learning.model.vit": "node.workloads.models.vit",
+    "node.learning.personal_model": "node.workloads.personal_model",
+    "node.learning.prediction": "node.workloads.prediction",
+    "node.learning.pretrained": "node.workloads.pretrained",
+    "node.learning.privacy.state": "node.workloads.privacy_state",
+    "node.learning.privacy.trial": "node.workloads.privacy_trial",
+    "node.learning.tables": "node.workloads.tables",
+    "node.learning.tables.store": "node.host.array_cache",
+    "node.learning.tasks": "node.workloads.tasks",
+    "node.learning.trained": "node.workloads.trained",
+    "node.learning.trial": "node.workloads.trial",
+    "node.learning.unused_results": "node.workloads.unused_results",
     "protocol.experiment.files.own_options": "protocol.experiment.files.custom_options",
     "protocol.host.own_code": "protocol.components.loader",
     "protocol.host.own_imports": "protocol.components.imports",
     "protocol.host.own_objects": "protocol.components.objects",
     "protocol.topology.own": "protocol.topology.custom",
 }
-"""Module or package in release 0.5 -> its current name. The longest match counts."""
+"""First name of a module or package -> its current name. The longest match counts."""
 _FORMER = {current: former for former, current in MOVED.items()}
 
 
@@ -33,6 +64,31 @@ def current_module(name: str) -> str:
 def former_module(name: str) -> str:
     """Return the name that a module had before it moved, so that the hash of an object stays the same."""
     return _replace_prefix(name, _FORMER)
+
+
+def keep_former_imports(package: str) -> None:
+    """Let import statements find the modules that have left a package under their former names."""
+    sys.meta_path.insert(0, _FormerNames(package))
+
+
+class _FormerNames(MetaPathFinder, Loader):
+    """Imports a former name as an alias of the current module, so that no class exists twice."""
+
+    def __init__(self, package: str) -> None:
+        self._prefix = f"{package}."
+
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None = None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
+        if not fullname.startswith(self._prefix):
+            return None
+        current = current_module(fullname)
+        if current == fullname or not find_spec(current):
+            return None
+        return ModuleSpec(fullname, self)
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = import_module(current_module(module.__name__))
 
 
 def _replace_prefix(name: str, replacements: Mapping[str, str]) -> str:

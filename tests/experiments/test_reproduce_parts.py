@@ -19,10 +19,10 @@ from hearsay.papers.comparisons.r1 import zero
 from hearsay.papers.comparisons.v3 import architecture, cache
 from hearsay.papers.papers import PAPERS
 from hearsay.papers.verdicts import judge
-from node.learning.language.byte_policy import next_token_loss
-from node.learning.language.deepseek import SIZES, Cache, DeepSeek
 from node.learning.model.flat_model import initialise_
 from node.learning.model.flops import count_flops
+from node.workloads.language.byte_policy import next_token_loss
+from node.workloads.language.deepseek import SIZES, Cache, DeepSeek
 from protocol.experiment.files.toml_file import load
 from tests.support.fake_runs import experiments_of, fake_run, summary
 

@@ -12,8 +12,8 @@ from hearsay.papers.comparisons.r1 import arms, radio, stages
 from hearsay.papers.comparisons.r1.paper import STAGES
 from hearsay.papers.page.table import print_page
 from hearsay.papers.reproduce import Reproduced, Section, reproduce
-from node.learning.language.problems import Problem
-from node.learning.language.rewards import create_reward
+from node.workloads.language.problems import Problem
+from node.workloads.language.rewards import create_reward
 from tests.support.fake_runs import experiments_of, fake_run, summary
 
 

@@ -16,7 +16,7 @@ from hearsay.papers.comparisons.v3 import stages
 from hearsay.papers.comparisons.v3.cache import PROMPT, bytes_per_token, generate
 from hearsay.papers.comparisons.v3.paper import SHORT_ROUNDS, STAGES, TEXT
 from hearsay.papers.comparisons.v3.stability import CONTROL, IDEAL, count_spikes, stability
-from node.learning.language.decoding import decode
+from node.workloads.language.decoding import decode
 from tests.support.fake_runs import experiments_of, fake_run, summary
 
 

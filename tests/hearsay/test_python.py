@@ -27,7 +27,7 @@ def build(sample_shape, num_classes, width=8):
 from net import build
 run = hearsay.run("small.toml", {"seed": 3, "model.width": 5}, model=build)
 run""",
-    """from node.learning.data.datasets import open_all
+    """from node.workloads.data.datasets import open_all
 [data], schema = open_all(run.experiment, "classes")
 x, y = data.share(schema).test.whole()
 accuracy = (run.predict(x, device=2) == y.numpy()).mean()

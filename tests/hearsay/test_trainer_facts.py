@@ -9,8 +9,8 @@ from torch.utils.data import DataLoader
 
 import hearsay
 from hearsay.callbacks.metrics import training_metrics
-from node.learning.export import export_model
 from node.records import outputs
+from node.workloads.export import export_model
 from protocol.host.notes import note
 from tests.support.pretrained import tiny_llama
 from tests.support.rehearsal import rehearse, scripted

@@ -8,10 +8,10 @@ import torch
 import node.commands.survey
 from node.__main__ import main
 from node.commands.survey import activation_bytes, survey
-from node.learning import images
-from node.learning.data.datasets import forget_data
-from node.learning.images.store import open_images
-from node.learning.model.flat_model import build
+from node.workloads import images
+from node.workloads.data.datasets import forget_data
+from node.workloads.images.store import open_images
+from node.workloads.models.build import build
 from protocol.errors import EXIT_FAILED, BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load as load_experiment
@@ -30,7 +30,7 @@ def folder(tmp_path, monkeypatch):
     monkeypatch.setenv("HEARSAY_CACHE", str(tmp_path / "cache"))
     small = {"fashion_mnist": FASHION, "cifar10": CIFAR}
     monkeypatch.setattr(node.commands.survey, "IMAGE_SETS", small)
-    monkeypatch.setattr("node.learning.data.kinds.built_in.IMAGE_SETS", small)
+    monkeypatch.setattr("node.workloads.data.kinds.built_in.IMAGE_SETS", small)
     (tmp_path / "data").mkdir()
     forget_data()
     yield tmp_path / "data"

@@ -1,10 +1,12 @@
-"""Objects that release 0.5 stored still load, and keep their hash, although modules have moved."""
+"""Stored objects and components still load, and objects keep their hash, although modules have moved."""
 
+from importlib import import_module
 from importlib.util import find_spec
 
 import pytest
 
 import hearsay
+from hearsay import language
 from hearsay.objects.identity import identity
 from hearsay.planning.plan import Plan
 from protocol.components.moved_modules import MOVED, current_module, former_module
@@ -30,3 +32,29 @@ def test_hash_of_moved_names_is_that_of_the_release():
 def test_former_name_leads_to_an_existing_module_and_back(former):
     assert find_spec(current_module(former))
     assert former_module(current_module(former)) == former
+
+
+def test_hash_of_the_language_models_is_that_of_the_release():
+    assert identity([getattr(language, name) for name in language.__all__]) == "33b39a17e354"
+
+
+@pytest.mark.parametrize(
+    "former",
+    [
+        "node.learning.language",
+        "node.learning.language.deepseek",
+        "node.learning.data.source",
+        "node.learning.model.vit",
+        "node.learning.tables.store",
+        "node.learning.tasks",
+    ],
+)
+def test_former_import_gives_the_current_module(former):
+    module = import_module(former)
+    assert module is import_module(current_module(former))
+    assert module.__name__ == module.__spec__.name == current_module(former)
+
+
+def test_module_that_never_existed_is_missing_under_the_imported_name():
+    with pytest.raises(ModuleNotFoundError, match=r"node\.learning\.language\.nothing"):
+        import_module("node.learning.language.nothing")

@@ -13,7 +13,7 @@ from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
 from node.assembly import prepare_custom_components
 from node.custom_components import with_custom_components_from_disk
-from node.learning.trained import build_model, load_trained
+from node.workloads.trained import build_model, load_trained
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.custom_options import custom_components
@@ -210,6 +210,7 @@ def test_error_in_users_file(shell, study, tmp_path):
     assert stderr.count("error in lab.py") == stderr.count("TypeError") == 1
     assert 'return nn.Linear("three", 2)' in stderr
     assert "node/learning" not in stderr
+    assert "node/workloads" not in stderr
     assert not (tmp_path / "run").exists()
 
 

@@ -46,12 +46,12 @@ figure.draw = lambda record, path: None
 """
 """The baseline and the figure of a benchmark use no GPU, and would take seconds."""
 LIBRARIES = """\
-import node.learning.pretrained.preload, opacus, sklearn.datasets
+import node.workloads.pretrained.preload, opacus, sklearn.datasets
 from transformers import BertModel, LlamaModel, ResNetModel
 """
 """Each device would take seconds to import them."""
 SHORT_SAMPLE = """\
-from node.learning.language import tasks
+from node.workloads.language import tasks
 tasks.SAMPLE_BYTES = 20
 """
 """A sample that still exceeds the context of the case; the stand-in is slow at generating text."""

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from node.learning.images.catalogue import CIFAR10, FASHION_MNIST
-from node.learning.images.files import find, missing
+from node.workloads.images.catalogue import CIFAR10, FASHION_MNIST
+from node.workloads.images.files import find, missing
 
 pytestmark = pytest.mark.processes
 

@@ -13,7 +13,7 @@ from coordinator.results.log.event_log import read_events
 from coordinator.results.sink import metrics_with_mean_model
 from hearsay.sweeps.analysis.curves import read_curves
 from hearsay.sweeps.analysis.target import costs_to
-from node.learning.data.datasets import open_all
+from node.workloads.data.datasets import open_all
 from tests.support.class_scores import scikit_scores
 from tests.support.runs import events, parameters
 

@@ -7,10 +7,10 @@ import hearsay
 from coordinator.network.network import lay_out
 from coordinator.results.log.events import Consensus
 from coordinator.results.sink import metrics_by_round
-from node.learning.data.datasets import forget_data, open_all
-from node.learning.tasks import create_task
-from node.learning.trained import build_untrained
-from node.learning.unused_results import unused_results
+from node.workloads.data.datasets import forget_data, open_all
+from node.workloads.tasks import create_task
+from node.workloads.trained import build_untrained
+from node.workloads.unused_results import unused_results
 from protocol.experiment.files.toml_file import load
 from tests.support.builders import make_report
 

@@ -2,7 +2,7 @@
 
 from contextlib import nullcontext
 
-from node.learning.data import datasets
+from node.workloads.data import datasets
 from protocol.experiment.files.toml_file import load
 from tests.simulation.coordinated import Sites
 from tests.simulation.invariants import no_process_crashes

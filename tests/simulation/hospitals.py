@@ -23,7 +23,7 @@ from hearsay.dry_run.__main__ import dry_run
 from hearsay.standalone.__main__ import run_site
 from node.__main__ import exit_code_of, main
 from node.commands.describe import schema_of_sites
-from node.learning.data import datasets
+from node.workloads.data import datasets
 from protocol.errors import FrameError
 from protocol.experiment.files.toml_file import load
 from protocol.wire.deflate import inflate

@@ -31,7 +31,7 @@ from zmq.utils import z85
 import node.process  # noqa: F401  # the source imports it late, and only loaded modules get substitutes
 from coordinator.results.folder.run_folder import git_revision, new_run_id
 from node.host.addresses import look_up, own_address
-from node.learning.data.datasets import forget_data
+from node.workloads.data.datasets import forget_data
 from protocol.host.network.addresses import is_local
 from protocol.host.network.connections import borrowed, protected, require_keys
 from protocol.host.storage.files import atomic_file, flush

@@ -7,7 +7,7 @@ import pytest
 import tomli_w
 
 import hearsay
-from node.learning.export import export_model
+from node.workloads.export import export_model
 from protocol.stored.reading import stored_experiment
 from tests.simulation.consecutive import run_sites
 from tests.simulation.hospitals import EXPERIMENT, Hospitals, patients

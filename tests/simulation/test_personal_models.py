@@ -12,10 +12,10 @@ from safetensors.torch import load_file
 
 import hearsay
 from coordinator.results.summary.table import summary_table
-from node.learning.data.raw_rows import read_rows
-from node.learning.trained import build_model, schema_of_run
 from node.validation.personal import PersonalModels
 from node.validation.scores import VerdictScores
+from node.workloads.data.raw_rows import read_rows
+from node.workloads.trained import build_model, schema_of_run
 from tests.simulation.hospitals import Hospitals
 from tests.support.cli import invoke
 from tests.support.dictionaries import write_dictionary

@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from node.learning.data.datasets import forget_data, open_all, open_data
-from node.learning.data.source import InMemory, Share
+from node.learning.source import InMemory, Share
+from node.workloads.data.datasets import forget_data, open_all, open_data
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.sections.learning import Model
 

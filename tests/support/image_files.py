@@ -12,8 +12,8 @@ import pyarrow as pa
 from PIL import Image
 from pyarrow.parquet import write_table
 
-from node.learning.images.catalogue import CIFAR10, FASHION_MNIST, Part
-from node.learning.images.cifar import RECORD_BYTES
+from node.workloads.images.catalogue import CIFAR10, FASHION_MNIST, Part
+from node.workloads.images.cifar import RECORD_BYTES
 
 PACKED = {"": bytes, ".gz": gzip.compress, ".xz": lzma.compress}
 

@@ -62,13 +62,13 @@ PRELOAD = (
     "hearsay.comparison",
     "node.device_options",
     "node.commands.describe",
-    "node.learning.tables.formats",
-    "node.learning.tables.roles",
+    "node.workloads.tables.formats",
+    "node.workloads.tables.roles",
 )
 WARM_UP = "from coordinator.launch.fork_server import warm_up; warm_up()"
 """Forks the server of devices while the process still has a single thread."""
 HEARSAY = "from coordinator.__main__ import main; main()"
-TRANSFORMERS = "node.learning.pretrained.preload"
+TRANSFORMERS = "node.workloads.pretrained.preload"
 TRAINER = "transformers.trainer"
 NODE = "import runpy; runpy.run_module('node', run_name='__main__')"
 LIBRARY = "HEARSAY_TEST_LIBRARY"

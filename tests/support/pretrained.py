@@ -5,11 +5,11 @@ import json
 import torch
 
 import hearsay
-from node.learning.data.datasets import open_all
 from node.learning.global_state.seeded import seeded
 from node.learning.model.model_file import save_model
-from node.learning.pretrained.build import build_pretrained
-from node.learning.tasks import create_task
+from node.workloads.data.datasets import open_all
+from node.workloads.pretrained.build import build_pretrained
+from node.workloads.tasks import create_task
 from protocol.data.stored import DATA, StoredData
 from protocol.experiment.files.toml_file import dump
 

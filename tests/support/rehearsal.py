@@ -22,8 +22,8 @@ from node.assembly import run_device
 from node.connecting import session_of
 from node.control.control import Control
 from node.host.process_info import SHARED_PROCESS
-from node.learning.data.datasets import forget_data
 from node.transport.transport import Transport
+from node.workloads.data.datasets import forget_data
 from protocol.errors import RunError
 from protocol.experiment.cycles import needs_flops
 from protocol.experiment.experiment import Experiment
@@ -269,7 +269,7 @@ def rehearse(experiment, *, seed=0, lets_through=None, script=None, checkpoint_e
         # Devices share a process, and so the data; any other count of operations only feeds a warning.
         patch.setattr("node.assembly.forget_data", lambda: None)
         patch.setattr("node.assembly.return_free_memory", lambda: None)
-        for module in ("node.learning.trial", "node.script.costs"):
+        for module in ("node.workloads.trial", "node.script.costs"):
             patch.setattr(
                 f"{module}.needs_flops",
                 lambda it: it.device.cycles_per_sample == "auto" and needs_flops(it),

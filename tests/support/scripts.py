@@ -10,7 +10,7 @@ from torch.nn.functional import cross_entropy
 
 from hearsay import join
 from node.learning.supervised import Classification
-from node.learning.trained import build_model
+from node.workloads.trained import build_model
 from tests.support.rehearsal import experiment_of, rehearse, scripted
 
 

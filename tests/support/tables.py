@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import numpy as np
 
-from node.learning.tables.table import read_table
+from node.workloads.tables.table import read_table
 from protocol.data.columns import agree_on_columns
 from protocol.experiment.sections.learning import Data
 

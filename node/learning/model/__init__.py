@@ -1,1 +1,1 @@
-"""Networks, and how the tensors of any module become the vector x; flat_model.py is the entry."""
+"""How the tensors of any module become the vector x; flat_model.py is the entry."""

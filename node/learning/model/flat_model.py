@@ -7,42 +7,25 @@ sync. Frozen and local tensors lie outside x.
 # See docs/decisions/0012-one-flat-vector.md
 
 import hashlib
-from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
 from math import isfinite, sqrt
 from typing import Any
 
 import torch
 from torch import nn
-from torch.nn.parameter import is_lazy
 
 from node.host.tensor_bytes import TensorBytes
-from node.learning.global_state.seeded import seeded
-from node.learning.inputs import Inputs, forward
-from node.learning.language.deepseek import EMBEDDING_STD, Experts, deepseek
 from node.learning.model.frozen import Frozen
-from node.learning.model.modes import begin_training_, evaluating, on_trial, tracks_statistics
-from node.learning.model.networks import Vector, cnn, mlp, vector
-from node.learning.model.resnet import resnet20
+from node.learning.model.modes import begin_training_
 from node.learning.model.roles import Roles, find_roles, is_variance, named_tensors
-from node.learning.model.vit import Positions, vit
-from protocol.components.loader import call, short
+from protocol.components.loader import short
 from protocol.errors import BadInput
-from protocol.experiment.base.custom_component import is_custom, thaw
 from protocol.experiment.sections.learning import Model
-from protocol.host.memory import require_free_memory
-from protocol.random_streams import Purpose, sub_seed
 
-NETWORKS: dict[str, Callable[[Model, tuple[int, ...], int], nn.Module]] = {
-    "cnn": cnn,
-    "deepseek": deepseek,
-    "mlp": mlp,
-    "resnet20": resnet20,
-    "vector": vector,
-    "vit": vit,
-}
-POSITIONS_STD = 0.02
-"""Initial standard deviation of a vision transformer's position embeddings."""
+EMBEDDING_STD = 0.3
+"""Initial deviation of embeddings: the usual 0.02 drowns in what the first layers add."""
 MAX_DOT_VALUES = 2**31 - 1
 """cuBLAS takes no longer vectors."""
 ROUNDING = 1e-6
@@ -310,101 +293,18 @@ def as_begun(model: FlatModel, num_values: int) -> FlatModel:
     return FlatModel(model.module, model.x.new_empty(num_values), roles)
 
 
-def build(
-    model: Model,
-    sample_shape: tuple[int, ...],
-    num_outputs: int,
-    *,
-    seed: int,
-    sample_dtype: torch.dtype = torch.float32,
-    example: Callable[[], Inputs] | None = None,
-) -> FlatModel:
-    """Build a model; with the same seed, all devices start from the same parameters.
+class SelfInitialising(nn.Module, ABC):
+    """A layer with parameters of its own kind, for which `initialise_` has no rule."""
 
-    example: returns inputs that are no single tensor. Raises BadInput if the model cannot take them.
-    """
-    if is_custom(model.kind):
-        example = example or (lambda: torch.ones(2, *sample_shape, dtype=sample_dtype))
-        return _build_custom(model, sample_shape, num_outputs, example, seed=seed)
-    if example:
-        raise BadInput(
-            f"model.kind = {model.kind}: takes one tensor, and samples have several; use a custom model"
-        )
-    if model.kind in ("cnn", "resnet20", "vit") and len(sample_shape) != 3:
-        raise BadInput(f"model.kind = {model.kind}: samples of shape {sample_shape} are not images; use mlp")
-    with torch.device("meta"):  # shapes only: allocates nothing and leaves the global generator alone
-        module = NETWORKS[model.kind](model, sample_shape, num_outputs)
-    size = sum(p.numel() for p in module.parameters())
-    subject = f"model.kind = {model.kind}: {size:,} parameters"
-    require_free_memory(size * torch.float32.itemsize, subject, "use a smaller model")
-    x = torch.zeros(size)
-    # With `data`, autograd does not take the writes of an overlapped exchange to x for changed parameters.
-    _become_views_(module, x.data)
-    initialise_(module, torch.Generator().manual_seed(sub_seed(seed, Purpose.PARAMETERS)))
-    if model.local:  # none is frozen: the biases of experts change without a gradient
-        return flatten(module, model, changing=named_tensors(module))
-    return FlatModel(module, x)
-
-
-def _build_custom(
-    model: Model, sample_shape: tuple[int, ...], num_outputs: int, example: Callable[[], Inputs], *, seed: int
-) -> FlatModel:
-    """Build the module of a user's function for such samples, with the parameters that it gave itself.
-
-    The global generator has the experiment's seed meanwhile. Raises BadInput for a module that gossip cannot
-    average.
-    """
-    options, where = thaw(model.options), f"model.kind = {short(model.kind)}"
-    given = {"sample_shape": sample_shape, "num_classes": num_outputs, "num_outputs": num_outputs}
-    with seeded(sub_seed(seed, Purpose.PARAMETERS), part=model.kind):
-        module = call("model.kind", model.kind, given, options)
-        if not isinstance(module, nn.Module):
-            raise BadInput(f"{where}: returns {type(module).__name__}; return a torch.nn.Module")
-        if any(map(is_lazy, module.parameters())):
-            _size_lazy_layers_(module, example())
-        begin_training_(module)
-        changing = _changing_buffers(module, example)
-    return flatten(module, model, changing=changing, saves_frozen=True)
-
-
-def _size_lazy_layers_(module: nn.Module, x: Inputs) -> None:
-    """Pass a single sample: dropout draws for each, before later lazy layers draw their weights."""
-    with ExitStack() as stack:
-        for norm in filter(tracks_statistics, module.modules()):
-            stack.enter_context(evaluating(norm))
-        stack.enter_context(on_trial(module))
-        forward(module, x[:1] if isinstance(x, torch.Tensor) else x)
-
-
-def _changing_buffers(module: nn.Module, example: Callable[[], Inputs]) -> set[str]:
-    """Return the buffers that a batch changes, such as running means."""
-    if not list(module.buffers()):
-        return set()
-    # A task may call its model in another way; whether they fit is for the trial of a gradient to say.
-    with on_trial(module) as changed, torch.no_grad(), suppress(Exception):
-        x = example()  # a trained model is also built where its data are not
-        if isinstance(x, torch.Tensor) and x.is_floating_point():
-            x = torch.rand_like(x)  # ones would leave a mean square of 1 as it is
-        forward(module, x)
-    return changed
-
-
-def _become_views_(module: nn.Module, x: torch.Tensor) -> None:
-    """Replace all parameters by views of x, in order; layers that share a parameter share its view."""
-    start, views = 0, dict[nn.Parameter, nn.Parameter]()
-    for layer in module.modules():
-        for name, p in list(layer.named_parameters(recurse=False, remove_duplicate=False)):
-            if p not in views:
-                view = x[start : start + p.numel()].view(p.shape)
-                views[p] = nn.Parameter(view, requires_grad=p.requires_grad)
-                start += p.numel()
-            setattr(layer, name, views[p])
+    @abstractmethod
+    def initialise_(self, generator: torch.Generator) -> None:
+        """Set the parameters of this layer, but not those of its children, to their initial values."""
 
 
 def initialise_(module: nn.Module, generator: torch.Generator) -> None:
     """Draw weights and biases uniformly in +-1/sqrt(fan_in), torch's own default; norms start as identity.
 
-    Position embeddings are normal with standard deviation POSITIONS_STD.
+    Embeddings are normal, and the other layers of the built-in networks draw their own parameters.
     """
     for layer in module.modules():
         if isinstance(layer, nn.Linear | nn.Conv2d):
@@ -415,15 +315,11 @@ def initialise_(module: nn.Module, generator: torch.Generator) -> None:
         elif isinstance(layer, nn.GroupNorm | nn.LayerNorm):
             nn.init.ones_(layer.weight)
             nn.init.zeros_(layer.bias)
-        elif isinstance(layer, Vector):
-            nn.init.zeros_(layer.value)
-        elif isinstance(layer, Experts):
+        elif isinstance(layer, SelfInitialising):
             layer.initialise_(generator)
         elif isinstance(layer, nn.Embedding):
             nn.init.normal_(layer.weight, std=EMBEDDING_STD, generator=generator)
         elif isinstance(layer, nn.RMSNorm):
             nn.init.ones_(layer.weight)
-        elif isinstance(layer, Positions):
-            nn.init.normal_(layer.weight, std=POSITIONS_STD, generator=generator)
         else:
             assert not list(layer.parameters(recurse=False)), f"no initialiser for {layer}"

@@ -11,9 +11,9 @@ import psutil
 import torch
 from torch import nn
 
+from node.host.array_cache import Arrays, cached
 from node.host.turns import of_worker
 from node.learning.model.roles import named_tensors
-from node.learning.tables.store import Arrays, cached
 from protocol.errors import BadInput
 from protocol.host.system import return_free_memory
 

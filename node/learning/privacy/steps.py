@@ -17,11 +17,11 @@ import scipy
 import torch
 from torch import nn
 
-from node.learning.data.source import SampleSource
 from node.learning.global_state.seeded import seed_generators, seeded
 from node.learning.inputs import map_tensors
 from node.learning.privacy.accountant import sampling_rate, with_noise
 from node.learning.privacy.library import opacus
+from node.learning.source import SampleSource
 from node.learning.supervised import Classification, label_weights
 from node.learning.task import Samples, Task
 from protocol.data.labels import IGNORED

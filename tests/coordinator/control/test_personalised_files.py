@@ -14,10 +14,10 @@ from coordinator.control.roster import Roster
 from coordinator.network.network import lay_out
 from coordinator.results.folder.resume_point import ResumePoint
 from node.host.checkpoint import read_checkpoint, write_checkpoint
-from node.learning.export import export_model
 from node.learning.model.flat_model import flatten
 from node.learning.model.model_file import save_model
-from node.learning.trained import build_model, load_teacher
+from node.workloads.export import export_model
+from node.workloads.trained import build_model, load_teacher
 from protocol.data.labels import LabelCode
 from protocol.data.schema import SampleForm, Schema
 from protocol.data.stored import StoredData

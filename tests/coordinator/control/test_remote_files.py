@@ -23,9 +23,9 @@ from node.control.earlier_models import fetch_teacher, open_start_files
 from node.control.run_files import RemoteFolder
 from node.control.site_files import open_run_files
 from node.host.process_info import SHARED_PROCESS
-from node.learning.trained import build_model
 from node.records.checkpoints import Checkpoints
 from node.records.outputs import save_parameters
+from node.workloads.trained import build_model
 from protocol.data.labels import LabelCode
 from protocol.data.schema import SampleForm, Schema
 from protocol.data.stored import StoredData

@@ -27,7 +27,7 @@ from coordinator.launch.resources.placement import (
     without_gpus,
 )
 from node.commands.survey import survey, survey_for_placement
-from node.learning.data.datasets import forget_data
+from node.workloads.data.datasets import forget_data
 from protocol.errors import EXIT_BAD_INPUT, BadInput, Interrupted
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import dump, load

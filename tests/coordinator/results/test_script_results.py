@@ -16,7 +16,7 @@ from coordinator.results.log.events import Ended, Finished
 from coordinator.results.summary.summary import summarise
 from coordinator.results.summary.validity import late_warnings
 from hearsay.sweeps.analysis.curves import scores
-from node.learning.export import export_model
+from node.workloads.export import export_model
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.wire.choice import Choice

@@ -53,8 +53,8 @@ from hearsay.cli.bench.record import (
 from hearsay.cli.bench.rounds import STAGES, after_warmup, times
 from hearsay.cli.bench.table import bench_tables, heading
 from node.bench.baseline import CLASSES, SIZES, Work
-from node.learning.model.flat_model import build
-from node.learning.trained import build_model
+from node.workloads.models.build import build
+from node.workloads.trained import build_model
 from protocol.errors import BadInput, RunError
 from protocol.experiment.sections.radio import Radio
 from protocol.experiment.sections.runtime import Runtime, Transport

@@ -12,7 +12,7 @@ from sklearn.datasets import load_wine
 from hearsay.cli.init.comments import commented
 from hearsay.cli.init.examples import SCRIPTS, examples
 from node.commands.describe import describe
-from node.learning.encoders.advice import advise
+from node.workloads.encoders.advice import advise
 from protocol.experiment.base.site_files import of_device
 from protocol.experiment.files.inactive import inactive
 from protocol.experiment.files.recipe import chosen_settings

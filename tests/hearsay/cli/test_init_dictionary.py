@@ -8,9 +8,9 @@ import pandas as pd
 import pytest
 
 from node.commands import describe
-from node.learning.data.datasets import forget_data
-from node.learning.encoders.advice import advise
-from node.learning.tables.dictionary_draft import rounded_range
+from node.workloads.data.datasets import forget_data
+from node.workloads.encoders.advice import advise
+from node.workloads.tables.dictionary_draft import rounded_range
 from protocol.experiment.files.toml_file import load
 from tests.support.cli import invoke
 from tests.support.dictionaries import patients, write_dictionary, write_rows

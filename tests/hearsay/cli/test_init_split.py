@@ -8,8 +8,8 @@ import pytest
 
 import hearsay
 from node.commands.describe import describe
-from node.learning.data.datasets import forget_data
-from node.learning.encoders.advice import advise
+from node.workloads.data.datasets import forget_data
+from node.workloads.encoders.advice import advise
 from protocol.experiment.files.toml_file import load
 from tests.support.cli import invoke
 from tests.support.dependent_rows import fleet, independent, log, visits, windows, write

@@ -10,10 +10,10 @@ from safetensors.numpy import save_file
 from node.aggregation.heard import NeighbourMessages
 from node.aggregation.methods.method import Answers, GossipStep
 from node.aggregation.robust.methods import Attacker, Robust
-from node.learning.data.arrays import ArrayReader
-from node.learning.data.flipped import as_attacked
-from node.learning.data.reader import Found
-from node.learning.data.source import InMemory, Share
+from node.learning.source import InMemory, Share
+from node.workloads.data.arrays import ArrayReader
+from node.workloads.data.flipped import as_attacked
+from node.workloads.data.reader import Found
 from protocol.data.labels import LabelCode
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
@@ -190,7 +190,7 @@ def distance(rule, kind, folder, monkeypatch):
     num_honest = 10 if kind else 12
     honest = ArrayReader(np.float32(a[:num_honest]), np.float32(b[:num_honest]))
     found = Found(ArrayReader(*samples), honest, groups=np.tile(np.arange(12), len(noise)))
-    monkeypatch.setattr("node.learning.data.kinds.built_in._quadratic", lambda data: found)
+    monkeypatch.setattr("node.workloads.data.kinds.built_in._quadratic", lambda data: found)
     save_file({"0.value": np.full(8, 3, np.float32)}, folder / "start.safetensors")  # saves rounds
     settings = {
         "devices": 12,

@@ -6,7 +6,7 @@ import pytest
 import torch
 
 from node.aggregation.exchanged_part import exchanged_part
-from node.learning.model.flat_model import build
+from node.workloads.models.build import build
 from protocol.errors import BadInput
 from protocol.experiment.sections.aggregation import Codec
 from protocol.experiment.sections.learning import Model

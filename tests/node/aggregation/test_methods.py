@@ -6,8 +6,8 @@ import pytest
 from hearsay import testing
 from hearsay.planning.plan import make_plan
 from node.aggregation.methods.push_sum import PushSum
-from node.learning.data.arrays import ArrayReader
-from node.learning.data.kinds import built_in
+from node.workloads.data.arrays import ArrayReader
+from node.workloads.data.kinds import built_in
 from protocol.errors import BadInput
 from protocol.experiment.files.toml_file import load
 from tests.support import ROOT

@@ -13,8 +13,8 @@ from scipy.stats import norm
 from coordinator.control.interrupt import Interrupt
 from coordinator.results.folder.run_folder import RunFolder
 from hearsay.planning.calibration import calibration_round, run_calibration, with_constants_from
-from node.learning.model.flat_model import build
 from node.learning.training import Trainer, sketch
+from node.workloads.models.build import build
 from protocol.errors import BadInput, Interrupted
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.toml_file import load as load_experiment

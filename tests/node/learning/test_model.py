@@ -7,7 +7,7 @@ from safetensors.torch import load_file, save_file
 from torch import nn
 from torch.nn.functional import cross_entropy
 
-from node.learning.model.flat_model import build
+from node.workloads.models.build import build
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Model
 

@@ -7,9 +7,9 @@ import pytest
 import torch
 from torch.nn.functional import cross_entropy
 
-from node.learning.data.source import InMemory, Share
-from node.learning.model.flat_model import build
+from node.learning.source import InMemory, Share
 from node.learning.training import Trainer
+from node.workloads.models.build import build
 from protocol.experiment.sections.learning import Model, Training
 from tests.support.rehearsal import experiment_of, rehearse
 from tests.support.runs import RUN_WALL_S

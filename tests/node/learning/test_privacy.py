@@ -19,17 +19,17 @@ from torch.nn.utils import parameters_to_vector
 from coordinator.results.summary.validity import spent_budgets
 from node.commands.describe import describe
 from node.control.run_files import SharedRunFolder
-from node.learning.data.source import InMemory
 from node.learning.global_state.seeded import seeded
 from node.learning.model.flat_model import flatten
 from node.learning.privacy.accountant import ORDERS, Accountant, sampling_rate, with_noise
 from node.learning.privacy.library import opacus
 from node.learning.privacy.steps import PrivateBatch, PrivateSteps, private_steps
-from node.learning.privacy.trial import try_privacy
+from node.learning.source import InMemory
 from node.learning.supervised import Classification
 from node.learning.task import Samples
 from node.learning.training import Trainer
 from node.records.privacy_ledger import PrivacyLedger
+from node.workloads.privacy_trial import try_privacy
 from protocol.data.schema import SampleForm
 from protocol.errors import BadInput, RunError
 from protocol.experiment.files.resolve import parse

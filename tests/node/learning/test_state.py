@@ -14,10 +14,12 @@ from torch.nn.functional import cross_entropy
 
 from node.host.checkpoint import read_checkpoint, write_checkpoint
 from node.learning.global_state.seeded import seeded
-from node.learning.model.flat_model import build, flatten
-from node.learning.model.model_file import load_model_, save_model
+from node.learning.model.flat_model import flatten
+from node.learning.model.model_file import save_model
 from node.learning.task import as_numbers
 from node.learning.training import Trainer
+from node.workloads.models.build import build
+from node.workloads.models.loading import load_model_
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Model, Training
 from tests.support.data import share_of

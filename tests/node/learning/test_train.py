@@ -8,11 +8,12 @@ import torch
 from torch import nn
 
 import node.learning.task
-import node.learning.tasks
 import node.learning.training
-from node.learning.model.flat_model import FlatModel, build
+import node.workloads.tasks
+from node.learning.model.flat_model import FlatModel
 from node.learning.task import Samples
 from node.learning.training import Trainer
+from node.workloads.models.build import build
 from protocol.experiment.sections.learning import Data, Model, Training
 from tests.support.data import load, share, share_of
 
@@ -56,7 +57,7 @@ def test_training_changes_parameters_only():
     assert torch.equal(generator, torch.get_rng_state())
 
 
-class Drawn(node.learning.tasks.Classification):
+class Drawn(node.workloads.tasks.Classification):
     """A task that draws batches of 6 samples, after 30 forward passes."""
 
     def batches(self, model, data, generator):
@@ -351,7 +352,7 @@ def test_replaced_parameters_are_sent(partial, monkeypatch):
         for p in module.parameters():
             p.data = p.data.clamp(-0.01, 0.01)
 
-    monkeypatch.setattr(node.learning.tasks.Classification, "after_step", clip)
+    monkeypatch.setattr(node.workloads.tasks.Classification, "after_step", clip)
     trainer.local_sgd(2)
     assert 0 < model.x.abs().max() <= 0.01
     model.x.zero_()

@@ -7,10 +7,11 @@ from torch import nn
 from torch.distributed.algorithms._checkpoint.checkpoint_wrapper import checkpoint_wrapper
 
 from coordinator.results.history.consensus import read_parameters
-from node.learning.export import export_model
 from node.learning.model.flat_model import flatten
-from node.learning.model.model_file import load_model_, save_model
+from node.learning.model.model_file import save_model
 from node.script.model import adopt
+from node.workloads.export import export_model
+from node.workloads.models.loading import load_model_
 from protocol.errors import BadInput
 from protocol.experiment.sections.learning import Model
 from tests.support.pretrained import tiny_bert, tiny_llama

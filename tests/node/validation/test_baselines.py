@@ -7,8 +7,8 @@ from sklearn.linear_model import RidgeClassifierCV, RidgeCV
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import StandardScaler
 
-from node.learning.data.source import InMemory, Share
 from node.learning.model.own_scaling import scale_inputs
+from node.learning.source import InMemory, Share
 from node.validation import ridge
 from node.validation.site_scaling import input_scaling
 from protocol.data.columns import Column

@@ -7,9 +7,9 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from node.learning.data.datasets import open_all, open_data
-from node.learning.data.split import validation_marks
 from node.learning.training import Trainer
+from node.workloads.data.datasets import open_all, open_data
+from node.workloads.data.split import validation_marks
 from protocol.errors import BadInput
 from protocol.experiment.files.overrides import with_overrides
 from tests.support.rehearsal import rehearse

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 import torch
 
-from node.learning.data.source import InMemory, Share
+from node.learning.source import InMemory, Share
 from node.validation.scores import VerdictScores
 from protocol.experiment.sections.learning import TaskSection
 

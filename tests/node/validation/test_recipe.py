@@ -11,10 +11,11 @@ from PIL import Image
 import hearsay
 from hearsay.cli.init.table import table_experiment
 from node.commands.describe import describe
-from node.learning.encoders.advice import advise
-from node.learning.model.model_file import load_model_, save_model
-from node.learning.model.tabular import Tabular
-from node.learning.trained import build_untrained, schema_of_run
+from node.learning.model.model_file import save_model
+from node.workloads.encoders.advice import advise
+from node.workloads.models.loading import load_model_
+from node.workloads.models.tabular import Tabular
+from node.workloads.trained import build_untrained, schema_of_run
 from protocol.errors import BadInput
 from protocol.experiment.files.overrides import with_overrides
 from tests.support.rehearsal import rehearse

@@ -6,7 +6,7 @@ import pytest
 import torch
 from sklearn import metrics
 
-from node.learning.data.source import InMemory, Share
+from node.learning.source import InMemory, Share
 from node.validation.scores import VerdictScores
 from protocol.experiment.sections.learning import TaskSection
 from protocol.wire.messages.validation import POOR, SiteVerdict

@@ -366,7 +366,7 @@ ALTERNATIVES = [
     for other, wanted in needs.items()
     if not isinstance(wanted, Unless)
     for value in ([ANY_BUT[other]] if isinstance(wanted, Not) else wanted)
-    if value not in (CUSTOM, "problems", "image_folder", "leaf")  # tests/node/learning/data has their files
+    if value not in (CUSTOM, "problems", "image_folder", "leaf")  # tests/node/workloads/data has their files
     and (key, other) != ("radio.phy.kind", "radio.analog.refresh_rounds")  # a conflict
 ]
 
@@ -475,8 +475,8 @@ def test_needs_are_covered():
         r"|data.(categories|missing|match_case|header|columns|sheet|decimal|date_format|image_.*|test_by)$"
         r"|data.(separator|decoding_version|standardise_integers)$"  # in tests/node/learning
         r"|model.(scale_labels|damp_gradients)$"  # in tests/node/validation/test_recipe.py
-        r"|data.(time|min_groups)$"  # in tests/node/learning/data/test_held_out_rows.py
-        r"|data.encoder"  # in tests/node/learning/test_encoders.py
+        r"|data.(time|min_groups)$"  # in tests/node/workloads/data/test_held_out_rows.py
+        r"|data.encoder"  # in tests/node/workloads/test_encoders.py
         r"|radio.analog.power_limit$"  # in tests/node/radio/test_paper_profile.py
         r"|training.local_wall_s$"  # in tests/node/learning/test_step_timer.py
         r"|aggregation.resync"  # it needs a fault, as in test_sparse_loco.py

@@ -18,7 +18,7 @@ from hearsay.cli.init.table import table_experiment
 from hearsay.sweeps.points.axes import parse_axes
 from hearsay.sweeps.points.grid import lay_out_grid
 from node.commands.describe import describe
-from node.learning.encoders.advice import advise
+from node.workloads.encoders.advice import advise
 from protocol.errors import BadInput
 from protocol.experiment.experiment import Experiment
 from protocol.experiment.files.descriptions import choices

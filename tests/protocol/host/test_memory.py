@@ -2,8 +2,8 @@
 
 import pytest
 
-from node.learning.model.flat_model import build
-from node.learning.tables.table import read_table
+from node.workloads.models.build import build
+from node.workloads.tables.table import read_table
 from protocol.errors import EXIT_BAD_INPUT, BadInput
 from protocol.experiment.sections.learning import Data, Model
 from protocol.host.memory import require_free_memory
@@ -31,7 +31,7 @@ def test_model_is_refused_before_it_is_allocated():
 
 @pytest.mark.usefixtures("megabyte")
 def test_table_is_refused_before_it_is_hashed(tmp_path, monkeypatch):
-    monkeypatch.delattr("node.learning.tables.table.file_digest")
+    monkeypatch.delattr("node.workloads.tables.table.file_digest")
     (file := tmp_path / "large.csv").write_bytes(bytes(2 * 10**6))
     with pytest.raises(BadInput, match=r"large\.csv: its cells need"):
         read_table(str(file), Data(), numeric_labels=False)

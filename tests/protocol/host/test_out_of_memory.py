@@ -45,13 +45,13 @@ def on_gpu():
     ("module", "allocate", "line"),
     [
         (
-            "node.learning.tables.npz_file",
+            "node.workloads.tables.npz_file",
             wrapped,
             r"memory for the data \(1.00 EiB could not be allocated\)",
         ),
         ("node.learning.training", lambda: torch.empty(HUGE // 4), r"a batch \(1,073,741,824.00 GiB .*_size"),
         ("node.learning.training", on_gpu, r"GPU memory for a batch \(20.00 MiB"),
-        ("node.learning.model.flat_model", lambda: torch.empty(HUGE, HUGE), "the model; use a smaller"),
+        ("node.workloads.models.build", lambda: torch.empty(HUGE, HUGE), "the model; use a smaller"),
         ("coordinator.network.traces.text.table", lambda: bytes(HUGE), "the trace; .* fewer rows"),
         ("coordinator.network.graphs", lambda: np.empty((HUGE, HUGE)), "the graph; use fewer devices"),
         ("hearsay.planning.plan", lambda: mmap.mmap(-1, HUGE), "the plan; use fewer devices"),

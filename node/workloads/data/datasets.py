@@ -1,0 +1,466 @@
+"""The data of a device: opened, summarised for the agreement with all others, then encoded as agreed."""
+
+import os
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import cache, partial
+from math import prod
+from pathlib import Path
+from threading import Lock
+from typing import NamedTuple, TypeAlias
+
+import numpy as np
+import torch
+
+from node.host.turns import current_turn, once
+from node.learning.inputs import Inputs
+from node.learning.source import InMemory, OnDemand, SampleSource, Share
+from node.learning.task import EVALUATION_BATCH, Samples, evaluation_batch
+from node.workloads.data.held_out_groups import held_out_groups
+from node.workloads.data.image_reader import ImageUse, decoded, with_pixel_encoding
+from node.workloads.data.integers import for_model, inspect_integers
+from node.workloads.data.kinds.built_in import find_built_in
+from node.workloads.data.kinds.custom import find_custom, takes_device
+from node.workloads.data.kinds.image_folder import find_images
+from node.workloads.data.kinds.leaf import find_leaf
+from node.workloads.data.kinds.problems import find_problems
+from node.workloads.data.kinds.table import find_table
+from node.workloads.data.labels import class_sizes, label_encoder, label_moments
+from node.workloads.data.reader import Array, Found, Reader, fingerprint
+from node.workloads.data.recipe_split import for_earlier_model, plain_splits, unfit_warning
+from node.workloads.data.shared_source import SharedSamples, SharedSource
+from node.workloads.data.sharing import sharing_warnings
+from node.workloads.data.split import Split, split, validation_marks
+from node.workloads.data.unlike_sets import unlike_columns, unlike_samples
+from node.workloads.encoders.pretrained import require_images
+from node.workloads.encoders.reader import encode_images, encoder_use
+from node.workloads.pretrained.build import pinned
+from node.workloads.pretrained.head import saved_head
+from node.workloads.pretrained.hub import revision_of
+from node.workloads.pretrained.images import image_format, takes_images
+from node.workloads.pretrained.texts import truncated_texts
+from protocol.data.class_weights import (
+    balanced_weights,
+    class_weights,
+    decision_offsets,
+    with_balanced_weights,
+)
+from protocol.data.dictionary import DeclaredData
+from protocol.data.identifiers import without_identifiers
+from protocol.data.labels import LabelKind, add_counts
+from protocol.data.pixels import agree_on_pixels
+from protocol.data.schema import DataSummary, Schema, agree, common_form
+from protocol.data.schema_fit import check_fit
+from protocol.errors import BadInput
+from protocol.experiment.base.custom_component import is_custom
+from protocol.experiment.base.site_files import is_per_device, of_device
+from protocol.experiment.evaluation import reads_only_test_file
+from protocol.experiment.experiment import Experiment
+from protocol.experiment.participation import learners
+from protocol.experiment.sections.learning import Data, Model
+from protocol.partition import Indices, Labels, partition
+from protocol.stored.evaluated_run import evaluated_data
+from protocol.stored.fixed_schema import as_declared, fixed_schema
+
+_opening = Lock()
+"""Threads of one process open the same data once."""
+_Prepared: TypeAlias = tuple[Reader, Callable[[], SampleSource], list[Indices]]
+"""Encoded training samples, a function that returns the test set, and each device's indices."""
+
+
+@dataclass(frozen=True, eq=False)
+class DeviceData:
+    """The data that a device has opened: its own, or the common data, of which it trains on a part."""
+
+    experiment: Experiment
+    device: int
+    found: Found
+    rows: Split
+    summary: DataSummary
+
+    @property
+    def is_lazy(self) -> bool:
+        """Whether training samples are read on demand."""
+        return self.found.samples.is_lazy
+
+    def share(self, schema: Schema) -> Share:
+        """Return the samples that the device trains and tests on; raises BadInput.
+
+        A base station never trains, but needs samples to check the model and to count its operations.
+        """
+        experiment, training = self.experiment, learners(self.experiment)
+        prepare = DeviceData._prepare
+        samples, test, parts = prepare(self, schema) if self.summary.is_local else once(prepare, self, schema)
+        mine = self.rows.train
+        if not self.summary.is_local:
+            mine = mine[parts[max(self.device, training.start)]]
+        weighted = experiment.training.device_weights == "samples" and experiment.aggregation.kind != "none"
+        is_held_out = self._held_out_for_validation(mine)
+        scaling = schema.label_scaling if experiment.scales_labels else ()
+        validation_groups = test_groups = None
+        if experiment.has_verdict:
+            validation_groups, test_groups = held_out_groups(
+                self.found, mine, mine[is_held_out], self.rows.test
+            )
+        return Share(
+            self._source(samples, mine[~is_held_out], schema),
+            test(),
+            weight=len(mine) * len(training) / schema.num_train if weighted else 1.0,
+            class_weights=once(DeviceData._balanced_weights, self, schema)
+            if experiment.task.balances_classes and not self.summary.is_local
+            else class_weights(experiment, schema),
+            decision_offsets=decision_offsets(experiment, schema),
+            label_deviations=tuple(deviation for _, deviation in scaling),
+            validation=self._source(samples, mine[is_held_out], schema) if is_held_out.any() else None,
+            validation_groups=validation_groups,
+            test_groups=test_groups,
+        )
+
+    def _held_out_for_validation(self, mine: Indices) -> Array:
+        """Mark the validation samples among the rows of this device; raises BadInput if none would train."""
+        experiment = self.experiment
+        if not experiment.validation.is_on or self.device not in learners(experiment):
+            return np.zeros(len(mine), np.bool_)
+        by, has_classes = self.rows.validate_by, self.summary.label_kind == "classes"
+        mark = partial(validation_marks, self.found, experiment=experiment, by=by, has_classes=has_classes)
+        if by == "samples" or experiment.data.partition == "groups":
+            return mark(mine)
+        # Other devices may have rows of the same groups, or of the same times.
+        marks = np.isin(mine, self.rows.train[mark(self.rows.train)])
+        if marks.all() and (by == "time" or experiment.data.min_groups > 1):
+            return mark(mine)
+        if marks.all():
+            raise BadInput(
+                f"validation.fraction = {experiment.validation.fraction:g}: holds out all groups of device "
+                f'{self.device}; lower it, or set data.partition = "groups"'
+            )
+        return marks
+
+    def _balanced_weights(self, schema: Schema) -> tuple[float, ...]:
+        """Return the weights for common data, whose partition every device knows."""
+        samples, train = self.found.samples, self.rows.train
+        parts = filter(len, self.parts(schema))
+        sizes = (class_sizes(samples, train[part], self.summary.labels) for part in parts)
+        return balanced_weights(sizes, schema.labels, self.experiment)
+
+    def _prepare(self, schema: Schema) -> _Prepared:
+        """Do the part of `share` that is the same for all devices with these data."""
+        found, parts = self._found(schema), self.parts(schema)
+        samples = found.samples.encoded(schema.columns)
+        reader = samples if found.test is None else found.test.encoded(schema.columns)
+        test = partial(self._source, reader, self.rows.test, schema)
+        if current_turn() and not self.summary.is_local and not decoded(reader, schema.pixels).is_lazy:
+            return samples, partial(SharedSource, SharedSamples(test, len(self.rows.test))), parts
+        return samples, test, parts
+
+    def parts(self, schema: Schema) -> list[Indices]:
+        """Return for each device that uses these data its indices among the training samples."""
+        experiment, data, num_train = self.experiment, self.experiment.data, len(self.rows.train)
+        if self.summary.is_local:
+            return [np.arange(self.summary.num_train)]
+        if is_custom(data.partition):
+            labels = self._labels(schema)
+        elif data.partition not in ("shards", "dirichlet"):
+            labels = np.zeros(num_train, np.int64)
+        elif (classes := self.classes(schema)) is not None:
+            labels = classes
+        else:
+            raise BadInput(
+                f"data.partition = {data.partition}: needs classes, and the labels are "
+                f"{schema.labels.meaning}; use iid, quantity or groups"
+            )
+        groups, num_empty = self.rows.groups, experiment.aggregation.num_base_stations
+        return partition(
+            labels, experiment.devices, data, seed=experiment.seed, groups=groups, num_empty=num_empty
+        )
+
+    def classes(self, schema: Schema) -> Labels | None:
+        """Return the class of each training sample, or its most likely one; None if it has no single one."""
+        if schema.labels.kind not in ("classes", "probabilities"):
+            return None
+        labels = self._labels(schema)
+        return labels if labels.ndim == 1 else labels.argmax(1)
+
+    def example(self, schema: Schema, num_samples: int = 2) -> Inputs:
+        """Return the model's inputs for some training samples."""
+        samples = self._found(schema).samples.encoded(schema.columns)
+        return self._source(samples, self.rows.train[:num_samples], schema).whole().x
+
+    def _found(self, schema: Schema) -> Found:
+        """Return the samples as the run reads them; one of an earlier release may crop images otherwise."""
+        experiment, model = self.experiment, self.experiment.pretrained_classifier
+        if experiment.data.has_encoder and self.found.has_images:
+            return encode_images(self.found, experiment.data, schema.pixels)
+        if not model or experiment.data.kind != "image_folder" or schema.pretrained:
+            return self.found
+        as_begun = experiment.model_copy(update={"model": pinned(model, schema)})
+        return open_data(as_begun, self.summary.label_kind, self.device).found
+
+    def _labels(self, schema: Schema) -> Labels:
+        return label_encoder(schema.labels)(self.found.samples.labels(self.rows.train))
+
+    def _source(self, reader: Reader, rows: Indices, schema: Schema) -> SampleSource:
+        reader, encode, form = decoded(reader, schema.pixels), label_encoder(schema.labels), schema.form
+        model = self.experiment.model
+
+        def as_samples(x: Inputs, y: Array) -> Samples:
+            return Samples(for_model(x, model, schema), torch.from_numpy(encode(y)))
+
+        def read(some: Indices, seed: int) -> Samples:
+            return as_samples(*reader.read(some, seed))
+
+        def read_isolated(some: Indices, seed: int) -> list[Samples]:
+            return [as_samples(x, y) for x, y in reader.read_isolated(some, seed)]
+
+        if not reader.is_lazy:
+            return InMemory(*read(rows, 0))
+        is_vector = form.dtype == "float32" and len(form.shape) == 1 and not form.varies
+        size = evaluation_batch(len(rows), prod(form.shape)) if is_vector else EVALUATION_BATCH
+        return OnDemand(read, read_isolated, rows, size)
+
+
+def is_local(experiment: Experiment) -> bool:
+    """Say whether each device has data of its own; imports the file of a user's function."""
+    data = experiment.data
+    return takes_device(data, experiment.seed) if is_custom(data.kind) else is_per_device(data.file)
+
+
+def open_data(
+    experiment: Experiment, label_kind: LabelKind, device: int = 0, *, encodes_pixels: bool = True
+) -> DeviceData:
+    """Open and check the data of a device for a task; downloads nothing. Raises BadInput.
+
+    encodes_pixels: False for a run that began with release 0.3.
+    """
+    request = _Request(
+        for_earlier_model(experiment),
+        experiment.seed,
+        label_kind,
+        device if is_local(experiment) else None,
+        experiment.devices,
+        experiment.model.takes_floats,
+        experiment.pretrained_classifier,
+        experiment.task.has_problems,
+        encodes_pixels,
+        experiment.privacy.is_on,
+        experiment.model if experiment.data.is_users and not is_custom(experiment.task.kind) else None,
+        reads_only_test_file(experiment, device),
+    )
+    with _opening:
+        found, rows, summary = _open_as_possible(request, experiment)
+    summary = summary.model_copy(update={"model_revision": revision_of(experiment.model)})
+    if summary.is_local and device not in learners(experiment):
+        unused = f"device {device} uses its data only for testing, since aggregation.server_trains = false"
+        summary = summary.model_copy(update={"num_train": 0, "notes": (*summary.notes, unused)})
+    elif experiment.scales_labels:
+        moments = label_moments(found.samples.labels(rows.train))
+        summary = summary.model_copy(update={"label_moments": moments})
+    elif experiment.task.balances_decisions or (summary.is_local and experiment.task.balances_classes):
+        sizes = class_sizes(found.samples, rows.train, summary.labels)
+        summary = summary.model_copy(update={"train_classes": sizes})
+    return DeviceData(experiment, device, found, rows, summary)
+
+
+def open_all(
+    experiment: Experiment, label_kind: LabelKind, *, may_lack_sites: bool = False
+) -> tuple[list[DeviceData], Schema]:
+    """Open the common data, or those of each device if all are on this host; return them and their schema.
+
+    may_lack_sites: whether sites whose file is not here are left out, and expected to be like the others.
+    """
+    experiment = as_declared(experiment)
+    everyone = range(experiment.devices if is_local(experiment) else 1)
+    devices = list(everyone)
+    if may_lack_sites:
+        devices = [one for one in devices if os.path.lexists(of_device(experiment.data.file, one))] or devices
+    opened = [open_data(experiment, label_kind, device) for device in devices]
+    summaries = [one.summary for one in opened]
+    if experiment.is_evaluation:
+        schema = evaluated_data(experiment).encoding
+        require_fit(summaries[0], schema, experiment)
+    elif given := fixed_schema(experiment):
+        if not experiment.data.schema_from:
+            require_fit(summaries[0], given, experiment)
+        num_train = sum(one.num_train for one in summaries)
+        found = dict.fromkeys(line for one in summaries for line in one.warnings if given.dictionary)
+        schema = given.model_copy(update={"num_train": num_train, "warnings": (*given.warnings, *found)})
+    else:
+        schema = agree(summaries, experiment.data, is_private=experiment.privacy.is_on, devices=devices)
+    if len(devices) < len(everyone):
+        schema = schema.model_copy(update={"num_train": schema.num_train * len(everyone) // len(devices)})
+    return opened, with_balanced_weights(schema, summaries, experiment)
+
+
+def require_fit(summary: DataSummary, schema: Schema, experiment: Experiment) -> None:
+    """Raise BadInput if the data do not fit the schema of `data.schema_from` or `model.start_from`."""
+    try:
+        check_fit(summary, schema, experiment.data)
+    except BadInput as error:
+        source = f"model.start_from = {experiment.model.start_from}"
+        if experiment.data.schema_from:
+            source = f"data.schema_from = {experiment.data.schema_from}"
+        raise BadInput(f"{source}: the data set {error}") from error
+
+
+def forget_data() -> None:
+    """Open data anew from now on: in a process that lives longer than a run, files may have changed."""
+    _open.cache_clear()
+
+
+class _Request(NamedTuple):
+    """All that opened data depend on."""
+
+    data: Data
+    seed: int
+    wanted: LabelKind
+    site: int | None
+    """The device whose own data these are; None for common data."""
+    num_devices: int
+    takes_floats: bool
+    pretrained: Model | None
+    has_problems: bool
+    encodes_pixels: bool
+    is_private: bool
+    model: Model | None
+    """The model, if a built-in task passes a user's samples to it."""
+    is_test_only: bool
+    """Whether the test file stands in for a missing training file."""
+
+
+def _open_as_possible(request: _Request, experiment: Experiment) -> tuple[Found, Split, DataSummary]:
+    """Open the data; a split that the recipe chose gives way if it is all that they fail on."""
+    try:
+        return _open(request)
+    except BadInput:
+        for data in plain_splits(experiment):
+            with suppress(BadInput):
+                found, rows, summary = _open(request._replace(data=data))
+                if experiment.data.group not in set(found.unmatched_ignores) - set(experiment.data.ignore):
+                    warning = unfit_warning(experiment.data, of_device(data.file, request.site or 0))
+                    return found, rows, summary.model_copy(update={"warnings": (warning, *summary.warnings)})
+        raise
+
+
+@cache
+def _open(request: _Request) -> tuple[Found, Split, DataSummary]:
+    data, wanted, site = request.data, request.wanted, request.site
+    num_devices, pretrained = request.num_devices, request.pretrained
+    if site is not None and data.partition != "iid":
+        raise BadInput(
+            f"data.partition = {data.partition}: each device has its own data; remove this setting"
+        )
+    first, second = (Path(of_device(data.file, device)) for device in range(2))
+    if site == 0 and not request.is_test_only and not os.path.lexists(first) and os.path.lexists(second):
+        raise BadInput(
+            f"{first}: there is no such file, but {second.name}; number the files from 0, like the devices"
+        )
+    found, pixels = _find(request), None
+    if request.encodes_pixels:
+        found, pixels = with_pixel_encoding(found, data, is_private=request.is_private)
+    if data.has_encoder and pixels is not None:
+        found = encode_images(found, data, agree_on_pixels([pixels], data)[0])
+    max_samples = data.max_samples if site is None else -(-data.max_samples // num_devices)
+    file = of_device(data.file, site or 0)
+    whose = "" if site is None else f"device {site}" + f" ({file})" * bool(file)
+    rows = split(
+        found,
+        data,
+        seed=request.seed,
+        max_samples=max_samples,
+        site=whose,
+        num_devices=num_devices,
+        has_classes=wanted == "classes",
+    )
+    if site is not None and not request.is_test_only and len(rows.train) < data.min_samples_per_device:
+        raise BadInput(
+            f"data.min_samples_per_device = {data.min_samples_per_device}: {whose} has only "
+            f"{len(rows.train)} training sample{'s' * (len(rows.train) > 1)}; lower it to {len(rows.train)}, "
+            f"or add samples"
+        )
+    if found.test is None:
+        scans = [found.samples.scan(np.concatenate((rows.train, rows.test)), wanted)]
+    elif request.is_test_only:
+        scans = [found.test.scan(rows.test, wanted)]
+    else:
+        scans = [found.samples.scan(rows.train, wanted), found.test.scan(rows.test, wanted)]
+    columns, unlike = found.samples.count_columns(rows.not_held_out), list[str]()
+    if found.test is not None and data.is_users and not request.is_test_only:
+        unlike += unlike_samples(
+            scans[0], scans[1], data, has_classes=wanted == "classes", is_local=site is not None
+        )
+        unlike += unlike_columns(columns, found.test.count_columns(rows.test))
+    withheld: list[str] = []
+    if site is not None and not isinstance(data, DeclaredData):  # with a dictionary, no counts are sent
+        columns, withheld = without_identifiers(columns, data)
+    integers, unscaled = None, list[str]()
+    if (
+        scans[0].form.dtype == "int64"
+        and (data.kind == "table" or is_custom(data.kind))
+        and not request.has_problems
+    ):
+        integers, unscaled = inspect_integers(
+            found.samples, rows.train, data, request.model, is_private=request.is_private
+        )
+    beyond = Path(of_device(data.file, num_devices))
+    is_left_out = site == 0 and is_per_device(data.file) and beyond.exists()
+    left_out = [f"{beyond.name} is not used, since devices = {num_devices}"] * is_left_out
+    where = "data" if site is None else f"data of device {site}"
+    summary = DataSummary(
+        is_local=site is not None,
+        fingerprint=fingerprint([scan.fingerprint for scan in scans], rows.groups, found.is_test),
+        common_test=scans[-1].fingerprint if data.test_file and not is_per_device(data.test_file) else "",
+        num_train=len(rows.train),
+        num_test=len(rows.test),
+        form=common_form({"the training set": scans[0].form, "the test set": scans[-1].form}),
+        columns=columns,
+        pixels=pixels,
+        integers=integers,
+        encoder=encoder_use(found),
+        label_kind=wanted,
+        labels=add_counts([scan.counts for scan in scans]),
+        input_names=found.input_names,
+        output_names=found.output_names,
+        saved_head=saved_head(pretrained) if pretrained else None,
+        notes=(*found.notes, *(line for scan in scans for line in scan.notes)),
+        warnings=(
+            *found.warnings,
+            *(line for scan in scans for line in scan.warnings),
+            *(() if request.is_test_only else rows.warnings or sharing_warnings(found, rows, data, wanted)),
+            *unlike,
+            *withheld,
+            *unscaled,
+            *left_out,
+            *(truncated_texts(found, rows.train, rows.test, pretrained, where) if pretrained else ()),
+        ),
+    )
+    return found, rows, summary
+
+
+def _find(request: _Request) -> Found:
+    data, seed, site, pretrained = request.data, request.seed, request.site, request.pretrained
+    takes_floats, has_problems = request.takes_floats, request.has_problems
+    of_texts = pretrained if pretrained and not takes_images(pretrained) else None
+    if is_custom(data.kind):
+        use: ImageUse = "pretrained" if pretrained else "built-in" if takes_floats else "own"
+        image_use = use if request.encodes_pixels and not (of_texts or has_problems) else None
+        return find_custom(data, seed, site, of_texts, has_problems=has_problems, image_use=image_use)
+    file, test_file = (of_device(name, site or 0) for name in (data.file, data.test_file))
+    if request.is_test_only:
+        file = test_file
+    mine = data.model_copy(update={"file": file, "test_file": test_file})
+    match data.kind:
+        case "table":
+            return find_table(file, test_file, data, request.wanted, of_texts, takes_floats=takes_floats)
+        case "image_folder" if network := (None if of_texts else pretrained) or data.pretrained_encoder:
+            require_images(network)
+            images = image_format(network)
+            return find_images(mine.model_copy(update={"image_size": images.side}), images.fit)
+        case "image_folder":
+            return find_images(mine)
+        case "problems":
+            return find_problems(mine)
+        case "leaf":
+            return find_leaf(mine)
+        case _:
+            return find_built_in(mine, seed)

@@ -1,0 +1,1 @@
+"""The built-in networks, and the building and loading of any model; build.py is the entry."""

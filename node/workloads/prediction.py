@@ -1,0 +1,151 @@
+"""Predictions of a trained model: from raw rows to the user's labels."""
+
+from collections.abc import Mapping
+from contextlib import chdir
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+import torch
+
+from node.learning.inputs import Inputs, forward
+from node.learning.model.own_scaling import own_scaling_in
+from node.learning.supervised import with_offsets
+from node.workloads.data.collate import Collate, Item
+from node.workloads.data.integers import for_model
+from node.workloads.data.kinds.custom import call_custom, takes_device
+from node.workloads.data.raw_rows import read_for_encoder, read_for_pretrained, read_rows
+from node.workloads.data.reader import Array
+from node.workloads.far_rows import FarRows
+from node.workloads.personal_model import load_personal, note_on_choice
+from node.workloads.pretrained.build import pinned
+from node.workloads.trained import (
+    Which,
+    find_custom_components,
+    load_of_run,
+    schema_of_run,
+    with_existing_folder,
+)
+from protocol.data.class_weights import decision_offsets
+from protocol.data.schema import Schema
+from protocol.data.stored import with_decoding
+from protocol.errors import BadInput
+from protocol.experiment.experiment import Experiment
+
+
+@dataclass(frozen=True)
+class Prediction:
+    """What a model says of some rows."""
+
+    labels: Array
+    """Shape (num_rows, ...); an array of arrays for the tokens of rows that differ in length."""
+    probabilities: Array | None
+    """Of each class or label, shape (num_rows, num_outputs); None for numbers and tokens."""
+    output_names: tuple[str, ...]
+    files: tuple[str, ...]
+    """File of each row, if a folder of images was named."""
+    warnings: tuple[str, ...]
+    model_note: str = ""
+    """Which model was used, if the device has chosen one by validation."""
+
+    def require_probabilities(self) -> Array:
+        """Return the probabilities; raises BadInput if there are none."""
+        if self.probabilities is None:
+            raise BadInput("probabilities: the labels of this run are numbers or tokens; ask for labels only")
+        return self.probabilities
+
+
+@torch.no_grad()
+def predict(
+    experiment: Experiment, folder: Path, rows: Item, device: Which = 0, *, common: bool = False
+) -> Prediction:
+    """Apply the model that a device of the run in a folder prefers, or its common one; raises BadInput."""
+    if experiment.has_language_model:
+        raise BadInput(f"{folder}: has a language model; use hearsay generate")
+    personal = None
+    note = ""
+    if not common and not isinstance(device, Mapping):
+        personal = load_personal(experiment, folder, device)
+        note = note_on_choice(experiment, folder, device)
+    model = personal.module if personal else load_of_run(experiment, folder, device)
+    schema = schema_of_run(experiment, folder)
+    experiment = with_existing_folder(experiment, folder)
+    offsets = personal.decision_offsets if personal else decision_offsets(experiment, schema)
+    far = FarRows(schema, own_scaling_in(dict(model.named_buffers())))
+    data = with_decoding(experiment.data, schema)
+    first = min(device) if isinstance(device, Mapping) else device
+    own = _custom_collate(experiment, first) if schema.form.is_collated else None
+    if schema.encoder or data.has_encoder:
+        raw = read_for_encoder(rows, data, schema, experiment.folder)
+    elif experiment.model.is_pretrained and own is None:
+        raw = read_for_pretrained(rows, data, schema, pinned(experiment.model, schema))
+    else:
+        raw = read_rows(rows, data, schema, own)
+    whose = "the mean" if isinstance(device, Mapping) else f"device {device}"
+
+    def outputs_of(x: Inputs) -> torch.Tensor:
+        far.add(x)
+        outputs = forward(model, for_model(x, experiment.model, schema))
+        if outputs.isnan().any():
+            raise BadInput(f"{folder}: outputs of {whose} are NaN; its training diverged")
+        return outputs
+
+    names = np.array(schema.labels.classes or schema.output_names or range(schema.labels.num_outputs))
+    warnings = raw.warnings
+    if schema.labels.kind == "tokens":
+        labels, probabilities = (
+            _joined([_tokens(with_offsets(outputs_of(x), offsets), schema) for x in raw.batches]),
+            None,
+        )
+    else:
+        outputs = torch.cat(list(map(outputs_of, raw.batches)))
+        labels, probabilities = _decode(outputs, schema, names, offsets)
+        if probabilities is not None and (number := outputs[0].numel()) > probabilities.shape[1]:
+            warnings += (
+                f"only the first {len(names)} of the model's {number} outputs are classes, and used",
+            )
+    return Prediction(
+        labels, probabilities, tuple(map(str, names)), raw.files, warnings + far.warnings(), note
+    )
+
+
+def _custom_collate(experiment: Experiment, device: int) -> Collate | None:
+    with chdir("."):
+        find_custom_components(experiment)
+        data = experiment.data
+        return call_custom(
+            data, experiment.seed, device if takes_device(data, experiment.seed) else None
+        ).collate
+
+
+def _decode(
+    outputs: torch.Tensor, schema: Schema, names: Array, class_offsets: tuple[float, ...] = ()
+) -> tuple[Array, Array | None]:
+    """Return labels, and probabilities where outputs are logits."""
+    flat = outputs.reshape(len(outputs), -1)
+    if schema.labels.kind == "numbers":
+        numbers, offsets = (flat[:, 0] if flat.shape[1] == 1 else outputs).numpy(), schema.labels.offsets
+        if len(offsets) == flat.shape[1]:
+            numbers = numbers.astype(np.float64) + np.reshape(offsets, numbers.shape[1:])
+        return numbers, None
+    if schema.labels.kind == "multilabel":
+        return (flat > 0).long().numpy(), flat.sigmoid().numpy()
+    if flat.shape[1] < len(names):  # as with an own task, which alone knows what they mean
+        raise BadInput(
+            f"task.kind: the model has {flat.shape[1]} outputs for {len(names)} classes; give it one for "
+            f'each, or the task label_kind = "numbers" or "multilabel"'
+        )
+    logits = flat[:, : len(names)]  # a model may have outputs for classes that the data lack
+    return names[with_offsets(logits, class_offsets).argmax(1).numpy()], logits.softmax(1).numpy()
+
+
+def _tokens(logits: torch.Tensor, schema: Schema) -> Array:
+    """Return the class of each token. Torch has classes first; an own task may have them last."""
+    are_last = logits.shape[1] != logits.shape[-1] == schema.labels.num_outputs
+    return logits.argmax(-1 if are_last else 1).numpy()
+
+
+def _joined(batches: list[Array]) -> Array:
+    if len({batch.shape[1:] for batch in batches}) == 1:
+        return np.concatenate(batches)
+    return np.fromiter((row for batch in batches for row in batch), object)

@@ -1,0 +1,96 @@
+"""Downloads by the hub's real client, from a hub in memory."""
+
+from hashlib import sha256
+
+import httpx2
+import pytest
+from huggingface_hub import constants, set_client_factory
+from huggingface_hub.utils import _http
+
+from node.workloads.pretrained import hub
+from protocol.errors import BadInput
+from protocol.experiment.sections.learning import Model
+
+MODEL = Model(kind="pretrained", name="owner/model")
+FILES = {"config.json": b"{}", "model.safetensors": bytes(2_000_000), "own.py": b"1", "weights.bin": b"2"}
+
+
+class Hub:
+    """Has one model."""
+
+    commit, is_reachable, num_requests = "a" * 40, True, 0
+
+    def __call__(self, request):
+        self.num_requests += 1
+        path = request.url.path
+        if not self.is_reachable:
+            raise httpx2.ConnectError("no route")
+        if MODEL.name not in path or "nowhere" in path:
+            code = "RevisionNotFound" if MODEL.name in path else "RepoNotFound"
+            return httpx2.Response(404, headers={"X-Error-Code": code})
+        if "/tree/" in path:
+            tree = [
+                {"type": "file", "path": name, "size": len(content), "oid": sha256(content).hexdigest()[:40]}
+                for name, content in FILES.items()
+            ]
+            return httpx2.Response(200, json=tree)
+        if "/api/" in path:
+            return httpx2.Response(200, json={"id": MODEL.name, "sha": self.commit})
+        content = FILES[path.rpartition("/")[2]]
+        headers = {"X-Repo-Commit": self.commit, "ETag": sha256(content).hexdigest()}
+        return httpx2.Response(200, content=content, headers=headers)
+
+
+@pytest.fixture
+def remote(tmp_path, monkeypatch):
+    monkeypatch.setenv("HEARSAY_CACHE", str(tmp_path / "cache"))
+    monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path / "hub"))
+    monkeypatch.setattr(constants, "HF_HUB_OFFLINE", False)
+    remote = Hub()
+    set_client_factory(lambda: httpx2.Client(transport=httpx2.MockTransport(remote)))
+    yield remote
+    set_client_factory(_http.default_client_factory)
+
+
+def test_one_download_with_progress_and_without_code(remote, monkeypatch, capsys):
+    monkeypatch.setattr(hub, "PROGRESS_WALL_S", 0)
+    folder = hub.locate(MODEL)
+    assert sorted(file.name for file in folder.iterdir()) == ["config.json", "model.safetensors"]
+    assert "2 of 2 MB" in capsys.readouterr().err
+    remote.commit, remote.num_requests = "b" * 40, 0
+    assert hub.revision_of(MODEL) == "a" * 40
+    assert hub.locate(MODEL.model_copy(update={"revision": "a" * 40})) == folder
+    assert not remote.num_requests
+    assert hub.revision_of(MODEL.model_copy(update={"revision": "b" * 40})) == "b" * 40
+
+
+def test_without_a_network_the_cache_of_other_programs_serves(remote):
+    from huggingface_hub import snapshot_download
+
+    remote.is_reachable = False
+    with pytest.raises(BadInput, match=r"cannot be downloaded \(no route\)"):
+        hub.locate(MODEL)
+    remote.is_reachable = True
+    folder = snapshot_download(MODEL.name)
+    remote.is_reachable = False
+    assert str(hub.locate(MODEL)) == folder
+
+
+@pytest.mark.parametrize(
+    ("changes", "words"),
+    [
+        ({"name": "owner/other"}, "no such model"),
+        ({"name": "a/b/c"}, "neither a folder nor"),
+        ({"revision": "nowhere"}, "no revision nowhere"),
+    ],
+)
+def test_unknown_names_are_one_line(remote, changes, words):
+    with pytest.raises(BadInput, match=rf"^model.name = .*{words}.*$"):
+        hub.locate(MODEL.model_copy(update=changes))
+
+
+def test_a_model_that_cannot_fit_is_not_downloaded(remote, monkeypatch, tmp_path):
+    monkeypatch.setattr(hub, "free_memory_bytes", lambda: 10**6)
+    with pytest.raises(BadInput, match=r"need 0\.002 GB"):
+        hub.locate(MODEL)
+    assert not list(tmp_path.rglob("*.safetensors"))
