@@ -17,38 +17,32 @@ import torch
 
 from node.aggregation.aggregator import Aggregator, Outcome
 from node.aggregation.collective.calls import Collective
-from node.aggregation.collective.reduction import Reducer
 from node.aggregation.collective.resync import RESYNC_CALL, Resync, create_resync
-from node.aggregation.correction import Corrector, create_corrector
-from node.aggregation.create import OnConnected, create_aggregator
+from node.aggregation.correction import Corrector
 from node.aggregation.exchanged_part import ExchangedPart
 from node.aggregation.gossip.gossip import Gossip
 from node.aggregation.methods.custom import CustomMethod
-from node.aggregation.secure.aggregator import ROUND_CALL, SecureAggregator, SumTerms
-from node.aggregation.server.scaffold import Scaffold, create_scaffold
+from node.aggregation.secure.aggregator import ROUND_CALL, SecureAggregator
+from node.aggregation.server.scaffold import Scaffold
 from node.control.heartbeats import Heartbeats
-from node.control.supervisor import NewsFeed, Supervisor
+from node.control.supervisor import NewsFeed
 from node.host.checkpoint import Stateful
 from node.host.faults import PlannedFaults
 from node.host.stopwatch import Stopwatch
 from node.host.tensor_bytes import TensorBytes
 from node.host.turns import current_turn, pass_turn
 from node.learning.model.flat_model import FlatModel
-from node.learning.step_timer import StepTimer, create_timer
+from node.learning.step_timer import StepTimer
 from node.peers.inbox import Inbox
 from node.peers.membership import Membership
 from node.peers.neighbours import Peers
-from node.peers.outage import Outage
 from node.peers.outage_watch import OutageWatch
 from node.planner import LocalWork, Planner
 from node.radio.radio import RadioState
 from node.records.outputs import LocalUpdate
-from node.transport.transport import Transport
-from protocol.experiment.evaluation import weight_in_mean
 from protocol.host.storage.run_files import device_of_checkpoint
-from protocol.link.channel import frame_layout
 from protocol.policy.state import Private
-from protocol.wire.messages.from_coordinator import Resume, Start, Welcome
+from protocol.wire.messages.from_coordinator import Resume
 from protocol.wire.notice import Position
 
 
@@ -316,83 +310,3 @@ class Averager:
             "aggregator": self.aggregator,
             "corrector": self.corrector,
         }
-
-
-def create_averager(
-    control: Supervisor,
-    welcome: Welcome,
-    start: Start,
-    transport: Transport,
-    *,
-    model: FlatModel,
-    part: ExchangedPart,
-    heartbeats: Heartbeats,
-    num_samples: int,
-    weight: float,
-    is_site: bool,
-    on_connected: OnConnected,
-    sum_terms: SumTerms,
-) -> Averager:
-    """Return the averager of a device with so many samples and this weight, connected to its neighbours.
-
-    `on_connected` may still change the model, before codecs and methods start from it.
-    """
-    experiment = welcome.experiment
-    device = welcome.device
-    layout = frame_layout(experiment, len(part.values), part.num_statistics)
-    radio = RadioState(experiment, start, layout, device)
-    watch = Stopwatch()
-    planner = Planner(experiment, radio, start.cost_estimate)
-    scaffold = create_scaffold(experiment, device, model.parameters, num_samples=num_samples, weight=weight)
-    aggregator, peers, membership, create, secure = create_aggregator(
-        welcome,
-        start,
-        transport,
-        radio,
-        layout,
-        part.values,
-        control,
-        watch,
-        can_gossip=planner.can_gossip,
-        secure=(model, sum_terms) if experiment.aggregation.is_secure else None,
-        num_statistics=part.num_statistics,
-        num_parameters=len(model.parameters),
-        scaffold=scaffold,
-        weight=weight,
-        on_connected=on_connected,
-    )
-    if experiment.aggregation.kind == "server":
-        # When a device dies, the others keep their control variates: the server leaves out those of the dead.
-        corrector = Corrector(lambda: scaffold, 1.0)
-    else:
-        corrector = create_corrector(experiment, start.correction_step, part.interval_rounds, num_samples)
-    share = 1
-    if num_servers := experiment.aggregation.num_servers:  # other weights have scaled the updates already
-        share = weight_in_mean(experiment, device, start.num_samples) if device < num_servers else 0
-    outage = Outage(experiment, device) if is_site else None
-    collective: Collective
-    if secure:
-        collective = secure.sums
-    else:
-        reducer = Reducer(experiment, start.ranked_edges, peers, membership, control)
-        collective = Collective(experiment, device, reducer, radio, model.x, share, outage)
-    return Averager(
-        control=control,
-        model=model,
-        planner=planner,
-        part=part,
-        aggregator=aggregator,
-        create_aggregator=create,
-        secure=secure,
-        corrector=corrector,
-        collective=collective,
-        scaffold=scaffold,
-        timer=create_timer(experiment.training.local_wall_s),
-        radio=radio,
-        peers=peers,
-        membership=membership,
-        faults=PlannedFaults(experiment.fault, device, membership.wait),
-        watch=watch,
-        heartbeats=heartbeats,
-        outages=OutageWatch(outage, peers, membership, control) if outage else None,
-    )

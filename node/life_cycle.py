@@ -23,13 +23,14 @@ from safetensors import SafetensorError
 from node.aggregation.exchanged_part import exchanged_part, needs_statistics_apart
 from node.aggregation.methods.custom import with_declared_method
 from node.aggregation.secure.aggregator import SumTerms
-from node.averager import Averager, create_averager
+from node.averager import Averager
 from node.connecting import Session, get_ready
 from node.control.control import FLUSH_WALL_S, SLICE_WALL_S, Terminated
 from node.control.heartbeats import Heartbeats
 from node.control.run_files import RunFiles
 from node.control.site_files import open_run_files
 from node.control.supervisor import NewsFeed, Supervisor
+from node.create import create_averager
 from node.custom_components import with_custom_components_from_disk
 from node.host.site_progress import say_waiting
 from node.host.turns import once, pause

@@ -10,7 +10,8 @@ from math import ceil
 import numpy as np
 
 from node.aggregation.collective.calls import Collective, Meeting
-from node.averager import Averager, create_averager
+from node.averager import Averager
+from node.create import create_averager
 from node.learning.step_timer import StepTimer
 from tests.simulation.kernel import Process, running
 

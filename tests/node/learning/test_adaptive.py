@@ -166,7 +166,7 @@ def test_mean_local_steps_is_harmonic(monkeypatch):
     The graph is the path 1 - 0 - 2 with Metropolis weights of 1/3; device 2 ends with too little energy to
     train.
     """
-    monkeypatch.setattr("node.averager.Planner", RecordingPlanner)
+    monkeypatch.setattr("node.create.Planner", RecordingPlanner)
     RecordingPlanner.recorded.clear()
     experiment = experiment_of(
         devices=3,
