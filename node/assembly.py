@@ -1,6 +1,7 @@
 """A device with the built-in trainer: builds its components, and lets an `Agent` run the rounds."""
 
-from contextlib import AbstractContextManager, closing
+from collections.abc import Callable
+from contextlib import AbstractContextManager, closing, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -18,10 +19,11 @@ from node.control.heartbeats import Heartbeats
 from node.control.run_files import RunFiles
 from node.control.supervisor import Supervisor
 from node.custom_components import has_custom_exchange, try_averaging_parts
+from node.final_model import FinalModel
 from node.host.checkpoint import Stateful
 from node.host.processor import prepare_cuda, select_processor
-from node.host.turns import once, pass_turn, without_globals
-from node.learning.global_state.device_globals import require_own_tensors, separate_variables
+from node.host.turns import of_worker, once, pass_turn, without_globals
+from node.learning.global_state.device_globals import SharedArrays, require_own_tensors, separate_variables
 from node.learning.global_state.seeded import seed_generators
 from node.learning.model.flat_model import FlatModel, as_begun
 from node.learning.model.passes import advance_with
@@ -33,11 +35,13 @@ from node.learning.task import Task
 from node.learning.training import HeadStart, Trainer
 from node.learning.update_weights import averages_exactly
 from node.life_cycle import Participant, accept_run, require_exchange, take_part
+from node.local_training import LocalTraining
 from node.peers.inbox import SyncInbox
 from node.records.checkpoints import Checkpoints
 from node.records.mean_model import MeanModelClient
 from node.records.outputs import save_sample
 from node.records.privacy_ledger import PrivacyLedger
+from node.round_records import RoundRecords
 from node.site.comparison import judge_model
 from node.site.privacy_limits import Allowance, check_epsilon
 from node.site.verdict import Verdict
@@ -112,9 +116,9 @@ def _run_device(session: Session[Supervisor], heartbeats: Heartbeats) -> None:
     heartbeats.advance()  # the devices of a worker load one after the other
     with _join_run(replace(session, welcome=welcome), learner, heartbeats) as participant:
         agent = _create_agent(participant, learner)
-        _start_or_resume(participant, agent, learner)
+        _start_or_resume(participant, agent.records, learner)
         ending = _run_rounds(participant, agent, learner)
-        done = _finish(participant, agent, learner, ending.verdict)
+        done = _finish(participant, agent.records, learner, ending.verdict)
     if session.place.is_site:
         _require_success(done, ending, session.place.folder)
 
@@ -229,64 +233,108 @@ def _join_run(
 
 def _create_agent(participant: Participant, learner: _Learner) -> Agent:
     """Return the training loop, with the optional components that the experiment asks for."""
-    session = participant.session
+    experiment = participant.welcome.experiment
+    exchanging: Callable[[], AbstractContextManager[None]] = nullcontext
+    if participant.session.place.worker and not has_custom_exchange(experiment):
+        exchanging = without_globals
+    if experiment.overlap_steps:
+        learner.trainer.head_start = HeadStart(torch.empty_like(learner.model.x))
+    training = _create_training(participant, learner)
+    final_model = _create_final_model(participant, learner, exchanging)
+    checkpoints = _create_checkpoints(participant, training, final_model)
+    return Agent(
+        experiment=experiment,
+        training=training,
+        averager=participant.averager,
+        final_model=final_model,
+        records=_create_records(participant, learner, checkpoints, final_model.best_round),
+        exchanging=exchanging,
+    )
+
+
+def _create_training(participant: Participant, learner: _Learner) -> LocalTraining:
+    settings = participant.welcome.experiment.training
+    device = participant.welcome.device
+    training = LocalTraining(
+        trainer=learner.trainer, averager=participant.averager, calibration_rounds=settings.calibration_rounds
+    )
+    if settings.is_fitted:
+        training.slowdown = SlowdownMeter(learner.trainer, learner.model, settings, learner.data.share.weight)
+    if private := learner.private:
+        training.privacy = PrivacyLedger(
+            private.privacy, private, participant.files, device, learner.allowance
+        )
+    return training
+
+
+def _create_final_model(
+    participant: Participant, learner: _Learner, exchanging: Callable[[], AbstractContextManager[None]]
+) -> FinalModel:
+    experiment = participant.welcome.experiment
+    averager = participant.averager
+    final_model = FinalModel(averager=averager, exchanging=exchanging, head_start=learner.trainer.head_start)
+    if experiment.has_final_average:
+        final_model.final_average = FinalAverage(averager.collective)
+    if experiment.validation.is_on:
+        min_count = participant.session.gate.min_count
+        final_model.best_round = BestRound(learner.trainer, averager, min_count=min_count)
+    return final_model
+
+
+def _create_records(
+    participant: Participant, learner: _Learner, checkpoints: Checkpoints, best_round: BestRound | None
+) -> RoundRecords:
+    coordinator = participant.session.coordinator
     experiment = participant.welcome.experiment
     device = participant.welcome.device
     averager = participant.averager
-    trainer = learner.trainer
     own_test = has_own_test(learner.data.summary)
-    agent = Agent(
+    records = RoundRecords(
         experiment=experiment,
-        trainer=trainer,
+        trainer=learner.trainer,
         averager=averager,
         duties=Duties(experiment, device, has_own_test=own_test),
-        checkpoints=_create_checkpoints(participant, learner),
+        checkpoints=checkpoints,
         reporter=participant.create_reporter(has_own_test=own_test),
         evaluates_throughout=is_evaluated_throughout(experiment, device),
+        best_round=best_round,
     )
-    if experiment.overlap_steps:
-        trainer.head_start = HeadStart(torch.empty_like(learner.model.x))
-        agent.checkpoints.parts["head_start"] = trainer.head_start
-    if experiment.training.is_fitted:
-        agent.slowdown = SlowdownMeter(trainer, learner.model, experiment.training, learner.data.share.weight)
-        agent.checkpoints.parts["slowdown"] = agent.slowdown
-    if experiment.has_final_average:
-        agent.final_average = FinalAverage(averager.collective)
-        agent.checkpoints.parts["final_average"] = agent.final_average
-    if experiment.validation.is_on:
-        agent.best_round = BestRound(trainer, averager, min_count=session.gate.min_count)
-        agent.checkpoints.parts["best_round"] = agent.best_round
-    if evaluates_mean(experiment) and session.coordinator:
-        agent.mean_model = MeanModelClient(
-            experiment, device, session.coordinator, learner.model, trainer, averager.membership.wait
+    if evaluates_mean(experiment) and coordinator:
+        records.mean_model = MeanModelClient(
+            experiment, device, coordinator, learner.model, learner.trainer, averager.membership.wait
         )
-    if private := learner.private:
-        agent.privacy = PrivacyLedger(private.privacy, private, participant.files, device, learner.allowance)
-    if session.place.worker and not has_custom_exchange(experiment):
-        agent.exchanging = without_globals
-    return agent
+    return records
 
 
-def _create_checkpoints(participant: Participant, learner: _Learner) -> Checkpoints:
+def _create_checkpoints(
+    participant: Participant, training: LocalTraining, final_model: FinalModel
+) -> Checkpoints:
     session = participant.session
     averager = participant.averager
-    parts: dict[str, Stateful] = {"model": learner.model, "trainer": learner.trainer}
+    parts: dict[str, Stateful] = {"model": averager.model, "trainer": training.trainer}
     parts |= averager.stateful_parts
     if isinstance(averager.peers.inbox, SyncInbox):  # an asynchronous exchange stores its own inbox
         parts["inbox"] = averager.peers.inbox
+    optional: dict[str, Stateful | None] = {
+        "head_start": training.trainer.head_start,
+        "slowdown": training.slowdown,
+        "final_average": final_model.final_average,
+        "best_round": final_model.best_round,
+    }
+    parts |= {name: part for name, part in optional.items() if part is not None}
     return Checkpoints(
         welcome=participant.welcome,
         control=session.supervisor,
         files=participant.files,
         watch=averager.watch,
-        processor=learner.model.x.device,
+        processor=averager.model.x.device,
         parts=parts,
         outage=averager.outages.outage if averager.outages and not session.coordinator else None,
     )
 
 
-def _start_or_resume(participant: Participant, agent: Agent, learner: _Learner) -> None:
-    """Seed the random generators, load any checkpoint, and set the agent's first round."""
+def _start_or_resume(participant: Participant, records: RoundRecords, learner: _Learner) -> None:
+    """Seed the random generators, load any checkpoint, and set the first round."""
     experiment = participant.welcome.experiment
     device = participant.welcome.device
     if learner.personal and participant.files.own_folder:
@@ -295,20 +343,24 @@ def _start_or_resume(participant: Participant, agent: Agent, learner: _Learner) 
     seed_generators(own_seed)
     torch.cuda.manual_seed_all(own_seed)
     if participant.start.resume:
-        agent.checkpoints.restore(participant.start.resume)
-    agent.rounds_done = participant.resume()
-    if participant.session.place.folder and agent.rounds_done:
-        say(f"device {device} continues after round {agent.rounds_done}/{experiment.rounds}")
+        records.checkpoints.restore(participant.start.resume)
+    records.rounds_done = participant.resume()
+    if participant.session.place.folder and records.rounds_done:
+        say(f"device {device} continues after round {records.rounds_done}/{experiment.rounds}")
 
 
 def _run_rounds(participant: Participant, agent: Agent, learner: _Learner) -> _Ending:
     """Run the remaining rounds and give any verdict, unless the device is stopped before."""
+    shared = of_worker(SharedArrays)
     try:
-        participant.find_routes(agent.rounds_done)
+        participant.find_routes(agent.records.rounds_done)
         agent.run()
     except Leave as reason:
-        return _break_off(participant, agent.rounds_done, reason)
-    has_ended_alone = participant.averager.alone_after(agent.rounds_done) is not None
+        return _break_off(participant, agent.records.rounds_done, reason)
+    finally:
+        if shared:
+            shared.warn_of_changes()
+    has_ended_alone = participant.averager.alone_after(agent.records.rounds_done) is not None
     if learner.personal and learner.model.is_finite and not has_ended_alone:
         return _Ending(verdict=_give_verdict(participant, learner.personal))
     return _Ending()
@@ -326,23 +378,25 @@ def _break_off(participant: Participant, rounds_done: int, reason: Leave) -> _En
     return ending
 
 
-def _finish(participant: Participant, agent: Agent, learner: _Learner, verdict: SiteVerdict | None) -> Done:
+def _finish(
+    participant: Participant, records: RoundRecords, learner: _Learner, verdict: SiteVerdict | None
+) -> Done:
     """Store the model, report the result, and wait until the other devices no longer need this one."""
     welcome = participant.welcome
     place = participant.session.place
     leave_reason = participant.averager.planner.leave_reason
-    has_finished = bool(leave_reason) or agent.rounds_done == welcome.experiment.rounds
+    has_finished = bool(leave_reason) or records.rounds_done == welcome.experiment.rounds
     judge = partial(judge_model, place, welcome, learner.data.schema, learner.model, learner.data.share.test)
     inspect = partial(_inspect_model, learner.model, learner.trainer, participant.files)
     return participant.finish(
-        agent.rounds_done,
+        records.rounds_done,
         has_finished=has_finished,
         why_early=leave_reason,
-        best_round=agent.best_round.trained_round if agent.best_round and has_finished else None,
+        best_round=records.best_round.trained_round if records.best_round and has_finished else None,
         site_verdict=verdict,
         judge=judge if place.is_site else Verdict,
         on_saved=inspect if welcome.device == 0 else tuple,
-        attend=agent.mean_model.evaluate_after_run if agent.mean_model and has_finished else tuple,
+        attend=records.mean_model.evaluate_after_run if records.mean_model and has_finished else tuple,
     )
 
 

@@ -22,10 +22,39 @@ import torch
 from node.aggregation.aggregator import Outcome
 from node.averager import Averager
 from node.host.stopwatch import Stage
+from node.learning.training import Trainer
 from node.records.outputs import LocalUpdate
 from protocol.host.notes import keep_warnings, take_warnings
 from protocol.host.progress import on_progress
 from protocol.host.threads import start_thread
+
+
+def end_round_overlapped(averager: Averager, trainer: Trainer, round_: int, learned: LocalUpdate) -> Outcome:
+    """Call `averager.end_round`, while the built-in trainer takes the first steps of the next round."""
+    overlap_steps = averager.collective.experiment.overlap_steps
+    head_start = trainer.head_start
+    assert head_start is not None
+    head_start.trained = None  # a device that catches up drops its steps
+    num_steps = min(overlap_steps, learned.trained.local_steps if learned.trained else 0)
+    if not num_steps or averager.planner.is_last(round_):
+        return averager.end_round(round_, learned)
+    averager.corrector.add_known_step_(head_start.vector[: len(averager.model.parameters)])
+    bias = None if averager.bias is None else averager.bias.clone()  # the exchange changes it
+    exchange = BackgroundExchange(averager, round_, learned)
+
+    def attend() -> None:
+        if exchange.has_failed:
+            exchange.result(num_steps)
+        if exchange.has_ended:  # until then, the thread sends the heartbeats
+            averager.heartbeats.advance()
+
+    exchange.start()
+    try:
+        with on_progress(attend):
+            trainer.train_ahead(num_steps, bias, round_ + 1)
+    finally:
+        exchange.wait()
+    return exchange.result(num_steps)
 
 
 class BackgroundExchange:

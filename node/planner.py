@@ -71,6 +71,10 @@ class Planner:
         self.leave_reason = ""
         """Why the current round is this device's last one before the end of the run; empty if it is not."""
 
+    def is_last(self, round_: int) -> bool:
+        """Return whether the current round is this device's last one."""
+        return bool(self.leave_reason) or round_ == self._experiment.rounds - 1
+
     def state_dict(self) -> dict[str, Any]:
         """Return what has been measured and decided for later rounds."""
         return {

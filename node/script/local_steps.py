@@ -24,7 +24,7 @@ MAX_SKIPPED = 20
 
 
 class LocalSteps:
-    """Turns the steps of a script into the update of a round, as `Agent.train` does with its own steps.
+    """Turns the steps of a script into the update of a round, as `LocalTraining` does with its own steps.
 
     A round has `training.local_steps` calls of `peer.step` on every device. Only the first
     `LocalWork.num_steps` of them count, and the script rests during the others. A device that runs out of

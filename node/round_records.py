@@ -1,0 +1,78 @@
+"""What a device with the built-in trainer records after a round: scores, checkpoint and report."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+from node.aggregation.aggregator import Outcome
+from node.aggregation.duties import Duties
+from node.averager import Averager
+from node.learning.training import Trainer
+from node.records.checkpoints import Checkpoints
+from node.records.mean_model import MeanModelClient
+from node.records.outputs import LocalUpdate, Reporter
+from node.validation.best_round import BestRound
+from protocol.experiment.experiment import Experiment
+
+
+@dataclass(kw_only=True)
+class RoundRecords:
+    """Evaluates, saves and reports the rounds of one device, and counts those that are complete."""
+
+    experiment: Experiment
+    trainer: Trainer
+    averager: Averager
+    duties: Duties
+    checkpoints: Checkpoints
+    reporter: Reporter
+    evaluates_throughout: bool
+    """Whether the device also evaluates its model before its last round."""
+    mean_model: MeanModelClient | None = None
+    best_round: BestRound | None = None
+    rounds_done: int = 0
+
+    def record(self, round_: int, learned: LocalUpdate, outcome: Outcome) -> None:
+        """Evaluate the model and save a checkpoint if these are due, and report the round."""
+        metrics = self._evaluate(round_) if self._is_evaluated(round_, learned) else {}
+        if self.mean_model:
+            self.mean_model.end_round(round_)
+            self.averager.watch.lap_evaluation()
+        self.checkpoints.save_if_due(round_ + 1)
+        is_last = self.averager.planner.is_last(round_)
+        if is_last and not metrics:
+            metrics = self._evaluate(round_)  # after the checkpoint: a longer run would not draw for it
+        self.rounds_done += 1  # only now, since a stop may break off the evaluation
+        report = self.reporter.prepare(round_, learned, outcome, self.averager.faults_met, is_last=is_last)
+        self.reporter.send(report, metrics)
+
+    def report_scores(self) -> None:
+        """Evaluate the model as it is, and report that as a round without steps or exchange."""
+        metrics = self._evaluate(0)
+        unchanged = LocalUpdate(None, None, finite=True)
+        self.reporter.send(self.reporter.prepare(0, unchanged, Outcome(), (), is_last=True), metrics)
+
+    @contextmanager
+    def ending(self) -> Iterator[None]:
+        """Enclose the device's last messages to its neighbours, and record it if it leaves the run early."""
+        leaves = bool(self.averager.planner.leave_reason)
+        if leaves and self.experiment.runtime.checkpoint_every:
+            # The others continue without this device, also after an interruption.
+            self.checkpoints.save(self.rounds_done)
+        yield
+        if leaves and self.mean_model:
+            self.mean_model.leave(self.rounds_done)
+
+    def _is_evaluated(self, round_: int, learned: LocalUpdate) -> bool:
+        """Return whether an evaluation is due after a round."""
+        every = self.experiment.training.evaluate_every if self.evaluates_throughout else 0
+        return every > 0 and (round_ + 1) % every == 0 and learned.trained is not None
+
+    def _evaluate(self, round_: int) -> dict[str, float]:
+        """Return the metrics of the task on the test set, if this device has to; its time is in no round."""
+        is_last = self.averager.planner.is_last(round_)
+        is_due = self.duties.evaluates(round_, sits_out=self.averager.sits_out, is_last=is_last)
+        metrics = self.trainer.evaluate() if is_due else {}
+        if metrics and self.best_round:
+            metrics.update(self.best_round.metrics)
+        self.averager.watch.lap_evaluation()
+        return metrics
