@@ -5,6 +5,7 @@
 # make test-durations  the tests of test and test-slow, and records the slow ones; FILES=tests/node for only those
 # make test-long  the long tests: statistics of many runs, benchmarks, whole pages
 # make test-rest  test-slow and test-long in one call, which collects and imports only once
+# make test-release  all that CI leaves out, with real Slurm and Ray: two hours; PARTS=engines for only that part
 # make test-gpu   the tests that need GPUs; two GPUs suffice for DDP, FSDP2 and nccl
 # make test-host-cuda  those of them that need no nccl, on GPUs that the CPU emulates; needs g++
 # make test-versions  the quickstart with conda-forge's newest Python, and with the oldest packages: 12 GB
@@ -18,17 +19,19 @@
 # make bench      all benchmarks; fails on a regression against the last release; PROGRAMS=calls for only that
 # make flower     the environment in which the benchmarks run Flower
 # make peers      the environment in which they run Decent-DP, hivemind and torchft
+# make extras     the environment of test-release, with Ray, Sionna, Trackio and W&B
 
 PYTHON ?= python3
 VENV := .venv
 CONDA ?= micromamba
 ENVS ?= $(VENV)
-LONG ?= long
 SINCE ?= HEAD
 FILES ?=
 # The commit of the last release, with which make bench compares.
 RELEASE ?= aaff08b5
 PROGRAMS ?=
+# Parts of test-release; see tests/tools/release.sh.
+PARTS ?=
 # A file to which the times of all tests are appended; see tests/tools/durations.py.
 TEST_DURATIONS ?=
 # Options of pytest that select files for test-long and test-rest.
@@ -38,17 +41,18 @@ TEST_WORKERS ?= $$(($$(nproc) + 1))
 BIN := $(VENV)/bin
 FLOWER := $(VENV)/flower
 PEERS := $(VENV)/peers
+EXTRAS := $(VENV)/extras
 PIP := $(BIN)/pip install --constraint constraints.txt
 # pytest would rewrite the assertions of every package that has a plugin, such as huggingface_hub.
 PYTEST := $(BIN)/pytest --disable-plugin-autoload -p xdist -p timeout -p hypothesispytest \
-    -p tests.tools.durations --measure="$(TEST_DURATIONS)"
-TEST := $(PYTEST) -m "not long" -rfEs --dist worksteal -p tests.tools.quick --since=$(SINCE)
+    -p tests.tools.skips -p tests.tools.durations --measure="$(TEST_DURATIONS)"
+TEST := $(PYTEST) -m "not long and not release" -rfEs --dist worksteal -p tests.tools.quick --since=$(SINCE)
 # Collecting all tests would take a minute.
 GPU_TESTS = -m gpu -rfEs $(shell grep -rlF --include='test_*.py' mark.gpu tests | sort)
 PRINT_PACKAGES := import sysconfig; print(sysconfig.get_path("purelib"))
 PRINT_METHODS := from protocol.experiment.files.methods import METHODS; print(*METHODS, sep=",")
 
-.PHONY: demo test test-quick test-slow test-durations test-long test-rest test-gpu test-host-cuda test-versions check simulate chaos reproduce methods picture docs bench flower peers clean
+.PHONY: demo test test-quick test-slow test-durations test-long test-rest test-release test-gpu test-host-cuda test-versions check simulate chaos reproduce methods picture docs bench flower peers extras clean
 
 demo: $(VENV)/node.installed
 	$(BIN)/hearsay run experiments/quickstart.toml
@@ -73,10 +77,13 @@ test-durations: $(VENV)/dev.installed
 	    code=$$?; $(BIN)/python -m tests.tools.durations $(VENV)/durations.jsonl && exit $$code
 
 test-long: $(VENV)/dev.installed
-	$(PYTEST) -m "$(LONG)" --numprocesses $(TEST_WORKERS) --dist worksteal --durations 20 $(LONG_FILES)
+	$(PYTEST) -m "long and not release" -rfEs --numprocesses $(TEST_WORKERS) --dist worksteal --durations 20 $(LONG_FILES)
 
 test-rest: $(VENV)/dev.installed
-	$(TEST) -m "not long or ($(LONG))" --numprocesses $(TEST_WORKERS) --part=slow --part=long --durations 20 $(LONG_FILES)
+	$(TEST) -m "not release" --numprocesses $(TEST_WORKERS) --part=slow --part=long --durations 20 $(LONG_FILES)
+
+test-release: $(VENV)/dev.installed
+	tests/tools/release.sh $(PARTS)
 
 test-gpu: $(VENV)/dev.installed
 	$(PYTEST) $(GPU_TESTS)
@@ -145,6 +152,8 @@ flower: $(FLOWER)/installed
 
 peers: $(PEERS)/installed
 
+extras: $(EXTRAS)/installed
+
 $(VENV)/bin/pip:
 	$(PYTHON) -c 'import sys; sys.version_info >= (3, 11) or sys.exit("Hearsay needs Python 3.11 or newer, this is " + sys.version)'
 	$(PYTHON) -m venv $(VENV)
@@ -177,6 +186,13 @@ $(PEERS)/installed: benchmarks/peers-requirements.txt | $(VENV)/node.installed
 	$(BIN)/python -m venv --clear $(PEERS)
 	$(BIN)/python -c '$(PRINT_PACKAGES)' > "$$($(PEERS)/bin/python -c '$(PRINT_PACKAGES)')/hearsay.pth"
 	$(PEERS)/bin/pip install --no-warn-conflicts --requirement $<
+	touch $@
+
+# Like that of the peers, this environment sees the first one, which stays as CI installs it.
+$(EXTRAS)/installed: pyproject.toml constraints.txt | $(VENV)/dev.installed
+	$(BIN)/python -m venv --clear $(EXTRAS)
+	$(BIN)/python -c '$(PRINT_PACKAGES)' > "$$($(EXTRAS)/bin/python -c '$(PRINT_PACKAGES)')/hearsay.pth"
+	$(EXTRAS)/bin/pip install --constraint constraints.txt --editable '.[phy,ray,trackio,wandb]'
 	touch $@
 
 $(ENVS)/conda/bin/uv:

@@ -27,8 +27,13 @@ def test_is_listed_and_uses_the_public_api(file):
 
 @pytest.mark.long
 @pytest.mark.processes
-@pytest.mark.parametrize("file", EXAMPLES, ids=lambda file: file.stem)
+@pytest.mark.parametrize(
+    "file",
+    [pytest.param(file, marks=[] if file.stem == "fedcs" else pytest.mark.release) for file in EXAMPLES],
+    ids=lambda file: file.stem,
+)
 def test_quick_form(file, commands, tmp_path):
+    """CI runs only the shortest example."""
     shutil.copy(file, tmp_path)
     program = f"import runpy; runpy.run_path({str(tmp_path / file.name)!r}, run_name='__main__')"
     command = commands.start("--quick", program=program, cwd=tmp_path)

@@ -1,4 +1,4 @@
-"""The targets of the Makefile run each test exactly once between them, and record the slow ones."""
+"""The targets of the Makefile run each test of CI exactly once between them, and record the slow ones."""
 
 import os
 import re
@@ -37,6 +37,11 @@ def test_smoke():
 @pytest.mark.long
 def test_long():
     pass
+
+@pytest.mark.release
+@pytest.mark.parametrize("_", [0, pytest.param(1, marks=pytest.mark.long)])
+def test_release(_):
+    pass
 """
 SLOW = ["computes[0.2]", "forks", "long", "smoke"]
 needs_git = pytest.mark.skipif(not shutil.which("git"), reason="needs git")
@@ -45,7 +50,7 @@ needs_git = pytest.mark.skipif(not shutil.which("git"), reason="needs git")
 @pytest.fixture
 def root(tmp_path):
     """Return a project with one test file, whose slow tests are recorded."""
-    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n processes\n smoke\n long\n")
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n processes\n smoke\n long\n release\n")
     (tmp_path / ".venv").mkdir()
     (tmp_path / "tests").mkdir()
     (tmp_path / FILE).write_text(TESTS)

@@ -34,13 +34,16 @@ def test_run_opens_and_reports_the_numbers_that_it_wrote(study, name):
     assert_reports_as_written(study, name)
 
 
-@pytest.mark.parametrize("name", ["sites", "peers", "policy", pytest.param("objects", marks=same_python)])
+@pytest.mark.parametrize(
+    "name", ["sites", "peers", "policy", pytest.param("objects", marks=[pytest.mark.optional, same_python])]
+)
 def test_run_predicts_as_it_did(study, name):
     x = runpy.run_path(f"{study}/objects/notebook.py")["x"] if name == "objects" else study / "site-0.csv"
     found = hearsay.load(study / name / "run").predict_proba(x)
     np.testing.assert_allclose(found, pd.read_csv(study / name / "probabilities.csv"), atol=1e-5)
 
 
+@pytest.mark.optional
 @same_python
 def test_object_loads_after_its_base_class_has_moved(monkeypatch):
     monkeypatch.setitem(sys.modules, "node.moved", import_module(hearsay.Task.__module__))
@@ -63,6 +66,7 @@ def test_policy_resumes_with_its_memory(commands, study):
     assert_resumed(study / "policy")
 
 
+@pytest.mark.optional
 @same_python
 @pytest.mark.processes
 def test_objects_are_recognised_and_resume(commands, study):

@@ -108,7 +108,7 @@ class Storm:
         pass
 
 
-@pytest.mark.parametrize("num_inputs", [FEW, long(MILLIONS, marks=[pytest.mark.very_long])])
+@pytest.mark.parametrize("num_inputs", [FEW, long(MILLIONS, marks=[pytest.mark.release])])
 def test_frames(num_inputs):
     """A device ends each round; a new one takes over when the neighbours seem to have left."""
     experiment, memory = experiment_of(Radio(kind="ideal"), devices=3), FlatMemory()

@@ -28,6 +28,7 @@ def images(real_folder, monkeypatch, tmp_path):
     return need
 
 
+@pytest.mark.optional
 def test_devices_share_unpacked_images(images, hearsay, small):
     unpacked = images(FASHION_MNIST)
     run = hearsay(
@@ -54,6 +55,7 @@ def test_devices_share_unpacked_images(images, hearsay, small):
     assert sum(run.events("started")[0]["num_samples"]) == 60_000
 
 
+@pytest.mark.optional
 @pytest.mark.long
 def test_vit_on_cifar10(images, hearsay, small):
     images(CIFAR10)

@@ -15,7 +15,7 @@ from tests.support.hold import Hold
 from tests.support.runs import RUN_WALL_S, end_session, events, wait_until
 from tests.support.sites import EXPERIMENT, write_table
 
-pytestmark = [pytest.mark.processes, pytest.mark.long, pytest.mark.very_long, pytest.mark.timeout(3600)]
+pytestmark = [pytest.mark.processes, pytest.mark.release, pytest.mark.timeout(3600)]
 NUM_RUNS, LIMIT_BYTES = 20, 150_000
 RESTART_WALL_S = 2.0
 """Shorter than in the unit, to save time."""

@@ -12,7 +12,7 @@ import pytest
 from tests.support.runs import events
 from tests.support.traces import public_trace
 
-pytestmark = [pytest.mark.long, pytest.mark.processes]
+pytestmark = [pytest.mark.release, pytest.mark.processes]
 
 LEARNING = """
 [data]

@@ -26,6 +26,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.release
 @pytest.mark.parametrize(
     ("method", "heterogeneity", "printed_rate", "steps"),
     [
@@ -53,6 +54,7 @@ def test_steps_are_the_published_ones(
     assert [gap(x, heterogeneity) < 1e-6 for x in means] == [False] * (steps - 1) + [True]
 
 
+@pytest.mark.optional
 def test_the_example_has_the_published_problem():
     a, b, best = runpy.run_path(str(REFERENCE / "problem.py"))["quadratics"](10)
     data = runpy.run_path(str(EXAMPLE))["quadratics"](0)

@@ -24,7 +24,7 @@ def overrides_of(settings):
     return [f"{section}.{key}={value}" for section, keys in settings.items() for key, value in keys.items()]
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(
     "setting", ["codec.kind=float32", "codec.kind=rotated", "aggregation.method=gradient_tracking"]
 )

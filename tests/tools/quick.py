@@ -1,6 +1,6 @@
 """A pytest plugin that selects the tests of `make test-quick`, `test`, `test-slow` and `test-rest`.
 
-Each test belongs to the first part that fits it:
+These targets omit the tests with the marker `release`. Each other test belongs to the first part that fits:
 
 - `long`, if it has that marker.
 - `quick`, if the record does not list it as slow, or if its file has changed. So a new test is always quick.

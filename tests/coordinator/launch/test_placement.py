@@ -453,6 +453,7 @@ echo "0, GPU-a, 550.54, 8000, 8192, Default, [N/A], A card"
 
 
 @pytest.mark.processes
+@pytest.mark.optional
 @pytest.mark.skipif(torch.cuda.device_count() > 0, reason="torch can use a GPU here")
 @pytest.mark.parametrize("has_sites", [False, True], ids=["common data", "file per site"])
 def test_run_with_an_unusable_gpu(hearsay, small, tmp_path, monkeypatch, has_sites):

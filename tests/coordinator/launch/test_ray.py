@@ -138,6 +138,7 @@ def utils():
     with tempfile.TemporaryDirectory(prefix="ray-") as folder, pytest.MonkeyPatch.context() as patch:
         patch.setenv("RAY_TMPDIR", folder)  # a short path, since it has sockets
         patch.setenv("RAY_AUTH_TOKEN", secrets.token_hex())
+        patch.setenv("RAY_USAGE_STATS_ENABLED", "0")
         yield utils
 
 
@@ -167,7 +168,7 @@ def pids(run):
 
 
 @pytest.mark.engines
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(2 * CLUSTER_WALL_S)
 def test_dead_node(cluster, run_on_ray):
     """A killed device returns, and so do those of a dead node, on the other nodes."""
@@ -189,7 +190,7 @@ def test_dead_node(cluster, run_on_ray):
 
 
 @pytest.mark.engines
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(CLUSTER_WALL_S)
 def test_killed_worker(cluster, hearsay, small):
     """Its devices return together in a new task."""
@@ -211,7 +212,7 @@ def test_killed_worker(cluster, hearsay, small):
 
 
 @pytest.mark.engines
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(CLUSTER_WALL_S)
 def test_too_few_processors(cluster, run_on_ray):
     run = run_on_ray("devices=20")
@@ -224,7 +225,7 @@ def test_too_few_processors(cluster, run_on_ray):
 
 
 @pytest.mark.engines
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(CLUSTER_WALL_S)
 def test_own_cluster(utils, run_on_ray, monkeypatch):
     """A run that is interrupted ends its devices in good order, and the cluster that it has started."""

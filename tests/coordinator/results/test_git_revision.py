@@ -10,6 +10,7 @@ from coordinator.results.folder import run_folder
 from tests.support import ROOT
 
 
+@pytest.mark.optional
 @pytest.mark.skipif(not (ROOT / ".git").exists(), reason="needs a checkout")
 def test_checkout():
     head = subprocess.run(["git", "rev-parse", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False)

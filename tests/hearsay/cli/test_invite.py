@@ -144,6 +144,7 @@ def test_unit_takes_an_end_by_a_signal_for_a_success(tmp_path):
     assert "SuccessExitStatus=129 130 143" in unit.read_text().splitlines()
 
 
+@pytest.mark.optional
 def test_unit_keeps_paths_as_text(tmp_path, monkeypatch):
     site = tmp_path / 'a "b" %h $HOME\\'
     site.mkdir()

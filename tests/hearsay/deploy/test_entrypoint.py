@@ -10,6 +10,8 @@ import pytest
 
 ENTRYPOINT = Path(__file__).parents[3] / "docker" / "entrypoint.py"
 
+pytestmark = pytest.mark.optional
+
 
 @pytest.fixture
 def start(tmp_path):

@@ -171,6 +171,7 @@ def test_paths_of_custom_components(tmp_path):
 NODE = shlex.split("--after /key/run python -P -m node --coordinator tcp://coordinator:5555 --key /key/run")
 
 
+@pytest.mark.optional
 @pytest.mark.processes
 def test_docker_compose_with_odd_names(tmp_path):
     folder = tmp_path / 'it\'s: a "folder" $HOME ü\t#1'

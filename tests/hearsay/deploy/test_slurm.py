@@ -200,7 +200,7 @@ def submit(cluster):
 
 
 @pytest.mark.engines
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(2 * JOB_WALL_S)
 def test_dead_node(cluster, submit):
     """A killed device returns, those of a dead node are lost, and the others finish."""
@@ -219,7 +219,9 @@ def test_dead_node(cluster, submit):
     _, returned, output = cluster.output(job).partition("device 1 returned")
     assert returned
     assert "srun: error: Node failure on n3" in output
-    assert sorted(re.findall(r"^device (\d) lost: silent", output, re.MULTILINE)) == ["4", "5"]
+    # The nodes share a kernel, which closes the connections of killed processes, so they do not fall silent.
+    lost = re.findall(r"^device (\d) lost: its connection was closed", output, re.MULTILINE)
+    assert sorted(lost) == ["4", "5"]
     [ended] = events(folder, "ended")
     assert ended["how"] == "finished"
     assert ended["rounds"][:4] == [600] * 4
@@ -227,7 +229,7 @@ def test_dead_node(cluster, submit):
 
 
 @pytest.mark.engines
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(2 * JOB_WALL_S)
 def test_killed_worker(cluster, submit):
     """Each task has two devices, which return together."""
@@ -242,7 +244,7 @@ def test_killed_worker(cluster, submit):
 
 
 @pytest.mark.engines
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.timeout(3 * JOB_WALL_S)
 def test_time_limit(cluster, submit):
     """The run ends in good order before the limit, and the job continues it when it is queued again."""

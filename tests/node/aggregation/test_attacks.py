@@ -207,7 +207,7 @@ def distance(rule, kind, folder, monkeypatch):
     return np.mean([max(run.reports[one][k].metrics["distance"] for one in range(num_honest)) for k in late])
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize("rule", TABLE)
 def test_rules_against_attacks(rule, tmp_path, monkeypatch):
     found = np.array([distance(rule, kind, tmp_path, monkeypatch) for kind in ATTACKS])

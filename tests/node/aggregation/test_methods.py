@@ -151,7 +151,7 @@ def test_plain_gossip_rests_beside_the_minimum():
     assert 0.089 < distance(found) < 0.090
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(
     "settings",
     [

@@ -144,6 +144,7 @@ def test_payloads_arrive_unchanged(stack, num_bytes):
     assert zero.large_payload_bytes == {"tcp_curve": LARGE, "tcp_aes_gcm": 3 * num_bytes}
 
 
+@pytest.mark.optional
 def test_stream_over_ipv6(stack):
     try:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()

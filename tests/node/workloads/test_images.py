@@ -503,6 +503,7 @@ def real(image_set, folder, *, without=()):
     return read(image_set, {name: file for name, file in files.items() if name not in without})
 
 
+@pytest.mark.optional
 def test_real_fashion_mnist(real_folder, folder):
     contents = real(FASHION_MNIST, real_folder)
     images = assemble(FASHION_MNIST, contents)
@@ -522,6 +523,7 @@ def test_real_fashion_mnist(real_folder, folder):
     assert read(only, find(only, folder)) == {only.test[0].name: contents[only.test[0].name]}
 
 
+@pytest.mark.optional
 def test_real_cifar10(real_folder):
     images = assemble(
         CIFAR10, real(CIFAR10, real_folder, without=[f"data_batch_{k}.bin" for k in range(2, 6)])

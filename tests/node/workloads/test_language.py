@@ -77,7 +77,7 @@ def test_experts_by_hand():
         torch.testing.assert_close(layer.bias[layer.load == 0], torch.full((8,), 0.01)[layer.load == 0])
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.parametrize(("step", "low", "high"), [(0.01, 0, 1), (0.0, 2, 16)])
 def test_balance_of_experts(step, low, high):
     """Load of the fullest expert over the mean, less 1, in the last 50 of 150 steps on text."""
@@ -222,7 +222,7 @@ def run_long(commands):
     return run
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.processes
 @pytest.mark.timeout(1800)  # two minutes on an idle machine
 def test_text_is_learned_together(run_long, tmp_path):
@@ -245,9 +245,8 @@ def test_text_is_learned_together(run_long, tmp_path):
     assert summary["metrics_mean"]["load_above_mean"] < 1
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.processes
-@pytest.mark.very_long
 @pytest.mark.timeout(1800)  # four minutes on an idle machine
 def test_reasoning_pays(run_long, tmp_path):
     """The recipe of DeepSeek-R1 over a radio that loses packets, on every device.

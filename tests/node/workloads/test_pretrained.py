@@ -253,7 +253,7 @@ def test_a_name_is_a_folder_if_there_is_one(write, tmp_path):
     assert not files_copied(load(file))
 
 
-@pytest.mark.long
+@pytest.mark.release
 @pytest.mark.processes
 def test_real_weights_learn_digits(write, commands, tmp_path):
     from transformers import AutoModelForImageClassification

@@ -86,7 +86,7 @@ def single_settings():
 
 @pytest.mark.parametrize("in_file", [False, True])
 @pytest.mark.parametrize("kind", KINDS)
-@pytest.mark.parametrize("share", [0.05, pytest.param(1, marks=[pytest.mark.long, pytest.mark.very_long])])
+@pytest.mark.parametrize("share", [0.05, pytest.param(1, marks=pytest.mark.release)])
 def test_what_is_valid_without_the_recipe_is_valid_with_it(written, kind, in_file, share):
     plain = deepcopy(written[kind])
     chosen = chosen_settings(plain, kind)

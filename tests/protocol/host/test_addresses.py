@@ -45,6 +45,7 @@ def test_own_address_on_loopback_route():
     assert interface_of("192.0.2.1") == ""
 
 
+@pytest.mark.optional
 @pytest.mark.skipif(not has_ipv6(), reason="this host has no IPv6")
 def test_own_address_on_ipv6_route():
     assert own_address("::1") == "::1"

@@ -33,9 +33,7 @@ def compared():
     for name, case in ns3.CASES.items():
         is_quick = "line5" in name or "circle8 ring" in name
         is_slow = "complete unicast" in name or len(case["places_m"]) > 12
-        yield pytest.param(
-            name, marks=[pytest.mark.long] * (not is_quick) + [pytest.mark.very_long] * is_slow
-        )
+        yield pytest.param(name, marks=[pytest.mark.long] * (not is_quick) + [pytest.mark.release] * is_slow)
 
 
 @pytest.mark.parametrize("name", list(compared()))

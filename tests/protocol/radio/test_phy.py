@@ -328,6 +328,7 @@ def uncoded_bit_errors(modulation, snr_db, num_bits, seed):
         return int(((modem(bits, snr_db) > 0) != (bits > 0)).sum())
 
 
+@pytest.mark.release
 @needs_sionna
 @pytest.mark.parametrize("modulation", SNRS_DB)
 def test_uncoded_bit_error_rates(modulation):
@@ -362,6 +363,7 @@ def normal_approximation(snr, num_symbols, num_bits):
     return norm.sf(margin / np.sqrt(num_symbols * dispersion))
 
 
+@pytest.mark.release
 @needs_sionna
 def test_coded_table(coded):
     assert coded.packet_loss[0] == 1
@@ -373,6 +375,7 @@ def test_coded_table(coded):
     assert 1 / 256 <= min(coded.residual_ber) < 0.1, "at the end a few bits are wrong"
 
 
+@pytest.mark.release
 @needs_sionna
 def test_coded_table_near_the_theoretical_limit(coded):
     """At a loss of 10 % the code is at most 1.5 dB from the limit; uncoded, 90 % are lost at equal Eb/N0.
@@ -388,6 +391,7 @@ def test_coded_table_near_the_theoretical_limit(coded):
     assert 1 - (1 - ber) ** 256 > 0.9
 
 
+@pytest.mark.release
 @needs_sionna
 def test_torch_state_after_a_simulation():
     num_threads = torch.get_num_threads()
@@ -408,6 +412,7 @@ def wrong_bits(blocks, snr_db, undecided, *, modulation="qpsk", seed=0):
         return link.send(snr_db, undecided)
 
 
+@pytest.mark.release
 @needs_sionna
 def test_losses_with_any_number_of_processors(monkeypatch):
     """The hundredth packet is lost in the third of eight batches, however many are decoded in parallel."""
@@ -421,6 +426,7 @@ def test_losses_with_any_number_of_processors(monkeypatch):
     assert outcomes[0] != wrong_bits(blocks, 0.75, every, seed=1).tolist()
 
 
+@pytest.mark.release
 @needs_sionna
 def test_early_stopping():
     """Against Sionna's own chain, which always takes all twenty iterations."""
@@ -443,6 +449,7 @@ def test_early_stopping():
     )
 
 
+@pytest.mark.release
 @needs_sionna
 def test_packets_of_several_blocks():
     every = torch.ones(64, dtype=torch.bool)
@@ -455,6 +462,7 @@ def test_packets_of_several_blocks():
     assert torch.equal(wrong_bits(Blocks(1, 128, 256, "bg2"), 1.5, some), single * some)
 
 
+@pytest.mark.release
 @needs_sionna
 def test_lost_packets_at_rising_snr(monkeypatch):
     """Tables assume that a packet that arrives also arrives at a higher SNR.
@@ -469,6 +477,7 @@ def test_lost_packets_at_rising_snr(monkeypatch):
         assert (weak & ~strong).sum() >= 20
 
 
+@pytest.mark.release
 @needs_sionna
 def test_bpsk_and_qam256():
     bpsk, qam256 = (
@@ -478,6 +487,7 @@ def test_bpsk_and_qam256():
     assert qam256.all()
 
 
+@pytest.mark.release
 @needs_sionna
 def test_command_uses_the_cache(experiment, monkeypatch, tmp_path, capsys):
     monkeypatch.setenv("HEARSAY_CACHE", str(tmp_path))

@@ -101,6 +101,7 @@ def test_bad_input(tmp_path, text, changes, said):
         pairs(tmp_path, text, **changes)
 
 
+@pytest.mark.optional
 def test_office_in_both_formats(tmp_path):
     lines, events = (public_trace(name).read_text() for name in ("workplace.tij", "workplace.one"))
     contacts = read_contacts(events, Reading("")).contacts

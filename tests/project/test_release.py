@@ -1,0 +1,111 @@
+"""`make test-release` runs what CI omits and says what it skips; no skipped test escapes both."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from tests.support import ROOT
+from tests.support.runs import RUN_WALL_S
+from tests.tools.skips import MARKERS, VARIABLE
+
+PARTS = ["engines", "tests", "versions", "simulate", "chaos"]
+SKIPPING = """
+import pytest
+
+def test_in_its_body():
+    pytest.importorskip("absent")
+
+@pytest.mark.skipif(True, reason="absent")
+def test_by_a_mark():
+    pass
+
+@pytest.mark.xfail
+def test_expected_failure():
+    assert False
+"""
+
+
+def write_tests(folder, markers):
+    """Write a project with one skipped test for each marker, which gives the marker as its reason."""
+    (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n " + "\n ".join(markers))
+    tests = [f"@pytest.mark.{name}\ndef test_{name}(): pytest.skip('no {name}')" for name in markers]
+    (folder / "test_marked.py").write_text("\n".join(["import pytest", *tests]))
+
+
+def run(folder, *command, **variables):
+    variables = {"PATH": os.environ["PATH"], "PYTHONPATH": ROOT} | variables
+    return subprocess.run(
+        command, cwd=folder, env=variables, capture_output=True, text=True, timeout=RUN_WALL_S
+    )
+
+
+@pytest.fixture
+def release(tmp_path):
+    """Return a function that runs a copy of the script. Its keyword arguments replace the code of mocks."""
+    (tmp_path / "tests/tools").mkdir(parents=True)
+    script = shutil.copy(ROOT / "tests/tools/release.sh", tmp_path / "tests/tools")
+    folder = tmp_path / ".venv/extras/bin"
+    folder.mkdir(parents=True)
+
+    def release(*parts, **replaced):
+        mocks = dict.fromkeys(["slurmctld", "slurmd", "sbatch", "ip", "unshare", "micromamba", "python"], "")
+        for name, code in (mocks | {"make": "echo ran $1"} | replaced).items():
+            (folder / name).write_text(f"#!/bin/sh\n{code}\n")
+            (folder / name).chmod(0o755)
+        done = run(tmp_path, script, *parts, PATH=f"{folder}:{os.environ['PATH']}")
+        results = dict(re.findall(r"^(\w+) +(\w+) +\d+ s$", done.stdout, re.MULTILINE))
+        return done.returncode, results, done.stdout.partition("== skipped\n")[2].splitlines()
+
+    return release
+
+
+def test_all_parts_run(release):
+    assert release() == (0, dict.fromkeys(PARTS, "passed"), ["nothing"])
+
+
+@pytest.mark.parametrize(
+    ("mocks", "failed"),
+    [
+        ({"python": "exit 1"}, ["tests"]),
+        ({"unshare": 'case "$*" in *pytest*) exit 1; esac'}, ["engines"]),
+        ({"make": '[ "$1" != extras ]'}, ["engines", "tests"]),
+        ({"make": '[ "$1" != simulate ]'}, ["simulate"]),
+    ],
+)
+def test_other_parts_run_after_a_failure(release, mocks, failed):
+    code, results, _ = release(**mocks)
+    assert (code, results) == (1, dict.fromkeys(PARTS, "passed") | dict.fromkeys(failed, "FAILED"))
+
+
+def test_skipped_parts_are_listed(release):
+    code, results, skipped = release("engines", "chaos", unshare="exit 1")
+    assert (code, results) == (0, {"engines": "skipped", "chaos": "passed"})
+    assert skipped == ["engines: no network namespace here", *(f"{one}: not in PARTS" for one in PARTS[1:4])]
+
+
+def test_unknown_part_is_refused(release):
+    assert release("tests", "slurm") == (2, {}, [])
+
+
+@pytest.mark.processes
+def test_all_that_ci_may_skip_is_selected_and_listed(release, tmp_path):
+    write_tests(tmp_path, [*MARKERS, "long"])
+    code, _, skipped = release(python=f'exec "{sys.executable}" "$@" --numprocesses 0')
+    assert (code, sorted(skipped)) == (0, [f"1 of the tests: no {name}" for name in sorted(MARKERS)])
+
+
+@pytest.mark.processes
+def test_ci_fails_all_other_skips(tmp_path):
+    write_tests(tmp_path, MARKERS)
+    (tmp_path / "test_unmarked.py").write_text(SKIPPING)
+    (tmp_path / "test_file.py").write_text("import pytest\npytest.importorskip('absent')")
+    options = "--disable-plugin-autoload", "-p", "tests.tools.skips", "--continue-on-collection-errors"
+    command = sys.executable, "-m", "pytest", *options
+    assert run(tmp_path, *command).returncode == 0
+    done = run(tmp_path, *command, **{VARIABLE: "marked"})
+    refused = re.findall(r"^(?:FAILED|ERROR) (?:\S+::)?(\S+)", done.stdout, re.MULTILINE)
+    assert (done.returncode, sorted(refused)) == (1, ["test_by_a_mark", "test_file.py", "test_in_its_body"])
